@@ -176,7 +176,7 @@ def perform(store: EmbeddedStore, op: Op) -> int:
     if op.plain_puts:
         txn = rpc_pb2.TxnRequest.FromString(op.payload)
         puts = [one.request_put for one in txn.success]
-        return store.put_many((put.key, put.value) for put in puts)
+        return store.put_many((put.key, put.value) for put in puts).revision
     if op.tag == Tag.TXN:
         request = rpc_pb2.TxnRequest.FromString(op.payload)
         return store._connection.call(Call(TXN, request, revision_of))

@@ -20,8 +20,9 @@ from revstore.state.apply.dispatch import StateMachine
 from revstore.state.auth.store import AuthStore
 from revstore.state.lease.lessor import Lessor
 from revstore.state.mvcc import tables
+from revstore.state.mvcc.options import StoreOptions
 from revstore.state.mvcc.query import RangeQuery
-from revstore.state.mvcc.store import Store, StoreOptions
+from revstore.state.mvcc.store import Store
 from revstore.types import ApplyResult
 from revstore_memory.backend import MemoryBackend
 from tests.support.clock import ManualClock

@@ -83,7 +83,7 @@ async def pairs_have_revisions_and_versions(store: AsyncStore) -> None:
 async def key_selections_work_in_all_calls(store: AsyncStore) -> None:
     """One key, a prefix or a range can be selected in each call that takes keys."""
     for selection, expected in SELECTIONS.values():
-        first = await store.put_many({key: key for key in KEYS})
+        first = (await store.put_many({key: key for key in KEYS})).revision
         assert keys_of([pair async for pair in store.range(**selection)]) == expected
         assert await store.count(**selection) == len(expected)
         past = [
@@ -160,9 +160,9 @@ async def ranges_have_options(store: AsyncStore) -> None:
 async def put_many_is_one_transaction(store: AsyncStore) -> None:
     """``put_many`` takes a dict, a list or a generator of pairs, and rejects anything
     else."""
-    revision = await store.put_many({"aa": "1", "bb": "2"})
+    revision = (await store.put_many({"aa": "1", "bb": "2"})).revision
     assert {pair.mod_revision async for pair in store.range()} == {revision}
-    assert await store.put_many([("aa", "3")]) == revision + 1
+    assert (await store.put_many([("aa", "3")])).revision == revision + 1
     with pytest.raises(UsageError, match="a dict, or tuples"):
         await store.put_many(["ab", "cd"])  # type: ignore[list-item]  # on purpose
     with pytest.raises(ApiError, match="each key only once") as caught:
@@ -262,7 +262,7 @@ async def codecs_convert_all_values(store: AsyncStore) -> None:
 async def views_read_one_revision(store: AsyncStore) -> None:
     """``at`` returns a view with all read methods."""
     await store.put("a", "1")
-    revision = await store.put_many({"a": "2", "b": "2"})
+    revision = (await store.put_many({"a": "2", "b": "2"})).revision
     await store.delete("b")
     then = store.at(revision)
     pair = await then.get("a")
@@ -296,6 +296,11 @@ async def compaction_discards_history(store: AsyncStore) -> None:
         with pytest.raises(revstore.WatchCanceled) as caught:
             await watcher.next_event(WAIT_S)
     assert caught.value.compact_revision == caught.value.next_revision == newest
+    await store.put("unrelated", "")
+    await store.compact()
+    await store.compact()
+    with pytest.raises(CompactedError):
+        await store.get("unrelated", revision=newest)
 
 
 async def history_has_all_events(store: AsyncStore) -> None:
@@ -351,7 +356,7 @@ async def watches_deliver_past_and_new_events(store: AsyncStore) -> None:
 
 async def watches_resume_after_any_event(store: AsyncStore) -> None:
     """A watch can resume after any event, even between two events of one transaction."""
-    first = await store.put_many({"a": "1", "b": "1", "c": "1"})
+    first = (await store.put_many({"a": "1", "b": "1", "c": "1"})).revision
     await store.put("b", "2")
     await store.delete(prefix="")
     await store.put("d", "3")
@@ -383,7 +388,7 @@ async def batches_are_complete_revisions(store: AsyncStore) -> None:
     async with store.watch() as watcher:
         # Saved now, this position resumes here instead of at the start of the history.
         assert watcher.position == Position(store.revision)
-        revision = await store.put_many({"a": "1", "b": "1"})
+        revision = (await store.put_many({"a": "1", "b": "1"})).revision
         batch = None
         while batch is None or not batch.events:
             batch = await watcher.next_batch(WAIT_S)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Generic, SupportsIndex
 
 from revstore import errors
@@ -163,7 +164,9 @@ class AsyncView(Generic[V]):
                             yield [e for e in batch.events if e.revision <= newest]
                 return
             except WatchCanceled as end:
-                if since or not end.compact_revision:
+                if not end.compact_revision:
+                    raise
+                if since:
                     raise typed_error(errors.COMPACTED) from end
                 first = end.compact_revision
 
@@ -245,8 +248,8 @@ class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
         self,
         pairs: Mapping[str, W] | Mapping[bytes, W] | Iterable[tuple[Key, W]],
         /,
-    ) -> int:
-        """Set several keys in one transaction and return its revision.
+    ) -> PutResult[V]:
+        """Set several keys in one transaction.
 
         ``pairs`` is a dict, or an iterable of (key, value) tuples.
 
@@ -262,7 +265,7 @@ class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
             (key if type(key) is bytes else to_bytes(key), dump(value), 0)
             for key, value in tuples
         ]
-        return await self._connection.put_all(items)
+        return PutResult(await self._connection.put_all(items))
 
     async def delete(
         self,
@@ -299,16 +302,25 @@ class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
             calls.txn(compare, success, failure, self._converter)
         )
 
-    async def compact(self, revision: int, *, physical: bool = False) -> None:
+    async def compact(
+        self, revision: int | None = None, *, physical: bool = False
+    ) -> None:
         """Discard the history before a revision; current values are kept.
 
+        Without a revision, all history is discarded; this can be repeated at any time.
         With ``physical`` this returns when the history is removed from the backend.
 
         Raises:
-            CompactedError: the revision was already compacted.
+            CompactedError: the given revision was already compacted.
             FutureRevisionError: the store has not reached the revision.
         """
-        await self._connection.call(calls.compact(revision, physical))
+        call = self._connection.call
+        if revision is not None:
+            await call(calls.compact(revision, physical))
+            return
+        newest = await call(calls.newest_revision((b"\0", b"")))
+        with suppress(errors.CompactedError):
+            await call(calls.compact(newest, physical))
 
     # ----- history
 
