@@ -12,6 +12,8 @@ Clients use features by it: Kubernetes reads from its cache if progress requests
 reliable (3.5.13), and ``RangeStream`` exists since 3.7. A member of etcd 3.7 agrees
 with it on a cluster version, and ``etcdctl downgrade`` accepts one minor version less.
 """
+CLUSTER_VERSION = ETCD_API_VERSION.rpartition(".")[0] + ".0"
+"""Cluster versions have no patch number: etcd 3.7.1 does not join a cluster of 3.7.1."""
 
 DATA_FORMAT = 1
 """Number of the data directory's layout."""

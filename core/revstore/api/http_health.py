@@ -43,7 +43,7 @@ def add_version(routes: HttpRoutes, replica: Replica) -> None:
         if call.is_get():
             found = {
                 "etcdserver": ETCD_API_VERSION,
-                "etcdcluster": replica.cluster_version or "not_decided",
+                "etcdcluster": replica.cluster_version,
                 "storage": replica.status().storage_version or "unknown",
             }
             call.json(200, found)

@@ -24,7 +24,7 @@ from revstore.state.auth.store import AuthStore
 from revstore.state.lease.lessor import Lessor
 from revstore.state.mvcc.store import Store
 from revstore.state.watch.hub import WatchHub
-from revstore.version import ETCD_API_VERSION
+from revstore.version import CLUSTER_VERSION, ETCD_API_VERSION
 
 
 class Parts(NamedTuple):
@@ -165,8 +165,8 @@ class ReplicaView(ABC):
 
     @property
     def cluster_version(self) -> str:
-        """The cluster version that the members agreed on."""
-        return self.cluster.version or ETCD_API_VERSION
+        """The cluster version that the members agreed on; until then, this member's."""
+        return self.cluster.version or CLUSTER_VERSION
 
     def members(self) -> list[rpc_pb2.Member]:
         """Return all members, ordered by id."""
@@ -215,7 +215,7 @@ class ReplicaView(ABC):
             raft_applied_index=self.applied,
             errors=tuple(problems),
             is_learner=self.is_learner,
-            storage_version=ETCD_API_VERSION.rsplit(".", 1)[0] + ".0",
+            storage_version=CLUSTER_VERSION,
             quota=self.quota_bytes,
             downgrade_target=self.cluster.downgrade_target(),
         )
