@@ -14,13 +14,15 @@ from revstore.proto import rpc_pb2
 from revstore_bench.connection import TIMEOUT_S, Connection, LoadError
 from revstore_bench.contests import ServerWork
 from revstore_bench.measure import Sample
-from revstore_bench.remote import DELETE, PUT, RANGE, TXN, put_op
+from revstore_bench.remote import DELETE, PUT, RANGE, TXN, grant_leases, put_op
 from revstore_bench.results import Contest
 from revstore_bench.subjects import SERVER, Subject
 
 HASH = "/etcdserverpb.Maintenance/HashKV"
 ALL_KEYS: dict[str, Any] = {"key": b"\0", "range_end": b"\0"}
 BY_VALUE: dict[str, Any] = {**ALL_KEYS, "sort_target": 4, "sort_order": 1}
+LEASES = "/etcdserverpb.Lease/"
+LEASE = 1
 BATCH = 128
 
 
@@ -40,7 +42,7 @@ def _nested(width: int) -> rpc_pb2.TxnRequest:
 
 
 def expensive_requests() -> dict[str, tuple[str, Any]]:
-    """Return the expensive requests by name; the last one deletes all keys."""
+    """Return the expensive requests that delete nothing, by name."""
     txn, a_range = rpc_pb2.TxnRequest, rpc_pb2.RangeRequest
     compare = rpc_pb2.Compare(**ALL_KEYS, result=rpc_pb2.Compare.GREATER, version=0)
     return {
@@ -57,7 +59,11 @@ def expensive_requests() -> dict[str, tuple[str, Any]]:
         ),
         "a hash": (HASH, rpc_pb2.HashKVRequest()),
         "3,600 puts": (TXN, _nested(60)),
-        "a deletion": (DELETE, rpc_pb2.DeleteRangeRequest(**ALL_KEYS)),
+        "a comparison and a put": (TXN, txn(compare=[compare], success=[put_op(b"z")])),
+        "a list of a lease's keys": (
+            LEASES + "LeaseTimeToLive",
+            rpc_pb2.LeaseTimeToLiveRequest(ID=LEASE, keys=True),
+        ),
     }
 
 
@@ -76,26 +82,48 @@ class InterferenceWork(ServerWork):
     def sample(self, subject: Subject) -> Sample:
         sample: Sample = {}
         port = self.clusters[subject.name].members[0].port
-        with Connection(port) as connection:
-            for first in range(0, self._keys, BATCH):
-                numbers = range(first, min(first + BATCH, self._keys))
-                # The order of the values differs from that of the keys, so that
-                # sorting has work to do.
-                puts = [
-                    put_op(b"key%07d" % n, b"%07d" % (n * 7919 % self._keys) * 14)
-                    for n in numbers
-                ]
-                connection.request(
-                    TXN, rpc_pb2.TxnRequest(success=puts).SerializeToString()
-                )
-        for name, (path, request) in expensive_requests().items():
-            latencies = latencies_during(port, path, request.SerializeToString())
+
+        def measure(name: str, path: str, request: Any, seconds: float = 0) -> None:
+            message = request.SerializeToString()
+            latencies = latencies_during(port, path, message, seconds)
             sample[f"max_us during {name}"] = max(latencies) * 1e6
+
+        # Deletions continue in the background after their response.
+        cleanup_s = self._keys / 40_000
+        with Connection(port) as connection:
+            grant_leases(connection, LEASE)
+            self._fill(connection)
+            for name, (path, request) in expensive_requests().items():
+                measure(name, path, request)
+            measure(
+                "a deletion", DELETE, rpc_pb2.DeleteRangeRequest(**ALL_KEYS), cleanup_s
+            )
+            self._fill(connection)
+            revoke = rpc_pb2.LeaseRevokeRequest(ID=LEASE)
+            measure("a revocation", LEASES + "LeaseRevoke", revoke, cleanup_s)
         return {"max_us": max(sample.values()), **sample}
 
+    def _fill(self, connection: Connection) -> None:
+        for first in range(0, self._keys, BATCH):
+            numbers = range(first, min(first + BATCH, self._keys))
+            # The order of the values differs from that of the keys, so that sorting
+            # has work to do.
+            puts = [
+                put_op(b"key%07d" % n, b"%07d" % (n * 7919 % self._keys) * 14, LEASE)
+                for n in numbers
+            ]
+            connection.request(
+                TXN, rpc_pb2.TxnRequest(success=puts).SerializeToString()
+            )
 
-def latencies_during(port: int, path: str, message: bytes) -> list[float]:
-    """Return the latencies of puts and gets during a request, in seconds."""
+
+def latencies_during(
+    port: int, path: str, message: bytes, seconds: float
+) -> list[float]:
+    """Return the latencies of puts and gets during a request, in seconds.
+
+    They continue after the response until ``seconds`` have passed.
+    """
     put = rpc_pb2.PutRequest(key=b"bystander", value=b"1").SerializeToString()
     get = rpc_pb2.RangeRequest(key=b"bystander").SerializeToString()
     calls = [(PUT, put), (RANGE, get)]
@@ -106,7 +134,8 @@ def latencies_during(port: int, path: str, message: bytes) -> list[float]:
             poll.register(connection.fileno(), selectors.EVENT_READ, connection)
         busy.call(path, message)
         busy.flush()
-        while not busy.ended or len(latencies) < len(calls):
+        end = time.perf_counter() + seconds
+        while not busy.ended or len(latencies) < 2 or time.perf_counter() < end:
             begin = time.perf_counter()
             bystander.call(*calls[len(latencies) % 2])
             bystander.flush()

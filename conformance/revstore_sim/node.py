@@ -165,7 +165,7 @@ class Node:
             unix_time=EPOCH_S + world.loop.now,
             joining=self.joining,
         )
-        self.replica.applier.in_steps = True
+        self.replica.applier.use_steps()
         if self._batching is not None:
             self._batching.replica = self.replica
             self._batching.delay.calls_arrive_singly = self.number % 2 == 0

@@ -9,6 +9,7 @@ import pytest
 
 from revstore import errors
 from revstore.api.inprocess import DirectStream
+from revstore.api.read_views import READ_VIEWS_MAX
 from revstore.api.snapshot_stream import BLOB_BYTES
 from revstore.backup.bolt.reader import BoltFile
 from revstore.proto import kv_pb2
@@ -84,3 +85,25 @@ def test_snapshot_needs_root(member: FakeMember) -> None:
     assert member.stream(path, request).error == errors.USER_EMPTY
     assert member.stream(path, request, ann).error == errors.PERMISSION_DENIED
     assert drain(member, member.stream(path, request, root))
+
+
+def test_clients_cannot_use_up_the_read_views(member: FakeMember) -> None:
+    """Calls beyond the limit are rejected until others have ended or were canceled.
+
+    Regression: 2,100 concurrent Hash calls left LMDB no reader for a flush, which
+    stopped the member.
+    """
+    fill(member, 2000, 10)
+    path, request = "Maintenance/Snapshot", r.SnapshotRequest()
+    for _ in range(2):
+        half = range(READ_VIEWS_MAX // 2)
+        streams = [member.stream(path, request) for _ in half]
+        calls = [member.begin("Maintenance/Hash", r.HashRequest()) for _ in half]
+        assert member.stream(path, request).error == errors.TOO_MANY_REQUESTS
+        for stream in streams:
+            assert stream.error is None
+            stream.cancel()
+        for call in calls[:-1]:
+            call.cancel()
+        member.run()
+        assert calls[-1].result()

@@ -134,7 +134,7 @@ def test_a_bug_in_applying_stops_no_member(
     request.success.add().request_put.key = b"a"
     request.success.add().request_delete_range.key = b"b"
     with monkeypatch.context() as patched:
-        patched.setattr(txn, "delete_range", lambda *_: 1 // 0)
+        patched.setattr(txn, "delete_range", lambda *_, **__: 1 // 0)
         answer = shell.propose(Tag.TXN, request)
         shell.settle()
     assert "ZeroDivisionError" in str(answer[0])

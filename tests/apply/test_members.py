@@ -12,7 +12,8 @@ from revstore.interfaces.consensus import (
 from revstore.proto import membership_pb2
 from revstore.state.apply.cluster import Cluster, member_context
 from revstore.state.mvcc import tables
-from revstore.state.mvcc.store import Store, StoreOptions
+from revstore.state.mvcc.options import StoreOptions
+from revstore.state.mvcc.store import Store
 from revstore.types import ConfState
 from revstore_memory.backend import MemoryBackend
 

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 from tests.mvcc.generate import Generator
-from tests.support.applying import whole
+from tests.support.applying import hash_all, whole
 
 from revstore import errors
 from revstore.common.steps import finish
@@ -55,7 +55,7 @@ def nested(*ops: rpc_pb2.RequestOp) -> rpc_pb2.RequestOp:
 
 
 def state(store: Store) -> tuple[int, int, int]:
-    return store.revision, store.hash_kv().hash, store.hash_all()
+    return store.revision, store.hash_kv().hash, hash_all(store)
 
 
 @pytest.mark.parametrize(

@@ -10,20 +10,22 @@ from typing import Any
 import pytest
 from tests.mvcc.model import Model
 
-from revstore.common.steps import Steps
+from revstore.common.steps import Steps, finish
 from revstore.errors import ApiError
 from revstore.hookspecs import BackendPlugin
 from revstore.interfaces.backend import Backend
 from revstore.proto import rpc_pb2
 from revstore.proto.kv_pb2 import KeyValue
 from revstore.state.apply import kv, txn
+from revstore.state.apply.responses import Applied
 from revstore.state.mvcc import write
 from revstore.state.mvcc.flush import FlushJob
 from revstore.state.mvcc.hashing import HashJob
+from revstore.state.mvcc.options import StoreOptions
 from revstore.state.mvcc.query import RangeQuery, RangeResult, range_body
 from revstore.state.mvcc.ranges import read_range
 from revstore.state.mvcc.records import key_of
-from revstore.state.mvcc.store import Store, StoreOptions
+from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import (
     CHANGES,
     CURRENT,
@@ -126,7 +128,7 @@ class Harness:
         finally:
             store.set_applied(index, 1)
 
-    def _apply_in_steps(self, steps: Steps[ApplyResult]) -> ApplyResult:
+    def _apply_in_steps(self, steps: Steps[Applied]) -> ApplyResult:
         """Between the steps the store reads as before them, and is not flushed."""
         store = self.store
         before = store.range(ALL)
@@ -138,8 +140,8 @@ class Harness:
                 try:
                     next(steps)
                 except StopIteration as end:
-                    result: ApplyResult = end.value
-                    return result
+                    result: Applied = end.value
+                    break
                 store.half_applied = True
                 assert store.range(ALL) == before
                 for row in before.kvs:
@@ -150,6 +152,7 @@ class Harness:
                 assert store.drain_events() == []
         finally:
             store.half_applied = False
+        return result if isinstance(result, ApplyResult) else finish(result.steps)
 
     def _expected(self, entry: Entry) -> tuple[int, Any] | ApiError:
         kind, request = entry

@@ -14,8 +14,9 @@ from revstore import errors
 from revstore.errors import ApiError
 from revstore.interfaces.backend import Backend, Pair, Snapshot
 from revstore.proto import rpc_pb2
+from revstore.state.mvcc.options import StoreOptions
 from revstore.state.mvcc.query import RangeQuery
-from revstore.state.mvcc.store import Store, StoreOptions
+from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import CHANGES, REPLACED, VERSIONS
 
 ALL = RangeQuery(b"\x00", b"\x00")

@@ -20,10 +20,11 @@ from revstore.errors import (
 from revstore.interfaces.backend import Backend, Durability, WriteBatch
 from revstore.state.mvcc.history import PAGE_BYTES
 from revstore.state.mvcc.log import read_page
+from revstore.state.mvcc.options import StoreOptions
 from revstore.state.mvcc.query import RangeQuery
 from revstore.state.mvcc.ranges import Totals
 from revstore.state.mvcc.records import decode_kv
-from revstore.state.mvcc.store import Store, StoreOptions
+from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import (
     LEASE,
     LEASE_KEY,

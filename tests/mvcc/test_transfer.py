@@ -75,7 +75,7 @@ def test_a_copy_goes_on_as_the_original(
 def test_a_key_that_etcd_changed_twice_in_a_revision(
     make_backend: Callable[[], Backend],
 ) -> None:
-    """Only the last change is kept, so that compactions and hashes find their way."""
+    """The history has every change, and the last one determines the state."""
     rows = [
         (log_key(2, 0, False), encode_kv(b"a", 2, 2, 1, b"old", 0)),
         (log_key(3, 0, False), encode_kv(b"a", 2, 3, 2, b"", 7)),
@@ -91,9 +91,8 @@ def test_a_key_that_etcd_changed_twice_in_a_revision(
         loader.add([row])
     loader.finish(StoreState())
     store = Store(backend)
-    kept = [rows[0], rows[2], rows[3], rows[5], rows[6]]
     assert [event.kv for event in store.events(1, 10, 10**6)[0]] == [
-        row for _, row in kept
+        row for _, row in rows
     ]
     assert store.lease_keys(7) == []
     store.compact(5)

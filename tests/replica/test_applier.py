@@ -33,7 +33,7 @@ def open_filled(shell: VirtualShell, path: Path, **settings: Any) -> None:
     """Open a member that applies in steps, and put many keys."""
     shell.open(path, **settings)
     shell.settle()
-    shell.replica.applier.in_steps = True
+    shell.replica.applier.use_steps()
     shell.propose(Tag.LEASE_GRANT, r.LeaseGrantRequest(ID=7, TTL=1000))
     for first in range(0, KEYS, 100):
         puts = [
@@ -56,35 +56,100 @@ def begin(shell: VirtualShell, tag: Tag, request: Any) -> list[Any]:
 COMPARE = r.Compare(**ALL_KEYS, target=0, result=1, version=0)  # type: ignore[arg-type]  # numbers for enums
 SORT = r.RangeRequest(**ALL_KEYS, sort_order=1, sort_target=4, limit=1)  # type: ignore[arg-type]  # numbers for enums
 PUT = r.RequestOp(request_put=r.PutRequest(key=b"new"))
-LONG = {
-    "delete": (Tag.DELETE_RANGE, r.DeleteRangeRequest(**ALL_KEYS, prev_kv=True), 0),
+DELETE = r.DeleteRangeRequest(**ALL_KEYS, prev_kv=True)
+NESTED = r.TxnRequest()
+for _outer in range(40):
+    _inner = NESTED.success.add().request_txn
+    for _number in range(50):
+        _inner.success.add().request_put.key = b"new%d.%d" % (_outer, _number)
+IN_STEPS = {
+    "compares": (r.TxnRequest(compare=[COMPARE] * 3, success=[PUT]), KEYS + 1),
+    "puts": (NESTED, KEYS + 2000),
+}
+POSTPONED = {
+    "delete": (Tag.DELETE_RANGE, DELETE, 0),
+    "delete in a transaction": (
+        Tag.TXN,
+        r.TxnRequest(success=[r.RequestOp(request_delete_range=DELETE)]),
+        0,
+    ),
     "revoke": (Tag.LEASE_REVOKE, r.LeaseRevokeRequest(ID=7), 0),
-    "compares": (Tag.TXN, r.TxnRequest(compare=[COMPARE] * 3, success=[PUT]), 5001),
     "sorts": (
         Tag.TXN,
         r.TxnRequest(success=[PUT, *[r.RequestOp(request_range=SORT)] * 3]),
-        5001,
+        KEYS + 1,
     ),
 }
 
 
-@pytest.mark.parametrize("name", LONG)
+def begin_nested(shell: VirtualShell) -> list[Any]:
+    """Apply a part of the puts of ``NESTED``."""
+    results = begin(shell, Tag.TXN, NESTED)
+    while shell.replica.store.layers.get(b"new0.0") is None:
+        shell.run_next()
+    return results
+
+
+@pytest.mark.parametrize("name", POSTPONED)
+def test_a_put_does_not_wait_for_postponed_work(shell: VirtualShell, name: str) -> None:
+    """A put is applied after a long request, but before its events or its result."""
+    tag, request, remaining = POSTPONED[name]
+    replica, store = shell.replica, shell.replica.store
+    revision = store.revision
+    results = begin(shell, tag, request)
+    later = begin(shell, Tag.PUT, r.PutRequest(key=b"later"))
+    while not later:
+        shell.run_next()
+        replica.pump()
+    assert store.expanding or not results
+    assert store.range(COUNT_ALL).count == remaining + 1
+    shell.settle()
+    assert (results[0].revision, later[0].revision) == (revision + 1, revision + 2)
+    assert not store.expanding
+    assert not replica.busy()
+
+
+def test_a_range_tombstone_is_stored_at_shutdown(tmp_path: Path) -> None:
+    """The last flush has all events, and the client learns that the member stopped."""
+    shell = VirtualShell()
+    open_filled(shell, tmp_path, backend="lmdb")
+    results = begin(shell, Tag.DELETE_RANGE, DELETE)
+    assert shell.replica.store.expanding
+    shell.close()
+    assert results == [errors.STOPPED]
+    store = shell.open(tmp_path, backend="lmdb").store
+    assert store.range(COUNT_ALL).count == 0
+    assert len(store.events(store.revision, 1, 1)[0]) == KEYS
+    shell.close()
+
+
+def test_a_failed_deferred_result_is_a_timeout(shell: VirtualShell) -> None:
+    """The write has taken effect, so its error must not be one that clients retry."""
+    results = begin(shell, Tag.DELETE_RANGE, DELETE)
+    shell.replica.store.suspend()
+    while not results:
+        shell.run_next()
+    assert results == [errors.TIMEOUT]
+    shell.replica.store.reload()
+
+
+@pytest.mark.parametrize("name", IN_STEPS)
 def test_reads_return_the_previous_revision_during_a_long_request(
     shell: VirtualShell, name: str
 ) -> None:
     """Until a long request is applied completely, reads return the previous revision,
     and later proposals wait."""
-    tag, request, remaining = LONG[name]
+    request, remaining = IN_STEPS[name]
     replica, store = shell.replica, shell.replica.store
     revision = store.revision
-    results = begin(shell, tag, request)
+    results = begin(shell, Tag.TXN, request)
     later = shell.put(b"later")
     iterations = 0
     while not results:
         assert store.revision == revision
         assert store.range(COUNT_ALL).count == KEYS
         assert store.get(b"key00000") is not None
-        assert store.get(b"new") is None
+        assert store.get(b"new0.0") is None
         assert len(store.lease_keys(7)) == KEYS
         assert not later
         assert replica.busy()
@@ -106,15 +171,14 @@ def test_a_partly_applied_entry_is_applied_again_after_a_restart(
     at the next start."""
     shell = VirtualShell()
     open_filled(shell, tmp_path, backend="lmdb")
-    results = begin(shell, Tag.DELETE_RANGE, r.DeleteRangeRequest(**ALL_KEYS))
-    shell.run_next()
+    results = begin_nested(shell)
     assert not results
     shell.close()
     assert results == [errors.STOPPED]
     replica = shell.open(tmp_path, backend="lmdb")
     assert replica.store.range(COUNT_ALL).count == KEYS
     shell.settle()
-    assert replica.store.range(COUNT_ALL).count == 0
+    assert replica.store.range(COUNT_ALL).count == KEYS + 2000
     shell.close()
 
 
@@ -123,8 +187,7 @@ def test_a_partly_applied_entry_can_be_dropped(shell: VirtualShell) -> None:
     timeout."""
     store = shell.replica.store
     before = store.range(RangeQuery(b"\0", b"\0"))
-    results = begin(shell, Tag.DELETE_RANGE, r.DeleteRangeRequest(**ALL_KEYS))
-    shell.run_next()
+    results = begin_nested(shell)
     shell.replica.applier.drop(errors.TIMEOUT)
     assert results == [errors.TIMEOUT]
     assert store.range(RangeQuery(b"\0", b"\0")) == before
@@ -144,3 +207,14 @@ def test_a_flush_waits_for_the_current_entry(shell: VirtualShell) -> None:
     shell.settle()
     assert readers[0].count("current", b"", None) == 0
     readers[0].close()
+
+
+def test_a_read_view_opens_although_writes_continue(shell: VirtualShell) -> None:
+    """Backups and snapshots wait for one flush, not for a pause between writes."""
+    readers: list[Any] = []
+    begin(shell, Tag.PUT, r.PutRequest(key=b"before"))
+    shell.replica.open_snapshot(readers.append)
+    begin(shell, Tag.PUT, r.PutRequest(key=b"during"))
+    shell.thread_work.popleft()()
+    with readers[0] as reader:
+        assert reader.get("current", b"before")

@@ -12,7 +12,12 @@ from revstore import errors
 from revstore.common.steps import Steps
 from revstore.errors import StorageError
 from revstore.interfaces.transport_tools import INTERNAL_ERROR
-from revstore.replica.read_scheduler import COMPLETED_MAX, QUANTUM_STEPS, ReadScheduler
+from revstore.replica.read_scheduler import (
+    COMPLETED_MAX,
+    QUANTUM_STEPS,
+    STARTED_MAX,
+    ReadScheduler,
+)
 
 
 class Loop:
@@ -165,3 +170,16 @@ def test_an_exception_fails_only_its_read(
         loop.iterate()
     assert results == [error]
     assert other.outcome == "B"
+
+
+def test_a_limited_number_of_reads_is_in_progress(loop: Loop) -> None:
+    """Further reads start only when earlier ones have ended."""
+    scheduler = ReadScheduler(loop)
+    log: list[str] = []
+    clients = [Client(scheduler, f"{n}", log) for n in range(2 * STARTED_MAX)]
+    for client in clients:
+        client.read(2 * QUANTUM_STEPS)
+    while loop.scheduled:
+        loop.iterate()
+    assert len(set(log[: log.index("0 ends")])) == STARTED_MAX
+    assert all(client.outcome for client in clients)

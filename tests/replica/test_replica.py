@@ -339,3 +339,20 @@ def test_an_exception_in_a_callback_is_isolated(shell: VirtualShell) -> None:
     shell.settle()
     assert results == [ApplyResult(3)]
     assert not replica.stopped
+
+
+def test_the_cluster_version_has_no_patch_number(shell: VirtualShell) -> None:
+    """Regression: until the members had agreed, it was too high for etcd to join."""
+    shell.serve()
+    shell.replica.cluster.version = ""
+    assert shell.replica.cluster_version.endswith(".0")
+
+
+def test_a_failed_tick_stops_the_member(
+    shell: VirtualShell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A member must not continue without heartbeats and timeouts."""
+    shell.serve()
+    monkeypatch.setattr(shell.replica.space, "measure", lambda: 1 / 0)
+    shell.replica.tick()
+    assert isinstance(shell.replica.failure, ZeroDivisionError)

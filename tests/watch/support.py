@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import cast
 
+from revstore.common.steps import Steps
 from revstore.proto import rpc_pb2
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import KEYSPACES
@@ -43,11 +44,11 @@ class History(Store):
         self.log += drained
         return drained
 
-    def events(
+    def read_events(
         self, first_revision: int, limit_revisions: int, limit_bytes: int
-    ) -> tuple[list[Event], int]:
+    ) -> Steps[tuple[list[Event], int]]:
         self.reads += 1
-        return super().events(first_revision, limit_revisions, limit_bytes)
+        return super().read_events(first_revision, limit_revisions, limit_bytes)
 
     def compact(self, revision: int) -> None:
         super().compact(revision)

@@ -191,6 +191,7 @@ class Run:
     def __init__(self, history: History, seed: int) -> None:
         self.random = random = Random(seed)
         options = WatchOptions(
+            step_events=2 if seed % 2 else 100,
             chunk_revisions=random.choice((1, 5, 40)),
             chunk_watchers=random.choice((1, 3, 100)),
             chunk_bytes=random.choice((1, 400, 1 << 20)),

@@ -12,12 +12,15 @@ Rules of this file:
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import ExitStack
 from functools import partial
 
 from revstore import errors
 from revstore.api.downgrade import Downgrades
 from revstore.api.messages import answer_to, identify, identify_admin, reply_after
+from revstore.api.read_views import ReadViews
 from revstore.api.snapshot_stream import SnapshotStreamer
+from revstore.common.steps import within
 from revstore.errors import ApiError
 from revstore.interfaces.backend import Snapshot
 from revstore.interfaces.transport import Call, Method, MethodKind
@@ -40,7 +43,8 @@ _CHANGES = (rpc_pb2.AlarmRequest.ACTIVATE, rpc_pb2.AlarmRequest.DEACTIVATE)
 
 def methods(replica: Replica) -> list[Method]:
     """Return the methods of the service."""
-    service = MaintenanceService(replica)
+    views = ReadViews(replica)
+    service = MaintenanceService(replica, views)
     unary = {
         "Alarm": service.alarm,
         "Status": service.status,
@@ -62,7 +66,7 @@ def methods(replica: Replica) -> list[Method]:
         Method(
             path="/etcdserverpb.Maintenance/Snapshot",
             kind=MethodKind.SERVER_STREAM,
-            stream=partial(SnapshotStreamer, replica),
+            stream=partial(SnapshotStreamer, replica, views),
         )
     )
     return found
@@ -71,8 +75,9 @@ def methods(replica: Replica) -> list[Method]:
 class MaintenanceService:
     """The unary methods, as ``UnaryFunction``."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: Replica, views: ReadViews) -> None:
         self._replica = replica
+        self._views = views
 
     def alarm(self, call: Call, message: bytes) -> None:
         """Alarm."""
@@ -145,13 +150,16 @@ class MaintenanceService:
         except ApiError as error:
             call.fail(error)
             return
-        self._replica.open_snapshot(partial(self._hash_snapshot, call))
+        self._views.open(partial(self._hash_snapshot, call))
 
     def _hash_snapshot(self, call: Call, snapshot: Snapshot | ApiError) -> None:
         if isinstance(snapshot, ApiError):
             call.fail(snapshot)
-        else:
-            reply_after(self._replica, call, hash_rows(snapshot), self._hash_answer)
+            return
+        cleanup = ExitStack()
+        cleanup.callback(self._views.close, snapshot)
+        steps = within(cleanup, hash_rows(snapshot))
+        reply_after(self._replica, call, steps, self._hash_answer)
 
     def _hash_answer(self, crc: int) -> list[bytes]:
         response = rpc_pb2.HashResponse(hash=crc)

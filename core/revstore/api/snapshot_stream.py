@@ -14,6 +14,7 @@ from collections.abc import Iterator
 
 from revstore import errors
 from revstore.api.messages import identify_admin
+from revstore.api.read_views import ReadViews
 from revstore.backup.source import Backup
 from revstore.errors import ApiError
 from revstore.interfaces.backend import Snapshot
@@ -31,7 +32,9 @@ _parse = rpc_pb2.SnapshotRequest.FromString
 class SnapshotStreamer(StreamHandler):
     """A Snapshot stream."""
 
-    def __init__(self, replica: Replica, stream: Stream) -> None:
+    def __init__(self, replica: Replica, views: ReadViews, stream: Stream) -> None:
+        self._views = views
+        self._requested = False
         self._replica = replica
         self._stream = stream
         self._snapshot: Snapshot | None = None
@@ -43,14 +46,17 @@ class SnapshotStreamer(StreamHandler):
         self._version = ""
 
     def on_message(self, message: bytes) -> None:
-        """The request."""
+        """Handle the request; further messages are ignored."""
+        if self._requested:
+            return
+        self._requested = True
         try:
             parse(_parse, message)
             identify_admin(self._replica, self._stream)
         except ApiError as error:
             self._fail(error)
             return
-        self._replica.open_snapshot(self._opened)
+        self._views.open(self._opened)
 
     def on_cancel(self) -> None:
         """Release the resources of a canceled stream."""
@@ -114,5 +120,5 @@ class SnapshotStreamer(StreamHandler):
         self._over = True
         if not self._working and self._snapshot is not None:
             self._steps = iter(())
-            self._snapshot.close()
+            self._views.close(self._snapshot)
             self._snapshot = None

@@ -7,12 +7,31 @@ yields. Its return value is the result.
 from __future__ import annotations
 
 from collections.abc import Generator
+from contextlib import AbstractContextManager
 from typing import TypeVar
 
 T = TypeVar("T")
 
 Steps = Generator[None, None, T]
 """An operation with a result of type ``T``. Each ``next`` runs one step."""
+
+
+def advance(steps: Steps[None]) -> bool:
+    """Run one step; return False if it was the last."""
+    return next(steps, False) is None
+
+
+def within(context: AbstractContextManager[object], steps: Steps[T]) -> Steps[T]:
+    """Enter a context now, and leave it when the steps end or are closed."""
+
+    def run() -> Steps[T]:
+        with context:
+            yield
+            return (yield from steps)
+
+    running = run()
+    next(running)
+    return running
 
 
 def finish(steps: Steps[T]) -> T:

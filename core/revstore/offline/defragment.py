@@ -11,7 +11,8 @@ from revstore.errors import ConfigError
 from revstore.interfaces.backend import Backend
 from revstore.replica.startup.bootstrap import PluginFactory
 from revstore.replica.startup.datadir import DataDir, manifest_backend, read_manifest
-from revstore.state.mvcc.store import Store, StoreOptions
+from revstore.state.mvcc.options import StoreOptions
+from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import KEYSPACES
 
 

@@ -3,10 +3,10 @@
 Invariants:
 
 1. The result of an entry is returned after the whole entry is in the store.
-2. With ``in_steps``, a long request, such as the deletion of 100,000 keys, is applied
-   in steps. Meanwhile, later entries wait, reads return the previous revision, and
-   messages between members are processed.
-3. After an internal error, no more entries are applied.
+2. After ``use_steps``, a long request is applied in steps. Meanwhile, later entries
+   wait, reads return the previous revision, and messages between members are processed.
+3. Later entries do not wait for deferred results or for range tombstones.
+4. After an internal error, no more entries are applied.
 """
 
 from __future__ import annotations
@@ -15,13 +15,16 @@ from collections import deque
 from itertools import islice
 from time import perf_counter
 
+from revstore import errors
 from revstore.common import logs
 from revstore.errors import ApiError
 from revstore.replica.membership import Membership
 from revstore.replica.proposals import Proposal, Proposals
+from revstore.replica.read_scheduler import ReadScheduler
 from revstore.replica.slow_requests import warn_of_apply
 from revstore.replica.view import ReplicaView
 from revstore.state.apply.dispatch import NOTHING, Outcome, StateMachine, Unfinished
+from revstore.state.apply.responses import Applied, DeferredResult
 from revstore.types import ApplyResult, Entry, EntryType
 
 LOG = logs.get(__name__)
@@ -61,15 +64,18 @@ class Applier:
         machine: StateMachine,
         pending: Proposals,
         membership: Membership,
+        read_scheduler: ReadScheduler,
     ) -> None:
         self._replica = replica
         self._machine = machine
         self._pending = pending
         self._membership = membership
         self.entries: deque[Entry] = deque()
-        self.in_steps = False
-        """True if long requests are applied in steps; set by shells that also serve
-        other requests on their loop."""
+        self._read_scheduler = read_scheduler
+        self.deferred: dict[Proposal, None] = {}
+        """Applied proposals whose result is still being read."""
+        self._in_steps = False
+        self._expansion_scheduled = False
         self._partial: _PartialEntry | None = None
         self.slow = 0
         """Number of entries that took longer than ``slow_apply_s`` to apply."""
@@ -78,6 +84,10 @@ class Applier:
     def __bool__(self) -> bool:
         """Return whether there are committed entries to apply."""
         return bool(self.entries) or self._partial is not None
+
+    def use_steps(self) -> None:
+        """Split long requests; for shells that serve other requests on their loop."""
+        self._in_steps = self._replica.store.uses_range_tombstones = True
 
     def run(self) -> None:
         """Apply a bounded number of entries, then notify the watchers."""
@@ -148,12 +158,12 @@ class Applier:
                 proposal = self._pending.take_forwarded(request_id)
             else:
                 self._on_new_term(entry)
-            if isinstance(outcome, Unfinished):
-                if self.in_steps:
-                    self._partial = _PartialEntry(outcome, entry, proposal, started_at)
-                    replica.shell.schedule(self._resume)
-                    return False
+            if not self._in_steps:
                 outcome = self._machine.finish(outcome)
+            elif isinstance(outcome, Unfinished):
+                self._partial = _PartialEntry(outcome, entry, proposal, started_at)
+                replica.shell.schedule(self._resume)
+                return False
         except Exception as exc:
             self._fail(exc, proposal)
             return False
@@ -186,6 +196,11 @@ class Applier:
             return
         self._partial = None
         self._finish(partial.entry, partial.proposal, outcome, partial.started_at)
+        self._publish()
+
+    def _publish(self) -> None:
+        """Notify the watchers, and continue the work that waited for a long request."""
+        replica = self._replica
         replica.has_background_work = True
         replica.hub.notify(replica.store.drain_events())
         replica.shell.request_pump()
@@ -194,14 +209,61 @@ class Applier:
         self,
         entry: Entry,
         proposal: Proposal | None,
-        outcome: ApplyResult | ApiError,
+        outcome: Applied | ApiError,
         started_at: float,
     ) -> None:
         self._replica.store.set_applied(entry.index, entry.term)
         self._replica.applied = entry.index
-        if proposal is not None:
+        if isinstance(outcome, DeferredResult):
+            self._read_result(proposal, outcome)
+        elif proposal is not None:
             _complete(proposal, outcome)
         self._check_time(proposal, entry.index, started_at)
+        self._schedule_expansion()
+
+    def _read_result(self, proposal: Proposal | None, result: DeferredResult) -> None:
+        if proposal is None:
+            result.steps.close()
+            return
+
+        def done(outcome: ApplyResult | ApiError) -> None:
+            del self.deferred[proposal]
+            # The write has taken effect, so the client must not be told to retry it.
+            failed = isinstance(outcome, ApiError)
+            _complete(proposal, errors.TIMEOUT if failed else outcome)
+
+        self.deferred[proposal] = None
+        self._read_scheduler.run(
+            result.steps, done, lambda: proposal not in self.deferred
+        )
+
+    def _schedule_expansion(self) -> None:
+        if self._replica.store.expanding and not self._expansion_scheduled:
+            self._expansion_scheduled = True
+            self._replica.shell.schedule(self._expand)
+
+    def _expand(self) -> None:
+        """Expand a part of a range tombstone."""
+        self._expansion_scheduled = False
+        replica, store = self._replica, self._replica.store
+        # ``_finish`` continues after the partially applied entry.
+        if replica.stopped or self._partial is not None:
+            return
+        try:
+            before = store.history_revision
+            store.expand_step()
+            if store.history_revision != before:
+                self._publish()
+        except Exception as exc:
+            replica.fail(exc)
+            return
+        self._schedule_expansion()
+
+    def fail_deferred(self, error: ApiError) -> None:
+        """Stop reading deferred results; ``error`` must mean an unknown outcome."""
+        deferred, self.deferred = self.deferred, {}
+        for proposal in deferred:
+            _complete(proposal, error)
 
     def _check_time(
         self, proposal: Proposal | None, index: int, started_at: float

@@ -40,6 +40,9 @@ class Flusher:
         self._after_flush = after_flush
         self._job: FlushJob | None = None
         self._waiting: list[OnFinished] = []
+        self._covered = 0
+        """Number of ``_waiting`` callbacks that the running flush completes. The store
+        of a busy member is never without unflushed changes."""
         self._purged_to = replica.wal.recovery().snapshot.index
         self._marker_bytes = 0
         """``LogAppender.bytes`` at the last snapshot marker."""
@@ -65,7 +68,7 @@ class Flusher:
         replica = self._replica
         if self._job is not None or replica.stopped or replica.installing:
             return
-        if self._store.half_applied:
+        if not self._store.can_flush:
             return  # Wait until the entry is applied completely.
         job = self._store.begin_flush(sync=self._sync_soon or self._is_marker_due())
         if job is None:
@@ -73,7 +76,7 @@ class Flusher:
             return
         self._sync_soon = False
         self._job_bytes = self._log_appender.bytes
-        self._job = job
+        self._job, self._covered = job, len(self._waiting)
         replica.shell.run_in_thread(job.run, self._on_flushed)
 
     def _on_flushed(self, result: Exception | None) -> None:
@@ -91,6 +94,10 @@ class Flusher:
             self._replica.fail(exc)
             self._complete_waiting(self._replica.stop_error())
             return
+        covered = self._waiting[: self._covered]
+        del self._waiting[: self._covered]
+        for done in covered:
+            done(None)
         self._after_flush()
 
     def _complete_waiting(self, error: ApiError | None = None) -> None:

@@ -7,6 +7,8 @@ Invariants:
    steps at most.
 2. Reads take turns after ``QUANTUM_STEPS`` steps. Responses of normal size are complete
    by then, so few are in memory at a time, and a very long read does not block others.
+3. At most ``STARTED_MAX`` reads take turns, because each may hold memory and a read view
+   of the backend. The others wait until one of them ends.
 """
 
 from __future__ import annotations
@@ -25,6 +27,7 @@ LOG = logs.get(__name__)
 
 QUANTUM_STEPS = 32
 COMPLETED_MAX = 4
+STARTED_MAX = 64
 
 T = TypeVar("T")
 
@@ -113,7 +116,7 @@ class ReadScheduler:
             read.steps_left -= 1
             if not read.steps_left:
                 read.steps_left = QUANTUM_STEPS
-                self._reads.rotate(-1)
+                self._reads.insert(STARTED_MAX - 1, self._reads.popleft())
             return False
         self._reads.popleft()
         read.done(outcome)

@@ -109,7 +109,11 @@ class Replica(ReplicaView):
             CheckServices(self.calls, self.proposer, self.reads, self.read_scheduler),
         )
         self.applier = Applier(
-            self, self.machine, self.proposer.pending, self.membership
+            self,
+            self.machine,
+            self.proposer.pending,
+            self.membership,
+            self.read_scheduler,
         )
         # Every request calls these, so avoid the cost of a method in between.
         self.propose = self.proposer.propose
@@ -406,7 +410,14 @@ class Replica(ReplicaView):
         """Process one heartbeat interval. Called by the shell, on the loop."""
         if self.stopped:
             return
-        now = self.clock.now()
+        try:
+            self._tick(self.clock.now())
+        except Exception as exc:
+            # Otherwise the member would continue without heartbeats and timeouts.
+            self.fail(exc)
+        self.pump()
+
+    def _tick(self, now: float) -> None:
         self.consensus.tick()
         self.leadership.tick(now)
         self.proposer.pending.expire(now, self._timeout_error)
@@ -421,7 +432,6 @@ class Replica(ReplicaView):
         self.compaction.tick(now)
         self.watches.tick(now)
         self._slow_requests.tick(now)
-        self.pump()
 
     def _timeout_error(self, deadline: float) -> ApiError:
         return self.leadership.timeout_error(deadline - self.settings.request_timeout_s)
@@ -453,6 +463,7 @@ class Replica(ReplicaView):
                 self.applier.drop(error)
             except StorageError as exc:
                 self.failure = exc
+        self.applier.fail_deferred(error)
         self.proposer.pending.fail_all(error)
         self.reads.fail_all(error)
         self.membership.fail_all(error)
@@ -483,4 +494,4 @@ class Replica(ReplicaView):
 
     def busy(self) -> bool:
         """Return whether requests are pending."""
-        return bool(self.pending_proposals or self.applier)
+        return bool(self.pending_proposals or self.applier or self.applier.deferred)

@@ -9,7 +9,7 @@ from typing import Annotated, Any
 
 import msgspec
 
-from revstore.state.mvcc.store import StoreOptions
+from revstore.state.mvcc.options import StoreOptions
 
 DEFAULT_PEER_URL = "http://localhost:2380"
 DEFAULT_CLIENT_URL = "http://localhost:2379"

@@ -111,7 +111,7 @@ class AsyncNode:
             )
             node.replica = node.pump.replica = node._member.replica
             node.replica.log_appender.wakes = True
-            node.replica.applier.in_steps = True
+            node.replica.applier.use_steps()
         except BaseException:
             node._worker.shutdown()
             raise

@@ -52,7 +52,8 @@ from revstore.state.apply.cluster import Cluster, encode_conf_change, member_con
 from revstore.state.auth.store import AuthStore
 from revstore.state.lease.lessor import Lessor
 from revstore.state.mvcc import tables
-from revstore.state.mvcc.store import Store, StoreOptions
+from revstore.state.mvcc.options import StoreOptions
+from revstore.state.mvcc.store import Store
 from revstore.state.watch.hub import WatchHub, WatchOptions
 from revstore.types import ApplyResult, ConfState, Entry, HardState
 

@@ -19,7 +19,7 @@ from google.protobuf.message import DecodeError
 
 from revstore import errors
 from revstore.common import logs
-from revstore.common.steps import Steps
+from revstore.common.steps import Steps, finish
 from revstore.errors import ApiError, InvariantViolation, StorageError
 from revstore.requests import Tag
 from revstore.state.apply import entries, kv, txn
@@ -27,6 +27,7 @@ from revstore.state.apply.alarms import RANGE, Alarms
 from revstore.state.apply.cluster import Cluster
 from revstore.state.apply.puts import PlainPut, PlainPuts
 from revstore.state.apply.requests import PARSERS
+from revstore.state.apply.responses import Applied, DeferredResult
 from revstore.state.apply.sizes import size_refusal
 from revstore.state.auth.info import AuthInfo, Identity
 from revstore.state.auth.store import AUTH_APPLY, AuthStore
@@ -37,7 +38,7 @@ from revstore.types import ApplyResult
 
 LOG = logs.get(__name__)
 
-Apply = Callable[[Any], ApplyResult | Steps[ApplyResult]]
+Apply = Callable[[Any], ApplyResult | Steps[Applied]]
 
 NOTHING = ApplyResult(0)
 _OWN_TROUBLE = (StorageError, InvariantViolation, MemoryError, RecursionError)
@@ -48,12 +49,12 @@ class Unfinished:
 
     __slots__ = ("steps", "tag")
 
-    def __init__(self, tag: int, steps: Steps[ApplyResult]) -> None:
+    def __init__(self, tag: int, steps: Steps[Applied]) -> None:
         self.tag = tag
         self.steps = steps
 
 
-Outcome = ApplyResult | ApiError | Unfinished
+Outcome = Applied | ApiError | Unfinished
 
 
 class StateMachine:
@@ -100,7 +101,7 @@ class StateMachine:
     ) -> Apply:
         return lambda request: function(self.auth, request)
 
-    def _apply_txn(self, request: Any) -> ApplyResult | Steps[ApplyResult]:
+    def _apply_txn(self, request: Any) -> ApplyResult | Steps[Applied]:
         if type(request) is PlainPuts:
             return txn.apply_puts(self.store, request.items)
         return txn.apply_txn(self.store, request)
@@ -130,7 +131,7 @@ class StateMachine:
         """Run all remaining steps of a request; return its result."""
         while isinstance(outcome, Unfinished):
             outcome = self.resume(outcome)
-        return outcome
+        return finish(outcome.steps) if isinstance(outcome, DeferredResult) else outcome
 
     def begin(self, tag: int, request: Any, info: Identity | None) -> Outcome:
         """Like ``apply``, but a long request is returned unfinished, for ``resume``."""
@@ -185,7 +186,7 @@ class StateMachine:
             next(work.steps)
         except StopIteration as end:
             self.store.half_applied = False
-            result: ApplyResult = end.value
+            result: Applied = end.value
             return result
         except Exception as exc:
             self.store.half_applied = False

@@ -15,9 +15,12 @@ from revstore import errors
 from revstore.common.steps import Steps
 from revstore.proto import rpc_pb2
 from revstore.proto.varint import varint
+from revstore.state.apply.responses import Applied, Parts, result_of
 from revstore.state.mvcc.query import RangeQuery, range_body
+from revstore.state.mvcc.ranges import read_range
 from revstore.state.mvcc.records import decode_kv, lease_of, messages_field
 from revstore.state.mvcc.store import Store
+from revstore.state.mvcc.view import View
 from revstore.state.mvcc.write import WriteTxn
 from revstore.types import ApplyResult
 
@@ -74,15 +77,15 @@ def apply_put(store: Store, request: rpc_pb2.PutRequest) -> ApplyResult:
 
 def apply_delete_range(
     store: Store, request: rpc_pb2.DeleteRangeRequest
-) -> Steps[ApplyResult]:
+) -> Steps[Applied]:
     """Delete a key or a range of keys.
 
     Raises:
         StorageError: the engine failed.
     """
     txn = store.begin()
-    body = yield from delete_range(txn, request)
-    return ApplyResult(txn.commit(), body)
+    parts = yield from delete_range(txn, request, may_hide=bool(request.range_end))
+    return result_of(store, txn.commit(), parts)
 
 
 def apply_compaction(store: Store, request: rpc_pb2.CompactionRequest) -> ApplyResult:
@@ -163,21 +166,30 @@ def put(txn: WriteTxn, request: rpc_pb2.PutRequest) -> bytes | None:
     return txn.put(key, value, lease)
 
 
-def delete_range(txn: WriteTxn, request: rpc_pb2.DeleteRangeRequest) -> Steps[bytes]:
+def delete_range(
+    txn: WriteTxn, request: rpc_pb2.DeleteRangeRequest, *, may_hide: bool
+) -> Steps[Parts]:
     """Delete keys; return the serialized fields ``deleted`` and ``prev_kvs``.
 
+    With ``may_hide``, a large range is deleted with a range tombstone.
+
     Raises:
-        ApiError: DUPLICATE_KEY; the transaction must be aborted.
         StorageError: the engine failed.
     """
-    parts: list[bytes] = [b""]
-    take = None
-    if request.prev_kv:
+    key, end = request.key, request.range_end
+    previous: list[bytes] = []
 
-        def take(rows: list[bytes]) -> None:
-            parts.append(messages_field(3, rows))
+    def take(rows: list[bytes]) -> None:
+        previous.append(messages_field(3, rows))
 
-    count = yield from txn.delete(request.key, request.range_end, take)
-    if count:
-        parts[0] = b"\x10" + varint(count)
-    return b"".join(parts)
+    def fields(count: int) -> list[bytes]:
+        return [b"\x10" + varint(count), *previous] if count else []
+
+    def read_fields(before: View) -> Steps[list[bytes]]:
+        query = RangeQuery(key, end, count_only=not request.prev_kv)
+        return fields((yield from read_range(before, query, take)).keys)
+
+    if may_hide and (before := txn.maybe_hide_range(key, end)):
+        return [read_fields(before)]
+    count = yield from txn.delete(key, end, take if request.prev_kv else None)
+    return [*fields(count)]

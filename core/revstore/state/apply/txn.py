@@ -13,6 +13,7 @@ Rules of this file:
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from functools import cached_property
 from itertools import repeat
 from operator import attrgetter, eq, gt, lt, ne
 from typing import Any
@@ -29,11 +30,19 @@ from revstore.state.apply.kv import (
     query_of,
     single_body,
 )
+from revstore.state.apply.responses import (
+    Applied,
+    Parts,
+    deferred_field,
+    field,
+    result_of,
+)
+from revstore.state.apply.validate import changes_keys_once
 from revstore.state.mvcc.query import bounds, totals_body
 from revstore.state.mvcc.ranges import read_range
 from revstore.state.mvcc.records import decode_kv, messages_field
 from revstore.state.mvcc.store import Store
-from revstore.state.mvcc.view import ReadTxn
+from revstore.state.mvcc.view import ReadTxn, View
 from revstore.state.mvcc.write import Put, WriteTxn
 from revstore.types import ApplyResult
 
@@ -41,6 +50,8 @@ Txn = ReadTxn | WriteTxn
 
 ROWS_MANY = 64
 """Number of rows after which a range ends a step; there may be a hundred ranges."""
+STEP_OPS, STEP_TXNS = 130, 8
+"""Number of operations, or of nested transactions, after which a step ends."""
 
 _SUCCEEDED = b"\x10\x01"
 _EMPTY_HEADER = b"\x0a\x00"
@@ -64,7 +75,7 @@ _RESULTS: dict[int, Callable[[Any, Any], bool]] = {
 
 def apply_txn(
     store: Store, request: rpc_pb2.TxnRequest
-) -> ApplyResult | Steps[ApplyResult]:
+) -> ApplyResult | Steps[Applied]:
     """Execute a transaction: at once if it only puts keys, otherwise in steps.
 
     Raises:
@@ -81,18 +92,23 @@ def apply_txn(
     return _apply(store, txn, request)
 
 
-def _apply(
-    store: Store, txn: WriteTxn, request: rpc_pb2.TxnRequest
-) -> Steps[ApplyResult]:
-    path = yield from _path(txn, request)
-    _check_puts(store, txn, request, iter(path))
-    _check_ranges(txn, request, iter(path))
+def _apply(store: Store, txn: WriteTxn, request: rpc_pb2.TxnRequest) -> Steps[Applied]:
+    path: list[bool] = []
+    puts: list[rpc_pb2.PutRequest] = []
+    ranges: list[rpc_pb2.RangeRequest] = []
+    yield from _plan(txn, request, path, puts, ranges)
+    for count, put_request in enumerate(puts, 1):
+        check_txn_put(store, txn, put_request)
+        if not count % STEP_OPS:
+            yield
+    for range_request in ranges:
+        txn.check_revision(range_request.revision)
     try:
-        parts = yield from _run(txn, request, iter(path))
+        parts = yield from _Execution(txn, request, iter(path)).run(request)
     except ApiError:
         txn.abort()
         raise
-    return ApplyResult(txn.commit(), b"".join(parts))
+    return result_of(store, txn.commit(), parts)
 
 
 def read_txn(txn: ReadTxn, request: rpc_pb2.TxnRequest) -> Steps[list[bytes]]:
@@ -108,7 +124,7 @@ def read_txn(txn: ReadTxn, request: rpc_pb2.TxnRequest) -> Steps[list[bytes]]:
         txn.check_revision(op.request_range.revision)
     parts = [_SUCCEEDED] if taken else []
     for op in ops:
-        parts += _field(3, (yield from _range(txn, op.request_range)))
+        parts += field(3, (yield from _range(txn.view, txn.head, op.request_range)))
     return parts
 
 
@@ -168,18 +184,31 @@ def _put_items(txn: WriteTxn, items: list[Put]) -> ApplyResult:
         txn.abort()
         raise
     response = _response(2, _header(txn.revision))
-    field = messages_field(3, [response])
-    return ApplyResult(txn.commit(), _SUCCEEDED + field * len(items))
+    each = messages_field(3, [response])
+    return ApplyResult(txn.commit(), _SUCCEEDED + each * len(items))
 
 
-def _path(txn: Txn, request: rpc_pb2.TxnRequest) -> Steps[list[bool]]:
-    """Return the branch that each nested transaction takes, depth first."""
+def _plan(
+    txn: Txn,
+    request: rpc_pb2.TxnRequest,
+    path: list[bool],
+    puts: list[rpc_pb2.PutRequest],
+    ranges: list[rpc_pb2.RangeRequest],
+) -> Steps[None]:
+    """Collect the branch that each transaction takes, depth first, and the puts and
+    ranges that will run."""
     taken = yield from _all_hold(txn, request.compare)
-    path = [taken]
+    path.append(taken)
+    if not len(path) % STEP_TXNS:
+        yield
     for op in request.success if taken else request.failure:
-        if op.HasField("request_txn"):
-            path += yield from _path(txn, op.request_txn)
-    return path
+        kind = op.WhichOneof("request")
+        if kind == "request_put":
+            puts.append(op.request_put)
+        elif kind == "request_range":
+            ranges.append(op.request_range)
+        elif kind == "request_txn":
+            yield from _plan(txn, op.request_txn, path, puts, ranges)
 
 
 def _all_hold(txn: Txn, compares: Iterable[rpc_pb2.Compare]) -> Steps[bool]:
@@ -220,11 +249,11 @@ def _is_so(compare: rpc_pb2.Compare, rows: Iterable[bytes]) -> bool:
     result = _RESULTS.get(compare.result)
     if result is None:
         return True
-    field = _TARGETS.get(compare.target)
-    if field is None:
+    name = _TARGETS.get(compare.target)
+    if name is None:
         return result(0, 0)
-    found = map(attrgetter(field), map(decode_kv, rows))
-    return all(map(result, found, repeat(getattr(compare, field))))
+    found = map(attrgetter(name), map(decode_kv, rows))
+    return all(map(result, found, repeat(getattr(compare, name))))
 
 
 def _is_so_if_absent(compare: rpc_pb2.Compare) -> bool:
@@ -234,65 +263,72 @@ def _is_so_if_absent(compare: rpc_pb2.Compare) -> bool:
     return _is_so(compare, [b""])
 
 
-def _check_puts(
-    store: Store, txn: WriteTxn, request: rpc_pb2.TxnRequest, path: Iterator[bool]
-) -> None:
-    for op in request.success if next(path) else request.failure:
-        if op.HasField("request_put"):
-            check_txn_put(store, txn, op.request_put)
-        elif op.HasField("request_txn"):
-            _check_puts(store, txn, op.request_txn, path)
+class _Execution:
+    """Executes the operations of a write transaction."""
+
+    def __init__(
+        self, txn: WriteTxn, request: rpc_pb2.TxnRequest, path: Iterator[bool]
+    ) -> None:
+        self._txn, self._request, self._path = txn, request, path
+        self._ops = 0
+        self._defers = False
+        """True after the first long range."""
+
+    @cached_property
+    def _may_hide(self) -> bool:
+        return changes_keys_once(self._request)
+
+    def run(self, request: rpc_pb2.TxnRequest) -> Steps[Parts]:
+        """Execute one branch; return the response without its header."""
+        txn, taken = self._txn, next(self._path)
+        parts: Parts = [_SUCCEEDED] if taken else []
+        for op in request.success if taken else request.failure:
+            kind = op.WhichOneof("request")
+            if kind == "request_range":
+                parts += deferred_field(3, self._range(op.request_range))
+            elif kind == "request_txn":
+                inner = yield from self.run(op.request_txn)
+                parts += deferred_field(3, deferred_field(4, [_EMPTY_HEADER, *inner]))
+            elif kind == "request_delete_range":
+                delete = op.request_delete_range
+                may_hide = bool(delete.range_end) and self._may_hide
+                body = yield from delete_range(txn, delete, may_hide=may_hide)
+                body.insert(0, _header(txn.head))
+                parts += deferred_field(3, deferred_field(3, body))
+            else:
+                parts += field(3, [_put(txn, op.request_put) if kind else b""])
+            self._ops += 1
+            froze = self._defers and kind == "request_range"
+            if txn.pause_due() or froze or not self._ops % STEP_OPS:
+                yield
+        return parts
+
+    def _range(self, request: rpc_pb2.RangeRequest) -> Parts:
+        """Read a range now if that takes a single step, otherwise after the commit."""
+        txn = self._txn
+        if not self._defers or not request.range_end:
+            try:
+                next(_range(txn.view, txn.head, request))
+            except StopIteration as end:
+                return [*end.value]
+        self._defers = True
+        return [_range(txn.freeze(), txn.head, request)]
 
 
-def _check_ranges(
-    txn: WriteTxn, request: rpc_pb2.TxnRequest, path: Iterator[bool]
-) -> None:
-    for op in request.success if next(path) else request.failure:
-        if op.HasField("request_range"):
-            txn.check_revision(op.request_range.revision)
-        elif op.HasField("request_txn"):
-            _check_ranges(txn, op.request_txn, path)
-
-
-def _run(
-    txn: WriteTxn, request: rpc_pb2.TxnRequest, path: Iterator[bool]
-) -> Steps[list[bytes]]:
-    """Execute the operations; return the response in parts, without its header."""
-    taken = next(path)
-    parts = [_SUCCEEDED] if taken else []
-    for op in request.success if taken else request.failure:
-        kind = op.WhichOneof("request")
-        if kind == "request_range":
-            response = yield from _range(txn, op.request_range)
-        elif kind == "request_txn":
-            inner = yield from _run(txn, op.request_txn, path)
-            response = _field(4, [_EMPTY_HEADER, *inner])
-        elif kind == "request_delete_range":
-            body = yield from delete_range(txn, op.request_delete_range)
-            response = [_response(3, _header(txn.head) + body)]
-        else:
-            response = [_put(txn, op.request_put)] if kind else [b""]
-        if txn.pause_due():
-            yield
-        parts += _field(3, response)
-    return parts
-
-
-def _range(txn: Txn, request: rpc_pb2.RangeRequest) -> Steps[list[bytes]]:
-    """Execute a range; return its ResponseOp in parts."""
-    revision = request.revision
-    if not revision and is_single(request):
-        return _field(1, [_header(txn.head), single_body(txn.get(request.key))])
-    txn.check_revision(revision)
-    view = txn.view if revision <= 0 else txn.view.back_to(revision)
-    parts = [_header(txn.head)]
+def _range(view: View, head: int, request: rpc_pb2.RangeRequest) -> Steps[list[bytes]]:
+    """Execute a range whose revision was checked; return its ResponseOp in parts."""
+    if request.revision > 0:
+        view = view.back_to(request.revision)
+    parts = [_header(head)]
+    if is_single(request):
+        return field(1, [*parts, single_body(view.get(request.key))])
     totals = yield from read_range(
         view, query_of(request), lambda rows: parts.append(messages_field(2, rows))
     )
     parts.append(totals_body(*totals))
     if totals.keys >= ROWS_MANY:
         yield
-    return _field(1, parts)
+    return field(1, parts)
 
 
 def _put(txn: WriteTxn, request: rpc_pb2.PutRequest) -> bytes:
@@ -304,18 +340,12 @@ def _put(txn: WriteTxn, request: rpc_pb2.PutRequest) -> bytes:
     return _response(2, body)
 
 
-def _field(number: int, parts: list[bytes]) -> list[bytes]:
-    """Encode a message, given in parts, as a field."""
-    head = bytes([number << 3 | 2]) + varint(sum(map(len, parts)))
-    return [head, *parts]
-
-
 def _header(revision: int) -> bytes:
     """Encode a header field that has only a revision."""
     number = b"\x18" + varint(revision)
     return b"\x0a" + varint(len(number)) + number
 
 
-def _response(field: int, body: bytes) -> bytes:
+def _response(number: int, body: bytes) -> bytes:
     """Encode a ResponseOp."""
-    return messages_field(field, [body])
+    return messages_field(number, [body])

@@ -75,6 +75,15 @@ def check_txn_request(request: rpc_pb2.TxnRequest, max_ops: int) -> None:
     _changes(request.failure)
 
 
+def changes_keys_once(request: rpc_pb2.TxnRequest) -> bool:
+    """Return whether a transaction follows rule 3; one logged by etcd may not."""
+    try:
+        _changes_of_txn(request)
+    except errors.ApiError:
+        return False
+    return True
+
+
 def _check_shape(request: rpc_pb2.TxnRequest, max_ops: int) -> None:
     ops = max(len(request.compare), len(request.success), len(request.failure))
     if ops > max_ops:

@@ -56,15 +56,9 @@ def apply_revoke(
     lease_id = request.ID
     if not store.lease_exists(lease_id):
         raise errors.LEASE_NOT_FOUND.fresh()
-    keys = store.lease_keys(lease_id)
-    revision = 0
-    if keys:
-        txn = store.begin()
-        for key in keys:
-            yield from txn.delete(key, b"", None)
-            if txn.pause_due():
-                yield
-        revision = txn.commit()
+    txn = store.begin()
+    yield from txn.delete_lease_keys(lease_id)
+    revision = txn.commit() if txn.changed else 0
     store.system_delete(LEASE, lease_key_prefix(lease_id))
     lessor.revoked(lease_id)
     return ApplyResult(revision)

@@ -26,8 +26,7 @@ import msgspec
 from revstore.state.mvcc.changes import Position
 from revstore.state.mvcc.layers import Layers
 from revstore.state.mvcc.log import LogPage, read_page
-from revstore.state.mvcc.system import system_scan
-from revstore.state.mvcc.tables import LEASE_KEY, SYSTEM_KEYSPACES, log_key
+from revstore.state.mvcc.tables import log_key
 from revstore.types import Event
 
 _BUCKET = b"key"
@@ -85,6 +84,8 @@ class HashJob:
         """
         if self._result is not None:
             return True
+        if self._layers.has_tombstones(self._revision):
+            return False  # Wait until the history is complete.
         if self._bound is None:
             self._bound = self._revision if self._any_kept() else self._compact
         if self._position is not None:
@@ -135,23 +136,3 @@ class HashJob:
         if end:
             return end > self._bound
         return not self._layers.changed_between(event.key, event.revision, self._bound)
-
-
-def hash_all(layers: Layers, head: int) -> int:
-    """Compute a checksum of the whole log and the small keyspaces."""
-    crc = 0
-    position: Position | None = (0, 0)
-    while position is not None:
-        page = read_page(layers, position, head, 1000)
-        parts: list[bytes] = []
-        for event in page.events:
-            parts.append(log_key(event.revision, event.sub, event.deleted))
-            parts.append(event.kv)
-        crc = google_crc32c.extend(crc, b"".join(parts))
-        position = page.resume
-    for keyspace in (*SYSTEM_KEYSPACES, LEASE_KEY):
-        parts = [keyspace.encode()]
-        for key, value in system_scan(layers, keyspace, b"", None):
-            parts += (key, value)
-        crc = google_crc32c.extend(crc, b"".join(parts))
-    return int(crc)

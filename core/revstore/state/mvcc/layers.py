@@ -11,6 +11,7 @@ Rules of this file:
 4. Revisions are not validated here; callers have done so.
 5. ``page`` and ``count_some`` do a bounded amount of work, because other requests wait
    for the thread. So they may return no rows although the range has more.
+6. Rows that a range tombstone hides are never returned, except by ``below``.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from revstore.state.mvcc.history import BLOCK_ROWS, PAGE_BYTES
 from revstore.state.mvcc.overlay import Overlay
 from revstore.state.mvcc.records import key_of
 from revstore.state.mvcc.tables import CURRENT
+from revstore.state.mvcc.tombstones import RangeTombstone, remove_row
 
 MISSING: bytes = bytes(bytearray(b"\x00missing\x00"))
 """Marks a key that is not in a layer; compared by identity."""
@@ -38,13 +40,15 @@ COUNT_KEYS = 4096
 class Layers:
     """The layers that a read uses."""
 
-    __slots__ = ("active", "base", "flushing", "snapshot")
+    __slots__ = ("active", "base", "flushing", "snapshot", "tombstones")
 
     def __init__(self, snapshot: Snapshot, base: int) -> None:
         self.snapshot = snapshot
         self.base = base
         self.active = Overlay()
         self.flushing: Overlay | None = None
+        self.tombstones: list[RangeTombstone] = []
+        """Range tombstones, oldest first."""
 
     def below(self, key: bytes) -> bytes | None:
         """Return the live row of a key that is not in the active overlay."""
@@ -55,8 +59,13 @@ class Layers:
                 return row
         return self.snapshot.get(CURRENT, key)
 
-    def below_many(self, keys: list[bytes]) -> dict[bytes, bytes | None]:
-        """Return the live rows of those keys that are not in the active overlay."""
+    def prepare_puts(self, keys: list[bytes]) -> dict[bytes, bytes | None]:
+        """Return the live rows of those keys that are not in the active overlay.
+
+        Afterwards no row of these keys is hidden, so puts can ignore range tombstones.
+        """
+        if self.tombstones:
+            self._remove_hidden(keys)
         records = self.active.records
         if len(keys) == 1:
             return {} if keys[0] in records else {keys[0]: self.below(keys[0])}
@@ -72,10 +81,16 @@ class Layers:
     def get(self, key: bytes) -> bytes | None:
         """Return the live row of a key at the current revision."""
         row = self.active.records.get(key, MISSING)
-        return self.below(key) if row is MISSING else row
+        if row is MISSING:
+            row = self.below(key)
+        return None if self.tombstones and self._is_hidden(row, None) else row
 
     def get_at(self, key: bytes, revision: int) -> bytes | None:
         """Return the row of a key at an older revision."""
+        row = self._stored_at(key, revision)
+        return None if self.tombstones and self._is_hidden(row, revision) else row
+
+    def _stored_at(self, key: bytes, revision: int) -> bytes | None:
         if revision < self.base:
             return history.get_at(self.snapshot, key, revision)
         for layer in (self.active, self.flushing):
@@ -84,6 +99,34 @@ class Layers:
                 if event is not None:
                     return None if event.deleted else event.kv
         return self.snapshot.get(CURRENT, key)
+
+    def has_tombstones(self, revision: int | None) -> bool:
+        """Return whether there are range tombstones at or before a revision."""
+        if not self.tombstones:
+            return False
+        return revision is None or self.tombstones[0].revision <= revision
+
+    def _is_hidden(self, row: bytes | None, revision: int | None) -> bool:
+        return row is not None and any(
+            (revision is None or tombstone.revision <= revision)
+            and tombstone.hides(row)
+            for tombstone in self.tombstones
+        )
+
+    def _remove_hidden(self, keys: list[bytes]) -> None:
+        records = self.active.records
+        for key in keys:
+            row = records[key] if key in records else self.below(key)
+            if row is not None and self._is_hidden(row, None):
+                remove_row(self.active, key, row)
+
+    def expand_tombstone(self) -> None:
+        """Expand one page of the oldest range tombstone."""
+        inserted = self.tombstones[0].expand()
+        if inserted is not None:
+            del self.tombstones[0]
+            for later in self.tombstones:
+                later.position += inserted
 
     def changed_between(self, key: bytes, after: int, upto: int) -> bool:
         """Return whether the key changed with after < revision <= upto."""
@@ -107,6 +150,19 @@ class Layers:
 
         The page has at most ``limit`` rows and about ``bytes_max`` bytes (rule 5).
         """
+        rows, resume = self._stored_page(lo, hi, revision, limit, bytes_max)
+        if self.has_tombstones(revision):
+            rows = [row for row in rows if not self._is_hidden(row, revision)]
+        return rows, resume
+
+    def _stored_page(
+        self,
+        lo: bytes,
+        hi: bytes | None,
+        revision: int | None,
+        limit: int,
+        bytes_max: int,
+    ) -> Page:
         if revision is not None and revision < self.base:
             return self._page_below_base(lo, hi, revision, limit)
         if self._touched(lo, hi):
@@ -127,11 +183,10 @@ class Layers:
         self, lo: bytes, hi: bytes | None, revision: int | None
     ) -> tuple[int, bytes | None]:
         """Count the next live keys of [lo, hi); return also where to go on (rule 5)."""
-        if revision is not None and revision < self.base:
-            found, resume = history.live_page(
-                self.snapshot, lo, hi, revision, PAGE_ROWS
-            )
-            return len(found), resume
+        is_old = revision is not None and revision < self.base
+        if is_old or self.has_tombstones(revision):
+            rows, resume = self.page(lo, hi, revision, PAGE_ROWS)
+            return len(rows), resume
         stop = self._cut(lo, hi, COUNT_KEYS)
         total, resume = self.snapshot.count_some(CURRENT, lo, stop, COUNT_KEYS)
         beyond = stop if resume is None else resume

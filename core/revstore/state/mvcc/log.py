@@ -14,6 +14,7 @@ from collections.abc import Iterator
 
 import msgspec
 
+from revstore.common.steps import Steps
 from revstore.interfaces.backend import Pair, Snapshot
 from revstore.state.mvcc.changes import Position, read_changes
 from revstore.state.mvcc.history import rows_of
@@ -127,8 +128,8 @@ def _overlay_page(layers: Layers, start: Position, upto: int, rows: int) -> LogP
 
 def read_events(
     layers: Layers, first: int, head: int, limit_revisions: int, limit_bytes: int
-) -> tuple[list[Event], int]:
-    """Return the events of whole revisions from ``first`` on; see ``Store.events``."""
+) -> Steps[tuple[list[Event], int]]:
+    """Return the events of whole revisions from ``first`` on, in steps."""
     first = max(first, FIRST_CHANGE)
     upto = min(head, first + max(limit_revisions, 1) - 1)
     if first > upto:
@@ -144,6 +145,8 @@ def read_events(
                 return events, event.revision
             events.append(event)
             size += len(event.kv)
+        if position is not None and len(events) > _ROWS_READ:
+            yield
     return events, upto + 1
 
 

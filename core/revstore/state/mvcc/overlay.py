@@ -12,11 +12,15 @@ Rules of this file:
 from __future__ import annotations
 
 from bisect import bisect_left, insort
+from operator import attrgetter
+
+from msgspec.structs import replace
 
 from revstore.types import Event
 
 _INSORT_SHARE = 200
 """If less than 1/200 of the keys are new, inserting them is faster than sorting."""
+_revision_of = attrgetter("revision")
 
 
 class Overlay:
@@ -139,6 +143,41 @@ class Overlay:
             if event.revision <= revision:
                 return event
         return None
+
+    def position_of(self, revision: int) -> int:
+        """Return the position of the first event at or after a revision."""
+        return bisect_left(self.events, revision, key=_revision_of)
+
+    def maybe_index(self, event: Event) -> bool:
+        """Add an event to the history of its key, ahead of ``insert_deletions``.
+
+        Returns False if the key already has a change at that revision.
+        """
+        changes = self.history(event.key)
+        at = bisect_left(changes, event.revision, key=_revision_of)
+        if at < len(changes) and changes[at].revision == event.revision:
+            return False
+        changes.insert(at, event)
+        self._history[event.key] = changes
+        return True
+
+    def insert_deletions(
+        self, position: int, deletions: list[Event], preds: list[bytes]
+    ) -> None:
+        """Insert deletions of one revision, all of which ``maybe_index`` accepted."""
+        if not deletions:
+            return
+        events, count = self.events, len(deletions)
+        for later in range(position, self.position_of(deletions[0].revision + 1)):
+            events[later] = replace(events[later], sub=events[later].sub + count)
+        events[position:position] = deletions
+        self.preds[position:position] = preds
+        self._history_end += count
+        for positions in (self.indexed, self.unkept):
+            first = bisect_left(positions, position)
+            positions[first:] = [later + count for later in positions[first:]]
+        first = bisect_left(self.unkept, position)
+        self.unkept[first:first] = range(position, position + count)
 
     def take_back(self, key: bytes, revision: int) -> tuple[Event, bytes]:
         """Remove the change of a key at the newest revision; return it with its

@@ -61,6 +61,11 @@ def bounds(key: bytes, end: bytes) -> Bounds | None:
     return key, end
 
 
+def contains(lo: bytes, hi: bytes | None, key: bytes) -> bool:
+    """Return whether a key is in the range [lo, hi)."""
+    return lo <= key and (hi is None or key < hi)
+
+
 def range_body(result: RangeResult) -> bytes:
     """Serialize a RangeResponse without its header."""
     return messages_field(2, result.kvs) + totals_body(result.more, result.count)

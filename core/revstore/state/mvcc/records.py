@@ -14,6 +14,7 @@ from __future__ import annotations
 import re
 from functools import lru_cache
 
+from revstore.errors import CorruptionError
 from revstore.proto import kv_pb2
 from revstore.proto.varint import varint
 
@@ -154,6 +155,20 @@ def lease_of(row: bytes) -> int:
     """Return the lease of a live row; 0 if it has none."""
     match = FIELDS(row, fields_at(row))
     return lease_at(row, match.end()) if match else 0
+
+
+def split_row(row: bytes) -> tuple[bytes, bytes, bytes, int]:
+    """Return key, tombstone, mod_revision (as a varint) and lease of a live row.
+
+    Raises: CorruptionError.
+    """
+    start = fields_at(row)
+    match = FIELDS(row, start)
+    if match is None:
+        raise CorruptionError(f"a current row is damaged: {row[:80]!r}")
+    key = row[2:start] if start < 130 else key_of(row)
+    # A tombstone is a row that ends after the key.
+    return key, row[:start], match[2], lease_at(row, match.end())
 
 
 def strip_value(row: bytes) -> bytes:

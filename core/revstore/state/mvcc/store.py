@@ -14,28 +14,26 @@ Rules of this file:
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from typing import TypeVar
 
-import msgspec
-
 from revstore import errors
-from revstore.common.steps import Steps, finish
+from revstore.common.steps import Steps, finish, within
 from revstore.errors import PoisonedError, UsageError
 from revstore.interfaces.backend import Backend, Durability, Pair
 from revstore.state.mvcc.compaction import Compactor
 from revstore.state.mvcc.flush import FlushJob
-from revstore.state.mvcc.hashing import HashJob, HashResult, hash_all
+from revstore.state.mvcc.hashing import HashJob, HashResult
 from revstore.state.mvcc.layers import MISSING, PAGE_ROWS, Layers
 from revstore.state.mvcc.log import read_events
+from revstore.state.mvcc.options import StoreOptions
 from revstore.state.mvcc.overlay import Overlay
 from revstore.state.mvcc.query import RangeQuery, RangeResult, bounds
 from revstore.state.mvcc.ranges import Take, Totals, is_plain, read_plain, read_range
 from revstore.state.mvcc.state import read_state
 from revstore.state.mvcc.suspended import SuspendedSnapshot
-from revstore.state.mvcc.system import system_changes, system_get, system_scan
+from revstore.state.mvcc.system import lease_key_pages, system_get, system_scan
 from revstore.state.mvcc.tables import (
     CURRENT,
     LEASE,
@@ -57,29 +55,6 @@ _EVENT_BYTES = 200
 """Estimated memory that an overlay uses for each change, besides its rows."""
 
 
-class StoreOptions(msgspec.Struct, frozen=True):
-    """Limits of the store; the defaults keep its memory in the tens of megabytes."""
-
-    flush_bytes: int = 0
-    """Size of the overlay's rows at which a flush is due; 0:
-    ``BackendCapabilities.flush_bytes``. During the flush the engine may use several
-    times as much memory."""
-    flush_events: int = 50_000
-    """Number of changes in the overlay at which a flush is due."""
-    flush_interval_s: float = 1.0
-    """Maximum time until a change is flushed. A few large flushes are cheaper than many
-    small ones: each flush writes every changed page once, and changes to random keys
-    are on different pages. After a crash the rest is replayed from the log."""
-    overlay_bytes_max: int = 64 << 20
-    """Size of unflushed data, with bookkeeping, at which the store is overloaded."""
-    overlay_events_max: int = 200_000
-    compaction_batch_limit: int = 1000
-    """Number of log rows that one compaction step reads."""
-    compaction_hashes: bool = True
-    """True if each compaction computes and keeps its HashKV result, as in etcd. That
-    costs one read of the remaining log per compaction."""
-
-
 class Store:
     """An open store; see the rules of this module."""
 
@@ -96,7 +71,8 @@ class Store:
         self._flush_bytes = options.flush_bytes or backend.capabilities.flush_bytes
         self._level = min(Durability.SYNC, backend.capabilities.durability_max)
         self._closed = False
-        self._suspended = False
+        self.uses_range_tombstones = False
+        """Set by an owner that calls ``expand_step``, and reads on no other thread."""
         self._load()
 
     def _load(self) -> None:
@@ -153,6 +129,8 @@ class Store:
         layers = self._layers
         old, layers.snapshot = layers.snapshot, SuspendedSnapshot(layers)
         self._layers = Layers(layers.snapshot, layers.base)
+        # Reads in progress now reach the suspended view, and fail.
+        layers.active, layers.flushing, layers.tombstones = Overlay(), None, []
         self._suspended = True
         old.close()
 
@@ -195,8 +173,8 @@ class Store:
             ApiError: COMPACTED or FUTURE_REV.
             StorageError: the engine failed.
         """
-        if revision <= 0 and not self.half_applied:
-            layers = self._layers
+        layers = self._layers
+        if revision <= 0 and not self.half_applied and not layers.tombstones:
             row = layers.active.records.get(key, MISSING)
             if row is not MISSING:
                 return row
@@ -263,16 +241,7 @@ class Store:
 
     def _pinned(self, revision: int, steps: Steps[T]) -> Steps[T]:
         """Run steps that read this revision or later ones, and pin it meanwhile."""
-
-        def run() -> Steps[T]:
-            with self._compactor.pin(revision):
-                yield
-                return (yield from steps)
-
-        # Run to the first yield, which pins the revision now and not at the first step.
-        running = run()
-        next(running)
-        return running
+        return within(self.pin(revision), steps)
 
     def view(self, revision: int = 0, page_rows: int = PAGE_ROWS) -> View:
         """Return a view of the store at a revision; 0 or less is the current one.
@@ -368,13 +337,39 @@ class Store:
 
     # ----- history
 
+    @property
+    def expanding(self) -> bool:
+        """True if there are range tombstones; flushes and watchers wait for them."""
+        return bool(self._layers.tombstones)
+
+    def expand_step(self) -> None:
+        """Expand a part of a range tombstone, if possible. Raises: StorageError."""
+        if self.expanding and not self.half_applied:
+            self._layers.expand_tombstone()
+
+    def _expand_all(self) -> None:
+        while self.expanding and not self.half_applied:
+            self.expand_step()
+
+    @property
+    def history_revision(self) -> int:
+        """The newest revision up to which all events exist."""
+        tombstones = self._layers.tombstones
+        return tombstones[0].revision - 1 if tombstones else self.revision
+
     def events(
         self, first_revision: int, limit_revisions: int, limit_bytes: int
     ) -> tuple[list[Event], int]:
+        """Like ``read_events``, in a single call."""
+        return finish(self.read_events(first_revision, limit_revisions, limit_bytes))
+
+    def read_events(
+        self, first_revision: int, limit_revisions: int, limit_bytes: int
+    ) -> Steps[tuple[list[Event], int]]:
         """Return changes from a revision on, oldest first, and only whole revisions.
 
-        The result has at least one revision if there is one. Its second part is the
-        revision to continue from.
+        The result has at least one revision if there is one up to ``history_revision``.
+        Its second part is the revision to continue from.
 
         Raises:
             ApiError: COMPACTED.
@@ -382,23 +377,25 @@ class Store:
         """
         if first_revision < self._compactor.compact_revision:
             raise errors.COMPACTED.fresh()
-        return read_events(
-            self._layers, first_revision, self.revision, limit_revisions, limit_bytes
-        )
+        limits = self.history_revision, limit_revisions, limit_bytes
+        steps = read_events(self._layers, first_revision, *limits)
+        return self._pinned(first_revision - 1, steps)
 
     def drain_events(self) -> list[Event]:
-        """Return the changes that were committed since the last call, in order."""
-        events = self._layers.active.events
+        """Return the changes since the last call, up to ``history_revision``."""
+        layers = self._layers
+        events = layers.active.events
         end = len(events)
-        if self.half_applied:
-            end = bisect_left(events, self.revision + 1, key=lambda one: one.revision)
+        if self.half_applied or layers.tombstones:
+            end = layers.active.position_of(self.history_revision + 1)
         drained = self._undrained + events[self._drained : end]
         self._undrained = []
         self._drained = end
         if self.superseded and drained:
-            self.superseded = False
-            first, every = drained[0].revision, 1 << 63
-            return read_events(self._layers, first, self.revision, every, every)[0]
+            # That revision may still be waiting behind a range tombstone.
+            self.superseded = self.expanding
+            first, last, every = drained[0].revision, drained[-1].revision, 1 << 63
+            return finish(read_events(layers, first, last, every, every))[0]
         return drained
 
     # ----- hashes
@@ -410,6 +407,7 @@ class Store:
             ApiError: COMPACTED or FUTURE_REV.
             StorageError: the engine failed.
         """
+        self._expand_all()
         job = self.hash_kv_job(revision)
         try:
             while not job.step(10_000):
@@ -442,14 +440,6 @@ class Store:
         """Return the hashes of the newest compactions, newest first. Each covers the
         revisions since the compaction before it."""
         return list(reversed(self._compactor.hashes.values()))
-
-    def hash_all(self) -> int:
-        """Return a checksum of all stored data (Maintenance.Hash).
-
-        Raises:
-            StorageError: the engine failed.
-        """
-        return hash_all(self._layers, self.revision)
 
     # ----- compaction
 
@@ -486,10 +476,15 @@ class Store:
 
     # ----- flushing
 
+    @property
+    def can_flush(self) -> bool:
+        """True if the overlay has the complete changes of the applied entries."""
+        return not self.half_applied and not self._layers.tombstones
+
     def needs_flush(self, now: float) -> bool:
         """Return whether a flush is due; ``now`` is a monotonic time in seconds."""
         overlay = self._layers.active
-        if not overlay.dirty or self.half_applied:
+        if not overlay.dirty or not self.can_flush:
             return False
         if self._dirty_since is None:
             self._dirty_since = now
@@ -515,8 +510,8 @@ class Store:
     def begin_flush(self, sync: bool = False) -> FlushJob | None:
         """Freeze the overlay and return the job that flushes it.
 
-        Returns None if there is nothing to flush, a flush is running or a transaction
-        is partly applied. With ``sync`` the flush survives a power failure, if the
+        Returns None if there is nothing to flush, a flush is running or ``can_flush``
+        is False. With ``sync`` the flush survives a power failure, if the
         engine supports that.
 
         Raises:
@@ -529,7 +524,7 @@ class Store:
             ) from self._failure
         layers = self._layers
         overlay = layers.active
-        if self._job is not None or not overlay.dirty or self.half_applied:
+        if self._job is not None or not overlay.dirty or not self.can_flush:
             return None
         state = self._compactor.state(
             self.revision, self.applied_index, self.applied_term
@@ -589,6 +584,7 @@ class Store:
         """
         if self._job is not None:
             raise UsageError("end the running flush before flushing again")
+        self._expand_all()
         job = self.begin_flush(sync)
         if job is not None:
             job.run()
@@ -601,11 +597,7 @@ class Store:
     # ----- keyspaces of other components
 
     def system_get(self, keyspace: str, key: bytes) -> bytes | None:
-        """Return the value of a key in a small keyspace.
-
-        Raises:
-            StorageError: the engine failed.
-        """
+        """Return the value of a key in a small keyspace. Raises: StorageError."""
         return system_get(self._layers, keyspace, key)
 
     def system_scan(
@@ -632,14 +624,11 @@ class Store:
         overlay.dirty = True
 
     def lease_keys(self, lease: int) -> list[bytes]:
-        """Return the keys attached to a lease, sorted.
-
-        Raises:
-            StorageError: the engine failed.
-        """
-        span = lease_key_bounds(lease)
-        pairs = self.system_scan(LEASE_KEY, *span)
-        return [key[8:] for key, _ in pairs]
+        """Return the keys attached to a lease, sorted. Raises: StorageError."""
+        keys = [
+            key[8:] for key, _ in self.system_scan(LEASE_KEY, *lease_key_bounds(lease))
+        ]
+        return list(filter(self.get, keys)) if self.expanding else keys
 
     def read_lease_keys(self, lease: int, take: Take) -> Steps[None]:
         """Like ``lease_keys``, but in steps and unsorted; ``take`` gets lists of keys.
@@ -650,22 +639,17 @@ class Store:
         """
         if self._suspended:
             raise errors.INSTALLING.fresh()
-        lo, hi = lease_key_bounds(lease)
-        changes = system_changes(self._layers, LEASE_KEY, lo, hi)
-        # Open a new read view. It may include a flush that has just ended, whose
-        # changes are also in ``changes``.
-        with self._backend.snapshot() as snapshot:
-            for pairs in snapshot.scan(LEASE_KEY, lo, hi, chunk=2 * PAGE_ROWS):
-                take([key[8:] for key, _ in pairs if key not in changes])
-                yield
-        take(sorted(key[8:] for key, value in changes.items() if value is not None))
+        # Keys behind a range tombstone are still listed under their lease.
+        view = self.view() if self.expanding else None
+        with self.pin(self.revision):
+            for keys in lease_key_pages(self._layers, self._backend, lease):
+                take(list(filter(view.get, keys)) if view else keys)
+                # A few keys are usually the last ones.
+                if not 0 < len(keys) < PAGE_ROWS:
+                    yield
 
     def lease_exists(self, lease: int) -> bool:
-        """Return whether a lease exists.
-
-        Raises:
-            StorageError: the engine failed.
-        """
+        """Return whether a lease exists. Raises: StorageError."""
         return self.system_get(LEASE, lease_key_prefix(lease)) is not None
 
     # ----- sizes and closing
@@ -694,4 +678,5 @@ class Store:
         """
         if not self._closed:
             self._closed = True
+            self._layers.tombstones.clear()
             self._layers.snapshot.close()

@@ -7,8 +7,11 @@ Rules of this file:
 
 from __future__ import annotations
 
-from revstore.interfaces.backend import Pair
-from revstore.state.mvcc.layers import Layers
+from collections.abc import Iterator
+
+from revstore.interfaces.backend import Backend, Pair
+from revstore.state.mvcc.layers import PAGE_ROWS, Layers
+from revstore.state.mvcc.tables import LEASE_KEY, lease_key_bounds
 
 
 def system_get(layers: Layers, keyspace: str, key: bytes) -> bytes | None:
@@ -33,6 +36,21 @@ def system_scan(
         return pairs
     merged = {**dict(pairs), **merged}
     return sorted((key, value) for key, value in merged.items() if value is not None)
+
+
+def lease_key_pages(
+    layers: Layers, backend: Backend, lease: int
+) -> Iterator[list[bytes]]:
+    """Yield the keys that a lease has when the first page is read, unsorted."""
+    lo, hi = lease_key_bounds(lease)
+    changes = system_changes(layers, LEASE_KEY, lo, hi)
+    # Open a new read view. It may include a flush that has just ended, whose changes
+    # are also in ``changes``.
+    with backend.snapshot() as snapshot:
+        for pairs in snapshot.scan(LEASE_KEY, lo, hi, chunk=2 * PAGE_ROWS):
+            yield [key[8:] for key, _ in pairs if key not in changes]
+    if added := [key[8:] for key, value in changes.items() if value is not None]:
+        yield sorted(added)
 
 
 def system_changes(

@@ -115,7 +115,7 @@ class LogLoader:
         overlay = self._layers.active
         records = overlay.records
         keys = [key_of(row) for _, row in rows]
-        beneath = self._layers.below_many(keys)
+        beneath = self._layers.prepare_puts(keys)
         for key, (row_key, row) in zip(keys, rows, strict=True):
             if row_key <= self._last or len(row_key) not in (17, 18):
                 raise CorruptionError(

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable
 
 from revstore import errors
 from revstore.state.mvcc.layers import PAGE_ROWS, Layers, Page
+from revstore.state.mvcc.records import key_of
+from revstore.types import Event
 
 
 class View:
@@ -48,6 +51,41 @@ class View:
     def back_to(self, revision: int) -> View:
         """Return a view at an older revision."""
         return View(self._layers, lambda: revision, self.page_rows)
+
+
+class MidTxnView(View):
+    """The state in the middle of a write transaction; stays valid after the commit."""
+
+    __slots__ = ("_changes", "_keys", "_tombstones")
+
+    def __init__(self, layers: Layers, revision: int, events: list[Event]) -> None:
+        """``events`` are the changes that the transaction has made so far."""
+        super().__init__(layers, lambda: revision - 1)
+        self._changes = {e.key: None if e.deleted else e.kv for e in events}
+        self._keys = sorted(self._changes)
+        self._tombstones = [t for t in layers.tombstones if t.revision == revision]
+
+    def get(self, key: bytes) -> bytes | None:
+        rows, _ = self.page(key, key + b"\x00")
+        return rows[0] if rows else None
+
+    def page(self, lo: bytes, hi: bytes | None, limit: int = 0) -> Page:
+        rows, resume = super().page(lo, hi, limit)
+        for tombstone in self._tombstones:
+            rows = [row for row in rows if not tombstone.hides(row)]
+        keys, end = self._keys, resume or hi
+        last = len(keys) if end is None else bisect_left(keys, end)
+        if changed := keys[bisect_left(keys, lo) : last]:
+            merged: dict[bytes, bytes | None] = {key_of(row): row for row in rows}
+            merged.update((key, self._changes[key]) for key in changed)
+            rows = [row for _, row in sorted(merged.items()) if row is not None]
+        if 0 < limit < len(rows):
+            return rows[:limit], key_of(rows[limit])
+        return rows, resume
+
+    def count_some(self, lo: bytes, hi: bytes | None) -> tuple[int, bytes | None]:
+        rows, resume = self.page(lo, hi)
+        return len(rows), resume
 
 
 class ReadTxn:

@@ -21,8 +21,9 @@ from revstore.common.steps import Steps, finish
 from revstore.errors import CorruptionError
 from revstore.proto.varint import varint
 from revstore.state.mvcc.changes import INDEX_EVERY
+from revstore.state.mvcc.history import BLOCK_ROWS
 from revstore.state.mvcc.layers import MISSING, PAGE_ROWS, Layers
-from revstore.state.mvcc.query import bounds
+from revstore.state.mvcc.query import bounds, contains
 from revstore.state.mvcc.ranges import Take
 from revstore.state.mvcc.records import (
     FIELDS,
@@ -31,10 +32,11 @@ from revstore.state.mvcc.records import (
     VALUE_HEAD,
     encode_kv,
     fields_at,
-    key_of,
     key_tag,
     lease_at,
+    lease_of,
     next_version,
+    split_row,
     value_tag,
 )
 from revstore.state.mvcc.tables import (
@@ -43,7 +45,8 @@ from revstore.state.mvcc.tables import (
     lease_key_prefix,
     log_key,
 )
-from revstore.state.mvcc.view import View, check_revision
+from revstore.state.mvcc.tombstones import Matches, Pages, RangeTombstone
+from revstore.state.mvcc.view import MidTxnView, View, check_revision
 from revstore.types import Event
 
 if TYPE_CHECKING:
@@ -53,6 +56,8 @@ INDEX_MASK = INDEX_EVERY - 1
 
 _PREV_BYTES_MAX = 1 << 20
 """Maximum size of replaced rows that a range deletion keeps in its events."""
+_TOMBSTONES_MAX = 16
+"""Maximum number of range tombstones, because reads check each row against all."""
 
 Put = tuple[bytes, bytes, int]
 """Key, value and lease."""
@@ -112,6 +117,11 @@ class WriteTxn:
         """View of the store with the transaction's own changes."""
         return View(self._layers, lambda: None)
 
+    def freeze(self) -> View:
+        """Return a view like ``view`` that later changes do not affect."""
+        events = self._layers.active.events[self._start :]
+        return MidTxnView(self._layers, self.revision, events)
+
     @property
     def head(self) -> int:
         """The store's revision; the transaction's own once it has changed something."""
@@ -145,7 +155,7 @@ class WriteTxn:
         overlay = layers.active
         records, events = overlay.records, overlay.events
         revision, main, zero = self.revision, self._main, self._zero
-        beneath = layers.below_many([item[0] for item in items])
+        beneath = layers.prepare_puts([item[0] for item in items])
         before: list[bytes | None] = []
         for key, value, lease in items:
             prev = records.get(key, MISSING)
@@ -287,6 +297,63 @@ class WriteTxn:
                 yield
         return count
 
+    def maybe_hide_range(self, key: bytes, end: bytes) -> View | None:
+        """Delete a large range with a range tombstone, and return the view before.
+
+        Returns None, without a change, if the caller must use ``delete``. The
+        transaction must not put keys in the range. Raises: StorageError.
+        """
+        layers, before = self._layers, self.revision - 1
+        span = bounds(key, end)
+        if span is None or not self._may_hide():
+            return None
+        lo, hi = span
+        rows, resume = layers.page(lo, hi, None, PAGE_ROWS)
+        # Without a live row it is unknown whether the deletion creates a revision.
+        if not rows or resume is None:
+            return None
+
+        def pages(position: bytes | None) -> Pages:
+            while position is not None:
+                rows, position = layers.page(position, hi, before, PAGE_ROWS)
+                yield rows
+
+        view = self.freeze()
+        self._hide(lambda key, _: contains(lo, hi, key), pages(lo))
+        return view
+
+    def delete_lease_keys(self, lease: int) -> Steps[None]:
+        """Delete the keys of a lease, as the only change. Raises: StorageError."""
+        layers, before = self._layers, self.revision - 1
+        keys: list[bytes] = []
+        reading = self._store.read_lease_keys(lease, keys.extend)
+
+        def pages() -> Pages:
+            for _ in reading:
+                yield []
+            keys.sort()
+            for first in range(0, len(keys), BLOCK_ROWS):
+                part = keys[first : first + BLOCK_ROWS]
+                yield [row for key in part if (row := layers.get_at(key, before))]
+
+        for _ in reading:
+            if len(keys) >= PAGE_ROWS and self._may_hide():
+                self._hide(lambda _, row: lease_of(row) == lease, pages())
+                return
+        for key in sorted(keys):
+            yield from self.delete(key, b"", None)
+            if self.pause_due():
+                yield
+
+    def _may_hide(self) -> bool:
+        has_room = len(self._layers.tombstones) < _TOMBSTONES_MAX
+        return has_room and self._store.uses_range_tombstones
+
+    def _hide(self, matches: Matches, pages: Pages) -> None:
+        tombstone = RangeTombstone(self._layers.active, self.revision, matches, pages)
+        self._layers.tombstones.append(tombstone)
+        self.changed = True
+
     def _delete_rows(self, rows: list[bytes], keep: bool) -> None:
         if not rows:
             return
@@ -294,19 +361,13 @@ class WriteTxn:
         records, events, preds = overlay.records, overlay.events, overlay.preds
         revision, main = self.revision, self._main
         for row in rows:
-            start = fields_at(row)
-            match = FIELDS(row, start)
-            if match is None:
-                raise CorruptionError(f"a current row is damaged: {row[:80]!r}")
-            pred = match[2]
-            key = row[2:start] if start < 130 else key_of(row)
+            key, tombstone, pred, lease = split_row(row)
             prev: bytes | None = row
             superseded = pred == main
             if superseded:
                 prev, pred = self._supersede(key)
             if key not in records:
                 overlay.new_keys.append(key)
-            lease = lease_at(row, match.end())
             if lease:
                 self._move_lease(key, lease, 0)
             records[key] = None
@@ -315,12 +376,10 @@ class WriteTxn:
             else:
                 prev = None
                 overlay.unkept.append(len(events))
-            # A tombstone is a row that ends after the key.
-            tombstone = row[:start]
             sub = len(events) - self._zero
             events.append(Event(revision, sub, key, tombstone, True, prev))
             preds.append(pred)
-            overlay.size += start
+            overlay.size += len(tombstone)
         self._deletes = self.changed = True
 
     def commit(self) -> int:
@@ -347,6 +406,8 @@ class WriteTxn:
         overlay = layers.active
         undone = overlay.events[self._start :]
         overlay.forget_from(self._start)
+        while layers.tombstones and layers.tombstones[-1].revision == self.revision:
+            layers.tombstones.pop()
         for event in undone:
             overlay.records[event.key] = layers.get_at(event.key, self._store.revision)
         self.changed = False

@@ -14,6 +14,7 @@ from collections import OrderedDict
 from collections.abc import Sequence
 from itertools import islice
 
+from revstore.common.steps import Steps
 from revstore.errors import InvariantViolation
 from revstore.state.watch.encode import Batch
 from revstore.state.watch.watcher import DELETES, PUTS, Spec, Watcher
@@ -50,10 +51,11 @@ class Waiting:
         """Return watchers whose next revision is in [first, last], those at ``first``
         first.
 
-        They stay in the queue, with ``first`` at its end. Raises: KeyError: no watcher
-        is at ``first``.
+        They stay in the queue, with ``first`` at its end.
         """
         by_revision = self._by_revision
+        if first not in by_revision:
+            return []
         by_revision.move_to_end(first)
         chosen = list(islice(by_revision[first], count_max))
         if last > first and len(chosen) < count_max:
@@ -80,8 +82,14 @@ class Chunk:
         self.next_revision = next_revision
         self.batch = batch
         self._by_key: dict[bytes, list[int]] = {}
-        for position, event in enumerate(batch.events):
+        self._keys: list[bytes] = []
+
+    def index(self, step_events: int) -> Steps[None]:
+        """Index the events by key, which ``positions`` requires."""
+        for position, event in enumerate(self.batch.events):
             self._by_key.setdefault(event.key, []).append(position)
+            if position and not position % step_events:
+                yield
         self._keys = sorted(self._by_key)
 
     def positions(self, spec: Spec, next_revision: int) -> Sequence[int]:

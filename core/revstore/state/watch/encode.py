@@ -9,7 +9,9 @@ Rules of this file:
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
+from itertools import accumulate
 from typing import NamedTuple, Protocol
 
 from revstore import errors
@@ -170,28 +172,22 @@ class Batch:
         encode = self.with_previous if previous else self.plain
         fields = [encode(position) for position in positions]
         revisions = self.revisions
-        body = b"".join(fields)
-        if len(body) < (min(piece_bytes, fragment_bytes) if fragment else piece_bytes):
-            return [Piece(revisions[positions[0]], body)] if fields else []
+        if sum(map(len, fields)) < min(piece_bytes, fragment_bytes):
+            return [Piece(revisions[positions[0]], b"".join(fields))] if fields else []
+        offsets = list(accumulate(map(len, fields), initial=0))
         pieces = []
-        start, size = 0, 0
-        for number, field in enumerate(fields):
-            revision = revisions[positions[number]]
-            if size >= piece_bytes and revision != revisions[positions[number - 1]]:
-                pieces.append((revisions[positions[start]], fields[start:number], size))
-                start, size = number, 0
-            size += len(field)
-        pieces.append((revisions[positions[start]], fields[start:], size))
-        return [
-            Piece(
-                first,
-                b"".join(part),
-                _fragments(part, fragment_bytes)
-                if fragment and total >= fragment_bytes and len(part) > 1
-                else (),
-            )
-            for first, part, total in pieces
-        ]
+        start = 0
+        while start < len(fields):
+            full = bisect_left(offsets, offsets[start] + piece_bytes, start + 1)
+            last = revisions[positions[min(full, len(fields)) - 1]]
+            end = bisect_right(positions, last, key=revisions.__getitem__)
+            part = fields[start:end]
+            body = b"".join(part)
+            splits = fragment and len(body) >= fragment_bytes and len(part) > 1
+            fragments = _fragments(part, fragment_bytes) if splits else ()
+            pieces.append(Piece(revisions[positions[start]], body, fragments))
+            start = end
+        return pieces
 
 
 def _changes_before(events: Sequence[Event]) -> list[int]:

@@ -10,7 +10,7 @@ Rules of this file:
 2. No events are buffered for a blocked stream. Its watchers only keep their next
    revision, and read history later.
 3. ``notify`` does work only for live watchers. ``step`` does a bounded amount of work
-   for those that are behind.
+   for those that are behind, and for batches that are too large for ``notify``.
 4. Progress up to a revision is reported only if all events up to it were sent.
 """
 
@@ -24,6 +24,7 @@ from typing import Protocol
 
 import msgspec
 
+from revstore.common.steps import Steps, advance, finish
 from revstore.interfaces.ports import Clock
 from revstore.state.watch.catchup import Chunk, Waiting
 from revstore.state.watch.encode import FRAGMENT, NO_WATCH_ID, Batch, Piece
@@ -52,13 +53,18 @@ class History(Protocol):
         """Older revisions may be compacted; -1 if there was no compaction."""
         ...
 
+    @property
+    def history_revision(self) -> int:
+        """The newest revision up to which all events exist."""
+        ...
+
     def get(self, key: bytes, revision: int = 0) -> bytes | None:
         """Return the pair at a revision. Raises: ApiError COMPACTED."""
         ...
 
-    def events(
+    def read_events(
         self, first_revision: int, limit_revisions: int, limit_bytes: int
-    ) -> tuple[list[Event], int]:
+    ) -> Steps[tuple[list[Event], int]]:
         """Return the events of whole revisions, and the revision to continue from."""
         ...
 
@@ -79,6 +85,10 @@ class WatchOptions(msgspec.Struct, frozen=True, kw_only=True):
     chunk_bytes: int = 1 << 20
     chunk_watchers: int = 512
     """Number of watchers that one step serves."""
+    step_events: int = 2048
+    """Number of events that one step matches or encodes."""
+    queued_events_max: int = 200_000
+    """Number of events that may wait while a large batch is delivered in steps."""
 
 
 class WatchHub:
@@ -102,6 +112,12 @@ class WatchHub:
         self._future: dict[int, dict[Watcher, None]] = {}
         self._future_starts: list[int] = []
         self._chunk: Chunk | None = None
+        self._catching_up: Steps[None] | None = None
+        self._delivery: Steps[None] | None = None
+        """Delivers a large batch, and then the events of ``_queued``."""
+        self._queued: list[Event] = []
+        self._received = 0
+        """The newest revision that ``notify`` has accepted."""
         self._progress: dict[WatchStream, None] = {}
         self._notify_due: list[tuple[float, int, WatchStream]] = []
         self._notify_streams: set[WatchStream] = set()
@@ -152,22 +168,64 @@ class WatchHub:
         """
         if self._watchers == 0 or not events:
             return
-        if events[0].revision <= self._head:
-            known = bisect_left(events, self._head + 1, key=lambda one: one.revision)
-            events = events[known:]
+        last = self._head if self._delivery is None else self._received
+        if events[0].revision <= last:
+            events = events[bisect_left(events, last + 1, key=lambda e: e.revision) :]
             if not events:
                 return
-        if events[0].revision > self._head + 1:
+        if events[0].revision > last + 1:
             # Events are missing, for example after a snapshot was installed.
             self.resync()
             return
+        self._received = events[-1].revision
+        if self._delivery is not None:
+            self._queued += events
+            if len(self._queued) > self._options.queued_events_max:
+                finish(self._delivery)
+            return
+        if self._live and len(events) > self._options.step_events:
+            self._delivery = self._deliver_in_steps(events)
+            self._wake()
+            return
+        self._head = self._received
+        hits = self._live.match(events) if self._live else None
+        if hits:
+            batch = Batch(events, self._store)
+            for selection, positions in hits.items():
+                self._deliver(selection, positions, batch)
+        self._on_delivered()
+
+    def _deliver_in_steps(self, events: Sequence[Event]) -> Steps[None]:
+        """Deliver a large batch. Watchers that become live meanwhile start after it."""
+        batch, size = Batch(events, self._store), self._options.step_events
+        hits: dict[Selection, list[int]] = {}
+        for first in range(0, len(events), size):
+            part = self._live.match(events[first : first + size], first)
+            for selection, positions in part.items():
+                hits.setdefault(selection, []).extend(positions)
+            yield
+        for selection, positions in hits.items():
+            yield from self._encode_ahead(batch, positions, selection.spec)
+        # In a single step, because ``_head`` is the position of all live watchers.
         self._head = events[-1].revision
-        if self._live:
-            hits = self._live.match(events)
-            if hits:
-                batch = Batch(events, self._store)
-                for selection, positions in hits.items():
-                    self._deliver(selection, positions, batch)
+        for selection, positions in hits.items():
+            self._deliver(selection, positions, batch)
+        queued, self._queued, self._delivery = self._queued, [], None
+        self._on_delivered()
+        self.notify(queued)
+
+    def _encode_ahead(
+        self, batch: Batch, positions: Sequence[int], spec: Spec
+    ) -> Steps[None]:
+        """Fill the batch's cache of encoded events, if there are many."""
+        size = self._options.step_events
+        encode = batch.with_previous if spec.previous else batch.plain
+        for end in range(size, len(positions), size):
+            for position in positions[end - size : end]:
+                encode(position)
+            yield
+
+    def _on_delivered(self) -> None:
         if self._future_starts:
             self._start_future()
         if self._progress:
@@ -239,6 +297,7 @@ class WatchHub:
         """Add a new watcher; start revision 0 means only new events."""
         if self._watchers == 0:
             self._head = self._store.revision
+            self._delivery, self._queued = None, []
         self._watchers += 1
         stream = watcher.stream
         stream.watchers[watcher.watch_id] = watcher
@@ -351,7 +410,8 @@ class WatchHub:
         """
         if store is not None:
             self._store = store
-        self._chunk = None
+        self._chunk = self._catching_up = self._delivery = None
+        self._queued = []
         for watcher in self._live.watchers():
             self._leave(watcher)
             watcher.next_revision = max(watcher.next_revision, self._head + 1)
@@ -371,15 +431,19 @@ class WatchHub:
 
         Raises: StorageError.
         """
+        if self._delivery is not None:
+            advance(self._delivery)
         if self._behind:
-            self._catch_up()
-            if not self._behind:
-                self._chunk = None
+            steps = self._catching_up or self._catch_up()
+            self._catching_up = steps if advance(steps) else None
+        if not self._behind:
+            self._chunk = self._catching_up = None
         if self._progress:
             self._report_progress()
-        return bool(self._behind)
+        return bool(self._behind) or self._delivery is not None
 
-    def _catch_up(self) -> None:
+    def _catch_up(self) -> Steps[None]:
+        """Serve the watchers whose turn it is; only a large chunk takes several steps."""
         store, options = self._store, self._options
         first = self._behind.first()
         if first < store.compact_revision:
@@ -387,21 +451,22 @@ class WatchHub:
                 self.drop(watcher)
                 watcher.stream.send_compacted(watcher)
             return
-        chunk = self._read(first)
-        head = store.revision
+        if first > store.history_revision:
+            return
+        chunk = yield from self._read(first)
         shared: dict[tuple[Spec, int], list[Piece]] = {}
         last = chunk.next_revision - 1
         for watcher in self._behind.turn(first, last, options.chunk_watchers):
-            # Sending to another watcher may have canceled this one.
-            if watcher.place is not Place.BEHIND:
-                continue
             wanted = (watcher.spec, watcher.next_revision)
             pieces = shared.get(wanted)
             if pieces is None:
-                pieces = shared[wanted] = self._pieces(
-                    chunk.batch, chunk.positions(*wanted), watcher.spec
-                )
-            if self._push(watcher, pieces, head):
+                batch, positions = chunk.batch, chunk.positions(*wanted)
+                yield from self._encode_ahead(batch, positions, watcher.spec)
+                pieces = shared[wanted] = self._pieces(batch, positions, watcher.spec)
+            # It may have been canceled meanwhile, or while sending to another watcher.
+            if watcher.place is not Place.BEHIND:
+                continue
+            if self._push(watcher, pieces, store.revision):
                 self._leave(watcher)
                 watcher.next_revision = chunk.next_revision
                 if chunk.next_revision > store.revision:
@@ -409,7 +474,7 @@ class WatchHub:
                 else:
                     self._go_behind(watcher)
 
-    def _read(self, first: int) -> Chunk:
+    def _read(self, first: int) -> Steps[Chunk]:
         """Read history from ``first`` on, or return the last chunk if it has that."""
         chunk = self._chunk
         floor = self._store.compact_revision
@@ -419,10 +484,11 @@ class WatchHub:
             or chunk.batch.floor != floor
         ):
             options = self._options
-            events, following = self._store.events(
+            events, following = yield from self._store.read_events(
                 first, options.chunk_revisions, options.chunk_bytes
             )
             chunk = Chunk(first, following, Batch(events, self._store, floor))
+            yield from chunk.index(options.step_events)
             self._chunk = chunk
         return chunk
 

@@ -177,12 +177,14 @@ class Selections:
         if not same_key:
             del self._by_key[spec.key]
 
-    def match(self, events: Sequence[Event]) -> dict[Selection, list[int]]:
-        """Match events to selections; return the events' positions, ascending."""
+    def match(
+        self, events: Sequence[Event], first: int = 0
+    ) -> dict[Selection, list[int]]:
+        """Match events to selections; return their positions, counted from ``first``."""
         hits: dict[Selection, list[int]] = {}
         by_key = self._by_key
         by_range = self._by_range if self._by_range else None
-        for position, event in enumerate(events):
+        for position, event in enumerate(events, first):
             kind = DELETES if event.deleted else PUTS
             for selection in by_key.get(event.key, ()):
                 if selection.spec.kinds & kind:

@@ -1,0 +1,71 @@
+"""Responses of writes whose long reads run after the write was applied.
+
+Later writes wait for the changes of a request, but not for its response. Ranges in a
+transaction, and the number and rows of deleted keys, can be read afterwards from a view
+that does not change. Members that do not send the response skip these reads.
+"""
+
+from __future__ import annotations
+
+from typing import cast
+
+import msgspec
+
+from revstore.common.steps import Steps
+from revstore.proto.varint import varint
+from revstore.state.mvcc.store import Store
+from revstore.types import ApplyResult
+
+Parts = list[bytes | Steps[list[bytes]]]
+"""A serialized message in parts, some of which may still have to be read."""
+
+
+class DeferredResult(msgspec.Struct, frozen=True):
+    """The result of an applied request; run or close its steps."""
+
+    steps: Steps[ApplyResult]
+
+
+Applied = ApplyResult | DeferredResult
+
+
+def result_of(store: Store, revision: int, parts: Parts) -> Applied:
+    """Return the result of a committed transaction, given the body of its response."""
+    if (complete := _if_complete(parts)) is not None:
+        return ApplyResult(revision, b"".join(complete))
+
+    def read() -> Steps[ApplyResult]:
+        return ApplyResult(revision, b"".join((yield from _read(parts))))
+
+    # ``Store.read`` protects the views from compaction.
+    return DeferredResult(store.read(lambda _: read()))
+
+
+def field(number: int, parts: list[bytes]) -> list[bytes]:
+    """Encode a message, given in parts, as a field."""
+    return [b"%c%b" % (number << 3 | 2, varint(sum(map(len, parts)))), *parts]
+
+
+def deferred_field(number: int, parts: Parts) -> Parts:
+    """Like ``field``, for a message whose length may not be known yet."""
+    if (complete := _if_complete(parts)) is not None:
+        return [*field(number, complete)]
+
+    def read() -> Steps[list[bytes]]:
+        return field(number, (yield from _read(parts)))
+
+    return [read()]
+
+
+def _if_complete(parts: Parts) -> list[bytes] | None:
+    for part in parts:
+        if type(part) is not bytes:
+            return None
+    return cast("list[bytes]", parts)
+
+
+def _read(parts: Parts) -> Steps[list[bytes]]:
+    complete: list[bytes] = []
+    for part in parts:
+        complete += [part] if isinstance(part, bytes) else (yield from part)
+    return complete

@@ -1,0 +1,82 @@
+"""Range tombstones: large deletions whose events are created in the background.
+
+A deletion has one event per key, and creating 100,000 events takes a third of a second.
+Later writes do not wait for that. A range tombstone hides the deleted rows at once, as
+in an LSM tree, and ``expand`` replaces it by events, page by page.
+
+Invariants:
+
+1. Range tombstones exist only in memory. No flush starts while there is one, so after a
+   crash the deletion is applied again from the write-ahead log.
+2. History is complete only before the revision of the oldest range tombstone.
+3. They are expanded in order, and never while a transaction is open. Afterwards the
+   overlay has the same changes as if each key had been deleted immediately.
+4. The transaction of a range tombstone changes no key twice.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+
+from revstore.state.mvcc.overlay import Overlay
+from revstore.state.mvcc.records import key_of, lease_of, mod_of, split_row
+from revstore.state.mvcc.tables import LEASE_KEY, lease_key_prefix
+from revstore.types import Event
+
+Matches = Callable[[bytes, bytes], bool]
+"""Returns whether a deletion includes a key with this row."""
+Pages = Generator[list[bytes], None, None]
+"""The matching rows of the revision before the deletion, in key order."""
+
+
+class RangeTombstone:
+    """A deletion in the active overlay; see the invariants above."""
+
+    def __init__(
+        self, overlay: Overlay, revision: int, matches: Matches, pages: Pages
+    ) -> None:
+        self.revision = revision
+        self.position = len(overlay.events)
+        """Position in the overlay at which the events belong."""
+        self._overlay = overlay
+        self._matches = matches
+        self._pages = pages
+        self._events: list[Event] = []
+        self._preds: list[bytes] = []
+
+    def hides(self, row: bytes) -> bool:
+        """Return whether a row is deleted, from this revision on."""
+        key = key_of(row)
+        return self._matches(key, row) and mod_of(row, key) < self.revision
+
+    def expand(self) -> int | None:
+        """Process one page. After the last one, insert the events into the overlay and
+        return their number. Raises: StorageError."""
+        overlay, revision, events = self._overlay, self.revision, self._events
+        rows = next(self._pages, None)
+        if rows is None:
+            overlay.insert_deletions(self.position, events, self._preds)
+            return len(events)
+        first_sub = self.position - overlay.position_of(revision)
+        for row in rows:
+            key, tombstone, pred, _ = split_row(row)
+            event = Event(revision, first_sub + len(events), key, tombstone, True)
+            # The transaction may have deleted overlapping ranges.
+            if not overlay.maybe_index(event):
+                continue
+            events.append(event)
+            self._preds.append(pred)
+            overlay.size += len(tombstone)
+            # Otherwise the key was put again after the deletion.
+            if overlay.records.get(key, row) == row:
+                remove_row(overlay, key, row)
+        return None
+
+
+def remove_row(overlay: Overlay, key: bytes, row: bytes) -> None:
+    """Remove a hidden row from the current state, and from its lease."""
+    if key not in overlay.records:
+        overlay.new_keys.append(key)
+    overlay.records[key] = None
+    if lease := lease_of(row):
+        overlay.system.setdefault(LEASE_KEY, {})[lease_key_prefix(lease) + key] = None

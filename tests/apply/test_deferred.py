@@ -1,0 +1,192 @@
+"""Range tombstones and deferred results change nothing that a client can observe.
+
+Two members apply the same random requests. One finishes each request immediately. The
+other postpones as much as it can, and continues at random times.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from random import Random
+from typing import Any
+
+import pytest
+from tests.api.member import FakeMember
+from tests.mvcc.generate import KEYS, Generator
+from tests.support.applying import hash_all
+from tests.support.clock import ManualClock
+from tests.watch.support import Sink
+
+from revstore.common.steps import Steps, advance
+from revstore.proto import rpc_pb2
+from revstore.requests import Tag
+from revstore.state.apply import kv, txn
+from revstore.state.apply.dispatch import Unfinished
+from revstore.state.apply.responses import DeferredResult
+from revstore.state.mvcc import layers, store, system, write
+from revstore.state.mvcc.flush import FlushJob
+from revstore.state.mvcc.hash_steps import hash_kv
+from revstore.state.watch.hub import WatchHub, WatchOptions
+
+LEASES = (7, -3)
+
+
+class Pair:
+    """The two members."""
+
+    def __init__(self, seed: int) -> None:
+        self.random = Random(seed)
+        self.requests = Generator(self.random)
+        self.eager, self.lazy = FakeMember(), FakeMember()
+        self.lazy.store.uses_range_tombstones = True
+        options = WatchOptions(step_events=2, queued_events_max=40)
+        self.hub = WatchHub(self.lazy.store, ManualClock(), options)
+        self.checks: list[Steps[None]] = []
+        self.sinks: list[tuple[Sink, Sink]] = []
+        self.flush: FlushJob | None = None
+        self.counts: Counter[str] = Counter()
+
+    def apply(self, tag: Tag, request: Any) -> None:
+        machine = self.lazy.machine
+        outcome = machine.begin(tag, request, None)
+        while isinstance(outcome, Unfinished):
+            self.random.choice([self.read, self.resume])()
+            outcome = machine.resume(outcome)
+        expected = self.eager.machine.apply(tag, request, None)
+        if isinstance(outcome, DeferredResult):
+            self.counts["deferred"] += 1
+            self.expect(outcome.steps, expected)
+        else:
+            assert outcome == expected, request
+        self.counts["overtaken"] += self.lazy.store.expanding
+        self.eager.hub.notify(self.eager.store.drain_events())
+        self.hub.notify(self.lazy.store.drain_events())
+
+    def expect(self, steps: Steps[Any], expected: object) -> None:
+        def check() -> Steps[None]:
+            assert (yield from steps) == expected
+
+        self.checks.append(check())
+
+    def write(self) -> None:
+        requests, head = self.requests, self.eager.store.revision
+        lease = self.random.choice(LEASES)
+        leased = requests.puts()
+        for op in leased.success:
+            op.request_put.lease = lease
+        wide = requests.delete()
+        wide.range_end = b"\0"
+        # Not validated, like some transactions that etcd logs.
+        mixed = requests.any_txn(head)
+        for _ in range(2):
+            at = self.random.randint(0, len(mixed.success))
+            mixed.success.insert(at, rpc_pb2.RequestOp(request_delete_range=wide))
+            wide.key = requests.key()
+        choices: list[tuple[Tag, Any]] = [
+            (Tag.PUT, requests.put()),
+            (Tag.DELETE_RANGE, wide),
+            (Tag.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease)),
+            *[(Tag.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=lease, TTL=9))] * 2,
+            *[(Tag.TXN, t) for t in (leased, leased, mixed, requests.txn(head))],
+            (Tag.TXN, requests.puts()),
+        ]
+        self.apply(*self.random.choice(choices))
+
+    def compact(self) -> None:
+        request = rpc_pb2.CompactionRequest(revision=self.eager.store.revision)
+        self.apply(Tag.COMPACTION, request)
+
+    def revision(self) -> int:
+        store = self.eager.store
+        oldest = max(1, store.compact_revision, store.revision - 8)
+        return self.random.choice([0, self.random.randint(oldest, store.revision)])
+
+    def read(self) -> None:
+        eager, lazy, revision = self.eager.store, self.lazy.store, self.revision()
+        request = self.requests.range(revision)
+        assert kv.apply_range(lazy, request) == kv.apply_range(eager, request)
+        for key in KEYS:
+            assert lazy.get(key, revision) == eager.get(key, revision)
+        for lease in LEASES:
+            assert lazy.lease_keys(lease) == eager.lease_keys(lease)
+
+    def observe(self) -> None:
+        """Start a hash and a watch."""
+        revision = self.revision()
+        job = self.lazy.store.hash_kv_job(revision)
+        self.expect(hash_kv(job), self.eager.store.hash_kv(revision))
+        create = rpc_pb2.WatchCreateRequest(
+            key=self.requests.key(),
+            range_end=b"\0",
+            start_revision=revision,
+            prev_kv=self.random.random() < 0.5,
+        )
+        self.sinks.append((Sink(), Sink()))
+        for hub, sink in zip((self.eager.hub, self.hub), self.sinks[-1], strict=True):
+            hub.open_stream(sink).create(create)
+
+    def resume(self) -> bool:
+        """Run one step of all postponed work; return True if there is more."""
+        store = self.lazy.store
+        store.expand_step()
+        store.compaction_step()
+        self.hub.notify(store.drain_events())
+        self.checks = [
+            check
+            for check in self.checks
+            if self.random.random() < 0.8 or advance(check)
+        ]
+        return any(
+            [self.hub.step(), self.eager.hub.step(), store.expanding, self.checks]
+        )
+
+    def begin_or_end_flush(self) -> None:
+        job, self.flush = self.flush, None
+        if job is None:
+            self.flush = self.lazy.store.begin_flush()
+        else:
+            job.run()
+            self.lazy.store.end_flush(job)
+
+    def finish(self) -> None:
+        while self.resume():
+            pass
+        if self.flush:
+            self.begin_or_end_flush()
+        for store in (self.eager.store, self.lazy.store):
+            while store.compaction_pending():
+                store.flush()
+                store.compaction_step()
+
+
+@pytest.fixture(params=range(12))
+def pair(
+    request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Pair]:
+    """Yield two members for which a few keys are many; the parameter is the seed."""
+    for module in (layers, store, system, write):
+        monkeypatch.setattr(module, "PAGE_ROWS", 2)
+    monkeypatch.setattr(write, "BLOCK_ROWS", 2)
+    monkeypatch.setattr(write, "INDEX_MASK", 1)
+    monkeypatch.setattr(txn, "ROWS_MANY", 2)
+    pair = Pair(request.param)
+    yield pair
+    pair.eager.close()
+    pair.lazy.close()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("compacts", [False, True])
+def test_postponed_work_has_the_same_results(pair: Pair, compacts: bool) -> None:
+    """Responses, reads, hashes, watch events and all stored rows are equal."""
+    rare = pair.compact if compacts else pair.observe
+    actions = [pair.write, pair.resume, pair.read, pair.begin_or_end_flush, rare]
+    for action in pair.random.choices(actions, [30, 30, 15, 10, 2], k=800):
+        action()
+    pair.finish()
+    assert hash_all(pair.lazy.store) == hash_all(pair.eager.store)
+    for sinks in pair.sinks:
+        expected, actual = ([e for r in s.take() for e in r.events] for s in sinks)
+        assert actual == expected
+    assert min(pair.counts["deferred"], pair.counts["overtaken"]) > 5
