@@ -1,1 +1,1 @@
-"""The backend "lmdb": a B+tree."""
+"""The "lmdb" backend: a B+tree."""

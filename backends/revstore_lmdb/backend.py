@@ -1,6 +1,6 @@
 """The LMDB backend: one environment, with two databases per keyspace.
 
-Rules of this file:
+Invariants:
 
 1. Data is never written with ``sync=False``. LMDB would reuse pages that the last
    durable meta page still refers to, and a power failure could then destroy both
@@ -9,7 +9,7 @@ Rules of this file:
    complete, possibly older commit (ORDERED). SYNC adds a sync of the meta page.
 2. A write transaction begins and ends within one call, on one thread.
 3. A failed write is not retried; it poisons the backend (B-11). A full map is not a
-   failure: nothing was written, so the map is enlarged and the batch is repeated.
+   failure: nothing was written, so the map is enlarged and the batch is retried.
 4. No other process has the directory open (``DirectoryLock``). So while ``_growing`` is
    held and no write is running, the data cannot change.
 """
@@ -68,7 +68,7 @@ COPY_PREFIX = "copy-"
 MAP_BYTES_MIN = 1 << 20
 BUSY_POLL_S = 0.0002
 LARGE_BATCH_ROWS = 1000
-"""Number of changed rows from which a batch is followed by ``_release_pages``."""
+"""Batches that change at least this many rows trigger ``_release_pages``."""
 CLOSED = "the lmdb backend is closed"
 
 
@@ -149,7 +149,7 @@ class LmdbBackend(Backend):
                 if self._rewrite is not None:
                     self._rewrite.note(batch)
                 changes = batch.keyspaces.values()
-                rows = sum(len(one.puts) + len(one.deletes) for one in changes)
+                rows = sum(len(part.puts) + len(part.deletes) for part in changes)
                 if rows >= LARGE_BATCH_ROWS:
                     self._release_pages()
                 if durability >= Durability.SYNC:
@@ -180,7 +180,7 @@ class LmdbBackend(Backend):
         """
         layers = next(iter(self._spaces.values())).layers
         with suppress(lmdb.MapFullError), self._env.begin(write=True) as txn:
-            # LMDB skips a commit without changes, so write a row as it is.
+            # LMDB skips empty commits, so rewrite a row with its current value.
             txn.put(NEXT_ID_ROW, txn.get(NEXT_ID_ROW, FIRST_LAYER, layers), db=layers)
 
     def sync(self) -> None:
@@ -196,7 +196,7 @@ class LmdbBackend(Backend):
         reason = explain(exc, self._directory)
         self._poison = (
             f"{what} to {self._directory} failed ({reason}); close and open the backend "
-            "after mending the cause"
+            "after fixing the cause"
         )
         return StorageError(self._poison)
 
@@ -207,50 +207,50 @@ class LmdbBackend(Backend):
         return self._map_bytes
 
     def _grow(self) -> None:
-        """Enlarge the map, while open read views keep their data.
+        """Enlarge the map without invalidating open read views.
 
-        LMDB requires that there are no read transactions during this. Those that read
-        the newest commit are simply restarted: no write can happen in between. Older
-        ones are moved to a copy of the data as they see it, which is made before.
+        LMDB allows no read transactions during a resize. Those on the latest commit are
+        simply restarted, since no write can happen in between. Older ones are first
+        moved to a copy of the data they see.
         """
         with self._growing:
             # LMDB unmaps the old map before it maps the new one, so check first.
             _check_address_space(2 * self._map_bytes)
             if self._rewrite is not None:
-                self._rewrite.cancel("the map grew meanwhile; defragment once more")
-            open_here = [one for one in self._open_snapshots() if not one.on_release]
-            _freeze_all(open_here)
+                self._rewrite.cancel("the map grew during the copy; defragment again")
+            attached = [view for view in self._open_snapshots() if not view.on_release]
+            _freeze_all(attached)
             try:
-                self._grow_under(open_here)
+                self._remap(attached)
             finally:
-                # Also after a failure: the readers that wait then continue, or get
+                # Even after a failure, so that blocked readers continue or get
                 # LMDB's error.
-                for one in open_here:
-                    one.thaw()
+                for view in attached:
+                    view.thaw()
 
-    def _grow_under(self, open_here: list[LmdbSnapshot]) -> None:
+    def _remap(self, attached: list[LmdbSnapshot]) -> None:
         newest = self._env.info()["last_txnid"]
         old: dict[int, list[LmdbSnapshot]] = {}
-        for one in open_here:
-            if one.txn.id() != newest:
-                old.setdefault(one.txn.id(), []).append(one)
-        for sharers in old.values():
-            self._move_to_copy(sharers)
-        recent = [one for one in open_here if not one.on_release]
-        for one in recent:
-            one.txn.abort()
+        for view in attached:
+            if view.txn.id() != newest:
+                old.setdefault(view.txn.id(), []).append(view)
+        for views in old.values():
+            self._move_to_copy(views)
+        recent = [view for view in attached if not view.on_release]
+        for view in recent:
+            view.txn.abort()
         self._env.set_mapsize(self._grown_map())
-        for one in recent:
-            one.bind(self._env.begin(), self._spaces)
+        for view in recent:
+            view.bind(self._env.begin(), self._spaces)
 
     def _open_snapshots(self) -> list[LmdbSnapshot]:
-        return [one for one in list(self._snapshots) if not one.closed_reason]
+        return [view for view in list(self._snapshots) if not view.closed_reason]
 
-    def _move_to_copy(self, sharers: list[LmdbSnapshot]) -> None:
+    def _move_to_copy(self, views: list[LmdbSnapshot]) -> None:
         path = self._copy_path()
         path.mkdir()
         try:
-            self._env.copy(str(path), compact=True, txn=sharers[0].txn)
+            self._env.copy(str(path), compact=True, txn=views[0].txn)
         except BaseException:
             # Do not leave a partial copy on a full disk.
             shutil.rmtree(path, ignore_errors=True)
@@ -265,21 +265,21 @@ class LmdbBackend(Backend):
             )
             for name in self._names
         }
-        self._keep_for(sharers, path, copy)
-        for one in sharers:
-            txn_before = one.txn
-            one.bind(copy.begin(), spaces)
-            txn_before.abort()
+        self._keep_for(views, path, copy)
+        for view in views:
+            old_txn = view.txn
+            view.bind(copy.begin(), spaces)
+            old_txn.abort()
 
     def _copy_path(self) -> Path:
         return self._directory / f"{COPY_PREFIX}{next(self._copy_numbers)}"
 
     def _keep_for(
-        self, sharers: list[LmdbSnapshot], path: Path, env: lmdb.Environment
+        self, views: list[LmdbSnapshot], path: Path, env: lmdb.Environment
     ) -> None:
         """Close ``env`` and remove its path when these read views are closed."""
         self._copies[path] = env
-        waiting = len(sharers)
+        waiting = len(views)
 
         def release() -> None:
             nonlocal waiting
@@ -287,9 +287,9 @@ class LmdbBackend(Backend):
             if not waiting:
                 self._drop_copy(path)
 
-        for one in sharers:
-            one.on_release = release
-        if not sharers:
+        for view in views:
+            view.on_release = release
+        if not views:
             self._drop_copy(path)
 
     def _drop_copy(self, path: Path) -> None:
@@ -314,7 +314,7 @@ class LmdbBackend(Backend):
             except lmdb.ReadersFullError as exc:
                 raise StorageError(
                     f"more than {self._options.readers_max} snapshots are open; close "
-                    "some or raise the option readers_max"
+                    "some or raise the readers_max option"
                 ) from exc
             except lmdb.Error as exc:
                 raise StorageError(f"lmdb: {exc}") from exc
@@ -396,7 +396,7 @@ class LmdbBackend(Backend):
                     self._env, self._spaces, self._copy_path(), self._open_copy
                 )
             yield from self._rewrite.steps()
-            self._take_over(self._rewrite)
+            self._switch_to(self._rewrite)
         except (lmdb.Error, OSError) as exc:
             reason = self._closed_reason or explain(exc, self._directory)
             raise StorageError(
@@ -412,23 +412,22 @@ class LmdbBackend(Backend):
         env = open_environment(path, self._map_bytes, self._options, self._names)
         return env, open_databases(env, self._names)
 
-    def _take_over(self, rewrite: Rewrite) -> None:
+    def _switch_to(self, rewrite: Rewrite) -> None:
         """Replace the data file by the copy; open read views keep using the old one."""
         with self._writing, self._growing:
             rewrite.replace(self._directory)
-            # The old file has no name any more: nothing may be written to it from now
-            # on.
+            # The old file is now unlinked, so nothing more may be written to it.
             old = self._env
-            sharers = [one for one in self._open_snapshots() if not one.on_release]
+            views = [view for view in self._open_snapshots() if not view.on_release]
             self._env, self._spaces = rewrite.take()
-            self._keep_for(sharers, self._copy_path(), old)
+            self._keep_for(views, self._copy_path(), old)
             try:
                 sync_path(self._directory)
             except OSError as exc:
                 raise self._poisoned("a sync", exc) from exc
 
     def verify(self) -> list[str]:
-        """See ``Backend.verify``; blocks writes meanwhile."""
+        """See ``Backend.verify``; blocks writes while it runs."""
         from revstore_lmdb.verify import find_faults
 
         with self._writing:
@@ -448,9 +447,9 @@ class LmdbBackend(Backend):
             self._closed_reason = CLOSED
             if self._rewrite is not None:
                 self._rewrite.discard()
-            ending = self._open_snapshots()
-            _freeze_all(ending)
-            for snapshot in ending:
+            views = self._open_snapshots()
+            _freeze_all(views)
+            for snapshot in views:
                 snapshot.end(CLOSED)
             for path in list(self._copies):
                 self._drop_copy(path)
@@ -493,9 +492,9 @@ def _check_address_space(size: int) -> None:
 
 
 def _freeze_all(snapshots: list[LmdbSnapshot]) -> None:
-    """Block new reads of these read views, and wait for those in progress."""
-    for one in snapshots:
-        one.freeze()
-    for one in snapshots:
-        while one.is_read():
+    """Block new reads on these views, and wait for those in progress."""
+    for view in snapshots:
+        view.freeze()
+    for view in snapshots:
+        while view.has_active_readers():
             time.sleep(BUSY_POLL_S)

@@ -42,7 +42,7 @@ def check_format(directory: Path, engine: str) -> None:
         if (directory / DATA_FILE).exists():
             raise CorruptionError(
                 f"{directory} has {DATA_FILE} but no file {FORMAT_FILE!r}; "
-                "it is not a whole revstore store"
+                "it is not a complete revstore store"
             ) from None
         write_format(directory, engine)
         return
@@ -54,7 +54,7 @@ def check_format(directory: Path, engine: str) -> None:
     if stored[3:] != ["engine", engine]:
         raise FormatError(
             f"{directory} has the format {' '.join(stored)!r}; set the option engine "
-            "to that of the store"
+            "to match"
         )
 
 
@@ -77,15 +77,15 @@ def check_room(directory: Path, needed_bytes: int) -> None:
     if free < needed_bytes:
         raise StorageError(
             f"defragmenting {directory} needs {needed_bytes >> 20} MiB for a copy, but"
-            f" only {free >> 20} MiB are free; free some first"
+            f" only {free >> 20} MiB are free; free up space first"
         )
 
 
 def explain(exc: Exception, directory: Path) -> str:
-    """Return the reason of a failed write, for an error message.
+    """Return the reason for a failed write, for an error message.
 
-    LMDB reports a short write as an I/O error, although the usual reason is a full
-    disk. A second write gets the error of the system.
+    LMDB reports a short write as an I/O error, although the usual cause is a full disk.
+    A probe write reveals the real OS error.
     """
     if not isinstance(exc, lmdb.Error) or getattr(exc, "code", 0) != errno.EIO:
         return str(exc)
@@ -93,8 +93,8 @@ def explain(exc: Exception, directory: Path) -> str:
         with tempfile.TemporaryFile(dir=directory) as probe:
             probe.write(bytes(PROBE_BYTES))
             probe.flush()
-    except OSError as found:
-        return found.strerror or str(found)
+    except OSError as probe_error:
+        return probe_error.strerror or str(probe_error)
     return str(exc)
 
 

@@ -6,7 +6,7 @@ unchanged. A longer key is split: its first 510 bytes and a zero byte are the ke
 the key. Layers are stored in the second database, ``layers``, prefixed with their id. A
 remainder of up to 502 bytes is a row ``id + remainder``; a longer one is split again.
 
-Rules of this file:
+Invariants:
 
 1. Exactly the rows with keys of 511 bytes are markers, so a marker cannot be mistaken
    for a normal key.
@@ -40,10 +40,11 @@ MARKER_BYTES = DIRECT_BYTES_MAX + 1
 ID_BYTES = 8
 LAYER_ROOM = DIRECT_BYTES_MAX - ID_BYTES
 
-COUNT_ROWS_FIRST = 16
+INITIAL_COUNT_ROWS = 16
 COUNT_ROWS_MAX = 4096
-"""Maximum number of keys read at a time for a count. Blocks start small and double, so
-that a short range reads little too much.
+"""Maximum number of keys read at a time for a count.
+
+Blocks start small and double, so short ranges do not over-read by much.
 """
 
 NEXT_ID_ROW = bytes(ID_BYTES) + b"n"
@@ -71,8 +72,8 @@ def get(txn: Transaction[bytes], space: Keyspace, key: bytes) -> bytes | None:
     """Return the value of a key of any length, or None."""
     if not key:
         return txn.get(EMPTY_KEY_ROW, None, space.layers)
-    found = _find(txn, space, key, [])
-    return None if found is None else txn.get(found[1], None, found[0])
+    location = _find(txn, space, key, [])
+    return None if location is None else txn.get(location[1], None, location[0])
 
 
 def put(txn: Transaction[bytes], space: Keyspace, key: bytes, value: bytes) -> None:
@@ -99,8 +100,8 @@ def delete(txn: Transaction[bytes], space: Keyspace, key: bytes) -> None:
         txn.delete(EMPTY_KEY_ROW, db=space.layers)
         return
     trail: list[tuple[_Database, bytes, bytes]] = []
-    found = _find(txn, space, key, trail)
-    if found is None or not txn.delete(found[1], db=found[0]):
+    location = _find(txn, space, key, trail)
+    if location is None or not txn.delete(location[1], db=location[0]):
         return
     with txn.cursor(space.layers) as cursor:
         while trail:
@@ -183,7 +184,7 @@ def count(
 ) -> tuple[int, bytes | None]:
     """Count keys with lo <= key < hi, where lo < hi; see ``Snapshot.count_some``.
 
-    Returns also the key to continue from.
+    Also returns the key to continue from.
     """
     total = int(not lo and txn.get(EMPTY_KEY_ROW, None, space.layers) is not None)
     layered = has_layers(txn, space)
@@ -197,7 +198,7 @@ def count(
         cursor = txn.cursor(space.rows)
         found = cursor.set_range(row_bound(b"", lo))
         keys = cursor.iternext(True, False) if found else iter(())
-    size = COUNT_ROWS_FIRST
+    size = INITIAL_COUNT_ROWS
     while block := list(islice(keys, size)):
         if hi is not None and block[-1] >= hi:
             return total + bisect_left(block, hi), None
@@ -228,7 +229,7 @@ class _Level:
         skip.
         """
         self.path_bytes = path_bytes
-        """Length of the key's part that the levels above contain."""
+        """Length of the key prefix stored in the levels above."""
 
     def is_passed(self, marker: bytes) -> bool:
         """Return True if the bound continues in the layer of ``marker``."""

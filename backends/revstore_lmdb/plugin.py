@@ -1,4 +1,4 @@
-"""The backend "lmdb": a memory-mapped B+tree; the default."""
+"""The "lmdb" backend: a memory-mapped B+tree; the default."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ CAPABILITIES = BackendCapabilities(
 
 
 class LmdbOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Options of the backend "lmdb"; the defaults suit all stores."""
+    """Options for the "lmdb" backend; the defaults suit all stores."""
 
     map_bytes: int = 1 << 40
     """Reserved address space in bytes; uses neither memory nor disk. If the system

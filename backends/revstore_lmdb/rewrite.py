@@ -28,7 +28,7 @@ APPLY_BYTES = 64 << 20
 """Approximate bytes of recorded batches applied per step."""
 ROW_COST = 100
 """Cost of copying a row, in bytes, in addition to its size."""
-WAITING_FILE = "batches"
+BATCHES_FILE = "batches"
 ENGINE_LOCK_FILE = "lock.mdb"
 _LENGTH_BYTES = 8
 
@@ -55,7 +55,7 @@ class Rewrite:
         self._path = path
         self._spaces = spaces
         path.mkdir()
-        self._batches = open(path / WAITING_FILE, "w+b")  # noqa: SIM115 - see discard
+        self._batches = open(path / BATCHES_FILE, "w+b")  # noqa: SIM115 - see discard
         self._applied_bytes = 0
         self._written_bytes = 0
         self._failure: Exception | None = None
@@ -72,8 +72,8 @@ class Rewrite:
     def note(self, batch: WriteBatch) -> None:
         """Record a batch that was just committed. Errors are raised by ``steps``."""
         changes = [
-            _Changes(name, one.delete_ranges, one.deletes, one.puts)
-            for name, one in batch.keyspaces.items()
+            _Changes(name, part.delete_ranges, part.deletes, part.puts)
+            for name, part in batch.keyspaces.items()
         ]
         encoded = msgspec.msgpack.encode(changes)
         try:
@@ -100,7 +100,7 @@ class Rewrite:
             yield from self._copy_rows(space.rows, target.rows)
             yield from self._copy_rows(space.layers, target.layers)
         self._txn.abort()
-        while not self._apply_waiting():
+        while not self._apply_recorded():
             yield
             self._check()
         self._copy.sync(True)
@@ -116,17 +116,17 @@ class Rewrite:
         copied = 1
         while copied:
             with self._copy.begin(write=True) as txn, txn.cursor(target) as cursor:
-                copied, _ = cursor.putmulti(_some(rows), append=True)
+                copied, _ = cursor.putmulti(_step_rows(rows), append=True)
             yield
             self._check()
 
-    def _apply_waiting(self) -> bool:
+    def _apply_recorded(self) -> bool:
         """Apply up to ``APPLY_BYTES`` of recorded batches; return True if none is left.
 
         This is far more than what is written between two steps, so the copy catches up.
         """
-        enough = self._applied_bytes + APPLY_BYTES
-        while self._applied_bytes < min(enough, self._written_bytes):
+        limit = self._applied_bytes + APPLY_BYTES
+        while self._applied_bytes < min(limit, self._written_bytes):
             self._apply_next()
         return self._applied_bytes == self._written_bytes
 
@@ -138,12 +138,12 @@ class Rewrite:
         batch = msgspec.msgpack.decode(file.read(size), type=list[_Changes])
         self._applied_bytes = file.tell()
         with self._copy.begin(write=True) as txn:
-            for one in batch:
+            for part in batch:
                 changes = KeyspaceBatch()
-                changes.delete_ranges = one.delete_ranges
-                changes.deletes = one.deletes
-                changes.puts = one.puts
-                apply_changes(txn, self._copied[one.keyspace], changes)
+                changes.delete_ranges = part.delete_ranges
+                changes.deletes = part.deletes
+                changes.puts = part.puts
+                apply_changes(txn, self._copied[part.keyspace], changes)
 
     def replace(self, directory: Path) -> None:
         """Rename the copy to the data file, atomically.
@@ -171,7 +171,7 @@ class Rewrite:
         shutil.rmtree(self._path, ignore_errors=True)
 
 
-def _some(rows: Iterator[Pair]) -> Iterator[Pair]:
+def _step_rows(rows: Iterator[Pair]) -> Iterator[Pair]:
     """Yield as many rows as one step copies."""
     room = STEP_BYTES
     for pair in rows:

@@ -1,13 +1,13 @@
 """A read view of the LMDB backend: one read transaction.
 
-Rules of this file:
+Invariants:
 
-1. ``get`` is the hottest path of the store: a single frame, without checks that LMDB
-   makes anyway. Errors raise inside LMDB and are translated afterwards.
+1. ``get`` is the store's hottest path: it uses one stack frame and skips checks that
+   LMDB already does. Errors are raised inside LMDB and translated afterwards.
 2. When the map grows, the transaction is replaced by another one with the same data,
-   while LMDB must not be using the old one. So every read increments ``busy`` first,
-   and then uses ``_get`` or checks ``_frozen``. When a read view is frozen and not
-   busy, no read uses its transaction.
+   and LMDB must not be using the old one at that point. To ensure this, every read
+   first increments ``busy``, then uses ``_get`` or checks ``_frozen``. When a read view
+   is frozen and not busy, no read is using its transaction.
 3. Only ``bytes`` are returned (B-08): transactions are opened without ``buffers=True``.
 """
 
@@ -32,14 +32,12 @@ from revstore_lmdb.layers import DIRECT_BYTES_MAX, Keyspace
 if TYPE_CHECKING:
     from revstore_lmdb.backend import LmdbBackend
 
-BLOCK_ROWS_FIRST = 16
-"""Rows that a scan reads first. Blocks then double, so that a short range reads little
-too much.
-"""
+INITIAL_BLOCK_ROWS = 16
+"""Rows in a scan's first block. Later blocks double, so short scans waste little."""
 BLOCK_BYTES_MAX = 4 * 1024 * 1024
 """Approximate maximum size of a block in a scan with large values."""
 
-_READING = (__file__, layers.__file__)
+_READER_FILES = (__file__, layers.__file__)
 """Files with code that calls LMDB for readers."""
 
 _key_of = itemgetter(0)
@@ -57,11 +55,11 @@ class LmdbSnapshot(Snapshot):
         self._backend = backend
         self._layered: dict[str, bool] = {}
         self.closed_reason = ""
-        """Why the read view cannot be used; empty while it can."""
+        """Why the read view is closed; empty if it is still usable."""
         self.on_release: Callable[[], None] | None = None
         """Called after the transaction has ended; removes a copy of the data."""
         self.busy = 0
-        """Number of reads in progress (rule 2). Can be too high, see ``is_read``."""
+        """Reads in progress (rule 2); may be too high, see ``has_active_readers``."""
         self.bind(txn, spaces)
 
     def bind(self, txn: lmdb.Transaction[bytes], spaces: dict[str, Keyspace]) -> None:
@@ -79,20 +77,20 @@ class LmdbSnapshot(Snapshot):
     def freeze(self) -> None:
         """Block new reads; the caller then waits for those in progress."""
         self._frozen = True
-        self._get = _refuse
+        self._get = _reject
 
-    def is_read(self) -> bool:
+    def has_active_readers(self) -> bool:
         """Return True if another thread is reading through LMDB.
 
         A signal handler can raise between the increment and the decrement of ``busy``.
-        Then it never returns to 0, although no thread is reading.
+        If so, it never drops back to 0, even though no thread is reading.
         """
         if not self.busy:
             return False
-        own = get_ident()
+        current_thread = get_ident()
         for thread, top in sys._current_frames().items():
             # Other threads are not inside LMDB; they may even be waiting for this one.
-            if thread == own or top.f_code.co_filename not in _READING:
+            if thread == current_thread or top.f_code.co_filename not in _READER_FILES:
                 continue
             frame: FrameType | None = top
             while frame is not None:
@@ -122,9 +120,9 @@ class LmdbSnapshot(Snapshot):
             pass
         finally:
             self.busy -= 1
-        return self._get_anyhow(keyspace, key)
+        return self._get_slow(keyspace, key)
 
-    def _get_anyhow(self, keyspace: str, key: bytes) -> bytes | None:
+    def _get_slow(self, keyspace: str, key: bytes) -> bytes | None:
         """Slow path: long keys, the empty key, a growing map, and errors."""
         self._space(keyspace)
         self._begin_read()
@@ -150,7 +148,7 @@ class LmdbSnapshot(Snapshot):
             finally:
                 self.busy -= 1
         self._space(keyspace)
-        return [self._get_anyhow(keyspace, key) for key in keys]
+        return [self._get_slow(keyspace, key) for key in keys]
 
     def scan(
         self,
@@ -189,7 +187,7 @@ class LmdbSnapshot(Snapshot):
         self, keyspace: str, lo: bytes, hi: bytes | None, limit: int, chunk: int
     ) -> Iterator[list[Pair]]:
         left = limit or sys.maxsize
-        size = min(chunk, BLOCK_ROWS_FIRST)
+        size = min(chunk, INITIAL_BLOCK_ROWS)
         rows: Iterator[Pair] = iter(())
         txn: lmdb.Transaction[bytes] | None = None
         while left:
@@ -217,7 +215,7 @@ class LmdbSnapshot(Snapshot):
         self, keyspace: str, lo: bytes, hi: bytes | None, limit: int, chunk: int
     ) -> Iterator[list[Pair]]:
         left = limit or sys.maxsize
-        size = min(chunk, BLOCK_ROWS_FIRST)
+        size = min(chunk, INITIAL_BLOCK_ROWS)
         rows: Iterator[Pair] = iter(())
         txn: lmdb.Transaction[bytes] | None = None
         while left:
@@ -316,12 +314,12 @@ class LmdbSnapshot(Snapshot):
         self.freeze()
 
 
-def _refuse(*args: object) -> bytes | None:
+def _reject(*args: object) -> bytes | None:
     """Replaces LMDB's ``get`` in a frozen read view."""
     raise lmdb.Error("frozen")
 
 
 def _next_size(block: list[Pair], size: int, chunk: int) -> int:
     """Return how many rows to read next: twice as many, fewer if values are large."""
-    fitting = BLOCK_BYTES_MAX // (len(block[-1][0]) + len(block[-1][1]) + 1)
-    return max(1, min(chunk, size * 2, fitting))
+    rows_max = BLOCK_BYTES_MAX // (len(block[-1][0]) + len(block[-1][1]) + 1)
+    return max(1, min(chunk, size * 2, rows_max))

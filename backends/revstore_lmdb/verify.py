@@ -37,23 +37,28 @@ def find_faults(
 
 def _layer_faults(txn: lmdb.Transaction[bytes], space: Keyspace) -> list[str]:
     faults = []
-    named: list[bytes] = []
+    referenced: list[bytes] = []
     for database in (space.rows, space.layers):
         with txn.cursor(database) as cursor:
             for row, value in cursor.iternext(True, True):
                 if len(row) > MARKER_BYTES:
                     faults.append(f"a row of {len(row)} bytes")
                 elif len(row) > DIRECT_BYTES_MAX:
-                    named.append(value)
-    held: set[bytes] = set()
+                    referenced.append(value)
+    stored: set[bytes] = set()
     with txn.cursor(space.layers) as cursor:
         for row in cursor.iternext(True, False):
-            held.add(row[:ID_BYTES])
-    held.discard(bytes(ID_BYTES))
-    if len(set(named)) != len(named):
-        faults.append("two markers name one layer")
-    faults += [f"layer {one.hex()} is empty" for one in sorted(set(named) - held)]
-    faults += [f"layer {one.hex()} has no marker" for one in sorted(held - set(named))]
-    if held and max(held) >= txn.get(NEXT_ID_ROW, b"", space.layers):
+            stored.add(row[:ID_BYTES])
+    stored.discard(bytes(ID_BYTES))
+    if len(set(referenced)) != len(referenced):
+        faults.append("two markers point to the same layer")
+    faults += [
+        f"layer {layer.hex()} is empty" for layer in sorted(set(referenced) - stored)
+    ]
+    faults += [
+        f"layer {layer.hex()} has no marker"
+        for layer in sorted(stored - set(referenced))
+    ]
+    if stored and max(stored) >= txn.get(NEXT_ID_ROW, b"", space.layers):
         faults.append("the next layer id was used before")
     return faults

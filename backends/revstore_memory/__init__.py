@@ -1,1 +1,1 @@
-"""The backend "memory": sorted and volatile; the reference implementation."""
+"""The "memory" backend: sorted and volatile; the reference implementation."""

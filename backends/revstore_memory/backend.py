@@ -1,6 +1,6 @@
 """The memory backend: one immutable table per keyspace, replaced by each batch.
 
-Rules of this file:
+Invariants:
 
 1. ``_tables`` is replaced as a whole and never modified. So a batch is atomic (B-01),
    and a read view is a single reference (B-05).
@@ -136,7 +136,7 @@ class MemoryBackend(Backend):
         return snapshot
 
     def stats(self) -> BackendStats:
-        """See ``Backend.stats``; the size is estimated from one of 64 chunks."""
+        """See ``Backend.stats``; the size is estimated from every 64th chunk."""
         size = 0
         rows = 0
         for table in self._open_tables().values():

@@ -1,4 +1,4 @@
-"""The backend "memory": sorted and volatile; the reference implementation."""
+"""The "memory" backend: sorted and volatile; the reference implementation."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def revstore_register_backend(register: Callable[[BackendPlugin], None]) -> None
     register(
         BackendPlugin(
             name="memory",
-            summary="sorted tables in memory; everything is gone at close",
+            summary="sorted tables in memory; all data is lost on close",
             capabilities=CAPABILITIES,
             factory=make_backend,
         )

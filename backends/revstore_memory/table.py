@@ -5,7 +5,7 @@ values. A new version shares all unchanged chunks. So a batch costs the chunks t
 changes plus one pass over the list of chunks, and readers of an old version are not
 affected.
 
-Rules of this file:
+Invariants:
 
 1. A chunk that is part of a table is never modified.
 2. A chunk has at least one key and at most ``CHUNK_KEYS_MAX``.
@@ -86,15 +86,15 @@ class Table:
         for lo, hi in changes.delete_ranges:
             chunks = _without_range(chunks, lo, hi)
         table = self if chunks is self.chunks else Table(chunks)
-        news: dict[bytes, bytes | None] = dict.fromkeys(changes.deletes)
-        news.update(changes.puts)
-        return table._merged(news) if news else table
+        updates: dict[bytes, bytes | None] = dict.fromkeys(changes.deletes)
+        updates.update(changes.puts)
+        return table._merged(updates) if updates else table
 
-    def _merged(self, news: dict[bytes, bytes | None]) -> Table:
-        keys = sorted(news)
+    def _merged(self, updates: dict[bytes, bytes | None]) -> Table:
+        keys = sorted(updates)
         old = self.chunks
         if not old:
-            return Table(_cut([(key, news[key]) for key in keys]))
+            return Table(_split([(key, updates[key]) for key in keys]))
         chunks: list[Chunk] = []
         firsts: list[bytes] = []
         copied = 0
@@ -104,7 +104,7 @@ class Table:
             right = len(keys)
             if at + 1 < len(old):
                 right = bisect_left(keys, self.firsts[at + 1], left)
-            pieces = _merge(old[at], keys[left:right], news)
+            pieces = _merge(old[at], keys[left:right], updates)
             chunks += old[copied:at]
             firsts += self.firsts[copied:at]
             chunks += pieces
@@ -114,17 +114,17 @@ class Table:
         return Table(chunks + old[copied:], firsts + self.firsts[copied:])
 
     def faults(self) -> list[str]:
-        """Return the rules of this file that are violated."""
-        found = []
-        every = list(chain.from_iterable(keys for keys, _ in self.chunks))
-        if not all(map(lt, every, every[1:])):
-            found.append("keys do not ascend")
+        """Return a description of each violated invariant."""
+        faults = []
+        all_keys = list(chain.from_iterable(keys for keys, _ in self.chunks))
+        if not all(map(lt, all_keys, all_keys[1:])):
+            faults.append("keys do not ascend")
         for at, (keys, values) in enumerate(self.chunks):
             if not 0 < len(keys) <= CHUNK_KEYS_MAX or len(keys) != len(values):
-                found.append(f"chunk {at} has {len(keys)} keys, {len(values)} values")
+                faults.append(f"chunk {at} has {len(keys)} keys, {len(values)} values")
             elif keys[0] != self.firsts[at]:
-                found.append(f"chunk {at} is not listed under its first key")
-        return found
+                faults.append(f"chunk {at} is not listed under its first key")
+        return faults
 
 
 def _without_range(chunks: list[Chunk], lo: bytes, hi: bytes | None) -> list[Chunk]:
@@ -144,17 +144,17 @@ def _without_range(chunks: list[Chunk], lo: bytes, hi: bytes | None) -> list[Chu
 
 
 def _merge(
-    chunk: Chunk, changed: list[bytes], news: dict[bytes, bytes | None]
+    chunk: Chunk, changed: list[bytes], updates: dict[bytes, bytes | None]
 ) -> list[Chunk]:
     """Return a chunk with its changes applied, split if it has become too large."""
     keys, values = list(chunk[0]), list(chunk[1])
     if len(changed) > MERGE_KEYS_FEW:
         merged: dict[bytes, bytes | None] = dict(zip(keys, values, strict=True))
         for key in changed:
-            merged[key] = news[key]
-        return _cut(sorted(merged.items()))
+            merged[key] = updates[key]
+        return _split(sorted(merged.items()))
     for key in changed:
-        value = news[key]
+        value = updates[key]
         slot = bisect_left(keys, key)
         present = slot < len(keys) and keys[slot] == key
         if value is None:
@@ -171,7 +171,7 @@ def _merge(
     return [(keys[:half], values[:half]), (keys[half:], values[half:])]
 
 
-def _cut(pairs: list[tuple[bytes, bytes | None]]) -> list[Chunk]:
+def _split(pairs: list[tuple[bytes, bytes | None]]) -> list[Chunk]:
     """Split sorted pairs into chunks; pairs with the value None are dropped."""
     live = [(key, value) for key, value in pairs if value is not None]
     size = CHUNK_KEYS_MAX if len(live) <= CHUNK_KEYS_MAX else CHUNK_KEYS_NEW

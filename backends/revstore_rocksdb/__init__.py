@@ -1,1 +1,1 @@
-"""The backend "rocksdb": an LSM tree."""
+"""The "rocksdb" backend: an LSM tree."""

@@ -1,6 +1,6 @@
 """The RocksDB backend: one column family, with a one-byte prefix per keyspace.
 
-Rules of this file:
+Invariants:
 
 1. All keyspaces share one column family. RocksDB guarantees an atomic batch with a
    single sequence number, and consistent read views, only within a column family (B-01,
@@ -52,9 +52,9 @@ from revstore_rocksdb.snapshot import RocksdbSnapshot
 FORMAT = b"1"
 """Version of the layout described in docs/design/backends.md."""
 
-OWN_PREFIX = b"\x00"
-FORMAT_ROW = OWN_PREFIX + b"format"
-NAME_ROWS = OWN_PREFIX + b"name:"
+RESERVED_PREFIX = b"\x00"
+FORMAT_ROW = RESERVED_PREFIX + b"format"
+NAME_ROWS = RESERVED_PREFIX + b"name:"
 PREFIX_MAX = 0xFE
 RANGE_ROWS_FEW = 100
 """Maximum rows of a range that are deleted one by one. A range tombstone slows down all
@@ -65,7 +65,7 @@ COMPACT_BYTES = 128 << 20
 STALL_WAIT_MIN_S = 0.0005
 STALL_WAIT_MAX_S = 0.05
 CLOSED = "the rocksdb backend is closed"
-FIGURES = (
+STAT_PROPERTIES = (
     "block-cache-usage",
     "cur-size-all-mem-tables",
     "estimate-num-keys",
@@ -96,8 +96,8 @@ class RocksdbBackend(Backend):
         """Number of batches written; protected by ``_gate``."""
         self._is_synced = True
         """False if the last batch was not synced yet; protected by ``_writing``."""
-        self._unstalled = rocksdict.WriteOptions()
-        self._unstalled.no_slowdown = True
+        self._write_options = rocksdict.WriteOptions()
+        self._write_options.no_slowdown = True
         self._db = open_database(directory, options)
         try:
             self._prefixes = self._load_prefixes(keyspaces)
@@ -121,7 +121,7 @@ class RocksdbBackend(Backend):
             batch = rocksdict.WriteBatch(raw_mode=True)
             batch.put(FORMAT_ROW, FORMAT)
             used = {prefix[0] for prefix in names.values()}
-            free = (one for one in range(1, PREFIX_MAX + 1) if one not in used)
+            free = (prefix for prefix in range(1, PREFIX_MAX + 1) if prefix not in used)
             for name in keyspaces:
                 if name not in names:
                     names[name] = bytes((next(free),))
@@ -169,7 +169,7 @@ class RocksdbBackend(Backend):
             with self._gate:
                 # Count it first: a failed write may have changed something, too.
                 self._writes += 1
-                self._db.write(prepared, self._unstalled)
+                self._db.write(prepared, self._write_options)
         except Exception as exc:
             if is_stall(exc):
                 return False
@@ -192,15 +192,15 @@ class RocksdbBackend(Backend):
             put(prefix + key, value)
 
     def _add_range(
-        self, prepared: rocksdict.WriteBatch, first: bytes, beyond: bytes
+        self, prepared: rocksdict.WriteBatch, first: bytes, end: bytes
     ) -> None:
         cursor = self._db.iter()
         cursor.seek(first)
         rows: list[bytes] = []
         row = cursor.key()
-        while row is not None and row < beyond:
+        while row is not None and row < end:
             if len(rows) == RANGE_ROWS_FEW:
-                prepared.delete_range(first, beyond)
+                prepared.delete_range(first, end)
                 return
             rows.append(row)
             cursor.next()
@@ -248,7 +248,7 @@ class RocksdbBackend(Backend):
     def _poisoned(self, what: str, cause: object) -> StorageError:
         self._poison = (
             f"{what} to {self._directory} failed ({cause}); close and open the backend "
-            "after mending the cause"
+            "after fixing the cause"
         )
         return StorageError(self._poison)
 
@@ -278,10 +278,10 @@ class RocksdbBackend(Backend):
             if self._writes != writes or self._closed_reason or self._poison:
                 return None
             try:
-                found: Any = self._db.get(rows)
+                values: Any = self._db.get(rows)
             except Exception:
                 return None
-        return list(found)
+        return list(values)
 
     def release(self, snapshot: RocksdbSnapshot) -> None:
         """Forget a read view that is being closed."""
@@ -295,7 +295,7 @@ class RocksdbBackend(Backend):
             try:
                 engine: dict[str, int | float | str] = {
                     name: self._db.property_int_value("rocksdb." + name) or 0
-                    for name in FIGURES
+                    for name in STAT_PROPERTIES
                 }
                 live = self._db.property_int_value("rocksdb.estimate-live-data-size")
                 with os.scandir(self._directory) as entries:
@@ -327,18 +327,18 @@ class RocksdbBackend(Backend):
 
     def compact(self) -> Generator[None, None, None]:
         """See ``Backend.compact``; each step merges the rows of a few files."""
-        how = rocksdict.CompactOptions()
-        how.set_bottommost_level_compaction(
+        options = rocksdict.CompactOptions()
+        options.set_bottommost_level_compaction(
             rocksdict.BottommostLevelCompaction.force_optimized()
         )
         first: bytes | None = None
-        for beyond in (*self._compaction_bounds(), None):
+        for end in (*self._compaction_bounds(), None):
             self._check_usable()
             try:
-                self._db.compact_range(first, beyond, how)
+                self._db.compact_range(first, end, options)
             except Exception as exc:
                 raise storage_error("the compaction failed", exc) from exc
-            first = beyond
+            first = end
             yield
 
     def _compaction_bounds(self) -> list[bytes]:
@@ -431,7 +431,9 @@ def _rows_under(db: rocksdict.Rdict, prefix: bytes) -> list[tuple[bytes, bytes]]
 
 
 def _faults(db: rocksdict.Rdict) -> list[str]:
-    known = {OWN_PREFIX[0]} | {one[0] for _, one in _rows_under(db, NAME_ROWS)}
+    known = {RESERVED_PREFIX[0]} | {
+        prefix[0] for _, prefix in _rows_under(db, NAME_ROWS)
+    }
     faults = []
     cursor = db.iter()
     cursor.seek_to_first()

@@ -1,16 +1,16 @@
-"""Wrapper around rocksdict, with its pitfalls:
+"""Wrapper around rocksdict. Known pitfalls:
 
-- Errors are plain ``Exception``; only the text distinguishes a missing key from a
-  broken disk.
-- ``Snapshot.items`` and ``Snapshot.iter`` read the newest data instead of the snapshot;
+- Errors are plain ``Exception``; only the message distinguishes a missing key from a
+  disk failure.
+- ``Snapshot.items`` and ``Snapshot.iter`` read the latest data instead of the snapshot;
   only ``Snapshot[key]`` reads the snapshot. An iterator is pinned when it is created,
   so a consistent scan needs an iterator created together with the snapshot.
 - ``items()`` ends at a damaged block as if there were no more data. Only ``RdictIter``
   has a ``status``, which must be checked at the end of every iteration.
 - ``ReadOptions`` does not keep its upper bound alive, and setting the lower bound sets
-  the upper one. So no bounds are set, and keys are compared here.
-- ``write`` holds the GIL, even during a stall or a sync; ``flush_wal`` does not. So
-  writes are neither synced nor allowed to stall.
+  the upper one, so we set no bounds and compare keys ourselves.
+- ``write`` holds the GIL, even during a stall or a sync; ``flush_wal`` does not.
+  Writes are therefore never synced or allowed to stall.
 - A range delete whose end is before its start corrupts the open database.
 - The database stays locked while one of its iterators or snapshots exists, and none of
   these objects can be destroyed in a forked child.
@@ -32,16 +32,14 @@ COMPRESSIONS = {
     "zstd": rocksdict.DBCompressionType.zstd,
 }
 LOG_BYTES_MAX = 4 * 1024 * 1024
-LOGS_MAX = 4
+LOG_FILES_MAX = 4
 FAMILY = "default"
 BLOCK_BYTES = 4 * 1024
 """Approximate size of an entry in the block cache."""
 METADATA_BLOCK_BYTES = 64 * 1024
-"""Size of a partition of an index or a filter."""
-MEMORY_FILTER_SHARE = 0.03
-"""Size of a memtable's Bloom filter as a fraction of the memtable: about 30 bits per
-row.
-"""
+"""Index and filter partition size."""
+MEMTABLE_BLOOM_RATIO = 0.03
+"""Bloom filter size as a fraction of the memtable: about 30 bits per row."""
 
 
 def open_database(directory: Path, options: RocksdbOptions) -> rocksdict.Rdict:
@@ -69,7 +67,7 @@ def open_database(directory: Path, options: RocksdbOptions) -> rocksdict.Rdict:
 
 def _engine_options(options: RocksdbOptions) -> rocksdict.Options:
     table = rocksdict.BlockBasedOptions()
-    # This cache is not split into shards of one megabyte. Those cannot hold the filter
+    # This cache is not split into 1 MB shards. Those cannot hold the filter
     # of a large table, which would then be read from disk for every get.
     cache = rocksdict.Cache.new_hyper_clock_cache(
         options.block_cache_bytes, BLOCK_BYTES
@@ -77,7 +75,7 @@ def _engine_options(options: RocksdbOptions) -> rocksdict.Options:
     table.set_block_cache(cache)
     table.set_cache_index_and_filter_blocks(True)
     table.set_pin_l0_filter_and_index_blocks_in_cache(True)
-    # Partitioned, so that only the parts in use must be in memory.
+    # Partitioned, so that only the parts in use need to be in memory.
     table.set_index_type(rocksdict.BlockBasedIndexType.two_level_index_search())
     table.set_partition_filters(True)
     table.set_metadata_block_size(METADATA_BLOCK_BYTES)
@@ -91,14 +89,14 @@ def _engine_options(options: RocksdbOptions) -> rocksdict.Options:
     engine.set_max_write_buffer_number(options.write_buffers)
     # Without a filter, reading an old or missing key searches the whole memtable first.
     engine.set_memtable_whole_key_filtering(True)
-    engine.set_memtable_prefix_bloom_ratio(MEMORY_FILTER_SHARE)
+    engine.set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_RATIO)
     engine.set_compression_type(COMPRESSIONS[options.compression]())
     engine.set_bottommost_compression_type(COMPRESSIONS[options.compression_last]())
     engine.set_max_background_jobs(options.background_jobs)
     engine.set_max_open_files(options.open_files_max)
     engine.set_level_compaction_dynamic_level_bytes(True)
     engine.set_wal_recovery_mode(rocksdict.DBRecoveryMode.point_in_time())
-    engine.set_keep_log_file_num(LOGS_MAX)
+    engine.set_keep_log_file_num(LOG_FILES_MAX)
     engine.set_max_log_file_size(LOG_BYTES_MAX)
     engine.set_stats_dump_period_sec(0)
     return engine
@@ -110,14 +108,14 @@ def is_absent(exc: Exception) -> bool:
 
 
 def is_stall(exc: Exception) -> bool:
-    """Return True if a write was rejected only because RocksDB stalls."""
+    """Return True if a write was rejected only because of a write stall."""
     return "Write stall" in str(exc)
 
 
 def storage_error(what: str, exc: Exception) -> StorageError:
-    """Translate an exception of RocksDB.
+    """Translate a RocksDB exception.
 
-    Clears the frames of the traceback: an iterator in one of them would keep the
+    Clears the traceback frames: an iterator in one of them would keep the
     database locked as long as the caller keeps the exception.
     """
     traceback.clear_frames(exc.__traceback__)

@@ -1,4 +1,4 @@
-"""The backend "rocksdb": a log-structured merge tree."""
+"""The "rocksdb" backend: a log-structured merge tree."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ CAPABILITIES = BackendCapabilities(
 
 
 class RocksdbOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Options of the backend "rocksdb"; sizes in bytes.
+    """Options for the "rocksdb" backend; sizes in bytes.
 
     Memory use is about ``write_buffer_bytes`` * ``write_buffers`` +
     ``block_cache_bytes``, plus the write buffers again for each old read view that is

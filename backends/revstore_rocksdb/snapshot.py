@@ -1,16 +1,16 @@
 """A read view of the RocksDB backend: a RocksDB snapshot and a pinned iterator.
 
-Rules of this file:
+Invariants:
 
 1. Point reads use the snapshot, scans use an iterator created at the same time. Both
    see the same sequence number (see ``engine`` for the reason).
 2. All scans of a read view share that iterator. A scan that was interrupted by another
    one seeks first. Scans keep no reference to the iterator between two lists, so that
    closing the read view always releases the database.
-3. As long as there was no write since the read view was created, it equals the newest
-   data. Then many keys are read in one call; RocksDB's snapshots have no such call.
-4. At the end of the iterator its status is checked, since it also ends at damage. It
-   must not be moved afterwards: RocksDB would crash.
+3. Until the next write, a read view equals the latest data, so it can use multi-get,
+   which RocksDB's snapshots lack.
+4. An exhausted iterator's status is checked, because corruption also ends it. It must
+   not be moved afterwards: RocksDB would crash.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ from revstore_rocksdb.engine import is_absent, storage_error
 if TYPE_CHECKING:
     from revstore_rocksdb.backend import RocksdbBackend
 
-MANY_KEYS_MIN = 4
-"""Minimum number of keys for which the call for many keys is faster."""
+MULTI_GET_KEYS_MIN = 4
+"""Minimum number of keys for which multi-get is faster."""
 BLOCK_BYTES_MAX = 4 * 1024 * 1024
 """Maximum bytes of values in one list of a scan."""
 STRIDE = 16
@@ -49,7 +49,7 @@ class _Scan:
 
 
 class RocksdbSnapshot(Snapshot):
-    """One point in time of the database."""
+    """A point-in-time view of the database."""
 
     def __init__(
         self,
@@ -75,17 +75,17 @@ class RocksdbSnapshot(Snapshot):
         except Exception as exc:
             if is_absent(exc):
                 return None
-            raise self._explained(keyspace, exc) from exc
+            raise self._translate_error(keyspace, exc) from exc
 
     def get_many(self, keyspace: str, keys: Sequence[bytes]) -> list[bytes | None]:
         """See ``Snapshot.get_many``."""
         prefix = self._prefix(keyspace)
-        if len(keys) >= MANY_KEYS_MIN:
-            found = self._backend.get_newest(
+        if len(keys) >= MULTI_GET_KEYS_MIN:
+            values = self._backend.get_newest(
                 [prefix + key for key in keys], self._writes
             )
-            if found is not None:
-                return found
+            if values is not None:
+                return values
         get = self.get
         return [get(keyspace, key) for key in keys]
 
@@ -104,11 +104,11 @@ class RocksdbSnapshot(Snapshot):
         if hi is not None and lo >= hi:
             return iter(())
         first = prefix + lo
-        beyond = bytes((prefix[0] + 1,)) if hi is None else prefix + hi
+        end = bytes((prefix[0] + 1,)) if hi is None else prefix + hi
         left = limit or sys.maxsize
         if reverse:
-            return self._scan(_Scan(beyond, first, left), chunk, reverse=True)
-        return self._scan(_Scan(first, beyond, left), chunk, reverse=False)
+            return self._scan(_Scan(end, first, left), chunk, reverse=True)
+        return self._scan(_Scan(first, end, left), chunk, reverse=False)
 
     def scan_values(
         self,
@@ -123,10 +123,8 @@ class RocksdbSnapshot(Snapshot):
         prefix = self._prefix(keyspace)
         if hi is not None and lo >= hi:
             return iter(())
-        beyond = bytes((prefix[0] + 1,)) if hi is None else prefix + hi
-        return self._scan_values(
-            _Scan(prefix + lo, beyond, limit or sys.maxsize), chunk
-        )
+        end = bytes((prefix[0] + 1,)) if hi is None else prefix + hi
+        return self._scan_values(_Scan(prefix + lo, end, limit or sys.maxsize), chunk)
 
     def _scan_values(
         self, scan: _Scan, chunk: int
@@ -139,7 +137,7 @@ class RocksdbSnapshot(Snapshot):
             try:
                 last, block = read(scan, min(chunk, scan.left))
             except Exception as exc:
-                raise self._explained("", exc) from exc
+                raise self._translate_error("", exc) from exc
             if not block:
                 return
             scan.left -= len(block)
@@ -158,17 +156,17 @@ class RocksdbSnapshot(Snapshot):
         block: list[bytes] = []
         room = BLOCK_BYTES_MAX
         while room >= 0 and len(block) + STRIDE < rows_max:
-            sure = len(block)
+            confirmed = len(block)
             for _ in range(STRIDE):
-                held = value()
-                if held is None or room < 0:
+                data = value()
+                if data is None or room < 0:
                     break
-                block.append(held)
+                block.append(data)
                 step()
-                room -= len(held)
+                room -= len(data)
             row = key()
             if row is None or row >= stop:
-                del block[sure:]
+                del block[confirmed:]
                 cursor.seek(at)
                 break
             at = row
@@ -193,10 +191,10 @@ class RocksdbSnapshot(Snapshot):
                 self._cursor_user = None
                 return last, block
             last = row
-            held = value()
-            block.append(held)
+            data = value()
+            block.append(data)
             step()
-            room -= len(held)
+            room -= len(data)
             if room < 0:
                 break
         scan.at = last + b"\0"
@@ -218,7 +216,7 @@ class RocksdbSnapshot(Snapshot):
             try:
                 block = read(scan, min(chunk, scan.left))
             except Exception as exc:
-                raise self._explained("", exc) from exc
+                raise self._translate_error("", exc) from exc
             if not block:
                 return
             scan.left -= len(block)
@@ -232,10 +230,10 @@ class RocksdbSnapshot(Snapshot):
         room = BLOCK_BYTES_MAX
         row = key()
         while row is not None and row < stop:
-            held = value()
-            block.append((row[1:], held))
+            data = value()
+            block.append((row[1:], data))
             step()
-            room -= len(held)
+            room -= len(data)
             if len(block) == rows_max or room < 0:
                 scan.at = row + b"\0"
                 return block
@@ -261,10 +259,10 @@ class RocksdbSnapshot(Snapshot):
         room = BLOCK_BYTES_MAX
         row = key()
         while row is not None and row >= stop:
-            held = value()
-            block.append((row[1:], held))
+            data = value()
+            block.append((row[1:], data))
             step()
-            room -= len(held)
+            room -= len(data)
             if len(block) == rows_max or room < 0:
                 scan.at = row
                 return block
@@ -285,7 +283,7 @@ class RocksdbSnapshot(Snapshot):
             )
         return prefix
 
-    def _explained(self, keyspace: str, exc: Exception) -> Exception:
+    def _translate_error(self, keyspace: str, exc: Exception) -> Exception:
         if self.closed_reason:
             return StorageError(self.closed_reason)
         if isinstance(exc, KeyError) and exc.args == (keyspace,):
@@ -303,13 +301,13 @@ class RocksdbSnapshot(Snapshot):
             self.end("the snapshot is closed")
 
     def end(self, reason: str) -> None:
-        """Release the objects of RocksDB; later calls raise with this reason."""
+        """Release the RocksDB objects; later calls raise with this reason."""
         if not self.closed_reason:
             self.closed_reason = reason
             self._reader = self._cursor = None
 
     def disown(self, reason: str) -> None:
-        """Reject further use in a forked child, where RocksDB objects must stay."""
+        """Reject further use in a forked child, which must not free RocksDB objects."""
         make_immortal(self._reader)
         make_immortal(self._cursor)
         self.end(reason)

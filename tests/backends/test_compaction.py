@@ -1,4 +1,4 @@
-"""Defragmentation gives space back while the store is read and written."""
+"""Defragmentation reclaims space while the store serves reads and writes."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def content(snapshot: Snapshot) -> Content:
 
 
 def change(backend: Backend, expected: Content, random: Random, count: int) -> None:
-    """Write a random batch to the backend and to what is expected of it."""
+    """Apply a random batch to both the backend and ``expected``."""
     batch = WriteBatch()
     for name in NAMES:
         rows = expected[name]
@@ -75,13 +75,13 @@ def change(backend: Backend, expected: Content, random: Random, count: int) -> N
 
 @pytest.mark.parametrize("open_backend", OPENERS)
 @pytest.mark.parametrize("seed", range(3))
-def test_batches_and_snapshots_between_the_steps_are_right(
+def test_reads_and_writes_between_steps(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     open_backend: Callable[[Path], Backend],
     seed: int,
 ) -> None:
-    """What is written between two steps is there, also after a crash at any step."""
+    """Writes between steps are kept, even after a crash at any step."""
     monkeypatch.setattr(rewrite, "STEP_BYTES", 100_000)
     monkeypatch.setattr(rocksdb_backend, "COMPACT_BYTES", 100_000)
     random = Random(seed)
@@ -96,15 +96,15 @@ def test_batches_and_snapshots_between_the_steps_are_right(
         steps += 1
         if steps < 30:
             change(backend, expected, random, 20)
-        with backend.snapshot() as now:
-            assert content(now) == expected, f"seed {seed}, step {steps}"
+        with backend.snapshot() as view:
+            assert content(view) == expected, f"seed {seed}, step {steps}"
         if open_backend is open_lmdb and not steps % 5:
             crashed = tmp_path / f"crash-{steps}"
             shutil.copytree(tmp_path / "store", crashed)
-            again = open_backend(crashed)
-            with again.snapshot() as now:
-                assert content(now) == expected, f"seed {seed}, crash at {steps}"
-            again.close()
+            recovered = open_backend(crashed)
+            with recovered.snapshot() as view:
+                assert content(view) == expected, f"seed {seed}, crash at {steps}"
+            recovered.close()
     assert steps
     assert content(old) == before
     old.close()
@@ -112,16 +112,16 @@ def test_batches_and_snapshots_between_the_steps_are_right(
     assert backend.verify() == []
     backend.close()
     backend = open_backend(tmp_path / "store")
-    with backend.snapshot() as now:
-        assert content(now) == expected
+    with backend.snapshot() as view:
+        assert content(view) == expected
     backend.close()
 
 
 @pytest.mark.parametrize("open_backend", OPENERS)
-def test_deleted_data_leave_the_disk(
+def test_deleted_data_is_reclaimed(
     tmp_path: Path, open_backend: Callable[[Path], Backend]
 ) -> None:
-    """After most of the data were deleted, defragmentation makes the files small."""
+    """Defragmentation shrinks the files after most of the data is deleted."""
     backend = open_backend(tmp_path)
     random = Random(1)
     for _ in range(20):
@@ -137,22 +137,22 @@ def test_deleted_data_leave_the_disk(
         pass
     stats = backend.stats()
     assert stats.size_bytes < full / 5
-    on_disk = sum(one.stat().st_blocks * 512 for one in tmp_path.rglob("*"))
+    on_disk = sum(path.stat().st_blocks * 512 for path in tmp_path.rglob("*"))
     assert on_disk < full / 4
     backend.close()
 
 
-def test_an_abandoned_defragmentation_leaves_nothing(tmp_path: Path) -> None:
-    """Whoever stops between two steps has the store as before, and no copy."""
+def test_abandoned_defragmentation_cleans_up(tmp_path: Path) -> None:
+    """Stopping between steps leaves the store unchanged and removes the copy."""
     backend = open_lmdb(tmp_path)
     backend.write(WriteBatch(), Durability.ORDERED)
-    files = {one.name for one in tmp_path.iterdir()}
+    files = {path.name for path in tmp_path.iterdir()}
     steps = backend.compact()
     next(steps)
     with pytest.raises(StorageError, match="already"):
         next(backend.compact())
     steps.close()
-    assert {one.name for one in tmp_path.iterdir()} == files
+    assert {path.name for path in tmp_path.iterdir()} == files
     steps = backend.compact()
     next(steps)
     backend.close()
@@ -160,8 +160,8 @@ def test_an_abandoned_defragmentation_leaves_nothing(tmp_path: Path) -> None:
         next(steps)
 
 
-def test_a_map_that_grows_ends_the_defragmentation(tmp_path: Path) -> None:
-    """The engine cannot enlarge its map under the copy's reader; the store goes on."""
+def test_map_growth_aborts_defragmentation(tmp_path: Path) -> None:
+    """LMDB cannot grow its map under the copy's reader; the store stays usable."""
     backend = open_lmdb(tmp_path, map_bytes=1 << 20)
     steps = backend.compact()
     next(steps)
@@ -177,8 +177,8 @@ def test_a_map_that_grows_ends_the_defragmentation(tmp_path: Path) -> None:
     backend.close()
 
 
-def test_a_copy_needs_room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Where the disk has no room for a copy, the error says how much is missing."""
+def test_copy_needs_free_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """If the copy does not fit, the error reports the needed and free space."""
     backend = open_lmdb(tmp_path)
     monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=100))
     with pytest.raises(StorageError, match=r"needs 0 MiB .* 0 MiB are free"):
@@ -186,12 +186,12 @@ def test_a_copy_needs_room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
     backend.close()
 
 
-def test_a_full_disk_is_called_by_its_name(
+def test_full_disk_is_reported_as_no_space(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """LMDB reports a write that was cut short as an input/output error."""
+    """LMDB itself reports a short write as an I/O error."""
     error = lmdb.DiskError("mdb_txn_commit: Input/output error")
-    vars(error)["code"] = errno.EIO  # As the engine's own errors have it.
+    vars(error)["code"] = errno.EIO  # Real LMDB errors have this attribute.
     assert lmdb_directory.explain(error, tmp_path) == str(error)
 
     def full(**_: object) -> None:

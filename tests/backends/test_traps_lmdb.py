@@ -1,4 +1,4 @@
-"""Traps of LMDB and py-lmdb, each met once and kept shut here."""
+"""Regression tests for LMDB and py-lmdb pitfalls."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import lmdb
 import pytest
@@ -44,7 +45,7 @@ def store(tmp_path: Path) -> Iterator[LmdbBackend]:
     backend.close()
 
 
-def test_the_file_has_room_for_two_versions_of_a_page(store: LmdbBackend) -> None:
+def test_file_holds_at_most_two_versions_of_a_page(store: LmdbBackend) -> None:
     """Large batches reuse the pages that the batch before them replaced.
 
     LMDB reuses them one commit later, so the file grew to three times its data.
@@ -59,7 +60,7 @@ def test_the_file_has_room_for_two_versions_of_a_page(store: LmdbBackend) -> Non
 
 
 def test_append_mode_drops_unsorted_keys(tmp_path: Path) -> None:
-    """putmulti(append=True) silently stops at a key out of order; it gets sorted ones only."""
+    """putmulti(append=True) silently stops at an unsorted key, so we check first."""
     with (
         lmdb.open(str(tmp_path), max_dbs=1) as env,
         env.begin(write=True) as txn,
@@ -89,25 +90,20 @@ def test_sync_level_syncs_the_meta_page(
     """Without metasync a commit may be undone: SYNC adds a sync, ORDERED does not."""
     synced: list[bool] = []
 
-    class Spy:
-        def __init__(self, env: lmdb.Environment) -> None:
-            self.env = env
+    env = store._env
 
-        def sync(self, force: bool) -> None:
-            synced.append(force)
-            self.env.sync(force)
+    def sync(force: bool) -> None:
+        synced.append(force)
+        env.sync(force)
 
-        def __getattr__(self, name: str) -> object:
-            return getattr(self.env, name)
-
-    monkeypatch.setattr(store, "_env", Spy(store._env))
+    monkeypatch.setattr(store, "_env", mock.Mock(wraps=env, sync=sync))
     write_pairs(store, "rows", [(b"a", b"")], Durability.ORDERED)
     assert synced == []
     write_pairs(store, "rows", [(b"a", b"")], Durability.SYNC)
     assert synced == [True]
 
 
-def test_other_processes_are_kept_out_by_our_own_lock(store: LmdbBackend) -> None:
+def test_directory_lock_excludes_other_processes(store: LmdbBackend) -> None:
     """LMDB lets several processes write to one file; the directory lock does not."""
     directory = store._directory
     code = textwrap.dedent(
@@ -140,7 +136,7 @@ def test_lock_is_free_after_a_failed_open(tmp_path: Path) -> None:
         make_backend(tmp_path, ["rows"], None)
 
 
-def test_newer_layout_is_refused(tmp_path: Path) -> None:
+def test_newer_layout_is_rejected(tmp_path: Path) -> None:
     """A store with an unknown layout raises FormatError and says what to do."""
     make_backend(tmp_path, ["rows"], None).close()
     (tmp_path / "format").write_text("revstore-lmdb layout 99 engine 0.9\n")
@@ -148,8 +144,8 @@ def test_newer_layout_is_refused(tmp_path: Path) -> None:
         make_backend(tmp_path, ["rows"], None)
 
 
-def test_files_of_the_other_engine_are_refused(tmp_path: Path) -> None:
-    """LMDB 0.9 and 1.0 have different files; opening with the wrong one says so."""
+def test_other_lmdb_version_is_rejected(tmp_path: Path) -> None:
+    """LMDB 0.9 and 1.0 use different formats; the error names the option to fix."""
     make_backend(tmp_path, ["rows"], LmdbOptions(engine="1.0")).close()
     with pytest.raises(FormatError, match="option engine"):
         make_backend(tmp_path, ["rows"], LmdbOptions(engine="0.9"))
@@ -168,7 +164,7 @@ def test_too_many_readers_is_a_clear_error(tmp_path: Path) -> None:
 
 
 def test_growth_keeps_old_and_new_readers(tmp_path: Path) -> None:
-    """set_mapsize ends all read transactions; ours go on at their point in time."""
+    """set_mapsize ends all read transactions, but our read views stay valid."""
     backend = make_backend(tmp_path, ["rows"], LmdbOptions(map_bytes=MIB))
     write_pairs(backend, "rows", [(b"a", b"old"), (b"k" * 900, b"long")])
     old = [backend.snapshot(), backend.snapshot()]
@@ -182,24 +178,24 @@ def test_growth_keeps_old_and_new_readers(tmp_path: Path) -> None:
             recent.close()
             recent = backend.snapshot()
     assert int(backend.stats().engine["map_bytes"]) > int(before)
-    for one in old:
-        assert read_all(one, "rows") == [(b"a", b"old"), (b"k" * 900, b"long")]
-        assert one.get("rows", b"a") == b"old"
+    for view in old:
+        assert read_all(view, "rows") == [(b"a", b"old"), (b"k" * 900, b"long")]
+        assert view.get("rows", b"a") == b"old"
     assert recent.get("rows", b"a") == b"new"
     assert len(read_all(recent, "rows")) == 2 + 5
     assert list(tmp_path.glob("copy-*"))
-    for one in old:
-        one.close()
+    for view in old:
+        view.close()
     assert not list(tmp_path.glob("copy-*")) or len(list(tmp_path.glob("copy-*"))) == 1
     backend.close()
     assert not list(tmp_path.glob("copy-*"))
 
 
 @pytest.mark.parametrize("failure", ["disk", "address space", "map"])
-def test_readers_after_a_growth_that_failed(
+def test_readers_after_failed_growth(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failure: str
 ) -> None:
-    """They waited for ever for its end. Now they go on, or get the engine's error."""
+    """Readers continue or get LMDB's error. They used to hang."""
     backend = make_backend(tmp_path, ["rows"], LmdbOptions(map_bytes=MIB))
     write_pairs(backend, "rows", [(b"k", b"1")])
     old = backend.snapshot()
@@ -216,7 +212,7 @@ def test_readers_after_a_growth_that_failed(
         monkeypatch.setattr(backend, "_env", environment)
     with pytest.raises(StorageError, match="No space left on device"):
         write_pairs(backend, "rows", [(b"large", bytes(2 * MIB))])
-    assert [one.name for one in tmp_path.glob("copy-*")] == (
+    assert [path.name for path in tmp_path.glob("copy-*")] == (
         ["copy-1"] * (failure == "map")
     )
     if failure == "map":
@@ -226,7 +222,7 @@ def test_readers_after_a_growth_that_failed(
         with pytest.raises(StorageError):
             list(new.scan("rows", b"", None))
     else:
-        assert [one.get("rows", b"k") for one in (old, new)] == [b"1", b"2"]
+        assert [view.get("rows", b"k") for view in (old, new)] == [b"1", b"2"]
     monkeypatch.undo()
     backend.close()
     backend = make_backend(tmp_path, ["rows"], LmdbOptions(map_bytes=MIB))
@@ -236,7 +232,7 @@ def test_readers_after_a_growth_that_failed(
 
 
 class FailingGrowth:
-    """An environment that can neither be copied nor grow."""
+    """An environment that fails to copy or grow."""
 
     def __init__(self, backend: Any, failure: str) -> None:
         self._env = backend._env
@@ -246,20 +242,20 @@ class FailingGrowth:
         return getattr(self._env, name)
 
     def copy(self, path: str, **options: Any) -> None:
-        """Leaves a part of the copy behind on a full disk."""
+        """Leave a partial copy behind if the disk is full."""
         if self._failure == "disk":
             Path(path, "data.mdb").touch()
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         self._env.copy(path, **options)
 
     def set_mapsize(self, size: int) -> None:
-        """Closes the environment, as the engine does."""
+        """Close the environment and fail, as LMDB does."""
         self._env.close()
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
 
 def test_growth_while_other_threads_read(tmp_path: Path) -> None:
-    """A read on another thread that meets the growth of the map goes on unharmed."""
+    """Growing the map does not disturb reads on other threads."""
     backend = make_backend(tmp_path, ["rows"], LmdbOptions(map_bytes=MIB))
     pairs = [(b"%04d" % number, b"v%d" % number) for number in range(300)]
     write_pairs(backend, "rows", pairs)
@@ -299,7 +295,7 @@ def test_growth_while_other_threads_read(tmp_path: Path) -> None:
 
 
 def test_limited_address_space(tmp_path: Path) -> None:
-    """Where the system refuses a map of 1 TiB a smaller one is taken, and it grows."""
+    """If a 1 TiB map is not available, the backend starts smaller and grows."""
     code = textwrap.dedent(
         f"""
         import resource
@@ -322,20 +318,11 @@ def test_limited_address_space(tmp_path: Path) -> None:
 def test_engine_failure_poisons(
     store: LmdbBackend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A failed sync is not tried again: the kernel may have dropped the pages."""
+    """A failed sync is not retried: the kernel may have dropped the pages."""
 
-    class Broken:
-        def __init__(self, env: lmdb.Environment) -> None:
-            self.env = env
-
-        def sync(self, force: bool) -> None:
-            raise lmdb.DiskError("mdb_env_sync", 5)
-
-        def __getattr__(self, name: str) -> object:
-            return getattr(self.env, name)
-
-    monkeypatch.setattr(store, "_env", Broken(store._env))
-    with pytest.raises(StorageError, match="mending the cause") as caught:
+    sync = mock.Mock(side_effect=lmdb.DiskError("mdb_env_sync", 5))
+    monkeypatch.setattr(store, "_env", mock.Mock(wraps=store._env, sync=sync))
+    with pytest.raises(StorageError, match="fixing the cause") as caught:
         store.sync()
     assert not isinstance(caught.value, PoisonedError)
     compact = partial(next, store.compact())
@@ -378,7 +365,7 @@ def test_keyspace_without_long_keys_has_no_layers(store: LmdbBackend) -> None:
 
 
 def test_verify_finds_a_broken_layer(store: LmdbBackend) -> None:
-    """verify names a marker whose layer is gone and a layer without a marker."""
+    """verify() reports a marker without a layer and a layer without a marker."""
     write_pairs(store, "rows", [(b"k" * 600, b"1"), (b"m" * 600, b"2")])
     space = store._spaces["rows"]
     with store._env.begin(write=True) as txn:
@@ -393,7 +380,7 @@ def test_verify_finds_a_broken_layer(store: LmdbBackend) -> None:
 
 
 def test_unclosed_snapshot_frees_its_reader_slot(store: LmdbBackend) -> None:
-    """A snapshot that was only dropped does not pin pages for ever."""
+    """A read view that is dropped without close() does not pin pages forever."""
     snapshot = store.snapshot()
     assert store._env.info()["num_readers"] == 1
     assert store.stats().engine["snapshots"] == 1

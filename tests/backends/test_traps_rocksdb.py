@@ -1,7 +1,7 @@
-"""Traps of RocksDB and rocksdict 0.3.29, each met once and kept shut here.
+"""Regression tests for RocksDB and rocksdict 0.3.29 pitfalls.
 
-Tests named ``test_driver_...`` show the driver's fault itself: one that fails after an
-upgrade says that a detour has become unnecessary.
+The ``test_driver_...`` tests reproduce driver bugs. If one fails after an upgrade, its
+workaround is no longer needed.
 """
 
 from __future__ import annotations
@@ -59,9 +59,8 @@ def test_driver_snapshot_iterates_over_newest_data(tmp_path: Path) -> None:
     database.close()
 
 
-def test_many_reads_are_of_the_snapshot(store: RocksdbBackend) -> None:
-    """The engine's call for many keys reads the newest data; ours uses it only while
-    that is what the snapshot shows, a deleted and a new key included."""
+def test_get_many_reads_from_the_snapshot(store: RocksdbBackend) -> None:
+    """Multi-get reads the latest data, so it is used only while the view is current."""
     keys = [b"%d" % number for number in range(8)]
     write_pairs(store, "rows", [(key, b"old") for key in keys[:6]])
     with store.snapshot() as snapshot:
@@ -83,8 +82,8 @@ def test_many_reads_are_of_the_snapshot(store: RocksdbBackend) -> None:
         ]
 
 
-def test_a_failed_read_of_many_says_what_failed(store: RocksdbBackend) -> None:
-    """An error of the engine's call for many is met again by the reads one by one."""
+def test_failed_multi_get_falls_back_to_single_reads(store: RocksdbBackend) -> None:
+    """After a multi-get error, keys are read one by one to find the real failure."""
 
     def broken(_rows: object) -> None:
         raise Exception("Corruption: block checksum mismatch")
@@ -98,14 +97,14 @@ def test_a_failed_read_of_many_says_what_failed(store: RocksdbBackend) -> None:
 
 def damage(directory: Path) -> None:
     """Overwrite the middle of the largest table file."""
-    table = max(directory.glob("*.sst"), key=lambda one: one.stat().st_size)
+    table = max(directory.glob("*.sst"), key=lambda path: path.stat().st_size)
     with table.open("r+b") as file:
         file.seek(table.stat().st_size // 2)
         file.write(b"\xff" * 200)
 
 
-def test_damage_ends_no_scan_silently(tmp_path: Path) -> None:
-    """items() ends at a damaged block as at the end of data; our scans raise."""
+def test_scans_raise_on_corruption(tmp_path: Path) -> None:
+    """items() treats a corrupt block as the end of the data; our scans raise."""
     options = RocksdbOptions(compression="none", compression_last="none")
     backend = RocksdbBackend(tmp_path, ROWS, options)
     pairs = [(b"%06d" % number, bytes(100)) for number in range(5000)]
@@ -133,10 +132,10 @@ def test_damage_ends_no_scan_silently(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("bytes_max", [20, 1 << 20])
 @pytest.mark.parametrize("last", ["rows", "other"])
-def test_a_range_of_values_ends_anywhere(
+def test_scan_values_stops_at_any_bound(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, last: str, bytes_max: int
 ) -> None:
-    """A stride of values that goes beyond the range, or the data, gives the same rows."""
+    """Reading ahead past the end of the range or the data returns no extra rows."""
     monkeypatch.setattr("revstore_rocksdb.snapshot.BLOCK_BYTES_MAX", bytes_max)
     backend = RocksdbBackend(tmp_path, ("rows", "other"), RocksdbOptions())
     pairs = [(b"%02d" % number, b"value %d" % number) for number in range(70)]
@@ -145,19 +144,19 @@ def test_a_range_of_values_ends_anywhere(
     with backend.snapshot() as snapshot:
         for end in range(len(pairs) + 1):
             hi = None if end == len(pairs) else pairs[end][0]
-            found: list[tuple[bytes, bytes]] = []
+            scanned: list[tuple[bytes, bytes]] = []
             for key, values in snapshot.scan_values("rows", b"", hi, chunk=20):
-                first = len(found)
-                found += pairs[first : first + len(values)]
-                assert (key, values[-1]) == found[-1], (last, end)
-                assert values == [value for _, value in found[first:]], (last, end)
+                first = len(scanned)
+                scanned += pairs[first : first + len(values)]
+                assert (key, values[-1]) == scanned[-1], (last, end)
+                assert values == [value for _, value in scanned[first:]], (last, end)
                 assert len(values) <= (4 if bytes_max == 20 else 20), (last, end)
-            assert found == pairs[:end], (last, end)
+            assert scanned == pairs[:end], (last, end)
     backend.close()
 
 
-def test_missing_key_is_told_from_a_failure(store: RocksdbBackend) -> None:
-    """Both are a bare Exception in the driver: one is None here, the other an error."""
+def test_missing_key_is_distinguished_from_failure(store: RocksdbBackend) -> None:
+    """The driver raises a bare Exception for both; we return None or raise."""
     with store.snapshot() as snapshot:
         assert snapshot.get("rows", b"absent") is None
 
@@ -170,8 +169,8 @@ def test_missing_key_is_told_from_a_failure(store: RocksdbBackend) -> None:
             snapshot.get("rows", b"absent")
 
 
-def test_no_bounds_are_given_to_the_engine() -> None:
-    """The driver frees the upper bound and takes the lower for the upper one."""
+def test_iterator_bounds_are_never_set() -> None:
+    """The driver frees the upper bound and uses the lower bound as the upper."""
     package = Path(__file__).parents[2] / "backends" / "revstore_rocksdb"
     for module in package.glob("*.py"):
         text = module.read_text()
@@ -181,21 +180,21 @@ def test_no_bounds_are_given_to_the_engine() -> None:
         )
 
 
-def test_stalled_write_is_tried_again(
+def test_stalled_write_is_retried(
     store: RocksdbBackend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A stall would freeze every thread inside the engine: we wait outside of it."""
+    """Stalling inside RocksDB would block every thread, so we wait outside it."""
     engine = store._db
-    refusals = 3
+    stalls_left = 3
     options: list[bool] = []
 
-    def write(batch: Any, how: Any) -> None:
-        nonlocal refusals
-        options.append(how.no_slowdown)
-        if refusals:
-            refusals -= 1
+    def write(batch: Any, write_options: Any) -> None:
+        nonlocal stalls_left
+        options.append(write_options.no_slowdown)
+        if stalls_left:
+            stalls_left -= 1
             raise Exception("Result incomplete: Write stall")
-        engine.write(batch, how)
+        engine.write(batch, write_options)
 
     monkeypatch.setattr(store, "_db", Engine(engine, write=write))
     write_pairs(store, "rows", [(b"a", b"v")])
@@ -206,14 +205,14 @@ def test_stalled_write_is_tried_again(
 
 
 def test_endless_stall_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A write that the engine never takes fails instead of waiting for ever."""
+    """A write that stays stalled fails instead of waiting forever."""
     store = RocksdbBackend(tmp_path, ROWS, RocksdbOptions(stall_seconds_max=0))
     engine = store._db
 
-    def refuse(batch: Any, how: Any) -> None:
+    def stall(batch: Any, write_options: Any) -> None:
         raise Exception("Result incomplete: Write stall")
 
-    monkeypatch.setattr(store, "_db", Engine(engine, write=refuse))
+    monkeypatch.setattr(store, "_db", Engine(engine, write=stall))
     with pytest.raises(StorageError, match="stalled"):
         write_pairs(store, "rows", [(b"a", b"v")])
     with pytest.raises(PoisonedError):
@@ -232,9 +231,9 @@ def test_sync_goes_through_flush_wal(
     engine = store._db
     calls: list[object] = []
 
-    def write(batch: Any, how: Any) -> None:
-        calls.append(("write", how.sync))
-        engine.write(batch, how)
+    def write(batch: Any, write_options: Any) -> None:
+        calls.append(("write", write_options.sync))
+        engine.write(batch, write_options)
 
     def flush_wal(sync: bool) -> None:
         calls.append(("flush_wal", sync))
@@ -247,8 +246,8 @@ def test_sync_goes_through_flush_wal(
     assert calls == [("write", False), ("flush_wal", True)] * 2
 
 
-def test_range_with_its_end_first_breaks_nothing(store: RocksdbBackend) -> None:
-    """The engine turns such a range delete into a lasting error; it never sees one."""
+def test_inverted_range_delete_is_skipped(store: RocksdbBackend) -> None:
+    """RocksDB would turn an inverted range delete into a permanent error."""
     batch = WriteBatch()
     batch.delete_range("rows", b"z", b"a")
     batch.delete_range("rows", b"a", b"a")
@@ -259,33 +258,23 @@ def test_range_with_its_end_first_breaks_nothing(store: RocksdbBackend) -> None:
 def test_ranges_are_deleted_by_row_or_by_tombstone(
     store: RocksdbBackend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A small range costs no tombstone; both ways delete the same."""
+    """A small range is deleted row by row, a large one with a range tombstone."""
     pairs = [(b"%04d" % number, b"v") for number in range(RANGE_ROWS_FEW * 3)]
     write_pairs(store, "rows", pairs)
 
-    class Batch:
-        def __init__(self) -> None:
-            self.calls: list[str] = []
-
-        def delete(self, row: bytes) -> None:
-            self.calls.append("delete")
-
-        def delete_range(self, first: bytes, beyond: bytes) -> None:
-            self.calls.append("delete_range")
-
-    small, large = Batch(), Batch()
-    store._add_range(small, b"\x010000", b"\x01%04d" % RANGE_ROWS_FEW)  # type: ignore[arg-type] # a stand-in
-    store._add_range(large, b"\x010000", b"\x01%04d" % (RANGE_ROWS_FEW + 1))  # type: ignore[arg-type] # a stand-in
-    assert small.calls == ["delete"] * RANGE_ROWS_FEW
-    assert large.calls == ["delete_range"]
+    small, large = mock.Mock(), mock.Mock()
+    store._add_range(small, b"\x010000", b"\x01%04d" % RANGE_ROWS_FEW)
+    store._add_range(large, b"\x010000", b"\x01%04d" % (RANGE_ROWS_FEW + 1))
+    assert small.mock_calls == [mock.call.delete(mock.ANY)] * RANGE_ROWS_FEW
+    assert large.mock_calls == [mock.call.delete_range(mock.ANY, mock.ANY)]
 
 
-def test_close_frees_the_lock_whatever_is_open(tmp_path: Path) -> None:
-    """The database stays locked while an iterator lives; close ends them all."""
+def test_close_releases_the_lock_despite_open_scans(tmp_path: Path) -> None:
+    """A live iterator keeps the database locked, so close() releases them all."""
     backend = RocksdbBackend(tmp_path, ROWS, RocksdbOptions())
     write_pairs(backend, "rows", [(b"%d" % number, b"v") for number in range(99)])
     snapshots = [backend.snapshot() for _ in range(3)]
-    scans = [one.scan("rows", b"", None, chunk=2) for one in snapshots]
+    scans = [view.scan("rows", b"", None, chunk=2) for view in snapshots]
     for scan in scans:
         next(scan)
     caught = None
@@ -295,12 +284,12 @@ def test_close_frees_the_lock_whatever_is_open(tmp_path: Path) -> None:
     except StorageError as exc:
         caught = exc
     backend.close()
-    again = RocksdbBackend(tmp_path, ROWS, RocksdbOptions())
-    again.close()
+    reopened = RocksdbBackend(tmp_path, ROWS, RocksdbOptions())
+    reopened.close()
     assert caught is not None
 
 
-def test_newer_layout_is_refused(tmp_path: Path) -> None:
+def test_newer_layout_is_rejected(tmp_path: Path) -> None:
     """A store with an unknown layout raises FormatError and is left unlocked."""
     make_backend(tmp_path, ROWS, None).close()
     database = open_database(tmp_path, RocksdbOptions())
@@ -320,7 +309,7 @@ def test_unreadable_files_are_corruption(tmp_path: Path) -> None:
 
 
 def test_prefixes_are_kept(tmp_path: Path) -> None:
-    """A keyspace keeps its prefix whatever the order of names at a later open."""
+    """A keyspace keeps its prefix when reopened with the names in another order."""
     backend = RocksdbBackend(tmp_path, ("b", "a"), RocksdbOptions())
     write_pairs(backend, "a", [(b"k", b"in a")])
     before = dict(backend._prefixes)
@@ -337,16 +326,16 @@ def test_prefixes_are_kept(tmp_path: Path) -> None:
 
 
 def test_old_logs_do_not_pile_up(tmp_path: Path) -> None:
-    """Each open starts a log file of the engine; only a few are kept."""
+    """Every open starts a new RocksDB info log; only a few are kept."""
     for _ in range(9):
         make_backend(tmp_path, ROWS, None).close()
     assert len(list(tmp_path.glob("LOG*"))) <= 5
 
 
-def test_wrong_type_is_no_failure_of_the_engine(store: RocksdbBackend) -> None:
-    """A key that is no bytes is the caller's error and does not poison."""
+def test_wrong_key_type_does_not_poison(store: RocksdbBackend) -> None:
+    """A non-bytes key is the caller's error, not a backend failure."""
     batch = WriteBatch()
-    batch.put("rows", "text", b"v")  # type: ignore[arg-type] # the point
+    batch.put("rows", "text", b"v")  # type: ignore[arg-type] # deliberate
     with pytest.raises(TypeError):
         store.write(batch, Durability.ORDERED)
     write_pairs(store, "rows", [(b"k", b"v")])
@@ -364,11 +353,11 @@ def test_driver_opens_an_old_database_with_its_old_options(tmp_path: Path) -> No
     driver.close()
 
 
-def test_options_hold_at_every_opening(tmp_path: Path) -> None:
-    """An existing store gets the cache that is asked for now.
+def test_options_apply_on_reopen(tmp_path: Path) -> None:
+    """An existing store gets the requested cache size.
 
-    It had a cache of 8 MiB after its first reopening, and a random read among three
-    million rows took 200 us instead of 8.
+    The cache used to drop to 8 MiB on reopen, so a random read among three million rows
+    took 200 us instead of 8.
     """
     for size in (64 * MIB, 32 * MIB, 128 * MIB):
         store = RocksdbBackend(tmp_path, ROWS, RocksdbOptions(block_cache_bytes=size))
