@@ -1,1 +1,1 @@
-"""Backups: the file, what is in it, and what becomes of it."""
+"""Tests for backup, restore and migration."""

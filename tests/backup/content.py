@@ -1,4 +1,4 @@
-"""A store with something of everything, and all that clients can see of it."""
+"""Populate a store with every kind of data, and read back its client-visible state."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from revstore.proto import rpc_pb2 as r
 from revstore.proto.auth_pb2 import Permission, UserAddOptions
 from revstore.proto.kv_pb2 import Event
 
-Answer = TypeVar("Answer", bound=Message)
+Response = TypeVar("Response", bound=Message)
 
 
 class Api:
-    """Calls of a server, as root where users count."""
+    """A minimal gRPC client that can log in as root."""
 
     def __init__(self, address: str) -> None:
         self._channel = grpc.insecure_channel(address)
@@ -33,25 +33,27 @@ class Api:
     ) -> None:
         self._channel.close()
 
-    def __call__(self, method: str, request: Message, answer: type[Answer]) -> Answer:
+    def __call__(
+        self, method: str, request: Message, response_type: type[Response]
+    ) -> Response:
         """Call ``Service/Method``."""
         call: Any = self._channel.unary_unary(
             f"/etcdserverpb.{method}",
             request_serializer=type(request).SerializeToString,
-            response_deserializer=answer.FromString,
+            response_deserializer=response_type.FromString,
         )
-        found: Answer = call(request, metadata=self._metadata, timeout=20)
-        return found
+        response: Response = call(request, metadata=self._metadata, timeout=20)
+        return response
 
     def do(self, method: str, request: Message) -> None:
-        """Call a method whose answer does not matter."""
+        """Call a method and discard the response."""
         self(method, request, r.ResponseHeader)
 
     def log_in(self) -> None:
-        """Go on as root."""
+        """Authenticate as root for all later calls."""
         request = r.AuthenticateRequest(name="root", password="pw")
-        answer = self("Auth/Authenticate", request, r.AuthenticateResponse)
-        self._metadata = [("token", answer.token)]
+        response = self("Auth/Authenticate", request, r.AuthenticateResponse)
+        self._metadata = [("token", response.token)]
 
     def put(self, key: str, value: str, lease: int = 0) -> int:
         """Put a key; returns the revision."""
@@ -59,51 +61,51 @@ class Api:
         return self("KV/Put", request, r.PutResponse).header.revision
 
     def alarm(self, action: Any) -> None:
-        """Raise or clear NOSPACE for a member that does not exist, so that it stays."""
+        """Raise or clear NOSPACE for a nonexistent member, so the alarm persists."""
         self.do(
             "Maintenance/Alarm",
             r.AlarmRequest(action=action, memberID=7, alarm=r.NOSPACE),
         )
 
     def put_after(self, value: str) -> int:
-        """Put a key in a filled store, whose alarm is cleared meanwhile."""
+        """Put a key after ``fill``, clearing the alarm temporarily."""
         self.alarm(r.AlarmRequest.DEACTIVATE)
         revision = self.put("key/after", value)
         self.alarm(r.AlarmRequest.ACTIVATE)
         return revision
 
     def revision(self) -> int:
-        """The newest revision that the asked member has."""
+        """Return this member's current revision."""
         request = r.RangeRequest(key=b"\0", serializable=True)
         return self("KV/Range", request, r.RangeResponse).header.revision
 
     def delete(self, key: str) -> int:
         """Delete a key; returns the revision."""
         request = r.DeleteRangeRequest(key=key.encode())
-        answer = self("KV/DeleteRange", request, r.DeleteRangeResponse)
-        return answer.header.revision
+        response = self("KV/DeleteRange", request, r.DeleteRangeResponse)
+        return response.header.revision
 
     def events(self, start: int, end: int) -> list[Event]:
-        """All events from a revision to another, which must have some."""
+        """Return all events from ``start`` to ``end``, which must have an event."""
         call: Any = self._channel.stream_stream(
             "/etcdserverpb.Watch/Watch",
             request_serializer=r.WatchRequest.SerializeToString,
             response_deserializer=r.WatchResponse.FromString,
         )
-        wanted = r.WatchCreateRequest(
+        create = r.WatchCreateRequest(
             key=b"\0", range_end=b"\0", start_revision=start, prev_kv=True
         )
-        request = r.WatchRequest(create_request=wanted)
+        request = r.WatchRequest(create_request=create)
         responses = call(iter([request]), metadata=self._metadata, timeout=20)
-        found: list[Event] = []
-        while not found or found[-1].kv.mod_revision < end:
-            found += next(responses).events
+        events: list[Event] = []
+        while not events or events[-1].kv.mod_revision < end:
+            events += next(responses).events
         responses.cancel()
-        return found
+        return events
 
 
 def fill(api: Api) -> None:
-    """Write history, leases, users and roles and raise an alarm; auth is on afterwards."""
+    """Write history, leases, users and roles, enable auth, and raise an alarm."""
     for number in range(30):
         api.put(f"key/{number % 12:02}", f"value {number}")
     api.delete("key/03")
@@ -114,7 +116,7 @@ def fill(api: Api) -> None:
         api.do("Lease/LeaseGrant", r.LeaseGrantRequest(ID=lease, TTL=abs(lease)))
         api.put(f"leased/{lease}", "x", lease)
     api.do("KV/Compact", r.CompactionRequest(revision=20, physical=True))
-    # At a deletion, the compaction leaves the tombstone.
+    # Compacting at a deletion keeps its tombstone.
     revision = api.delete("key/05")
     api.do("KV/Compact", r.CompactionRequest(revision=revision, physical=True))
     api.put("key/06", "after the compaction")
@@ -137,44 +139,48 @@ def fill(api: Api) -> None:
 
 
 def facts(api: Api) -> dict[str, Any]:
-    """What clients can read, by subject; equal for stores of equal content."""
+    """Return the client-visible state, for comparing stores."""
 
-    def ask(method: str, request: Message, answer: type[Answer]) -> Answer:
-        found = api(method, request, answer)
-        found.ClearField("header")
-        return found
+    def query(method: str, request: Message, response_type: type[Response]) -> Response:
+        response = api(method, request, response_type)
+        response.ClearField("header")
+        return response
 
     head = api("KV/Range", r.RangeRequest(key=b"\0", range_end=b"\0"), r.RangeResponse)
     now = head.header.revision
-    newest = ask("Maintenance/HashKV", r.HashKVRequest(), r.HashKVResponse)
+    newest = query("Maintenance/HashKV", r.HashKVRequest(), r.HashKVResponse)
     compacted = newest.compact_revision
     hashes = {
-        revision: ask(
+        revision: query(
             "Maintenance/HashKV", r.HashKVRequest(revision=revision), r.HashKVResponse
         ).hash
         for revision in range(max(compacted, 1) + 1, now + 1)
     }
     before = r.RangeRequest(key=b"\0", range_end=b"\0", revision=max(compacted, 1))
     leases = {}
-    for lease in ask(
+    for lease in query(
         "Lease/LeaseLeases", r.LeaseLeasesRequest(), r.LeaseLeasesResponse
     ).leases:
         request = r.LeaseTimeToLiveRequest(ID=lease.ID, keys=True)
-        found = ask("Lease/LeaseTimeToLive", request, r.LeaseTimeToLiveResponse)
-        leases[lease.ID] = found.grantedTTL, sorted(found.keys)
-    users = ask("Auth/UserList", r.AuthUserListRequest(), r.AuthUserListResponse).users
-    roles = ask("Auth/RoleList", r.AuthRoleListRequest(), r.AuthRoleListResponse).roles
+        response = query("Lease/LeaseTimeToLive", request, r.LeaseTimeToLiveResponse)
+        leases[lease.ID] = response.grantedTTL, sorted(response.keys)
+    users = query(
+        "Auth/UserList", r.AuthUserListRequest(), r.AuthUserListResponse
+    ).users
+    roles = query(
+        "Auth/RoleList", r.AuthRoleListRequest(), r.AuthRoleListResponse
+    ).roles
     alarm = r.AlarmRequest(action=r.AlarmRequest.GET)
     return {
         "revision": now,
         "compacted": compacted,
         "hashes": hashes,
         "keys": list(head.kvs),
-        "history": list(ask("KV/Range", before, r.RangeResponse).kvs),
+        "history": list(query("KV/Range", before, r.RangeResponse).kvs),
         "leases": leases,
         "users": {
             user: list(
-                ask(
+                query(
                     "Auth/UserGet",
                     r.AuthUserGetRequest(name=user),
                     r.AuthUserGetResponse,
@@ -184,27 +190,27 @@ def facts(api: Api) -> dict[str, Any]:
         },
         "roles": {
             role: list(
-                ask(
+                query(
                     "Auth/RoleGet",
                     r.AuthRoleGetRequest(role=role),
                     r.AuthRoleGetResponse,
                 ).perm
             )
             for role in roles
-            if role != "root"  # 3.4 does not say what it may do.
+            if role != "root"  # 3.4 does not list root's permissions.
         },
-        "alarms": list(ask("Maintenance/Alarm", alarm, r.AlarmResponse).alarms),
+        "alarms": list(query("Maintenance/Alarm", alarm, r.AlarmResponse).alarms),
         "auth": _auth_status(api),
     }
 
 
 def _auth_status(api: Api) -> r.AuthStatusResponse | None:
-    """None where the server is too old to have the call."""
+    """Return the auth status, or None if the server predates that RPC."""
     try:
-        found = api("Auth/AuthStatus", r.AuthStatusRequest(), r.AuthStatusResponse)
+        response = api("Auth/AuthStatus", r.AuthStatusRequest(), r.AuthStatusResponse)
     except grpc.RpcError as error:
         if error.code() is not grpc.StatusCode.UNIMPLEMENTED:
             raise
         return None
-    found.ClearField("header")
-    return found
+    response.ClearField("header")
+    return response

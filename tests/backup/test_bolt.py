@@ -1,4 +1,4 @@
-"""Databases written here are those of the bbolt library, and damage is noticed."""
+"""Our bbolt files are compatible with the real library, and corruption is detected."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ ETCDUTL = tool("etcdutl")
 Buckets = Mapping[bytes, list[Pair]]
 
 
-def some_buckets(random: Random) -> Buckets:
-    """Buckets of every shape: empty, deep, with long keys, with values of many pages."""
-    found: dict[bytes, list[Pair]] = {b"meta": []}
+def random_buckets(random: Random) -> Buckets:
+    """Return buckets of every shape: empty, deep, long keys, multi-page values."""
+    buckets: dict[bytes, list[Pair]] = {b"meta": []}
     for number in range(random.randrange(6)):
         count = random.choice([0, 1, 2, 5, 300, 4000])
         key_bytes = random.choice([3, 20, 700, 5000]) if count <= 300 else 12
@@ -33,17 +33,17 @@ def some_buckets(random: Random) -> Buckets:
             size = random.choice([0, 30, 30, 30, 3000, 20_000 if count < 400 else 0])
             key = random.randbytes(random.randint(1, key_bytes))
             rows[key] = random.randbytes(size)
-        found[b"bucket%d" % number] = sorted(rows.items())
-    return found
+        buckets[b"bucket%d" % number] = sorted(rows.items())
+    return buckets
 
 
-def write(buckets: Buckets, path: Path, rows_at_once: int = 100) -> None:
-    """Make a database of these buckets."""
+def write(buckets: Buckets, path: Path, chunk_rows: int = 100) -> None:
+    """Write the buckets to a database file."""
 
     def rows(pairs: list[Pair]) -> Rows:
         def chunks() -> Iterator[list[Pair]]:
-            for start in range(0, len(pairs), rows_at_once):
-                yield pairs[start : start + rows_at_once]
+            for start in range(0, len(pairs), chunk_rows):
+                yield pairs[start : start + chunk_rows]
 
         return chunks
 
@@ -65,33 +65,33 @@ def read(path: Path) -> Buckets:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_what_is_written_is_read(tmp_path: Path, seed: int) -> None:
-    """The reader finds the writer's rows; so does bbolt, which checks the structure."""
-    buckets = some_buckets(Random(seed))
+def test_round_trip(tmp_path: Path, seed: int) -> None:
+    """Both our reader and bbolt, which checks the structure, read the rows back."""
+    buckets = random_buckets(Random(seed))
     path = tmp_path / "db"
     write(buckets, path)
     assert read(path) == buckets
     if ETCDUTL is None:
         pytest.skip(NO_TOOLS)
     command = [ETCDUTL, "snapshot", "status", str(path), "--write-out=json"]
-    answer = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert answer.returncode == 0, answer.stderr
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stderr
     crc = 0
     for name, rows in sorted(buckets.items()):
         crc = google_crc32c.extend(crc, name + b"".join(k + v for k, v in rows))
-    assert json.loads(answer.stdout)["hash"] == crc
+    assert json.loads(result.stdout)["hash"] == crc
 
 
-def test_how_rows_arrive_does_not_matter(tmp_path: Path) -> None:
-    """Lists of one row and lists of a thousand give the same file."""
-    buckets = some_buckets(Random(5))
+def test_chunk_size_does_not_affect_the_file(tmp_path: Path) -> None:
+    """Chunks of one row and of a thousand rows produce the same file."""
+    buckets = random_buckets(Random(5))
     write(buckets, tmp_path / "one", 1)
     write(buckets, tmp_path / "two", 1000)
     assert (tmp_path / "one").read_bytes() == (tmp_path / "two").read_bytes()
 
 
-def test_a_file_that_is_cut_off_says_so(tmp_path: Path) -> None:
-    """Every missing page is missed at the opening."""
+def test_truncated_file_is_rejected(tmp_path: Path) -> None:
+    """Truncation at any page boundary is detected on open."""
     path = tmp_path / "db"
     write({b"key": [(b"%04d" % number, bytes(100)) for number in range(500)]}, path)
     data = path.read_bytes()
@@ -102,9 +102,8 @@ def test_a_file_that_is_cut_off_says_so(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_damage_is_an_error_and_nothing_else(tmp_path: Path, seed: int) -> None:
-    """A changed byte gives other values or a CorruptionError, never another exception,
-    never a loop."""
+def test_bit_flips_raise_only_corruption_errors(tmp_path: Path, seed: int) -> None:
+    """A bit flip changes values or raises CorruptionError; no other error or hang."""
     random = Random(seed)
     path = tmp_path / "db"
     pairs = [(b"%05d" % number, bytes(20)) for number in range(5000)]
@@ -114,7 +113,7 @@ def test_damage_is_an_error_and_nothing_else(tmp_path: Path, seed: int) -> None:
     for _ in range(150):
         damaged = bytearray(data)
         page = random.randrange(len(data) // PAGE_BYTES)
-        # Most of what gives a page its structure is at its beginning.
+        # Most structural data is at the start of a page.
         damaged[page * PAGE_BYTES + random.randrange(200)] ^= 1 << random.randrange(8)
         path.write_bytes(damaged)
         try:

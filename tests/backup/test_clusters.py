@@ -1,4 +1,4 @@
-"""Clusters that are restored from a snapshot, or taken over from etcd."""
+"""Clusters restored from a backup or migrated from etcd."""
 
 from __future__ import annotations
 
@@ -24,31 +24,31 @@ pytestmark = [
 
 
 def prepare(member: MemberProcess, command: str, source: Path) -> None:
-    """Run ``revstore restore`` or ``migrate`` with the flags that the member gets."""
+    """Run ``revstore restore`` or ``migrate`` with the member's own flags."""
     program, _, *flags = member.command
-    done = subprocess.run(
+    result = subprocess.run(
         [program, command, str(source), *flags],
         capture_output=True,
         text=True,
         check=False,
     )
-    assert done.returncode == 0, done.stderr
+    assert result.returncode == 0, result.stderr
 
 
-def agree(cluster: Cluster) -> None:
-    """Wait until every member shows the same."""
+def assert_consistent(cluster: Cluster) -> None:
+    """Wait for every member to catch up, and compare their contents."""
     leader = cluster.members["a"]
     for member in cluster.members.values():
-        with Api(leader.address) as one, Api(member.address) as other:
-            one.log_in()
+        with Api(leader.address) as first, Api(member.address) as other:
+            first.log_in()
             other.log_in()
-            revision = one.put_after(member.name)
+            revision = first.put_after(member.name)
 
             def caught_up(api: Api = other, revision: int = revision) -> bool:
                 return api.revision() >= revision
 
             wait_for(caught_up, f"member {member.name} has revision {revision}")
-            assert facts(one) == facts(other)
+            assert facts(first) == facts(other)
 
 
 def change_backends(cluster: Cluster) -> None:
@@ -64,9 +64,8 @@ def change_backends(cluster: Cluster) -> None:
     cluster.start()
 
 
-def test_a_new_cluster_from_a_snapshot(tmp_path: Path) -> None:
-    """Three members with different backends restore one file; another one joins later
-    and gets all of it."""
+def test_restore_a_cluster(tmp_path: Path) -> None:
+    """Members on different backends restore one file; a later member catches up."""
     with (
         start_etcd(tmp_path / "etcd", binary=tool("etcd"), bcrypt_cost=4) as etcd,
         Api(etcd.address) as api,
@@ -87,11 +86,11 @@ def test_a_new_cluster_from_a_snapshot(tmp_path: Path) -> None:
             api.do("Auth/AuthDisable", r.AuthDisableRequest())
             cluster.add("d", "memory", learner=False)
             api.do("Auth/AuthEnable", r.AuthEnableRequest())
-        agree(cluster)
+        assert_consistent(cluster)
 
 
-def test_a_cluster_of_etcd_becomes_one_of_revstore(tmp_path: Path) -> None:
-    """All members of etcd are stopped, moved, and started as members of revstore."""
+def test_migrate_an_etcd_cluster(tmp_path: Path) -> None:
+    """All etcd members are stopped, migrated, and restarted as revstore members."""
     with Cluster(tmp_path / "cluster") as cluster, ExitStack() as running:
         etcds: dict[str, LoggingProcess] = {}
         for member in cluster.members.values():
@@ -123,6 +122,6 @@ def test_a_cluster_of_etcd_becomes_one_of_revstore(tmp_path: Path) -> None:
         with Api(cluster.members["b"].address) as api:
             api.log_in()
             assert facts(api) == before
-        agree(cluster)
+        assert_consistent(cluster)
         change_backends(cluster)
-        agree(cluster)
+        assert_consistent(cluster)

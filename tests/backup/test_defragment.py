@@ -1,4 +1,4 @@
-"""The data directory of a stopped member gets smaller."""
+"""Offline defragmentation shrinks a stopped member's data directory."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_a_stopped_member_is_defragmented(
 
 
 def test_only_data_directories_are_defragmented(tmp_path: Path) -> None:
-    """Another directory is refused by name, and stays as it is."""
+    """Any other directory is rejected and left untouched."""
     with pytest.raises(ConfigError, match="is not a revstore data directory"):
         defragment(tmp_path, PluginManager())
     assert not list(tmp_path.iterdir())

@@ -1,4 +1,4 @@
-"""Backups of stores that are open: embedded, for asyncio, and through a client."""
+"""Online backups through the embedded, asyncio and client APIs."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ BACKENDS = ("lmdb", "rocksdb", "memory")
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
-def test_a_backup_is_one_revision(tmp_path: Path, backend: str) -> None:
-    """What is written after a backup has begun is not in it, and all before is."""
+def test_backup_is_a_point_in_time_copy(tmp_path: Path, backend: str) -> None:
+    """A backup contains all earlier writes and no later ones."""
     file = tmp_path / "backup.db"
     with revstore.open(tmp_path / "data", backend=backend) as store:
         for start in range(0, 3000, 100):
@@ -38,8 +38,8 @@ def test_a_backup_is_one_revision(tmp_path: Path, backend: str) -> None:
     assert file.stat().st_mode & 0o777 == 0o600
 
 
-def test_a_backup_for_asyncio(tmp_path: Path) -> None:
-    """Writes go on while a backup is written."""
+def test_asyncio_backup(tmp_path: Path) -> None:
+    """Writes continue during a backup."""
 
     async def scenario() -> int:
         async with await revstore.aio.open(tmp_path / "data") as store:
@@ -59,8 +59,8 @@ def test_a_backup_for_asyncio(tmp_path: Path) -> None:
         assert copy.count() >= 2000
 
 
-def test_a_backup_that_cannot_be_written(tmp_path: Path) -> None:
-    """The error names the file, an older backup stays, and the store goes on."""
+def test_unwritable_backup_path(tmp_path: Path) -> None:
+    """The error names the file; the store and an older backup are unaffected."""
     (tmp_path / "backup.db").write_text("older")
     with revstore.open(tmp_path / "data") as store:
         with pytest.raises(StorageError, match=r"missing.backup\.db"):

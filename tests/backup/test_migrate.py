@@ -1,4 +1,4 @@
-"""Data directories of etcd and of other backends become one of revstore."""
+"""Migrating a data directory from etcd or between backends."""
 
 from __future__ import annotations
 
@@ -33,8 +33,7 @@ def move(source: Path, target: Path, backend: str) -> Migrated:
 
 @pytest.mark.parametrize("binary", ETCDS.values(), ids=ETCDS)
 def test_from_etcd(tmp_path: Path, binary: str) -> None:
-    """A directory of etcd that was killed keeps everything, what only its log has
-    too, and who the member is."""
+    """A killed etcd's identity and data are kept, including WAL-only entries."""
     source = tmp_path / "etcd"
     with (
         start_etcd(source, binary=binary, bcrypt_cost=4) as etcd,
@@ -52,8 +51,8 @@ def test_from_etcd(tmp_path: Path, binary: str) -> None:
         Api(server.address) as api,
     ):
         api.log_in()
-        found = facts(api)
-        assert found | {"auth": before["auth"] and found["auth"]} == before
+        after = facts(api)
+        assert after | {"auth": before["auth"] and after["auth"]} == before
         api.put_after("the migration")
     with start_etcd(source, binary=binary) as etcd, Api(etcd.address) as api:
         api.log_in()
@@ -61,8 +60,8 @@ def test_from_etcd(tmp_path: Path, binary: str) -> None:
 
 
 @pytest.mark.parametrize("binary", ETCDS.values(), ids=ETCDS)
-def test_from_etcd_that_had_no_time(tmp_path: Path, binary: str) -> None:
-    """Where the database has next to nothing yet, everything comes from the log."""
+def test_from_etcd_killed_right_after_startup(tmp_path: Path, binary: str) -> None:
+    """If the database is still almost empty, everything is replayed from the WAL."""
     with start_etcd(tmp_path / "etcd", binary=binary) as etcd:
         etcd.kill()
     assert move(tmp_path / "etcd", tmp_path / "ours", "lmdb").entries > 0
@@ -74,7 +73,7 @@ def test_from_etcd_that_had_no_time(tmp_path: Path, binary: str) -> None:
 
 
 def test_from_backend_to_backend(tmp_path: Path) -> None:
-    """The content goes through all backends, with writes in between."""
+    """Data survives migration through every backend, with writes in between."""
     backends = ("lmdb", "rocksdb", "memory", "lmdb", "memory")
     before = None
     for number, backend in enumerate(backends):
@@ -94,7 +93,7 @@ def test_from_backend_to_backend(tmp_path: Path) -> None:
                 server.stop()
 
 
-def test_what_is_no_data_directory(tmp_path: Path) -> None:
-    """A wrong path is said to be one, and nothing is made."""
+def test_invalid_source_is_rejected(tmp_path: Path) -> None:
+    """A source that is not a data directory raises ConfigError."""
     with pytest.raises(ConfigError, match="is not a data directory"):
         move(tmp_path, tmp_path / "ours", "lmdb")

@@ -1,4 +1,4 @@
-"""Restoring is all or nothing, and says what is wrong with a file."""
+"""Restore is atomic and reports what is wrong with a bad file."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ KILLED_AT = (
     "begin_log",
     "DataDir.complete",
 )
-"""What a restore is about to call when it is killed."""
+"""Functions at which the restore process is killed."""
 
 RESTORE = """
 import os, signal, sys
@@ -43,7 +43,7 @@ main(["restore", file, "--data-dir", target])
 
 @pytest.fixture(scope="module")
 def snapshot(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A snapshot of 500 keys."""
+    """A backup of 100 keys."""
     folder = tmp_path_factory.mktemp("source")
     with revstore.open(folder / "data", backend="memory") as store:
         store.put_many([(f"key{number:03}", "value") for number in range(100)])
@@ -54,10 +54,10 @@ def snapshot(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def restore(file: Path, target: Path, *, skip_hash_check: bool = False) -> int:
     """Restore with LMDB; returns the revision."""
     settings = make_settings(target, backend="lmdb")
-    made = restore_snapshot(
+    restored = restore_snapshot(
         file, settings, PluginManager(), skip_hash_check=skip_hash_check
     )
-    return made.revision
+    return restored.revision
 
 
 def count(target: Path) -> int:
@@ -68,14 +68,14 @@ def count(target: Path) -> int:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("point", KILLED_AT)
-def test_a_killed_restore_is_repeated(
+def test_killed_restore_can_be_retried(
     tmp_path: Path, snapshot: Path, point: str
 ) -> None:
-    """Wherever a restore is killed, the next one begins again and succeeds."""
+    """After a kill at any point, the next restore starts over and succeeds."""
     target = tmp_path / "data"
     command = [sys.executable, "-c", RESTORE, str(snapshot), str(target), point]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert done.returncode == -signal.SIGKILL, done.stderr
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert result.returncode == -signal.SIGKILL, result.stderr
     assert restore(snapshot, target) == 2
     assert count(target) == 100
 
@@ -83,7 +83,7 @@ def test_a_killed_restore_is_repeated(
 def test_a_failed_restore_leaves_nothing(
     tmp_path: Path, snapshot: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """After an error or Ctrl-C the directory is as it was."""
+    """An error or Ctrl-C leaves the directory unchanged."""
 
     def interrupted(*_: object) -> None:
         raise KeyboardInterrupt
@@ -97,7 +97,7 @@ def test_a_failed_restore_leaves_nothing(
 
 
 def test_data_is_not_replaced(tmp_path: Path, snapshot: Path) -> None:
-    """A directory with data is refused, and stays as it is."""
+    """A directory that contains data is rejected and left untouched."""
     with revstore.open(tmp_path / "data") as store:
         store.put("a", "1")
     with pytest.raises(ConfigError, match="already contains data"):
@@ -105,8 +105,8 @@ def test_data_is_not_replaced(tmp_path: Path, snapshot: Path) -> None:
     assert count(tmp_path / "data") == 1
 
 
-def test_a_file_that_is_no_good(tmp_path: Path, snapshot: Path) -> None:
-    """Each kind of bad file has a message of its own, and nothing is made of it."""
+def test_bad_files_are_rejected(tmp_path: Path, snapshot: Path) -> None:
+    """Each kind of bad file has its own message, and no directory is created."""
     data = snapshot.read_bytes()
     middle = len(data) // 2
     other = tmp_path / "other"
@@ -116,7 +116,7 @@ def test_a_file_that_is_no_good(tmp_path: Path, snapshot: Path) -> None:
         "is damaged: its SHA-256": data[:middle] + b"?" + data[middle + 1 :],
         "has no checksum at the end": data[:-32],
         "is not a bbolt database": b"RVSTDUMP" + bytes(9000),
-        "not one of etcd v3": other.read_bytes() + bytes(32),
+        "not from etcd v3": other.read_bytes() + bytes(32),
         "is truncated": b"",
     }
     for number, (message, content) in enumerate(files.items()):
@@ -130,10 +130,10 @@ def test_a_file_that_is_no_good(tmp_path: Path, snapshot: Path) -> None:
     assert not (tmp_path / "data").exists()
 
 
-def test_a_database_without_checksum_is_taken_if_told(
+def test_skip_hash_check_accepts_a_file_without_checksum(
     tmp_path: Path, snapshot: Path
 ) -> None:
-    """``--skip-hash-check`` is for a file out of a stopped etcd's directory."""
+    """``--skip-hash-check`` is for a database copied from a stopped etcd."""
     copied = tmp_path / "db"
     # Such a file is longer than its content.
     copied.write_bytes(snapshot.read_bytes()[:-32] + bytes(1 << 20))

@@ -1,4 +1,4 @@
-"""What etcd saved is served by revstore, what revstore saved is served by etcd."""
+"""revstore restores etcd's backups, and etcd restores revstore's."""
 
 from __future__ import annotations
 
@@ -26,41 +26,41 @@ BACKENDS = ("lmdb", "rocksdb", "memory")
 
 
 class Saved(msgspec.Struct):
-    """A snapshot file and what clients saw when it was made."""
+    """A backup file and the client-visible state when it was taken."""
 
     file: Path
     facts: dict[str, Any]
 
 
 def run(name: str, *arguments: object) -> str:
-    """The output of one of etcd's programs; AssertionError if it fails."""
+    """Run an etcd tool, assert that it succeeds, and return its output."""
     command = [str(tool(name)), *map(str, arguments)]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, (command, done.stderr)
-    return done.stdout
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, (command, result.stderr)
+    return result.stdout
 
 
 def save(url: str, api: Api, file: Path) -> Saved:
-    """Save a server's snapshot as operators do it."""
+    """Take a backup with etcdctl."""
     run("etcdctl", f"--endpoints={url}", "--user=root:pw", "snapshot", "save", file)
     return Saved(file, facts(api))
 
 
 def restore_in_etcd(file: Path, data_dir: Path, *flags: str) -> EtcdProcess:
-    """A real etcd that serves a snapshot."""
+    """Restore a backup into a real etcd and start it."""
     run("etcdutl", "snapshot", "restore", file, "--data-dir", data_dir, *flags)
     return start_etcd(data_dir, binary=tool("etcd"), name="default")
 
 
 def restore(file: Path, data_dir: Path, backend: str, bump_revision: int = 0) -> None:
-    """A data directory of revstore from a snapshot."""
+    """Restore a backup into a revstore data directory."""
     settings = make_settings(data_dir, backend=backend, consensus="raft")
     restore_snapshot(file, settings, PluginManager(), bump_revision=bump_revision)
 
 
 @pytest.fixture(scope="module")
 def from_etcd(tmp_path_factory: pytest.TempPathFactory) -> Saved:
-    """A snapshot of a real etcd with something of everything."""
+    """A backup of a real etcd that holds every kind of data."""
     folder = tmp_path_factory.mktemp("etcd")
     with (
         start_etcd(folder / "data", binary=tool("etcd"), bcrypt_cost=4) as etcd,
@@ -72,8 +72,7 @@ def from_etcd(tmp_path_factory: pytest.TempPathFactory) -> Saved:
 
 @pytest.mark.parametrize("backend", BACKENDS)
 def test_from_etcd_and_back(tmp_path: Path, from_etcd: Saved, backend: str) -> None:
-    """Each backend serves etcd's snapshot with the same revisions, hashes, leases and
-    users; and a real etcd does so with the snapshot that is taken then."""
+    """Revisions, hashes, leases and users survive etcd -> revstore -> etcd."""
     restore(from_etcd.file, tmp_path / "ours", backend)
     with start_server(backend, tmp_path / "ours") as server, Api(server.address) as api:
         api.log_in()
@@ -90,8 +89,7 @@ def test_from_etcd_and_back(tmp_path: Path, from_etcd: Saved, backend: str) -> N
 
 
 def test_bumped_revisions(tmp_path: Path, from_etcd: Saved) -> None:
-    """With a raised revision and everything before it compacted, revstore and etcd show
-    the same, also the second time."""
+    """Bumping and compacting the revision matches etcd, even when done twice."""
     flags = ("--bump-revision=1000", "--mark-compacted")
     with restore_in_etcd(from_etcd.file, tmp_path / "first", *flags) as etcd:
         bumped = tmp_path / "bumped.db"
@@ -116,8 +114,8 @@ def test_bumped_revisions(tmp_path: Path, from_etcd: Saved) -> None:
         assert facts(ours) == facts(theirs)
 
 
-def test_compaction_goes_on(tmp_path: Path, from_etcd: Saved) -> None:
-    """After the same compactions the same is left."""
+def test_compaction_after_restore(tmp_path: Path, from_etcd: Saved) -> None:
+    """The same compactions leave the same data as in etcd."""
     restore(from_etcd.file, tmp_path / "ours", "lmdb")
     with (
         restore_in_etcd(from_etcd.file, tmp_path / "theirs") as etcd,
@@ -136,7 +134,7 @@ def test_compaction_goes_on(tmp_path: Path, from_etcd: Saved) -> None:
 
 
 def test_a_key_changed_twice_in_a_revision(tmp_path: Path) -> None:
-    """What only etcd lets happen is taken over, with every event and hash."""
+    """Only etcd allows this, but a restore preserves all its events and hashes."""
     put = r.RequestOp(request_put=r.PutRequest(key=b"twice", value=b"1"))
     delete = r.RequestOp(
         request_delete_range=r.DeleteRangeRequest(key=b"twice", range_end=b"\0")

@@ -35,8 +35,7 @@ _FLUSH_ROWS = 50_000
 
 
 def read_state(database: BoltFile) -> StoreState:
-    """Read the state from the bucket ``meta``; the revision comes from the last log
-    row.
+    """Read the state from the ``meta`` bucket; the last log row gives the revision.
 
     Raises:
         CorruptionError: the bucket is missing or damaged.
@@ -44,7 +43,7 @@ def read_state(database: BoltFile) -> StoreState:
     """
     if schema.KEY not in database.buckets or schema.META not in database.buckets:
         raise CorruptionError(
-            "this is a bbolt database, but not one of etcd v3: it has the buckets "
+            "this is a bbolt database, but not from etcd v3: it has the buckets "
             f"{[name.decode(errors='replace') for name in database.buckets]}"
         )
     meta = {key: row for part in database.rows(schema.META) for key, row in part}
@@ -153,10 +152,10 @@ def _load_auth(database: BoltFile, store: Store) -> None:
         auth.put_role(Role.FromString(row))
     for _, row in _rows(database, schema.USERS):
         auth.put_user(User.FromString(row))
-    switches = dict(_rows(database, schema.AUTH))
-    if switches.get(schema.ENABLED) == b"\x01":
+    settings = dict(_rows(database, schema.AUTH))
+    if settings.get(schema.ENABLED) == b"\x01":
         auth.set_enabled(True)
-    revision = int.from_bytes(switches.get(schema.REVISION, b""), "big")
+    revision = int.from_bytes(settings.get(schema.REVISION, b""), "big")
     if revision > auth.revision:
         auth.revision = revision - 1
         auth.bump()  # This also stores the revision.
@@ -192,8 +191,8 @@ def load_members(database: BoltFile, store: Store) -> None:
         # etcd 3.4 does not store the ConfState.
         learners = {m.ID: m.raft_attributes.is_learner for m in cluster.members()}
         conf = ConfState(
-            tuple(member for member, learns in learners.items() if not learns),
-            tuple(member for member, learns in learners.items() if learns),
+            tuple(member for member, is_learner in learners.items() if not is_learner),
+            tuple(member for member, is_learner in learners.items() if is_learner),
         )
     cluster.set_conf_state(conf)
 

@@ -50,7 +50,7 @@ same schema and updates the number itself."""
 
 
 def buckets_of(view: StoreView) -> dict[bytes, Rows]:
-    """Return all buckets of a database with the content of a store.
+    """Return a store's contents as etcd buckets.
 
     Raises:
         StorageError: the engine failed.
@@ -63,7 +63,7 @@ def buckets_of(view: StoreView) -> dict[bytes, Rows]:
         LEASES: (
             (number(lease_of_prefix(key)), row) for key, row in view.system_scan(LEASE)
         ),
-        ALARM: ((one.SerializeToString(), b"") for one in Alarms(rows).members()),
+        ALARM: ((alarm.SerializeToString(), b"") for alarm in Alarms(rows).members()),
         AUTH: [(ENABLED, bytes((auth.enabled,))), (REVISION, number(auth.revision))],
         USERS: ((user.name, user.SerializeToString()) for user in auth.users.values()),
         ROLES: ((role.name, role.SerializeToString()) for role in auth.roles.values()),
@@ -73,7 +73,7 @@ def buckets_of(view: StoreView) -> dict[bytes, Rows]:
         REMOVED: ((b"%x" % member, b"removed") for member in cluster.removed()),
         CLUSTER: _cluster(cluster),
     }
-    buckets = {name: _constant(sorted(found)) for name, found in small.items()}
+    buckets = {name: _constant(sorted(pairs)) for name, pairs in small.items()}
     return {KEY: view.log_rows, **buckets}
 
 
@@ -119,5 +119,5 @@ def encode_conf_state(conf: ConfState) -> bytes:
         "voters_outgoing": conf.voters_outgoing,
         "learners_next": conf.learners_next,
     }
-    given: dict[str, object] = {name: ids for name, ids in fields.items() if ids}
-    return json.dumps({**given, "auto_leave": conf.auto_leave}).encode()
+    present: dict[str, object] = {name: ids for name, ids in fields.items() if ids}
+    return json.dumps({**present, "auto_leave": conf.auto_leave}).encode()

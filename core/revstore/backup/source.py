@@ -1,14 +1,14 @@
 """Backs up a running store to a file in etcd's format, from one read view.
 
-Rules of this file:
+Invariants:
 
 1. The backup has the state at one point in time. Writes, flushes and compactions
    continue.
 2. Memory is limited to a few rows, and nothing is written to the local disk. So a store
    whose disk is full can still be backed up.
-3. Each step may run on any thread, one at a time. After each list of rows it offers the
-   interpreter lock to other threads. By itself Python switches threads only every 5 ms,
-   which would delay each turn of the event loop.
+3. Steps may run on any thread, one at a time. They release the GIL after each list of
+   rows; otherwise Python would switch threads only every 5 ms, delaying every event
+   loop iteration.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class Backup:
     def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot
         self.size_bytes = 0
-        """Size of the file without its checksum; known from the first bytes on."""
+        """File size without the checksum; set before the first non-empty piece."""
 
     def steps(self) -> Iterator[bytes]:
         """Yield the file in pieces, each after a bounded amount of work.
@@ -53,17 +53,17 @@ class Backup:
                 yield b""
         self.size_bytes = database.size_bytes
         digest = hashlib.sha256()
-        gathered: list[bytes] = []
+        pending: list[bytes] = []
         size = 0
         for piece in database.pieces():
             sleep(0)
-            gathered.append(piece)
+            pending.append(piece)
             size += len(piece)
             if size >= STEP_BYTES:
-                digest.update(data := b"".join(gathered))
+                digest.update(data := b"".join(pending))
                 yield data
-                gathered, size = [], 0
-        digest.update(data := b"".join(gathered))
+                pending, size = [], 0
+        digest.update(data := b"".join(pending))
         yield data
         yield digest.digest()
 

@@ -1,6 +1,6 @@
 """Creates a member's data directory from existing data.
 
-Rules of this file:
+Invariants:
 
 1. The directory is valid only after ``DataDir.complete``. The files of an interrupted
    attempt are removed, at once or by the next attempt.
@@ -84,8 +84,7 @@ def make_backend(
 def settle(
     store: Store, backend: Backend, directory: DataDir, identity: Identity
 ) -> SnapshotMeta:
-    """Make a complete store durable and close it; return its index, term and
-    membership.
+    """Sync and close a fully loaded store; return its index, term and membership.
 
     Raises:
         ConfigError: pyarrow is not installed, and the backend is not persistent.
@@ -113,7 +112,7 @@ def _keep_snapshot(directory: Path, backend: Backend, identity: Identity) -> Non
         spool.discard()
 
 
-def begin_log(wal: Wal, place: SnapshotMeta) -> None:
+def begin_log(wal: Wal, meta: SnapshotMeta) -> None:
     """Start a new log after the last entry of the restored state.
 
     The restored state is not in any log entry. Because the log starts after it, members
@@ -121,8 +120,8 @@ def begin_log(wal: Wal, place: SnapshotMeta) -> None:
 
     Raises: StorageError.
     """
-    wal.save_snapshot(place)
-    wal.append(HardState(term=place.term, vote=0, commit=place.index), [])
+    wal.save_snapshot(meta)
+    wal.append(HardState(term=meta.term, vote=0, commit=meta.index), [])
     wal.sync()
 
 

@@ -27,7 +27,7 @@ def defragment(path: Path, plugins: PluginFactory) -> Defragmented:
     """Reduce the files of a stopped member's backend to their minimum size.
 
     Raises:
-        ConfigError: ``path`` is not a data directory of revstore.
+        ConfigError: ``path`` is not a revstore data directory.
         LockedError: a process has it open.
         StorageError: the files cannot be read, or there is no space for a copy.
     """
@@ -52,7 +52,7 @@ def defragment(path: Path, plugins: PluginFactory) -> Defragmented:
 
 
 def _finish_compaction(backend: Backend) -> None:
-    """Delete the remaining rows of compactions."""
+    """Finish any pending compactions."""
     store = Store(backend, StoreOptions(compaction_hashes=False))
     while store.compaction_pending():
         if not store.compaction_step():

@@ -3,7 +3,7 @@
 The member keeps its ids, its vote and the entries that it has not applied. So a stopped
 cluster can be migrated member by member.
 
-Rules of this file:
+Invariants:
 
 1. The old directory is not changed, except for repairs that its own next start would
    make.
@@ -92,14 +92,14 @@ def migrate(
     ):
         with closing(make_backend(settings, plugins, directory)) as backend:
             store = old.load(backend, progress)
-            place = settle(store, backend, directory, old.identity)
-        _check_fit(source, old.wal, place)
+            meta = settle(store, backend, directory, old.identity)
+        _check_consistent(source, old.wal, meta)
         with closing(make_log(settings, plugins, directory, old.identity)) as wal:
-            _copy_log(old, wal, place)
+            _copy_log(old, wal, meta)
             last = wal.last_index()
     return Migrated(
         store.revision,
-        last - place.index,
+        last - meta.index,
         old.identity.member_id,
         old.identity.cluster_id,
     )
@@ -112,7 +112,7 @@ class _Source(Closing, ABC):
         self.wal = wal
         metadata = wal.recovery().metadata
         member, cluster = entries.decode_metadata(metadata)
-        # Other members check the log id. A member of etcd has none yet, so create one.
+        # Other members check the log id. An etcd member has none yet, so create one.
         log = entries.log_id_of(metadata) or ids.log_id(member, time())
         self.identity = Identity(member, cluster, log)
 
@@ -121,7 +121,7 @@ class _Source(Closing, ABC):
         """Load the content into an empty backend. Raises: StorageError."""
 
     def read(self, index: int) -> list[Entry]:
-        """Return some entries from an index on. Raises: StorageError."""
+        """Return a batch of entries starting at ``index``. Raises: StorageError."""
         return self.wal.read(index, self.wal.last_index() + 1, READ_BYTES)
 
 
@@ -139,7 +139,7 @@ def _open_source(
 
 
 class _Revstore(_Source):
-    """A stopped member of revstore."""
+    """A stopped revstore member."""
 
     def __init__(
         self, source: Path, wal_dir: Path | None, plugins: PluginFactory
@@ -186,7 +186,7 @@ class _Revstore(_Source):
 
 
 class _Etcd(_Source):
-    """A stopped member of etcd. Its log is copied first: reading may repair it."""
+    """A stopped etcd member. Its log is copied first, because reading may repair it."""
 
     def __init__(
         self, source: Path, wal_dir: Path | None, plugins: PluginFactory, scratch: Path
@@ -211,7 +211,7 @@ class _Etcd(_Source):
         """See ``_Source``."""
         store = load_member(self._database, backend, progress)
         if not store.applied_term:
-            # Databases of etcd 3.4 do not contain the term.
+            # etcd 3.4 does not store the term in its database.
             term = self.wal.term(store.applied_index) or 0
             store.set_applied(store.applied_index, term)
         return store
@@ -232,7 +232,7 @@ def _is_readable(entry: Entry) -> bool:
     """Return whether an entry belongs to the v3 API.
 
     Up to 3.5, etcd also logs requests of its v2 API, with which members publish their
-    names and client URLs. A member of revstore publishes them again at its start.
+    names and client URLs. A revstore member publishes them again on startup.
     """
     if entry.type is EntryType.NORMAL:
         try:
@@ -254,28 +254,28 @@ def _locked(path: Path) -> Iterator[BoltFile]:
         yield database
 
 
-def _check_fit(source: Path, wal: Wal, place: SnapshotMeta) -> None:
-    """Check that database and log belong together. Raises: CorruptionError."""
+def _check_consistent(source: Path, wal: Wal, meta: SnapshotMeta) -> None:
+    """Check that the database matches the log. Raises: CorruptionError."""
     first, last = wal.first_index(), wal.last_index()
-    if not first - 1 <= place.index <= last:
+    if not first - 1 <= meta.index <= last:
         raise CorruptionError(
             f"{source} is not a consistent copy of a data directory: its database is "
-            f"at entry {place.index}, its log contains entries {first} to {last}. "
+            f"at entry {meta.index}, its log contains entries {first} to {last}. "
             "Copy it while the server is stopped, or restore a snapshot"
         )
 
 
-def _copy_log(old: _Source, new: Wal, place: SnapshotMeta) -> None:
+def _copy_log(old: _Source, new: Wal, meta: SnapshotMeta) -> None:
     """Start the new log after the applied entries, and copy all later ones (rule 2)."""
-    if place.index:
-        new.save_snapshot(place)
-    index, last = place.index + 1, old.wal.last_index()
+    if meta.index:
+        new.save_snapshot(meta)
+    index, last = meta.index + 1, old.wal.last_index()
     while index <= last:
         batch = old.read(index)
         new.append(None, batch)
         new.sync()
         index = batch[-1].index + 1
     state = old.wal.recovery().hard_state
-    commit = max(state.commit, place.index)
+    commit = max(state.commit, meta.index)
     new.append(msgspec.structs.replace(state, commit=commit), [])
     new.sync()

@@ -1,4 +1,4 @@
-"""Restores a backup of etcd or revstore to the data directory of a new member."""
+"""Restores an etcd or revstore backup to a new member's data directory."""
 
 from __future__ import annotations
 
@@ -64,25 +64,27 @@ def restore_snapshot(
         StorageError: the file cannot be read, or the directory not written.
     """
     members = initial_members(settings)
-    own = next(m.ID for m in members if m.member_attributes.name == settings.name)
+    member_id = next(m.ID for m in members if m.member_attributes.name == settings.name)
     identity = Identity(
-        own, ids.cluster_id(member.ID for member in members), ids.log_id(own, time())
+        member_id,
+        ids.cluster_id(member.ID for member in members),
+        ids.log_id(member_id, time()),
     )
     with (
         open_snapshot(
             file, skip_hash_check=skip_hash_check, progress=progress
-        ) as found,
+        ) as database,
         new_directory(settings) as directory,
     ):
         with closing(make_backend(settings, plugins, directory)) as backend:
-            load_log(found, backend, progress, bump_revision)
+            load_log(database, backend, progress, bump_revision)
             store = Store(backend)
-            load_parts(found, store)
-            _found_cluster(store, members)
-            place = settle(store, backend, directory, identity)
+            load_parts(database, store)
+            _bootstrap_cluster(store, members)
+            meta = settle(store, backend, directory, identity)
         with closing(make_log(settings, plugins, directory, identity)) as wal:
-            begin_log(wal, place)
-    return Restored(store.revision, own, identity.cluster_id)
+            begin_log(wal, meta)
+    return Restored(store.revision, member_id, identity.cluster_id)
 
 
 def restore(
@@ -112,7 +114,7 @@ def restore(
     )
 
 
-def _found_cluster(store: Store, members: list[membership_pb2.Member]) -> None:
+def _bootstrap_cluster(store: Store, members: list[membership_pb2.Member]) -> None:
     """Store the initial membership, as if its entries had been applied."""
     cluster = Cluster(store)
     for member in members:

@@ -58,10 +58,10 @@ class Meta(msgspec.Struct, frozen=True, kw_only=True):
 
 def fnv1a(data: bytes) -> int:
     """Compute the 64-bit FNV-1a hash, the checksum of meta pages."""
-    found = _FNV_START
+    digest = _FNV_START
     for byte in data:
-        found = (found ^ byte) * _FNV_PRIME & 0xFFFFFFFFFFFFFFFF
-    return found
+        digest = (digest ^ byte) * _FNV_PRIME & 0xFFFFFFFFFFFFFFFF
+    return digest
 
 
 def page(number: int, flags: int, count: int, content: bytes) -> bytes:
@@ -72,7 +72,7 @@ def page(number: int, flags: int, count: int, content: bytes) -> bytes:
 
 
 def pages_for(content_bytes: int) -> int:
-    """Return the number of pages for a content of this size."""
+    """Return the number of pages needed for this many bytes."""
     return -(-(PAGE_HEAD.size + content_bytes) // PAGE_BYTES)
 
 

@@ -1,6 +1,6 @@
 """Reads a bbolt database, page by page.
 
-Rules of this file:
+Invariants:
 
 1. Memory is limited to one page for each level of a tree.
 2. All data is validated. If a page has the wrong type, or its elements are outside of
@@ -43,8 +43,7 @@ class BoltFile(Closing):
     """An open database file; a context manager."""
 
     def __init__(self, path: Path, size_bytes: int = 0) -> None:
-        """Open a file. ``size_bytes`` is the size of the database if other data follows
-        it.
+        """Open a file; pass ``size_bytes`` if other data follows the database.
 
         Raises:
             CorruptionError: it is not a bbolt database, or it is truncated.
@@ -58,10 +57,10 @@ class BoltFile(Closing):
             raise StorageError(f"{path} cannot be opened: {exc}") from exc
         try:
             self._meta = self._find_meta()
-            wanted = self._meta.pages * self._meta.page_bytes
-            if self._size < wanted:
+            expected = self._meta.pages * self._meta.page_bytes
+            if self._size < expected:
                 raise CorruptionError(
-                    f"{path} is truncated: it has {self._size} bytes of {wanted}; "
+                    f"{path} is truncated: it has {self._size} bytes of {expected}; "
                     "copy it again"
                 )
             self._buckets = {
@@ -101,8 +100,7 @@ class BoltFile(Closing):
         return list(self._buckets)
 
     def rows(self, bucket: bytes) -> Iterator[list[Pair]]:
-        """Yield lists of the rows in a bucket, sorted by key; none if it does not
-        exist.
+        """Yield a bucket's rows in sorted lists; a missing bucket yields nothing.
 
         Raises:
             CorruptionError: a page is damaged.
@@ -120,29 +118,29 @@ class BoltFile(Closing):
             yield rows
 
     def _find_meta(self) -> Meta:
-        found = read_meta(self._read(0, PAGE_HEAD.size + 64))
-        sizes = _PAGE_SIZES if found is None else [found.page_bytes]
+        meta = read_meta(self._read(0, PAGE_HEAD.size + 64))
+        sizes = _PAGE_SIZES if meta is None else [meta.page_bytes]
         for size in sizes:
             other = read_meta(self._read(size, PAGE_HEAD.size + 64))
             if other is not None and other.page_bytes == size:
-                if found is None or other.transaction > found.transaction:
-                    found = other
+                if meta is None or other.transaction > meta.transaction:
+                    meta = other
                 break
-        if found is None and self._size < 2 * _PAGE_SIZES[0]:
+        if meta is None and self._size < 2 * _PAGE_SIZES[0]:
             raise CorruptionError(
                 f"{self._path} is truncated: it has only {self._size} bytes; copy it "
                 "again"
             )
-        if found is None:
+        if meta is None:
             raise CorruptionError(f"{self._path} is not a bbolt database")
-        return found
+        return meta
 
     def _walk(self, root: int, flags: int) -> Iterator[list[Pair]]:
         """Yield the rows of a tree; all elements must have these ``flags``."""
-        waiting = [(root, 0)]
+        stack = [(root, 0)]
         last: bytes | None = None
-        while waiting:
-            number, level = waiting.pop()
+        while stack:
+            number, level = stack.pop()
             data = self._page(number)
             kind = PAGE_HEAD.unpack_from(data)[1]
             if kind == LEAF:
@@ -154,9 +152,9 @@ class BoltFile(Closing):
                     yield rows
             elif kind == BRANCH and level < _LEVELS_MAX:
                 children = self._children_of(data, number)
-                waiting += [(child, level + 1) for child in reversed(children)]
+                stack += [(child, level + 1) for child in reversed(children)]
             else:
-                raise self._damaged(number, f"it is no page of a tree (flags {kind})")
+                raise self._damaged(number, f"it is not a tree page (flags {kind})")
 
     def _page(self, number: int) -> bytes:
         size = self._meta.page_bytes
@@ -164,35 +162,35 @@ class BoltFile(Closing):
             raise self._damaged(number, "it is outside of the file")
         data = self._read(number * size, size)
         try:
-            found, _, _, overflow = PAGE_HEAD.unpack_from(data)
+            page_id, _, _, overflow = PAGE_HEAD.unpack_from(data)
         except struct.error as exc:
             raise self._damaged(number, "it is truncated") from exc
-        if found != number or number + overflow >= self._meta.pages:
-            raise self._damaged(number, "another page lies in its place")
+        if page_id != number or number + overflow >= self._meta.pages:
+            raise self._damaged(number, "its header is invalid")
         if overflow:
             data += self._read((number + 1) * size, overflow * size)
         return data
 
-    def _rows_of(self, data: bytes, number: int, wanted: int) -> list[Pair]:
+    def _rows_of(self, data: bytes, number: int, expected_flags: int) -> list[Pair]:
         count = PAGE_HEAD.unpack_from(data)[2]
         rows: list[Pair] = []
         start = PAGE_HEAD.size
         try:
             numbers = unpack_from(f"<{4 * count}I", data, start)
         except struct.error as exc:
-            raise self._damaged(number, "its elements do not fit in") from exc
-        every = iter(numbers)
+            raise self._damaged(number, "its elements overflow the page") from exc
+        fields = iter(numbers)
         for flags, position, key_bytes, value_bytes in zip(
-            every, every, every, every, strict=True
+            fields, fields, fields, fields, strict=True
         ):
             middle = start + position + key_bytes
             end = middle + value_bytes
-            if end > len(data) or flags != wanted:
-                raise self._damaged(number, "one of its rows is not in it")
+            if end > len(data) or flags != expected_flags:
+                raise self._damaged(number, "a row has invalid bounds or flags")
             rows.append((data[start + position : middle], data[middle:end]))
             start += ELEMENT_BYTES
-        for before, row in pairwise(rows):
-            if before[0] >= row[0]:
+        for previous, row in pairwise(rows):
+            if previous[0] >= row[0]:
                 raise self._damaged(number, "its keys are out of order")
         return rows
 
@@ -200,11 +198,11 @@ class BoltFile(Closing):
         count = PAGE_HEAD.unpack_from(data)[2]
         try:
             return [
-                unpack_from("<Q", data, PAGE_HEAD.size + ELEMENT_BYTES * place + 8)[0]
-                for place in range(count)
+                unpack_from("<Q", data, PAGE_HEAD.size + ELEMENT_BYTES * index + 8)[0]
+                for index in range(count)
             ]
         except struct.error as exc:
-            raise self._damaged(number, "its elements do not fit in") from exc
+            raise self._damaged(number, "its elements overflow the page") from exc
 
     def _read(self, offset: int, size: int) -> bytes:
         try:

@@ -5,7 +5,7 @@ must be known before the first byte. ``measure`` computes it from the sizes of t
 Then ``pieces`` reads the rows again and writes the pages in order. So no temporary file
 is needed.
 
-Rules of this file:
+Invariants:
 
 1. Trees are built from the leaves up. Memory is limited to one page for each level.
 2. ``measure`` and ``pieces`` run the same code, so they compute the same layout.
@@ -117,7 +117,7 @@ class DatabaseWriter:
     def measure(self) -> Iterator[None]:
         """Compute the layout; yields after every list of rows.
 
-        Raises: what reading the rows raises.
+        Raises: any error from reading the rows.
         """
         pages = _Pages(writing=False)
         root = yield from self._write(pages)
@@ -134,7 +134,7 @@ class DatabaseWriter:
 
         There is one piece for each list of rows; it may be empty.
 
-        Raises: what reading the rows raises.
+        Raises: any error from reading the rows.
         """
         assert self._layout is not None
         root, count = self._layout
@@ -165,19 +165,19 @@ def _write_tree(
 ) -> Generator[None, None, int]:
     """Write the pages of one bucket; return the page number of its root."""
     branches = _Branches(pages)
-    gathered: list[Pair] = []
+    pending: list[Pair] = []
     size = 0
     for part in rows:
         for row in part:
             row_bytes = ELEMENT_BYTES + len(row[0]) + len(row[1])
-            if size + row_bytes > _ROOM and gathered:
-                branches.add(gathered[0][0], pages.add_leaf(gathered, size, flags))
-                gathered = []
+            if size + row_bytes > _ROOM and pending:
+                branches.add(pending[0][0], pages.add_leaf(pending, size, flags))
+                pending = []
                 size = 0
-            gathered.append(row)
+            pending.append(row)
             size += row_bytes
         yield
     # An empty bucket has one empty leaf, and its first key is never read.
-    first = gathered[0][0] if gathered else b""
-    branches.add(first, pages.add_leaf(gathered, size, flags))
+    first = pending[0][0] if pending else b""
+    branches.add(first, pages.add_leaf(pending, size, flags))
     return branches.finish()
