@@ -1,9 +1,8 @@
-"""Kills the first opening of a directory at many lines, and opens it again each time.
+"""Kill the first open of a directory at many source lines, and reopen it each time.
 
-Run as a program of its own, for it forks:
-``python -m tests.directory.kills BACKEND EVERY PLACE`` kills at each EVERY-th line and
-has its directories in PLACE. Prints the number of kills, or the first that was not
-survived.
+This forks, so it runs as a separate program: ``python -m tests.directory.kills BACKEND
+STRIDE WORKDIR`` kills at every STRIDE-th line. It prints the number of kills, or the
+first one that recovery failed on.
 """
 
 from __future__ import annotations
@@ -20,20 +19,20 @@ from typing import Any
 from revstore.replica.settings import PluginChoice
 from tests.replica.virtual import VirtualShell
 
-PARTS = (
-    "node/datadir",
-    "node/bootstrap",
+TRACED_PATHS = (
+    "startup/datadir",
+    "startup/bootstrap",
     "revstore/common/lock",
     "revstore_wal/",
     "/backend.py",
 )
 
 LOG = PluginChoice("segment", {"segment_bytes": 1 << 16})
-"""A small log is made quickly."""
+"""A small WAL is quick to create."""
 
 
 def open_and_die(path: Path, backend: str, at: int) -> str:
-    """Open in a child that is killed at the ``at``-th line; returns that line, or ""."""
+    """Open in a child, kill it at the ``at``-th line, and return that line or ""."""
     reader, writer = os.pipe()
     child = os.fork()
     if not child:
@@ -41,7 +40,7 @@ def open_and_die(path: Path, backend: str, at: int) -> str:
 
         def trace(frame: FrameType, event: str, argument: Any) -> Any:
             name = frame.f_code.co_filename
-            if not any(part in name for part in PARTS):
+            if not any(part in name for part in TRACED_PATHS):
                 return None
             seen.add((name, frame.f_lineno))
             if len(seen) == at:
@@ -55,20 +54,20 @@ def open_and_die(path: Path, backend: str, at: int) -> str:
         )
         os._exit(0)
     os.close(writer)
-    with os.fdopen(reader) as answer:
-        line = answer.read()
+    with os.fdopen(reader) as pipe:
+        line = pipe.read()
     os.waitpid(child, 0)
     return line
 
 
-def main(backend: str, every: int, place: Path) -> None:
-    """Kill at one line after the other until an opening ends by itself."""
-    # Imports are no part of an opening.
+def main(backend: str, stride: int, workdir: Path) -> None:
+    """Kill at successive lines until an open completes."""
+    # Warm up, so that imports are not traced.
     warm = VirtualShell()
-    warm.open(place / "warm", backend=backend)
+    warm.open(workdir / "warm", backend=backend)
     warm.close()
-    for at in count(1, every):
-        path = place / str(at)
+    for at in count(1, stride):
+        path = workdir / str(at)
         path.mkdir()
         line = open_and_die(path, backend, at)
         shell = VirtualShell()
@@ -84,7 +83,7 @@ def main(backend: str, every: int, place: Path) -> None:
         shutil.rmtree(path)
         if not line:
             break
-    sys.stdout.write(f"{at // every}\n")
+    sys.stdout.write(f"{at // stride}\n")
 
 
 if __name__ == "__main__":
