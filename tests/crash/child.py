@@ -1,8 +1,8 @@
-"""The process that is killed: opens a store, says what is in it, loads it.
+"""The child process to be killed: opens a store, reports its state, then writes.
 
-``python -m tests.crash.child`` is a zygote: it imports everything once and forks for
-each life that it is told of over its socket, so that a life costs milliseconds.
-``python -m tests.crash.child LIFE`` lives one life and says its frames on stdout.
+``python -m tests.crash.child FD`` is a zygote: it imports everything once and forks for
+each plan received on its socket, so a run takes milliseconds. ``python -m
+tests.crash.child PLAN`` runs one plan and writes its frames to stdout.
 """
 
 from __future__ import annotations
@@ -27,29 +27,29 @@ from revstore.library.methods import DELETE, TXN
 from revstore.proto import rpc_pb2
 from revstore.replica.replica import Replica
 from revstore.requests import Tag
-from tests.crash.frames import Begin, Closed, Done, Failed, Opened, Seen, Speaker
+from tests.crash.frames import Begin, Closed, Done, Failed, FrameWriter, Opened, Seen
 from tests.crash.load import Load, Op
-from tests.crash.model import Facts, facts_of, some_revisions
+from tests.crash.model import Facts, facts_of, sample_revisions
 
 COMMAND_BYTES_MAX = 1 << 16
 
 
-class Life(msgspec.Struct, frozen=True, kw_only=True):
-    """What a child is to do with its life."""
+class Plan(msgspec.Struct, frozen=True, kw_only=True):
+    """Instructions for one child process."""
 
     directory: str
     backend: str
     run: int
-    """Number of the life on this directory; names values and leases."""
+    """Run number for this directory; makes values and lease ids unique."""
     seed: int
     known: int
-    """The revision up to which events need not be told."""
+    """Events up to this revision need not be reported."""
     writers: int = 1
     ops: int = 60
-    """Requests of each writer; then the store is closed."""
+    """Requests per writer before the store is closed."""
     watch: bool = False
     die_opening: int = 0
-    """Function calls into opening after which it kills itself; 0: it does not."""
+    """Kill the process this many function calls into open(); 0 disables it."""
     die_loading: int = 0
     die_closing: int = 0
     settings: dict[str, Any] = {}
@@ -58,21 +58,21 @@ class Life(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Countdown:
-    """Kills the process after so many calls and returns of functions, C ones included."""
+    """Kills the process after a number of function calls and returns, including C."""
 
     def __init__(self) -> None:
         self.calls = 0
         self._limit = 0
 
     def start(self, limit: int) -> None:
-        """Count from now on; ``limit`` 0 only counts."""
+        """Start counting; a ``limit`` of 0 never kills."""
         self.calls = 0
         self._limit = limit
         threading.setprofile(self._count)
         sys.setprofile(self._count)
 
     def stop(self) -> None:
-        """Count no more; threads that run already go on."""
+        """Disarm the countdown; threads that are already running keep counting."""
         self._limit = 0
         sys.setprofile(None)
         threading.setprofile(None)
@@ -83,58 +83,60 @@ class Countdown:
             os.kill(os.getpid(), signal.SIGKILL)
 
 
-def live(life: Life, speaker: Speaker) -> None:
-    """Live until killed, or to the end."""
+def run_plan(plan: Plan, pipe: FrameWriter) -> None:
+    """Run the plan until it completes or the process is killed."""
     countdown = Countdown()
-    countdown.start(life.die_opening)
+    countdown.start(plan.die_opening)
     store = revstore.open(
-        life.directory,
-        backend=life.backend,
-        backend_options=life.backend_options,
-        wal_options=life.wal_options,
-        **life.settings,
+        plan.directory,
+        backend=plan.backend,
+        backend_options=plan.backend_options,
+        wal_options=plan.wal_options,
+        **plan.settings,
     )
-    found = look(store, life, countdown)
-    speaker.say(found)
+    opened = read_state(store, plan, countdown)
+    pipe.send(opened)
     countdown.stop()
-    if life.die_loading:
-        countdown.start(life.die_loading)
+    if plan.die_loading:
+        countdown.start(plan.die_loading)
     threads = [
-        threading.Thread(target=write, args=(store, life, number, 0, speaker))
-        for number in range(1, life.writers)
+        threading.Thread(target=write, args=(store, plan, number, 0, pipe))
+        for number in range(1, plan.writers)
     ]
     watcher = store.watch(prefix=b"", start_revision=store.revision + 1)
-    if life.watch:
-        thread = threading.Thread(target=follow, args=(watcher, speaker))
+    if plan.watch:
+        thread = threading.Thread(target=follow, args=(watcher, pipe))
         threads.append(thread)
     for thread in threads:
         thread.start()
-    write(store, life, 0, found.facts.revision, speaker)
-    for thread in threads[: life.writers - 1]:
+    write(store, plan, 0, opened.facts.revision, pipe)
+    for thread in threads[: plan.writers - 1]:
         thread.join()
     countdown.stop()
-    if life.die_closing:
-        countdown.start(life.die_closing)
+    if plan.die_closing:
+        countdown.start(plan.die_closing)
     watcher.close()
     for thread in threads:
         thread.join()
     store.close()
     countdown.stop()
-    speaker.say(Closed())
+    pipe.send(Closed())
 
 
-def look(store: EmbeddedStore, life: Life, countdown: Countdown) -> Opened:
-    """What an opened store holds, while its housekeeping goes on."""
+def read_state(store: EmbeddedStore, plan: Plan, countdown: Countdown) -> Opened:
+    """Read a newly opened store's state while its background work is running."""
     calls = countdown.calls
     events: list[Seen] = []
 
     def read(replica: Replica) -> Facts:
         inner = replica.store
-        following = life.known + 1
-        while following <= inner.revision:
-            found, following = inner.events(following, 1000, 1 << 24)
-            events.extend(Seen(one.revision, one.key, one.deleted) for one in found)
-        return facts_of(inner, some_revisions(inner, Random(life.seed), 3))
+        next_revision = plan.known + 1
+        while next_revision <= inner.revision:
+            batch, next_revision = inner.events(next_revision, 1000, 1 << 24)
+            events.extend(
+                Seen(event.revision, event.key, event.deleted) for event in batch
+            )
+        return facts_of(inner, sample_revisions(inner, Random(plan.seed), 3))
 
     facts = store.run(read)
     pairs = {
@@ -146,36 +148,36 @@ def look(store: EmbeddedStore, life: Life, countdown: Countdown) -> Opened:
 
 
 def write(
-    store: EmbeddedStore, life: Life, writer: int, compactable: int, speaker: Speaker
+    store: EmbeddedStore, plan: Plan, writer: int, compactable: int, pipe: FrameWriter
 ) -> None:
-    """The load of one writer. Compaction stays behind what the parent knows."""
-    load = Load(Random(life.seed * 10 + writer), writer, life.run)
+    """Run one writer. Only revisions already reported to the parent are compacted."""
+    load = Load(Random(plan.seed * 10 + writer), writer, plan.run)
     try:
-        for number in range(life.ops):
+        for number in range(plan.ops):
             op = load.next(compactable, store.compact_revision)
-            speaker.say(Begin(writer, number, op.tag, op.payload))
-            speaker.say(Done(writer, number, perform(store, op)))
+            pipe.send(Begin(writer, number, op.tag, op.payload))
+            pipe.send(Done(writer, number, perform(store, op)))
     except Exception:
-        speaker.say(Failed(traceback.format_exc()))
+        pipe.send(Failed(traceback.format_exc()))
         os._exit(1)
 
 
-def revision_of(answer: Any) -> int:
-    """The revision of any answer."""
-    return int(answer.header.revision)
+def revision_of(response: Any) -> int:
+    """Return the revision in a response header."""
+    return int(response.header.revision)
 
 
 def perform(store: EmbeddedStore, op: Op) -> int:
-    """Make a request; its revision, 0 if the answer has none."""
+    """Execute a request and return its revision, or 0 if the response has none."""
     if op.tag == Tag.PUT:
         put = rpc_pb2.PutRequest.FromString(op.payload)
         return store.put(put.key, put.value, lease=put.lease).revision
     if op.tag == Tag.DELETE_RANGE:
-        gone = rpc_pb2.DeleteRangeRequest.FromString(op.payload)
-        return store._connection.call(Call(DELETE, gone, revision_of))
+        delete = rpc_pb2.DeleteRangeRequest.FromString(op.payload)
+        return store._connection.call(Call(DELETE, delete, revision_of))
     if op.plain_puts:
         txn = rpc_pb2.TxnRequest.FromString(op.payload)
-        puts = [one.request_put for one in txn.success]
+        puts = [item.request_put for item in txn.success]
         return store.put_many((put.key, put.value) for put in puts).revision
     if op.tag == Tag.TXN:
         request = rpc_pb2.TxnRequest.FromString(op.payload)
@@ -190,43 +192,43 @@ def perform(store: EmbeddedStore, op: Op) -> int:
     return 0
 
 
-def follow(watcher: revstore.Watcher, speaker: Speaker) -> None:
-    """Say what a watcher gets."""
+def follow(watcher: revstore.Watcher, pipe: FrameWriter) -> None:
+    """Report the watcher's events."""
     for event in watcher:
         deleted = event.type is revstore.EventType.DELETE
-        speaker.say(Seen(event.revision, event.key, deleted))
+        pipe.send(Seen(event.revision, event.key, deleted))
 
 
 def main() -> None:
-    """Be a zygote, or live one life, by the argument."""
+    """Run as a zygote or execute a single plan, depending on the argument."""
     if sys.argv[1].isdigit():
-        breed(int(sys.argv[1]))
+        run_zygote(int(sys.argv[1]))
     else:
-        live(msgspec.json.decode(sys.argv[1], type=Life), Speaker(1))
+        run_plan(msgspec.json.decode(sys.argv[1], type=Plan), FrameWriter(1))
 
 
-def breed(descriptor: int) -> None:
-    """Fork a child for each command; the descriptor of its pipe comes with it."""
+def run_zygote(descriptor: int) -> None:
+    """Fork a child for each command, which carries the child's pipe descriptor."""
     commands = socket.socket(fileno=descriptor)
     while True:
         data, descriptors, _, _ = socket.recv_fds(commands, COMMAND_BYTES_MAX, 1)
         if not data:
             return
-        life = msgspec.json.decode(data, type=Life)
+        plan = msgspec.json.decode(data, type=Plan)
         pid = os.fork()
         if pid == 0:
             commands.close()
-            speaker = Speaker(descriptors[0])
+            pipe = FrameWriter(descriptors[0])
             try:
-                Path(life.directory).parent.mkdir(exist_ok=True)
-                live(life, speaker)
+                Path(plan.directory).parent.mkdir(exist_ok=True)
+                run_plan(plan, pipe)
             except BaseException:
-                speaker.say(Failed(traceback.format_exc()))
+                pipe.send(Failed(traceback.format_exc()))
                 os._exit(1)
             os._exit(0)
         os.close(descriptors[0])
         commands.sendall(b"%d" % pid)
-        commands.recv(1)  # The parent is through with the process id.
+        commands.recv(1)  # Wait until the parent no longer needs the pid.
         os.waitpid(pid, 0)
         commands.sendall(b".")
 

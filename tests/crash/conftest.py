@@ -1,4 +1,4 @@
-"""Where the crash tests put their data."""
+"""Fixtures for the crash tests."""
 
 from __future__ import annotations
 
@@ -13,12 +13,9 @@ MEMORY_DISK = Path("/dev/shm")
 
 @pytest.fixture
 def fast_path(tmp_path: Path) -> Iterator[Path]:
-    """A directory in memory, where there is one, else on disk.
-
-    For what is killed or simulated, and would only wait for the disk.
-    """
+    """A directory on tmpfs if available, for tests that need no real disk."""
     if not MEMORY_DISK.is_dir():
         yield tmp_path
         return
-    with TemporaryDirectory(dir=MEMORY_DISK, prefix="revstore-") as made:
-        yield Path(made)
+    with TemporaryDirectory(dir=MEMORY_DISK, prefix="revstore-") as path:
+        yield Path(path)

@@ -1,14 +1,14 @@
-"""A machine whose power can be cut: the log on a simulated disk, the engine on copies.
+"""Power-cut simulation: a simulated disk for the WAL, file copies for the backend.
 
-The log runs on ``SimulatedFiles``, which knows what each sync made durable. An engine
-cannot be given another disk, so its directory is copied after each of its writes, and
-a power cut puts back a copy that the engine's promises allow:
+The WAL runs on ``SimulatedFiles``, which tracks what each sync made durable. A backend
+cannot run on a simulated disk, so its directory is copied after every write, and a
+power cut restores a copy that its durability guarantees allow:
 
-- memory: nothing at all, always;
-- lmdb: the state after the newest write or, if that was not SYNC, the one before;
-- rocksdb: the newest state with its log cut anywhere behind what was synced.
+- memory: always empty;
+- lmdb: the state after the last write or, if that was not SYNC, the previous one;
+- rocksdb: the latest state, with its log truncated anywhere past the last sync.
 
-What happens in the middle of an engine's own write is in ``test_system_calls``.
+``test_system_calls`` covers power cuts in the middle of a backend write.
 """
 
 from __future__ import annotations
@@ -38,25 +38,25 @@ from revstore_wal.options import SegmentOptions
 LOG_DIRECTORY = Path("/node/wal")
 BACKEND = "recorded"
 LOG = "simulated"
-VANISHED_MAX = 20
+COPY_ATTEMPTS_MAX = 20
 
 
 class Engine:
-    """What the engine's directory may be after a power cut."""
+    """The states that a backend directory may be in after a power cut."""
 
-    def __init__(self, kind: str, place: Path, numbers: count[int]) -> None:
+    def __init__(self, kind: str, workdir: Path, numbers: count[int]) -> None:
         self.kind = kind
-        self._place = place
+        self._workdir = workdir
         self._numbers = numbers
         self._copies: list[Path] = []
         self._synced_logs: dict[str, int] = {}
         self.on_change: Callable[[], None] | None = None
 
     def changed(self, directory: Path, synced: bool) -> None:
-        """A write (or a sync) has returned."""
+        """Record the directory after a write or sync."""
         if self.kind == "memory":
             return
-        copy = self._place / f"copy-{next(self._numbers)}"
+        copy = self._workdir / f"copy-{next(self._numbers)}"
         _copy(directory, copy)
         self._copies.append(copy)
         keep = 1 if synced or self.kind == "rocksdb" else 2
@@ -70,7 +70,7 @@ class Engine:
             self.on_change()
 
     def after_cut(self, target: Path, random: Random) -> None:
-        """Make ``target`` what a power cut could leave."""
+        """Fill ``target`` with a state that a power cut could leave."""
         if not self._copies:
             target.mkdir()
             return
@@ -78,19 +78,19 @@ class Engine:
         logs = sorted(target.glob("*.log"))
         if logs:
             size = logs[-1].stat().st_size
-            least = self._synced_logs.get(logs[-1].name, 0)
-            cut = random.choice((least, size, random.randint(least, size)))
+            synced = self._synced_logs.get(logs[-1].name, 0)
+            cut = random.choice((synced, size, random.randint(synced, size)))
             with logs[-1].open("r+b") as file:
                 file.truncate(cut)
 
     def after_kill(self, target: Path) -> None:
-        """Make ``target`` what the death of the process leaves."""
+        """Fill ``target`` with the state that a process kill leaves."""
         if self._copies:
             shutil.copytree(self._copies[-1], target)
         else:
             target.mkdir()
 
-    def forget(self) -> None:
+    def clean_up(self) -> None:
         """Remove all copies."""
         for copy in self._copies:
             shutil.rmtree(copy)
@@ -98,13 +98,13 @@ class Engine:
 
 
 def _copy(source: Path, target: Path) -> None:
-    """Copy in the order that docs/design/backends.md asks for.
+    """Copy the files in the order required by docs/design/backends.md.
 
-    A copy made while the engine merged files in the background is made again: it could
-    have an unfinished file with the manifest that names it as finished.
+    Retry if a background compaction ran during the copy: the manifest could list an
+    incomplete file as complete.
     """
     patterns = ("data.mdb", "format", "*.sst", "MANIFEST-*", "CURRENT", "OPTIONS-*")
-    for _ in range(VANISHED_MAX):
+    for _ in range(COPY_ATTEMPTS_MAX):
         before = _sizes(source)
         target.mkdir()
         try:
@@ -116,17 +116,17 @@ def _copy(source: Path, target: Path) -> None:
         except FileNotFoundError:
             pass
         shutil.rmtree(target)
-    raise AssertionError(f"{source} does not hold still")
+    raise AssertionError(f"{source} keeps changing")
 
 
 def _sizes(directory: Path) -> dict[str, int]:
-    """Size of each file of a directory, but for the engine's text log."""
+    """Return the size of every file except RocksDB's info log."""
     files = [path for path in directory.iterdir() if not path.name.startswith("LOG")]
     return {path.name: path.stat().st_size for path in files}
 
 
 class RecordedBackend(Backend):
-    """An engine whose directory is copied after each write; can be told to fail."""
+    """A backend wrapper that records its files after each write and injects faults."""
 
     def __init__(self, inner: Backend, directory: Path, engine: Engine) -> None:
         self.capabilities = inner.capabilities
@@ -134,7 +134,7 @@ class RecordedBackend(Backend):
         self._directory = directory
         self._engine = engine
         self.fail_at: tuple[str, int] | None = None
-        """The how-manieth write, or sync, from now on fails."""
+        """("write" or "sync", n): fail from the nth such call on."""
         self.calls_after_failure = 0
         engine.changed(directory, synced=True)
 
@@ -179,7 +179,7 @@ class RecordedBackend(Backend):
 
 
 class Plugins:
-    """A plugin manager whose log and engine are those of the machine being opened."""
+    """A plugin manager that supplies the WAL and backend of ``machine``."""
 
     def __init__(self, kind: str) -> None:
         self.machine: Machine | None = None
@@ -228,45 +228,45 @@ class Machine:
     def __init__(
         self,
         kind: str,
-        place: Path,
+        workdir: Path,
         options: SegmentOptions,
         files: SimulatedFiles | None = None,
         numbers: count[int] | None = None,
     ) -> None:
         self.kind = kind
         self.files = files or SimulatedFiles()
-        self._place = place
+        self._workdir = workdir
         self.options = options
         self._numbers = numbers or count(1)
-        self.engine = Engine(kind, place, self._numbers)
-        self.directory = place / f"data-{next(self._numbers)}"
+        self.engine = Engine(kind, workdir, self._numbers)
+        self.directory = workdir / f"data-{next(self._numbers)}"
         self.backend: RecordedBackend | None = None
 
     def power_cut(self, random: Random) -> Machine:
-        """A machine that finds what a power cut now could leave; this one goes on."""
-        twin = self._twin(self.files.crashed(random))
-        self.engine.after_cut(twin._engine_directory(), random)
-        return twin
+        """Return a clone as a power cut would leave it; this machine keeps running."""
+        clone = self._clone(self.files.crashed(random))
+        self.engine.after_cut(clone._engine_directory(), random)
+        return clone
 
     def killed(self) -> Machine:
-        """A machine that finds what the death of the process leaves."""
+        """Return a clone as a process kill would leave it."""
         self.files.kill()
-        twin = self._twin(self.files)
-        self.engine.after_kill(twin._engine_directory())
-        return twin
+        clone = self._clone(self.files)
+        self.engine.after_kill(clone._engine_directory())
+        return clone
 
-    def _twin(self, files: SimulatedFiles) -> Machine:
-        twin = Machine(self.kind, self._place, self.options, files, self._numbers)
+    def _clone(self, files: SimulatedFiles) -> Machine:
+        clone = Machine(self.kind, self._workdir, self.options, files, self._numbers)
         log = Path("member/wal")
-        (twin.directory / log).mkdir(parents=True)
+        (clone.directory / log).mkdir(parents=True)
         for file in (MANIFEST, log / ID_FILE):
-            shutil.copyfile(self.directory / file, twin.directory / file)
-        return twin
+            shutil.copyfile(self.directory / file, clone.directory / file)
+        return clone
 
     def _engine_directory(self) -> Path:
         return self.directory / "member" / BACKEND
 
-    def forget(self) -> None:
-        """Remove what the machine has on the real disk."""
-        self.engine.forget()
+    def clean_up(self) -> None:
+        """Remove the machine's files from the real disk."""
+        self.engine.clean_up()
         shutil.rmtree(self.directory)

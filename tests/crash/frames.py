@@ -1,6 +1,6 @@
-"""What a process that is going to be killed says, as frames on a pipe.
+"""Frames that a child process sends to its parent over a pipe.
 
-A frame is a length and a value; one that a kill cut short was never said.
+Frames are length-prefixed. A frame truncated by a kill is ignored.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class Begin(msgspec.Struct, frozen=True, tag=True, array_like=True):
 
 
 class Done(msgspec.Struct, frozen=True, tag=True, array_like=True):
-    """It was acknowledged; ``revision`` is 0 if the answer has none."""
+    """A request was acknowledged; ``revision`` is 0 if the response has none."""
 
     writer: int
     number: int
@@ -36,7 +36,7 @@ class Done(msgspec.Struct, frozen=True, tag=True, array_like=True):
 
 
 class Seen(msgspec.Struct, frozen=True, tag=True, array_like=True):
-    """A watcher got a change."""
+    """A watcher received an event."""
 
     revision: int
     key: bytes
@@ -44,23 +44,23 @@ class Seen(msgspec.Struct, frozen=True, tag=True, array_like=True):
 
 
 class Opened(msgspec.Struct, frozen=True, tag=True, array_like=True):
-    """The store was opened, and this is what it holds."""
+    """The store's state right after opening."""
 
     facts: Facts
     events: list[Seen]
-    """Since the revision that was asked for."""
+    """Events after ``Plan.known``."""
     pairs: dict[bytes, bytes]
-    """The live pairs of the sums."""
+    """The key-value pairs for ``check_sums``."""
     calls: int
-    """Function calls that opening took."""
+    """Number of function calls made by open()."""
 
 
 class Closed(msgspec.Struct, frozen=True, tag=True, array_like=True):
-    """The store was closed in good order."""
+    """The store was closed cleanly."""
 
 
 class Failed(msgspec.Struct, frozen=True, tag=True, array_like=True):
-    """Something that must not happen did."""
+    """The child hit an unexpected error."""
 
     text: str
 
@@ -71,15 +71,15 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Frame).decode
 
 
-class Speaker:
-    """Writes frames; from any thread."""
+class FrameWriter:
+    """A thread-safe frame writer."""
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
         self._lock = threading.Lock()
 
-    def say(self, frame: Any) -> None:
-        """Write one frame, whole."""
+    def send(self, frame: Any) -> None:
+        """Write one complete frame."""
         data = _encode(frame)
         data = _LENGTH.pack(len(data)) + data
         with self._lock:
@@ -88,7 +88,7 @@ class Speaker:
 
 
 def split_frames(data: bytes) -> Iterator[Frame]:
-    """The whole frames in what was read."""
+    """Yield the complete frames in ``data``."""
     position = 0
     while position + 4 <= len(data):
         (size,) = _LENGTH.unpack_from(data, position)

@@ -1,14 +1,13 @@
-"""Killing a process again and again on one directory, and checking what is left.
+"""Repeatedly kill a process on one data directory, and verify what survives.
 
-What is checked at each opening that lives long enough to say what it found:
+Checks for every child that lives long enough to report its initial state:
 
-1. Every revision since the last opening is one request of one writer, in that writer's
-   order; every acknowledged request is there at the revision it was told.
-2. A request that was not acknowledged is there as a whole or not at all, and what was
-   found once stays.
-3. The facts (HashKV at the head and before, live pairs, older pairs, leases with their
-   keys, compact revision) are those of the model that applied the same requests.
-4. What a watcher was told is there.
+1. Each new revision is one request from one writer, in that writer's order. Every
+   acknowledged request is present at the revision that was returned.
+2. An unacknowledged request is applied fully or not at all, and persists once observed.
+3. The state (current and past HashKV and key-value pairs, leases with their keys,
+   compact revision) matches a model that applied the same requests.
+4. Every event delivered to a watcher is present.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ import msgspec
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2
 from revstore.requests import Tag
-from tests.crash.child import Life
+from tests.crash.child import Plan
 from tests.crash.frames import Begin, Closed, Done, Failed, Opened, Seen, split_frames
 from tests.crash.load import check_sums, writer_of
 from tests.crash.model import Model
@@ -40,7 +39,7 @@ CALLS_CLOSING_MAX = 4_000
 
 
 class Zygote:
-    """Starts processes that have everything imported; a context manager."""
+    """A context manager that forks children with all modules already imported."""
 
     def __enter__(self) -> Self:
         self._socket, theirs = socket.socketpair()
@@ -56,36 +55,36 @@ class Zygote:
         self._socket.close()
         self._process.wait(30)
 
-    def run(self, life: Life, kill_done: int = -1, kill_bytes: int = 0) -> bytes:
-        """What a child said in its life.
+    def run(self, plan: Plan, kill_done: int = -1, kill_bytes: int = 0) -> bytes:
+        """Run a child and return its output.
 
-        It is killed once it has said ``kill_done`` acknowledgements and so many bytes
-        more; -1 means that it is left to itself.
+        Kill it after ``kill_done`` acknowledgements plus ``kill_bytes`` more bytes of
+        output, or never if ``kill_done`` is -1.
         """
         reader, writer = os.pipe()
         try:
-            socket.send_fds(self._socket, [msgspec.json.encode(life)], [writer])
+            socket.send_fds(self._socket, [msgspec.json.encode(plan)], [writer])
         finally:
             os.close(writer)
         pid = int(self._socket.recv(20))
-        said = bytearray()
+        output = bytearray()
         limit = kill_bytes if kill_done == 0 else -1
         while True:
-            if kill_done >= 0 and 0 <= limit <= len(said):
+            if kill_done >= 0 and 0 <= limit <= len(output):
                 os.kill(pid, signal.SIGKILL)
                 kill_done = -1
             part = os.read(reader, 1 << 16)
             if not part:
                 break
-            said += part
+            output += part
             if kill_done > 0 and limit < 0:
-                done = sum(type(one) is Done for one in split_frames(bytes(said)))
+                done = sum(type(frame) is Done for frame in split_frames(bytes(output)))
                 if done >= kill_done:
-                    limit = len(said) + kill_bytes
+                    limit = len(output) + kill_bytes
         os.close(reader)
         self._socket.sendall(b".")
         assert self._socket.recv(1) == b"."
-        return bytes(said)
+        return bytes(output)
 
 
 class Pending(msgspec.Struct):
@@ -95,11 +94,11 @@ class Pending(msgspec.Struct):
     tag: int
     payload: bytes
     acknowledged: int = -1
-    """The revision it was answered with, 0 if the answer had none; -1: not answered."""
+    """The response's revision; 0 if it had none, -1 if there was no response."""
 
 
-class Ordeal:
-    """One directory and all lives that end on it."""
+class KillLoop:
+    """Runs and kills a series of children on one directory."""
 
     def __init__(
         self, zygote: Zygote, directory: Path, backend: str, seed: int
@@ -117,19 +116,19 @@ class Ordeal:
         self.kills_opening = 0
         self.checked = 0
 
-    def go_on(self, kills: int) -> None:
-        """Kill so many times, then look a last time. Raises: AssertionError."""
+    def run(self, kills: int) -> None:
+        """Kill ``kills`` children, then verify the store one last time."""
         try:
             while self.kills < kills:
                 self._run += 1
-                self._live()
+                self._run_child()
             self._run += 1
-            self._hear(self._zygote.run(self._life(ops=0)))
+            self._handle_output(self._zygote.run(self._plan(ops=0)))
             assert self._run_checked == self._run
         finally:
             self._model.close()
 
-    def _life(self, **wishes: object) -> Life:
+    def _plan(self, **overrides: object) -> Plan:
         random = self._random
         settings = {
             "flush_interval_s": random.choice((0.0, 0.003, 0.1)),
@@ -138,7 +137,7 @@ class Ordeal:
             "compaction_batch_limit": random.choice((3, 50)),
             "compaction_sleep_s": 0.0,
         }
-        life = Life(
+        plan = Plan(
             directory=str(self._directory),
             backend=self._backend,
             run=self._run,
@@ -150,14 +149,14 @@ class Ordeal:
             settings=settings,
             wal_options={"segment_bytes": random.choice((4096, 30_000, 200_000))},
         )
-        return msgspec.structs.replace(life, **wishes)
+        return msgspec.structs.replace(plan, **overrides)
 
-    def _live(self) -> None:
-        """One life, with one of five ends."""
+    def _run_child(self) -> None:
+        """Run one child, choosing at random how it ends."""
         random = self._random
         draw = random.random()
         done, size = -1, 0
-        life = self._life()
+        plan = self._plan()
         if draw < 0.45:
             done = random.randint(1, OPS)
             size = random.choice((0, random.randrange(1500)))
@@ -165,27 +164,27 @@ class Ordeal:
             done = 0
         elif draw < 0.70:
             calls = random.randint(1, self._calls_opening)
-            life = msgspec.structs.replace(life, die_opening=calls)
+            plan = msgspec.structs.replace(plan, die_opening=calls)
         elif draw < 0.90:
             calls = random.randint(1, CALLS_LOADING_MAX)
-            life = msgspec.structs.replace(life, die_loading=calls)
+            plan = msgspec.structs.replace(plan, die_loading=calls)
         elif draw < 0.96:
             ops, calls = random.randint(0, 20), random.randint(1, CALLS_CLOSING_MAX)
-            life = msgspec.structs.replace(life, ops=ops, die_closing=calls)
+            plan = msgspec.structs.replace(plan, ops=ops, die_closing=calls)
         else:
-            life = msgspec.structs.replace(life, ops=random.randint(0, 20))
-        self._hear(self._zygote.run(life, done, size))
+            plan = msgspec.structs.replace(plan, ops=random.randint(0, 20))
+        self._handle_output(self._zygote.run(plan, done, size))
 
     _run_checked = 0
 
-    def _hear(self, said: bytes) -> None:
+    def _handle_output(self, output: bytes) -> None:
         closed = False
-        for frame in split_frames(said):
+        for frame in split_frames(output):
             if isinstance(frame, Opened):
                 self._check(frame)
             elif isinstance(frame, Begin):
-                one = Pending(frame.number, frame.tag, frame.payload)
-                self._pending.setdefault(frame.writer, deque()).append(one)
+                request = Pending(frame.number, frame.tag, frame.payload)
+                self._pending.setdefault(frame.writer, deque()).append(request)
             elif isinstance(frame, Done):
                 last = self._pending[frame.writer][-1]
                 assert last.number == frame.number
@@ -201,58 +200,58 @@ class Ordeal:
             self.kills += 1
             self.kills_opening += self._run_checked < self._run
 
-    def _check(self, found: Opened) -> None:
-        model, facts = self._model, found.facts
-        self._calls_opening = found.calls
+    def _check(self, opened: Opened) -> None:
+        model, facts = self._model, opened.facts
+        self._calls_opening = opened.calls
         assert facts.revision >= model.revision, "the revision went back"
         owners: dict[int, int] = {}
-        for event in found.events:
+        for event in opened.events:
             writer = writer_of(event.key)
             assert owners.setdefault(event.revision, writer) == writer, event
         assert sorted(owners) == list(range(model.revision + 1, facts.revision + 1))
         for revision in sorted(owners):
             self._apply_until(owners[revision], revision)
         for writer, pending in self._pending.items():
-            for one in pending:
-                if one.acknowledged >= 0 or _took_effect(one, found):
+            for request in pending:
+                if request.acknowledged >= 0 or _took_effect(request, opened):
                     before = model.revision
-                    self._apply(one)
-                    text = f"writer {writer} lost acknowledged request {one}"
+                    self._apply(request)
+                    text = f"writer {writer} lost acknowledged request {request}"
                     assert model.revision == before, text
             pending.clear()
-        assert self._seen <= set(found.events), self._seen - set(found.events)
+        assert self._seen <= set(opened.events), self._seen - set(opened.events)
         self._seen.clear()
         assert facts == model.facts(sorted(facts.hashes))
-        check_sums(found.pairs)
+        check_sums(opened.pairs)
         model.settle()
         self._run_checked = self._run
         self.checked += 1
 
     def _apply_until(self, writer: int, revision: int) -> None:
-        """Apply a writer's requests up to the one that made a revision."""
+        """Apply a writer's requests up to the one that created ``revision``."""
         pending = self._pending.get(writer, deque())
         while self._model.revision < revision:
-            assert pending, f"nobody asked for revision {revision}"
-            one = pending.popleft()
-            self._apply(one)
+            assert pending, f"no request created revision {revision}"
+            request = pending.popleft()
+            self._apply(request)
             if self._model.revision == revision:
-                told = (-1, 0, revision)
-                assert one.acknowledged in told, f"{one} is at {revision}"
+                allowed = (-1, 0, revision)
+                assert request.acknowledged in allowed, f"{request} is at {revision}"
 
-    def _apply(self, one: Pending) -> None:
-        result = self._model.apply(one.tag, one.payload)
-        assert not isinstance(result, ApiError), (one, result)
+    def _apply(self, request: Pending) -> None:
+        result = self._model.apply(request.tag, request.payload)
+        assert not isinstance(result, ApiError), (request, result)
 
 
-def _took_effect(one: Pending, found: Opened) -> bool:
-    """Whether an unanswered request that makes no revision is there."""
-    facts = found.facts
-    if one.tag == Tag.LEASE_GRANT:
-        return rpc_pb2.LeaseGrantRequest.FromString(one.payload).ID in facts.leases
-    if one.tag == Tag.LEASE_REVOKE:
-        revoke = rpc_pb2.LeaseRevokeRequest.FromString(one.payload)
+def _took_effect(request: Pending, opened: Opened) -> bool:
+    """Return whether an unacknowledged lease or compaction request was applied."""
+    facts = opened.facts
+    if request.tag == Tag.LEASE_GRANT:
+        return rpc_pb2.LeaseGrantRequest.FromString(request.payload).ID in facts.leases
+    if request.tag == Tag.LEASE_REVOKE:
+        revoke = rpc_pb2.LeaseRevokeRequest.FromString(request.payload)
         return revoke.ID not in facts.leases
-    if one.tag == Tag.COMPACTION:
-        compaction = rpc_pb2.CompactionRequest.FromString(one.payload)
+    if request.tag == Tag.COMPACTION:
+        compaction = rpc_pb2.CompactionRequest.FromString(request.payload)
         return facts.compact_revision == compaction.revision
     return False

@@ -1,8 +1,7 @@
-"""Requests of all kinds, from a seed.
+"""A seeded workload with every kind of request.
 
-Each writer has keys of its own, ``b"<writer>/..."``, so that a change tells who made it;
-each value is unique. ``a`` and ``b`` of a writer are changed together and always sum to
-zero.
+Each writer has its own key prefix, ``b"<writer>/"``, so an event identifies its writer.
+Values are unique. A writer's ``a`` and ``b`` keys change together and sum to zero.
 """
 
 from __future__ import annotations
@@ -19,21 +18,21 @@ LEASE_BASE = 1_000_000
 
 
 class Op(msgspec.Struct, frozen=True, array_like=True):
-    """A request as it goes into the log."""
+    """A request as stored in the log."""
 
     tag: int
     payload: bytes
     plain_puts: bool = False
-    """Whether it is a transaction of different puts and nothing else."""
+    """True for a transaction that only puts distinct keys."""
 
 
 def writer_of(key: bytes) -> int:
-    """Whose key it is."""
+    """Return the writer that owns a key."""
     return int(key.partition(b"/")[0])
 
 
 class Load:
-    """The requests of one writer; leases are named by writer and run."""
+    """One writer's requests; lease ids are unique per writer and run."""
 
     def __init__(self, random: Random, writer: int, run: int) -> None:
         self._random = random
@@ -43,7 +42,7 @@ class Load:
         self._leases: list[int] = []
 
     def next(self, compactable: int, compacted: int) -> Op:
-        """The next request; it may compact up to ``compactable``, 0 for "may not"."""
+        """Return the next request; it may compact up to ``compactable`` (0: never)."""
         self._number += 1
         draw = self._random.random()
         if draw < 0.35:
@@ -57,9 +56,9 @@ class Load:
         if draw < 0.82 and compactable > max(compacted, 0):
             revision = self._random.randint(max(compacted, 0) + 1, compactable)
             return _op(Tag.COMPACTION, rpc_pb2.CompactionRequest(revision=revision))
-        return self._about_leases()
+        return self._lease_op()
 
-    def _about_leases(self) -> Op:
+    def _lease_op(self) -> Op:
         random = self._random
         if not self._leases or random.random() < 0.3:
             lease = LEASE_BASE * (self.run * 10 + self._writer + 1) + self._number
@@ -93,7 +92,7 @@ class Load:
         return rpc_pb2.DeleteRangeRequest(key=low, range_end=high + b"\0")
 
     def _transfer(self) -> Op:
-        """Change ``a`` and ``b`` by opposite amounts, and more beside it."""
+        """Set ``a`` and ``b`` to opposite amounts, plus one random operation."""
         random = self._random
         amount = random.randint(-99, 99)
         name = b"%d/" % self._writer
@@ -107,13 +106,13 @@ class Load:
             for key, value in ((b"a", sign * amount), (b"b", -sign * amount)):
                 put = branch.add().request_put
                 put.key, put.value = name + key, b"%d" % value + tail
-            more = branch.add()
+            extra = branch.add()
             if random.random() < 0.3:
-                more.request_delete_range.CopyFrom(self._delete())
+                extra.request_delete_range.CopyFrom(self._delete())
             elif random.random() < 0.5:
-                more.request_put.CopyFrom(self._put(self._key()))
+                extra.request_put.CopyFrom(self._put(self._key()))
             else:
-                more.request_range.key = name + b"k1"
+                extra.request_range.key = name + b"k1"
         return _op(Tag.TXN, request)
 
     def _plain_puts(self) -> Op:
@@ -130,10 +129,7 @@ def _op(tag: Tag, request: object) -> Op:
 
 
 def check_sums(pairs: dict[bytes, bytes]) -> None:
-    """``a`` and ``b`` of every writer sum to zero, and come from one transaction.
-
-    Raises: AssertionError.
-    """
+    """Assert that each writer's ``a`` and ``b`` sum to zero and share a transaction."""
     for key, value in pairs.items():
         name, _, rest = key.partition(b"/")
         if rest == b"a":

@@ -1,8 +1,7 @@
-"""What the store must hold: the same requests, applied to a store that never crashes.
+"""The reference model: the same requests, applied to a store that never crashes.
 
-The state machine is the real one over the backend "memory"; that it does what etcd does
-is the business of other tests. Here the two are compared: what a crash left behind,
-replayed, against what was acknowledged.
+It uses the real state machine on the memory backend; other tests cover its
+compatibility with etcd. Crash tests compare a recovered store against this model.
 """
 
 from __future__ import annotations
@@ -43,12 +42,12 @@ class Lease(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Facts(msgspec.Struct, frozen=True, kw_only=True, array_like=True):
-    """All that can be asked of a store, boiled down to what is easily compared."""
+    """A comparable summary of a store's observable state."""
 
     revision: int
     compact_revision: int
     hash: int
-    """HashKV at the head."""
+    """HashKV at the current revision."""
     rows: int
     """Checksum of all live pairs, read from the current table."""
     hashes: dict[int, int]
@@ -59,7 +58,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True, array_like=True):
 
 
 def facts_of(store: Store, revisions: list[int]) -> Facts:
-    """The facts of a store, looking back at some revisions.
+    """Summarize a store, including its state at the given past revisions.
 
     Raises:
         ApiError: one of them is compacted or in the future.
@@ -84,15 +83,15 @@ def _rows(store: Store, revision: int) -> int:
     return crc32(b"".join(store.range(query).kvs))
 
 
-def some_revisions(store: Store, random: Random, count: int) -> list[int]:
-    """Revisions that can be asked for, older than the head and not compacted."""
+def sample_revisions(store: Store, random: Random, count: int) -> list[int]:
+    """Pick random past revisions that are not compacted."""
     lowest = max(store.compact_revision + 1, 1)
     wanted = {random.randint(lowest, store.revision) for _ in range(count)}
     return sorted(wanted - {store.revision}) if lowest < store.revision else []
 
 
 class Model:
-    """The requests so far, applied."""
+    """A store with all requests so far applied."""
 
     def __init__(self) -> None:
         self._backend = MemoryBackend(tables.KEYSPACES)
@@ -109,14 +108,14 @@ class Model:
         )
 
     def apply(self, tag: int, payload: bytes) -> ApplyResult | ApiError:
-        """Apply a request; what it would be answered."""
+        """Apply a request and return its result."""
         request = REQUESTS[tag].FromString(payload)
         result = self._machine.apply(tag, request, None)
         self.store.drain_events()
         return result
 
     def settle(self) -> None:
-        """Carry compactions out."""
+        """Finish pending compactions."""
         self.store.flush()
         while self.store.compaction_pending():
             self.store.compaction_step()
@@ -124,11 +123,11 @@ class Model:
 
     @property
     def revision(self) -> int:
-        """The head revision."""
+        """The current revision."""
         return self.store.revision
 
     def facts(self, revisions: list[int]) -> Facts:
-        """What must be found. Raises: as ``facts_of``."""
+        """Return the expected state. Raises: see ``facts_of``."""
         return facts_of(self.store, revisions)
 
     def close(self) -> None:

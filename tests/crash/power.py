@@ -1,11 +1,10 @@
-"""Cutting the power of a member at every write boundary of a seeded run.
+"""Cut a member's power at every write boundary of a seeded run.
 
-The real replica, store, log and engine run under the virtual shell; what is durable,
-proposed, applied, flushed, purged and compacted interleaves by the seed. Before each
-operation on the log's disk, and after each write of the engine, the power is cut on a
-twin: it must open, and hold what one prefix of the proposals gives, all acknowledged
-ones included. Now and then the twin's own recovery is cut, and now and then the run
-itself goes on from what a cut left.
+The real replica, store, WAL and backend run under the virtual shell. The seed decides
+how syncs, proposals, applies, flushes, purges and compactions interleave. Before each
+WAL disk operation and after each backend write, a clone loses power. It must reopen
+with a prefix of the proposals that includes every acknowledged one. Occasionally the
+clone's recovery is cut too, or the run itself continues from a power cut.
 """
 
 from __future__ import annotations
@@ -51,7 +50,7 @@ class Member:
         )
 
     def serve(self) -> None:
-        """Replay the log until requests can be answered. Raises: AssertionError."""
+        """Replay the log until the member can serve requests."""
         shell = self.shell
         shell.settle()
         for _ in range(3):
@@ -67,28 +66,28 @@ class Member:
         return self.shell.replica.store
 
     def propose(self, op: Op) -> list[ApplyResult | ApiError]:
-        """Propose a request; the list gets its answer."""
-        answers: list[ApplyResult | ApiError] = []
+        """Propose a request and return a list that will receive its result."""
+        results: list[ApplyResult | ApiError] = []
         request = REQUESTS[op.tag].FromString(op.payload)
-        self.shell.replica.propose(op.tag, op.payload, request, answers.append)
-        return answers
+        self.shell.replica.propose(op.tag, op.payload, request, results.append)
+        return results
 
     def crash(self) -> None:
-        """End it; what it still writes does not matter any more."""
+        """Stop the member, ignoring any further writes."""
         self.machine.files.before = None
         self.machine.engine.on_change = None
         assert self.shell.member is not None
         replica, directory = self.shell.member
         replica.stop()
         self.shell.thread_work.clear()
-        closes = (replica.store, replica.wal, replica.backend, directory)
-        for part in closes:
+        parts = (replica.store, replica.wal, replica.backend, directory)
+        for part in parts:
             with suppress(StorageError):
                 part.close()
 
 
 def facts_with_past(store: Store) -> Facts:
-    """The facts, with a look back at one older revision if there is one."""
+    """Summarize the store, including one past revision if available."""
     revision = store.revision - LOOK_BACK
     return facts_of(store, [revision] if revision > store.compact_revision > 0 else [])
 
@@ -96,7 +95,7 @@ def facts_with_past(store: Store) -> Facts:
 class PowerRun:
     """One run; ``points`` counts the power cuts whose outcome was checked."""
 
-    def __init__(self, kind: str, place: Path, seed: int, consensus: str) -> None:
+    def __init__(self, kind: str, workdir: Path, seed: int, consensus: str) -> None:
         self._random = Random(seed)
         self._cut_random = Random(seed + 1)
         self._settings = {
@@ -114,28 +113,25 @@ class PowerRun:
         self._numbers = count(1)
         self._plugins = Plugins(kind)
         self._member = Member(
-            Machine(kind, place, options, numbers=self._numbers),
+            Machine(kind, workdir, options, numbers=self._numbers),
             self._plugins,
             self._settings,
         )
         self._model = Model()
         self._load = Load(self._random, 0, 1)
         self._ops: list[Op] = []
-        self._answers: list[list[ApplyResult | ApiError]] = []
+        self._results: list[list[ApplyResult | ApiError]] = []
         self._states = [facts_with_past(self._model.store)]
-        """The facts after each number of proposals."""
+        """The expected state after each number of proposals."""
         self._failure: Exception | None = None
         self.points = 0
         self.purged = 0
         self.torn = 0
         self.replayed = 0
-        """Cuts behind which the engine was behind the log."""
+        """Number of cuts that left the backend behind the log."""
 
     def run(self, actions: int, points: int) -> None:
-        """Act so many times, or for so many points, reopening now and then.
-
-        Raises: AssertionError.
-        """
+        """Run until ``actions`` or ``points`` is reached, reopening periodically."""
         try:
             self._arm()
             self._member.serve()
@@ -146,17 +142,17 @@ class PowerRun:
                 if number % 60 == 59:
                     self._reopen()
         except Exception as error:
-            # A check that fails in a hook looks to the log like a failed disk.
+            # The WAL mistakes an assertion failure in a hook for a disk failure.
             raise self._failure or error
         finally:
             self._member.crash()
-            self._member.machine.forget()
+            self._member.machine.clean_up()
             self._model.close()
 
     def _arm(self) -> None:
         machine = self._member.machine
         machine.files.before = lambda operation: self._cut(f"before {operation}")
-        machine.engine.on_change = lambda: self._cut("after a write of the engine")
+        machine.engine.on_change = lambda: self._cut("after a backend write")
 
     def _act(self) -> None:
         shell, draw = self._member.shell, self._random.random()
@@ -168,7 +164,7 @@ class PowerRun:
             shell.replica.wal.sync()
             shell.replica.pump()
         elif draw < 0.88:
-            # A flush takes its time, and entries are applied meanwhile.
+            # Flushes are slow, so entries are applied while one is pending.
             shell.run_thread_work()
         else:
             shell.clock.time += self._random.choice((0.01, 0.15))
@@ -185,15 +181,15 @@ class PowerRun:
         self._states.append(facts_with_past(model.store))
         if len(self._ops) % 20 == 0:
             model.settle()
-        self._answers.append(self._member.propose(op))
+        self._results.append(self._member.propose(op))
 
     def _acknowledged(self) -> int:
-        """How many proposals were answered: a prefix, each as the model says."""
-        answered = [bool(answers) for answers in self._answers]
-        number = answered.index(False) if False in answered else len(answered)
-        assert not any(answered[number:]), "answered out of order"
-        for answers in self._answers[:number]:
-            assert isinstance(answers[0], ApplyResult), answers
+        """Count the acknowledged proposals, which must be a successful prefix."""
+        completed = [bool(results) for results in self._results]
+        number = completed.index(False) if False in completed else len(completed)
+        assert not any(completed[number:]), "acknowledged out of order"
+        for results in self._results[:number]:
+            assert isinstance(results[0], ApplyResult), results
         return number
 
     def _cut(self, where: str) -> None:
@@ -206,22 +202,22 @@ class PowerRun:
     def _cut_and_check(self, where: str) -> None:
         random = self._cut_random
         acknowledged = self._acknowledged()
-        twin = self._member.machine.power_cut(random)
+        clone = self._member.machine.power_cut(random)
         self.points += 1
-        deeper: list[Machine] = []
+        nested: list[Machine] = []
         if random.random() < 0.25:
-            _cut_at(twin, random.randint(1, 6), random, deeper)
-        self._check(twin, acknowledged, where)
-        for machine in deeper:
+            _cut_at(clone, random.randint(1, 6), random, nested)
+        self._check(clone, acknowledged, where)
+        for machine in nested:
             self.points += 1
             self._check(machine, acknowledged, f"in the recovery of a cut {where}")
-        twin.forget()
+        clone.clean_up()
 
     def _check(self, machine: Machine, acknowledged: int, where: str) -> None:
-        """A member opens on the machine and holds what it must."""
-        with _told(where):
+        """Open a member on the machine and verify its state."""
+        with _must_open(where):
             member = Member(machine, self._plugins, self._settings)
-        again: Machine | None = None
+        second_cut: Machine | None = None
         try:
             torn = member.shell.replica.wal.recovery().truncated_bytes > 0
             self.torn += torn
@@ -229,50 +225,52 @@ class PowerRun:
             self.replayed += (
                 member.store.applied_index < member.shell.replica.wal.last_index() - 1
             )
-            with _told(where):
+            with _must_open(where):
                 member.serve()
-            self._find(member, acknowledged, where)
+            self._recovered_count(member, acknowledged, where)
             revision = member.store.revision
-            answers = member.shell.put(b"0/after", b"")
+            results = member.shell.put(b"0/after", b"")
             member.shell.settle()
-            assert answers == [ApplyResult(revision + 1)], (where, answers)
+            assert results == [ApplyResult(revision + 1)], (where, results)
             if torn or self._cut_random.random() < 0.1:
-                again = machine.power_cut(self._cut_random)
+                second_cut = machine.power_cut(self._cut_random)
         finally:
             member.crash()
-            machine.engine.forget()
-        if again is not None:
+            machine.engine.clean_up()
+        if second_cut is not None:
             self.points += 1
-            self._check_again(again, revision + 1, f"after the recovery of {where}")
+            self._check_again(
+                second_cut, revision + 1, f"after the recovery of {where}"
+            )
 
     def _check_again(self, machine: Machine, revision: int, where: str) -> None:
-        """What was written after a recovery is there after another cut."""
-        with _told(where):
+        """Verify that a write made after recovery survives another cut."""
+        with _must_open(where):
             member = Member(machine, self._plugins, self._settings)
         try:
-            with _told(where):
+            with _must_open(where):
                 member.serve()
             assert member.store.revision == revision, where
             assert member.store.get(b"0/after") is not None, where
         finally:
             member.crash()
-            machine.forget()
+            machine.clean_up()
 
-    def _find(self, member: Member, acknowledged: int, where: str) -> int:
-        """How many proposals the member holds."""
-        found = facts_with_past(member.store)
+    def _recovered_count(self, member: Member, acknowledged: int, where: str) -> int:
+        """Return how many proposals the member recovered."""
+        actual = facts_with_past(member.store)
         for number in range(acknowledged, len(self._states)):
-            if self._states[number] == found:
+            if self._states[number] == actual:
                 return number
-        near = [state for state in self._states if state.revision == found.revision]
+        near = [state for state in self._states if state.revision == actual.revision]
         raise AssertionError(
             f"{where}: after {acknowledged} of {len(self._ops)} proposals were "
             f"acknowledged (revision {self._states[acknowledged].revision})\n"
-            f"found    {found}\nexpected one of {near}"
+            f"found    {actual}\nexpected one of {near}"
         )
 
     def _reopen(self) -> None:
-        """End in one of three ways and go on with what is left."""
+        """Close, kill or power-cut the member, and continue from what survives."""
         draw, old = self._random.random(), self._member
         acknowledged = self._acknowledged()
         machine = old.machine
@@ -289,22 +287,22 @@ class PowerRun:
             after = machine.power_cut(self._random)
             old.crash()
         machine.files.before = None
-        machine.forget()
-        for number, answers in enumerate(self._answers):
-            answers[:] = [ApplyResult(0)] if number < acknowledged else []
+        machine.clean_up()
+        for number, results in enumerate(self._results):
+            results[:] = [ApplyResult(0)] if number < acknowledged else []
         self._member = Member(after, self._plugins, self._settings)
         self._arm()
         self._member.serve()
-        held = self._find(self._member, acknowledged, "reopening")
-        self._rewind(held)
+        recovered = self._recovered_count(self._member, acknowledged, "reopening")
+        self._rewind(recovered)
 
-    def _rewind(self, held: int) -> None:
-        """Forget the proposals that were lost unacknowledged."""
-        del self._ops[held:]
-        del self._states[held + 1 :]
-        del self._answers[held:]
-        for answers in self._answers:
-            answers[:] = [ApplyResult(0)]
+    def _rewind(self, recovered: int) -> None:
+        """Drop the unacknowledged proposals that were lost."""
+        del self._ops[recovered:]
+        del self._states[recovered + 1 :]
+        del self._results[recovered:]
+        for results in self._results:
+            results[:] = [ApplyResult(0)]
         self._model.close()
         self._model = Model()
         for number, op in enumerate(self._ops):
@@ -315,30 +313,30 @@ class PowerRun:
 
 
 @contextmanager
-def _told(where: str) -> Iterator[None]:
+def _must_open(where: str) -> Iterator[None]:
     try:
         yield
     except Exception as error:
-        raise AssertionError(f"{where}: it does not open: {error}") from error
+        raise AssertionError(f"{where}: failed to open: {error}") from error
 
 
-def _cut_at(twin: Machine, number: int, random: Random, into: list[Machine]) -> None:
-    """Cut the power of a machine at its how-manieth operation from now."""
+def _cut_at(clone: Machine, number: int, random: Random, into: list[Machine]) -> None:
+    """Cut a machine's power ``number`` operations from now."""
     left = [number]
 
     def before(operation: Operation) -> None:
         left[0] -= 1
         if left[0] == 0:
-            into.append(twin.power_cut(random))
+            into.append(clone.power_cut(random))
 
-    twin.files.before = before
+    clone.files.before = before
 
 
 def run_power_cuts(
-    kind: str, place: Path, seed: int, points: int, consensus: str = "solo"
+    kind: str, workdir: Path, seed: int, points: int, consensus: str = "solo"
 ) -> PowerRun:
-    """One run, of at most about so many points. Raises: AssertionError, which names the seed."""
-    run = PowerRun(kind, place, seed, consensus)
+    """Run up to about ``points`` power cuts; a failure reports the seed."""
+    run = PowerRun(kind, workdir, seed, consensus)
     try:
         run.run(ACTIONS, points)
     except AssertionError as error:

@@ -1,4 +1,4 @@
-"""A disk that fails: work is refused from then on, and nothing acknowledged is lost."""
+"""After a disk failure, requests are rejected and no acknowledged write is lost."""
 
 from __future__ import annotations
 
@@ -42,12 +42,12 @@ LOG_FAULTS = [
 
 
 class FailingRun:
-    """A load until something fails; then what is refused, and what is left."""
+    """Runs a workload until a failure, then checks rejection and recovery."""
 
-    def __init__(self, kind: str, place: Path) -> None:
-        place.mkdir()
+    def __init__(self, kind: str, workdir: Path) -> None:
+        workdir.mkdir()
         self.plugins = Plugins(kind)
-        self.machine = Machine(kind, place, SMALL, numbers=count(1))
+        self.machine = Machine(kind, workdir, SMALL, numbers=count(1))
         self.member = Member(self.machine, self.plugins, SETTINGS)
         self.member.shell.settle()
         self._load = Load(Random(5), 0, 1)
@@ -61,7 +61,7 @@ class FailingRun:
         return self.member.shell.replica.stopped
 
     def run(self) -> None:
-        """Make requests one after the other until the member stops."""
+        """Send requests one at a time until the member stops."""
         shell = self.member.shell
         for _ in range(OPS):
             op = self._load.next(
@@ -70,45 +70,45 @@ class FailingRun:
             result = self._model.apply(op.tag, op.payload)
             assert isinstance(result, ApplyResult), (op, result)
             self._states.append(facts_with_past(self._model.store))
-            answers = self.member.propose(op)
+            results = self.member.propose(op)
             try:
                 shell.clock.time += 0.2
                 shell.replica.tick()
                 shell.settle()
             except StorageError:
                 shell.replica.pump()
-            assert len(answers) == 1, "a request was left without an answer"
-            if isinstance(answers[0], ApiError):
-                assert answers[0].code == errors.Code.UNAVAILABLE, answers
+            assert len(results) == 1, "a request got no response"
+            if isinstance(results[0], ApiError):
+                assert results[0].code == errors.Code.UNAVAILABLE, results
                 assert self.failed
                 return
             self._acknowledged += 1
             if self.failed:
                 return
 
-    def check_refused(self) -> None:
-        """Requests and reads are refused, with the first failure as the reason."""
+    def check_rejected(self) -> None:
+        """Check that writes and reads are rejected, citing the first failure."""
         replica = self.member.shell.replica
-        answers = self.member.shell.put(b"0/late")
+        results = self.member.shell.put(b"0/late")
         reads: list[ApiError | None] = []
         replica.read(reads.append)
-        for answer in (*answers, *reads):
-            assert isinstance(answer, ApiError), answer
-            assert answer.code == errors.Code.UNAVAILABLE
-            assert "restart the member" in answer.message
-            assert str(replica.failure) in answer.message
+        for response in (*results, *reads):
+            assert isinstance(response, ApiError), response
+            assert response.code == errors.Code.UNAVAILABLE
+            assert "restart the member" in response.message
+            assert str(replica.failure) in response.message
 
     def check_reopened(self, machine: Machine) -> None:
-        """What was acknowledged is on a machine; the one request behind it may be."""
+        """Check that acknowledged writes survive; the one in flight may too."""
         member = Member(machine, self.plugins, SETTINGS)
         member.shell.settle()
-        found = facts_with_past(member.store)
+        actual = facts_with_past(member.store)
         assert member.shell.replica.failure is None
         member.crash()
-        assert found in self._states[self._acknowledged :], found
+        assert actual in self._states[self._acknowledged :], actual
 
-    def check_both_ends(self) -> None:
-        """Reopened after the process ended, and after a power cut."""
+    def check_recovery(self) -> None:
+        """Check recovery after a process kill and after a power cut."""
         self.machine.files.heal()
         random = Random(1)
         cut = self.machine.power_cut(random)
@@ -121,8 +121,8 @@ class FailingRun:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("kind", "code"), LOG_FAULTS)
-def test_a_log_that_fails(fast_path: Path, kind: str, code: int) -> None:
-    """Whichever write or sync of the log fails, it is the last one that is tried."""
+def test_wal_failure(fast_path: Path, kind: str, code: int) -> None:
+    """No WAL write or sync is attempted after one has failed."""
     failures = 0
     for number in (*range(1, 16), 20, 40):
         run = FailingRun("lmdb", fast_path / str(number))
@@ -134,16 +134,16 @@ def test_a_log_that_fails(fast_path: Path, kind: str, code: int) -> None:
             run.member.crash()
             break
         failures += 1
-        run.check_refused()
+        run.check_rejected()
         with pytest.raises(StorageError):
             run.member.shell.replica.wal.sync()
         assert _after_failure(files.trace, kind, number) <= {"remove"}
-        run.check_both_ends()
-    assert failures >= 2, f"{kind} was only met {failures} times"
+        run.check_recovery()
+    assert failures >= 2, f"{kind} failed only {failures} times"
 
 
 def _after_failure(trace: list[Any], kind: str, number: int) -> set[str]:
-    """The kinds of operations behind the one that failed."""
+    """Return the kinds of operations that followed the failed one."""
     seen = 0
     for position, operation in enumerate(trace):
         seen += operation.kind == kind
@@ -154,8 +154,8 @@ def _after_failure(trace: list[Any], kind: str, number: int) -> set[str]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("engine", ["memory", "lmdb", "rocksdb"])
-def test_an_engine_that_fails(fast_path: Path, engine: str) -> None:
-    """A flush that fails stops the member; the log has what was acknowledged."""
+def test_backend_failure(fast_path: Path, engine: str) -> None:
+    """A failed flush stops the member; acknowledged writes are in the WAL."""
     for number in range(1, 6):
         run = FailingRun(engine, fast_path / str(number))
         backend = run.machine.backend
@@ -163,24 +163,24 @@ def test_an_engine_that_fails(fast_path: Path, engine: str) -> None:
         backend.fail_at = ("write", number)
         run.run()
         assert run.failed
-        run.check_refused()
+        run.check_rejected()
         with pytest.raises(PoisonedError):
             run.member.store.begin_flush()
         assert backend.calls_after_failure == 0, (
             "a failed write was followed by another"
         )
-        run.check_both_ends()
+        run.check_recovery()
 
 
 @pytest.mark.parametrize("call", ["fdatasync", "pwrite"])
-def test_an_embedded_store_says_so_to_every_caller(
+def test_embedded_store_reports_failure_to_every_caller(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
-    """The caller gets the failure, later ones the sticky error, and closing is quiet."""
-    tries: list[int] = []
+    """The first caller gets the failure, later ones PoisonedError; close() succeeds."""
+    attempts: list[int] = []
 
     def fail(*_: object) -> int:
-        tries.append(1)
+        attempts.append(1)
         raise OSError(errno.EIO, "the disk is gone")
 
     store = revstore.open(tmp_path / "data", backend="lmdb")
@@ -192,13 +192,13 @@ def test_an_embedded_store_says_so_to_every_caller(
     for _ in range(2):
         with pytest.raises(PoisonedError, match="the disk is gone"):
             store.put(b"refused", b"1")
-    assert len(tries) == 1
+    assert len(attempts) == 1
     store.close()
     with revstore.open(tmp_path / "data") as store:
         assert store.get(b"kept") is not None
         assert store.get(b"refused") is None
 
 
-def test_a_server_has_these_settings_too() -> None:
-    """The settings that make purging frequent here are those of any member."""
+def test_settings_are_regular_member_settings() -> None:
+    """The settings that force frequent purges here are not test-only."""
     assert set(SETTINGS) <= set(MemberSettings.__struct_fields__)

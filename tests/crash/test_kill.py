@@ -1,12 +1,11 @@
-"""SIGKILL at random moments, the same directory opened again and again.
+"""SIGKILL at random points, reopening the same directory each time.
 
-A kill leaves to the system what was written, so this is about what the process still
-held in memory, about recovery that is itself killed, and about files in every state
-between two calls. What a power cut does is in ``test_power_cut`` and
-``test_system_calls``.
+Written data survives a kill, so this covers state held only in memory, kills during
+recovery, and every file state between two calls. See ``test_power_cut`` and
+``test_system_calls`` for power cuts.
 
-Moments: a number of acknowledgements and a number of bytes said later, from outside; a
-number of function calls into opening, loading or closing, from inside.
+Either the parent kills the child after some acknowledgements and bytes of output, or
+the child kills itself some function calls into opening, writing or closing.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.crash.kills import Ordeal, Zygote
+from tests.crash.kills import KillLoop, Zygote
 
 KILLS = 100
 SEEDS = range(1, 4)
@@ -28,11 +27,11 @@ SEEDS = range(1, 4)
 def test_nothing_acknowledged_is_lost(
     tmp_path: Path, fast_path: Path, backend: str, seed: int, long_run: bool
 ) -> None:
-    """After each of 100 kills (300 a backend) the store is what was acknowledged."""
-    # Whoever is killed does not notice where the data is; one seed is on a real disk.
-    place = tmp_path if seed == SEEDS[0] else fast_path
+    """Acknowledged writes survive each of 100 kills (300 per backend)."""
+    # The file system makes no difference to a kill; one seed uses a real disk.
+    workdir = tmp_path if seed == SEEDS[0] else fast_path
     with Zygote() as zygote:
-        ordeal = Ordeal(zygote, place / "data", backend, seed)
-        ordeal.go_on(KILLS * 5 if long_run else KILLS)
-    assert ordeal.kills_opening >= ordeal.kills // 10
-    assert ordeal.checked >= ordeal.kills // 2
+        loop = KillLoop(zygote, workdir / "data", backend, seed)
+        loop.run(KILLS * 5 if long_run else KILLS)
+    assert loop.kills_opening >= loop.kills // 10
+    assert loop.checked >= loop.kills // 2

@@ -1,9 +1,8 @@
-"""A power cut at every write boundary of recorded runs, over seeds.
+"""A power cut at every write boundary of several seeded runs.
 
-Covered: everything that the log has not synced is dropped or torn, sector by sector and
-name by name; the engine is rolled back to what its promises keep; both combined with
-each other, with purging, and with cuts of the recovery itself. Not covered here: cuts
-in the middle of an engine's own write (``test_system_calls``).
+Unsynced WAL sectors and directory entries are dropped or torn, and the backend is
+rolled back as far as its guarantees allow. Both are combined with purges and with cuts
+during recovery. ``test_system_calls`` covers cuts in the middle of a backend write.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ import pytest
 from tests.crash.power import PowerRun, run_power_cuts
 
 POINTS = {"memory": 250, "lmdb": 200, "rocksdb": 150}
-"""Of each test; with two seeds, and one member on raft beside, 1600 in all."""
+"""Power cuts per test; 1600 in total over both seeds and all of ``MEMBERS``."""
 SEEDS = (1, 1001)
 MEMBERS = [(kind, "solo") for kind in sorted(POINTS)] + [("lmdb", "raft")]
 
@@ -27,14 +26,14 @@ MEMBERS = [(kind, "solo") for kind in sorted(POINTS)] + [("lmdb", "raft")]
 def test_nothing_acknowledged_is_lost(
     fast_path: Path, kind: str, consensus: str, seed: int, long_run: bool
 ) -> None:
-    """After a power cut anywhere a member holds a prefix with all acknowledged writes."""
+    """After any power cut, a member recovers a prefix with all acknowledged writes."""
     wanted = POINTS[kind] * (20 if long_run else 1)
     runs: list[PowerRun] = []
     while (missing := wanted - sum(run.points for run in runs)) > 0:
-        place = fast_path / str(len(runs))
-        place.mkdir()
+        workdir = fast_path / str(len(runs))
+        workdir.mkdir()
         number = seed + len(runs)
-        runs.append(run_power_cuts(kind, place, number, missing, consensus))
+        runs.append(run_power_cuts(kind, workdir, number, missing, consensus))
     assert sum(run.torn for run in runs) > 0
     assert sum(run.replayed for run in runs) >= wanted // 4
     if kind != "memory":

@@ -1,16 +1,17 @@
-"""A power cut between any two system calls of a whole store, engine included.
+"""A power cut between any two system calls of a store, including its backend.
 
-A child loads an embedded store under strace; its calls are replayed on a simulated
-disk, which before each of them can say what a power cut would leave: each unsynced
-sector and each unsynced name of every file may be there or not. The directory thus made
-is opened.
+A child writes to an embedded store under strace. Its calls are replayed on a simulated
+disk, where a power cut may keep or drop each unsynced sector and directory entry. The
+resulting directory is then opened.
 
-Covered: the data directory with its manifest, the log, LMDB's file (meta pages and
-commits torn in the middle), RocksDB's log, tables and manifests, purging, compaction
-and closing. As journaling file systems do, the order of names within a directory is
-kept, and an append is kept up to some byte: RocksDB relies on that for its manifest
-(the log does not: ``test_power_cut`` tears it sector by sector). Not covered: writes through a mapping (only LMDB's lock file, which is no data), and
-disks that lie about a sync.
+Covered: the data directory and its manifest, the WAL, LMDB's file (meta pages and torn
+commits), RocksDB's log, tables and manifests, purging, compaction and closing. As on a
+journaling file system, directory entries persist in order and an append keeps a prefix.
+RocksDB relies on that for its manifest; our WAL does not (``test_power_cut`` tears it
+sector by sector).
+
+Not covered: mmap writes (only LMDB's lock file, which holds no data), and disks that
+lie about syncs.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ from revstore_conformance.system_calls import (
     record,
     unavailable_reason,
 )
-from tests.crash.child import Life
+from tests.crash.child import Plan
 from tests.crash.frames import Begin, Done, Failed, Frame, split_frames
 from tests.crash.model import Facts, Model
 from tests.crash.power import facts_with_past
@@ -55,12 +56,12 @@ BACKEND_OPTIONS: dict[str, dict[str, Any]] = {
 
 
 class Recording:
-    """What a child did, and what the model says of each number of its requests."""
+    """A child's system calls, and the expected state after each of its requests."""
 
     def __init__(self, root: Path, backend: str, seed: int) -> None:
         self.root = root
         self.backend = backend
-        self.life = Life(
+        self.plan = Plan(
             directory=str(root / "data"),
             backend=backend,
             run=1,
@@ -72,19 +73,19 @@ class Recording:
             wal_options=WAL_OPTIONS,
         )
         self.trace = root.with_name("trace")
-        command = ["tests.crash.child", msgspec.json.encode(self.life).decode()]
+        command = ["tests.crash.child", msgspec.json.encode(self.plan).decode()]
         record(command, self.trace)
         replay = Replay(root)
         for call in calls_of(self.trace):
             replay.apply(call)
         self.states = _states(list(split_frames(bytes(replay.output))))
 
-    def check_cut(self, replay: Replay, random: Random, place: Path) -> None:
-        """Cut the power now: the store opens and holds a prefix. Raises: AssertionError."""
-        replay.files.crashed(random, in_order=True).dump(self.root, place)
-        self._check(replay, place)
+    def check_cut(self, replay: Replay, random: Random, workdir: Path) -> None:
+        """Cut the power now, and check that the store recovers a prefix."""
+        replay.files.crashed(random, in_order=True).dump(self.root, workdir)
+        self._check(replay, workdir)
 
-    def check_gap(self, replay: Replay, place: Path) -> bool:
+    def check_gap(self, replay: Replay, workdir: Path) -> bool:
         """Cut the power when the engine has two log files, and keep only the newer.
 
         Returns False if the older one is synced. Raises: AssertionError.
@@ -94,36 +95,36 @@ class Recording:
         logs = sorted(name for name in everything if fnmatch(name, "*/[0-9]*.log"))
         if len(logs) < 2 or everything[logs[-2]] == synced[logs[-2]]:
             return False
-        write_contents(everything | {logs[-2]: synced[logs[-2]]}, place)
-        self._check(replay, place)
+        write_contents(everything | {logs[-2]: synced[logs[-2]]}, workdir)
+        self._check(replay, workdir)
         return True
 
-    def _check(self, replay: Replay, place: Path) -> None:
-        """Open what is left. Raises: AssertionError."""
+    def _check(self, replay: Replay, workdir: Path) -> None:
+        """Open the surviving files and verify their state."""
         frames = list(split_frames(bytes(replay.output)))
         done = sum(isinstance(frame, Done) for frame in frames)
         begun = sum(isinstance(frame, Begin) for frame in frames)
-        # The files are those of the crash, but the disk is another one.
-        remove_marker(place / "data")
+        # The files were copied to another disk, so bypass the copy check.
+        remove_marker(workdir / "data")
         with revstore.open(
-            place / "data",
+            workdir / "data",
             backend=self.backend,
-            backend_options=self.life.backend_options,
+            backend_options=self.plan.backend_options,
             wal_options=WAL_OPTIONS,
         ) as store:
-            found = store.run(lambda replica: facts_with_past(replica.store))
+            actual = store.run(lambda replica: facts_with_past(replica.store))
             allowed = self.states[done : begun + 1]
-            assert found in allowed, (
-                f"found {found}\nafter {done} of {begun}: {allowed}"
+            assert actual in allowed, (
+                f"found {actual}\nafter {done} of {begun}: {allowed}"
             )
-            assert store.put(b"0/after", b"").revision == found.revision + 1
+            assert store.put(b"0/after", b"").revision == actual.revision + 1
             if self.backend == "rocksdb":
                 assert store.run(lambda replica: replica.backend.verify()) == []
-        shutil.rmtree(place)
+        shutil.rmtree(workdir)
 
 
 def _states(frames: list[Frame]) -> list[Facts]:
-    """The facts after each number of requests."""
+    """Return the expected state after each number of requests."""
     model = Model()
     states = [facts_with_past(model.store)]
     for frame in frames:
@@ -140,7 +141,7 @@ def _states(frames: list[Frame]) -> list[Facts]:
 @pytest.mark.skipif(bool(unavailable_reason()), reason=unavailable_reason())
 @pytest.mark.parametrize("backend", sorted(BACKEND_OPTIONS))
 def test_nothing_acknowledged_is_lost(fast_path: Path, backend: str) -> None:
-    """After a power cut between any two calls the store opens with all it acknowledged."""
+    """Acknowledged writes survive a power cut between any two system calls."""
     (fast_path / "root").mkdir()
     recording = Recording(fast_path / "root", backend, seed=3)
     random = Random(3)
@@ -161,9 +162,8 @@ def test_nothing_acknowledged_is_lost(fast_path: Path, backend: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.skipif(bool(unavailable_reason()), reason=unavailable_reason())
-def test_no_gap_between_the_logs_of_rocksdb(fast_path: Path) -> None:
-    """RocksDB begins a new log without a sync of the old one, and would replay the new
-    one behind a gap."""
+def test_no_gap_between_rocksdb_logs(fast_path: Path) -> None:
+    """RocksDB starts a new log without syncing the old, and would replay past a gap."""
     (fast_path / "root").mkdir()
     recording = Recording(fast_path / "root", "rocksdb", seed=3)
     replay = Replay(recording.root)

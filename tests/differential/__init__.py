@@ -1,1 +1,1 @@
-"""revstore beside a real etcd: the same requests, the same answers."""
+"""Differential tests: revstore and a real etcd must respond alike."""

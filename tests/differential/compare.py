@@ -1,4 +1,4 @@
-"""Answers made comparable: without ids, terms and orders that nobody promises."""
+"""Normalize responses for comparison, ignoring ids, terms and unspecified order."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from revstore.errors import ApiError
 from revstore.proto import rpc_pb2 as rpc
 
 TTL_TOLERANCE_S = 120
-"""The lifetimes that are granted differ by far more."""
+"""The TTLs that the tests grant differ by far more than this."""
 
 STABLE_SORT_MAX = 12
-"""Up to this many elements Go's sort keeps the order of equal ones."""
+"""Go's sort is stable up to this many elements."""
 
 SORT_KEYS: dict[int, Callable[[Any], Any]] = {
     rpc.RangeRequest.VERSION: lambda kv: kv.version,
@@ -24,68 +24,68 @@ SORT_KEYS: dict[int, Callable[[Any], Any]] = {
 }
 
 
-def plain(answer: Any) -> Any:
-    """An answer without what only one member knows."""
-    if isinstance(answer, ApiError):
-        return answer
-    header = getattr(answer, "header", None)
-    if header is not None and answer.HasField("header"):
+def normalize(response: Any) -> Any:
+    """Strip member-specific fields from a response, and sort unordered lists."""
+    if isinstance(response, ApiError):
+        return response
+    header = getattr(response, "header", None)
+    if header is not None and response.HasField("header"):
         header.ClearField("cluster_id")
         header.ClearField("member_id")
         header.ClearField("raft_term")
-    if isinstance(answer, rpc.LeaseTimeToLiveResponse):
-        keys = sorted(answer.keys)
-        del answer.keys[:]
-        answer.keys.extend(keys)
-    if isinstance(answer, rpc.LeaseLeasesResponse):
-        leases = sorted(answer.leases, key=lambda lease: lease.ID)
-        del answer.leases[:]
-        answer.leases.extend(leases)
-    return answer
+    if isinstance(response, rpc.LeaseTimeToLiveResponse):
+        keys = sorted(response.keys)
+        del response.keys[:]
+        response.keys.extend(keys)
+    if isinstance(response, rpc.LeaseLeasesResponse):
+        leases = sorted(response.leases, key=lambda lease: lease.ID)
+        del response.leases[:]
+        response.leases.extend(leases)
+    return response
 
 
 def difference(request: Message, expected: Any, got: Any) -> str | None:
-    """What is unequal, or None; both answers are ``plain``."""
+    """Describe how two normalized responses differ, or return None."""
     if isinstance(expected, ApiError) or isinstance(got, ApiError):
         same = (
             isinstance(expected, ApiError)
             and isinstance(got, ApiError)
             and (expected.code, expected.message) == (got.code, got.message)
         )
-        return None if same else _both(expected, got)
+        return None if same else _describe(expected, got)
     if isinstance(expected, rpc.LeaseTimeToLiveResponse):
         if abs(expected.TTL - got.TTL) > TTL_TOLERANCE_S:
-            return _both(expected, got)
+            return _describe(expected, got)
         expected.TTL = got.TTL
     if isinstance(request, rpc.RangeRequest):
-        settle_ties(request, expected, got)
+        normalize_ties(request, expected, got)
     elif isinstance(request, rpc.TxnRequest):
-        _settle_txn(request, expected, got)
-    return None if expected == got else _both(expected, got)
+        _normalize_txn(request, expected, got)
+    return None if expected == got else _describe(expected, got)
 
 
-def _both(expected: Any, got: Any) -> str:
+def _describe(expected: Any, got: Any) -> str:
     return f"  etcd:     {_text(expected)}\n  revstore: {_text(got)}"
 
 
-def _text(answer: Any) -> str:
-    if isinstance(answer, ApiError):
-        return f"error {answer.code} {answer.message}"
-    text = " ".join(str(answer).split())
+def _text(response: Any) -> str:
+    if isinstance(response, ApiError):
+        return f"error {response.code} {response.message}"
+    text = " ".join(str(response).split())
     return text if len(text) < 3000 else f"{text[:3000]}..."
 
 
-def settle_ties(request: rpc.RangeRequest, expected: Any, got: Any) -> None:
-    """Give rows that sort equal the same order on both sides.
+def normalize_ties(request: rpc.RangeRequest, expected: Any, got: Any) -> None:
+    """Put rows with equal sort keys in the same order on both sides.
 
-    Go's sort leaves their order open for more than a few rows. What a limit leaves of
-    the last group may then be any rows of it: only what they are sorted by counts.
+    Go's sort is unstable for more than a few rows. A limit may then keep any rows of
+    the last group, so only their sort keys are compared.
     """
     sort_key = SORT_KEYS.get(request.sort_target)
     if sort_key is None or expected.count <= STABLE_SORT_MAX:
         return
     if request.keys_only and request.sort_target == rpc.RangeRequest.VALUE:
-        _forget_rows(expected, got)
+        _ignore_order(expected, got)
         return
     rows, others = list(expected.kvs), list(got.kvs)
     if list(map(sort_key, rows)) != list(map(sort_key, others)):
@@ -94,28 +94,29 @@ def settle_ties(request: rpc.RangeRequest, expected: Any, got: Any) -> None:
         last = sort_key(rows[-1])
         rows = [row for row in rows if sort_key(row) != last]
         others = [row for row in others if sort_key(row) != last]
-    for answer, found in ((expected, rows), (got, others)):
+    for response, kvs in ((expected, rows), (got, others)):
         order = {
-            value: at for at, value in enumerate(dict.fromkeys(map(sort_key, found)))
+            value: index
+            for index, value in enumerate(dict.fromkeys(map(sort_key, kvs)))
         }
-        found.sort(key=lambda row: (order[sort_key(row)], row.key))
-        del answer.kvs[:]
-        answer.kvs.extend(found)
+        kvs.sort(key=lambda row: (order[sort_key(row)], row.key))
+        del response.kvs[:]
+        response.kvs.extend(kvs)
 
 
-def _forget_rows(expected: Any, got: Any) -> None:
-    """The order is by values that the answer does not show."""
+def _ignore_order(expected: Any, got: Any) -> None:
+    """Handle a sort by values that the response does not include."""
     if expected.more or len(expected.kvs) != len(got.kvs):
         if len(expected.kvs) == len(got.kvs):
             del expected.kvs[:], got.kvs[:]
         return
-    for answer in (expected, got):
-        rows = sorted(answer.kvs, key=lambda row: row.key)
-        del answer.kvs[:]
-        answer.kvs.extend(rows)
+    for response in (expected, got):
+        rows = sorted(response.kvs, key=lambda row: row.key)
+        del response.kvs[:]
+        response.kvs.extend(rows)
 
 
-def _settle_txn(request: rpc.TxnRequest, expected: Any, got: Any) -> None:
+def _normalize_txn(request: rpc.TxnRequest, expected: Any, got: Any) -> None:
     branch = request.success if expected.succeeded else request.failure
     if len(expected.responses) != len(branch) or len(got.responses) != len(branch):
         return
@@ -123,6 +124,6 @@ def _settle_txn(request: rpc.TxnRequest, expected: Any, got: Any) -> None:
         if left.WhichOneof("response") != right.WhichOneof("response"):
             return
         if op.HasField("request_range"):
-            settle_ties(op.request_range, left.response_range, right.response_range)
+            normalize_ties(op.request_range, left.response_range, right.response_range)
         elif op.HasField("request_txn"):
-            _settle_txn(op.request_txn, left.response_txn, right.response_txn)
+            _normalize_txn(op.request_txn, left.response_txn, right.response_txn)

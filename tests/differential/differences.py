@@ -1,8 +1,8 @@
-"""Where revstore answers otherwise than etcd 3.4.23, and why: the one list.
+"""Every known difference between revstore and etcd 3.4.23, with its reason.
 
-A rule looks at an operation and at etcd's answer to it and says what revstore has to
-answer. Each counts how often it was needed; a run in which one was never needed fails,
-because then either the difference is gone or the run does not show it.
+A rule maps an operation and etcd's response to the response expected from revstore. A
+run fails if a rule is never used: either the difference is gone, or the run does not
+exercise it.
 """
 
 from __future__ import annotations
@@ -20,44 +20,44 @@ from tests.differential.ops import TXN_OPS_MAX
 
 DIFFERENCES = {
     "sort option": (
-        "3.6 refuses unknown sort orders and targets with InvalidSortOption; 3.4.23 "
+        "3.6 rejects unknown sort orders and targets with InvalidSortOption; 3.4.23 "
         "ignores an unknown order and crashes on an unknown target"
     ),
     "twice in one revision": (
         "a key that a branch puts may not lie in a range that it deletes; etcd's check "
         "misses deletes to the end of the key space and those of a later sibling"
     ),
-    "hash revision": "3.6 says in hash_revision which revision was hashed",
+    "hash revision": "3.6 reports the hashed revision in hash_revision",
     "hash at the compact revision": (
         "3.6 hashes the compacted revision, too, and remembers the hashes of the last "
-        "compactions; 3.4.23 answers Compacted"
+        "compactions; 3.4.23 returns Compacted"
     ),
     "negative hash revision": (
         "a negative revision of HashKV means the current one, as it does for Range; "
         "etcd then hashes nothing at all"
     ),
     "negative watch": (
-        "3.6 refuses a negative start revision before it makes a watcher; 3.4.23 makes "
-        "one and takes the number as it comes"
+        "3.6 rejects a negative start revision without creating a watcher; 3.4.23 "
+        "creates one and uses the number as is"
     ),
     "progress beside a future watch": (
-        "3.6 answers a progress request only when every watcher of the stream has "
-        "begun; 3.4.23 answers at once"
+        "3.6 responds to a progress request only once every watcher on the stream has "
+        "started; 3.4.23 responds immediately"
     ),
     "kept tombstone": (
         "3.6 keeps a deletion at the compacted revision, so that a watch from there "
         "sees it; 3.4.23 removes it"
     ),
     "id of an ended watch": (
-        "the id of a watcher that a compaction has ended is free again; etcd keeps it "
-        "taken, and answers a cancel of it once more"
+        "the id of a watcher canceled by compaction can be reused; etcd keeps it "
+        "reserved, and still responds to a request to cancel it"
     ),
     "nested puts without space": (
         "puts in nested transactions need room, too, since 2026's patches (#22139)"
     ),
-    "alarm header": "the answer to Alarm has a header since 3.5",
-    "range stream": "RangeStream is of 3.7; it stands beside etcd's Range",
-    "range stream sort": "RangeStream knows key order only, as in 3.7",
+    "alarm header": "the Alarm response has had a header since 3.5",
+    "range stream": "RangeStream is new in 3.7; it is compared with etcd's Range",
+    "range stream sort": "RangeStream supports key order only, as in 3.7",
 }
 """Name -> reason."""
 
@@ -68,24 +68,24 @@ REVISION_FILTER = "RangeStream does not support revision filters"
 
 
 class Differences:
-    """The rules, with their counts."""
+    """The rules, and how often each was used."""
 
     def __init__(self) -> None:
         self.used: Counter[str] = Counter()
         self.no_space = False
-        """Whether the alarm is up."""
+        """True while the NOSPACE alarm is active."""
 
     def use(self, name: str) -> None:
-        """Count a difference. Raises: KeyError if it is not in the list."""
+        """Count one use of a listed difference."""
         assert name in DIFFERENCES, name
         self.used[name] += 1
 
     def unused(self) -> list[str]:
-        """The differences that never showed."""
+        """Return the differences that were never exercised."""
         return [name for name in DIFFERENCES if not self.used[name]]
 
     def not_for_etcd(self, request: Message) -> ApiError | None:
-        """The answer of revstore to a request that etcd 3.4.23 must not get."""
+        """Return revstore's expected error if etcd 3.4.23 must not get the request."""
         if (
             isinstance(request, rpc.RangeRequest)
             and request.key
@@ -100,45 +100,47 @@ class Differences:
             if self.no_space and not puts(request) and puts(request, nested=True):
                 self.use("nested puts without space")
                 return errors.NO_SPACE
-            twice = admitted_by_etcd(request) and not admitted(request)
-            if twice and sound(request, TXN_OPS_MAX):
+            twice = admitted(request, etcd=True) and not admitted(request, etcd=False)
+            if twice and well_formed(request, TXN_OPS_MAX):
                 self.use("twice in one revision")
                 return errors.DUPLICATE_KEY
         return None
 
     def for_etcd(self, request: Message) -> Message:
-        """What etcd gets in place of a request that it understands otherwise."""
+        """Translate a request that etcd would interpret differently."""
         if isinstance(request, rpc.HashKVRequest) and request.revision < 0:
             self.use("negative hash revision")
             return rpc.HashKVRequest()
         return request
 
-    def expected(self, request: Message, answer: Any, head: int) -> Any:
-        """What revstore has to answer where etcd answers so."""
-        if isinstance(request, rpc.HashKVRequest) and not isinstance(answer, ApiError):
+    def expected(self, request: Message, response: Any, head: int) -> Any:
+        """Convert etcd's response into the one expected from revstore."""
+        if isinstance(request, rpc.HashKVRequest) and not isinstance(
+            response, ApiError
+        ):
             self.use("hash revision")
-            answer.hash_revision = max(request.revision, 0) or head
-        if isinstance(answer, rpc.AlarmResponse):
+            response.hash_revision = max(request.revision, 0) or head
+        if isinstance(response, rpc.AlarmResponse):
             self.use("alarm header")
-            answer.header.revision = head
-        return answer
+            response.header.revision = head
+        return response
 
     def compacted_hash(self, known: rpc.HashKVResponse, compacted: int) -> list[Any]:
-        """What revstore may answer to HashKV at a revision that was compacted.
+        """Return the allowed responses to HashKV at a compacted revision.
 
-        ``known`` is etcd's answer from before that. Hashes of compactions are kept for
-        a while; without one the compacted revision itself is hashed again.
+        ``known`` is etcd's response from before the compaction. Compaction hashes are
+        cached for a while; on a miss, the compact revision itself is rehashed.
         """
         self.use("hash at the compact revision")
         if known.hash_revision == compacted:
             return [known]
         return [known, errors.COMPACTED]
 
-    def range_stream(self, request: rpc.RangeRequest, answer: Any) -> Any:
-        """What RangeStream has to answer where etcd's Range answers so."""
+    def range_stream(self, request: rpc.RangeRequest, response: Any) -> Any:
+        """Convert etcd's Range response into the one expected from RangeStream."""
         self.use("range stream")
         if not request.key:
-            return answer
+            return response
         if not valid_sort(request):
             return errors.INVALID_SORT_OPTION
         custom = request.sort_order != rpc.RangeRequest.NONE and (
@@ -158,10 +160,10 @@ class Differences:
         ):
             self.use("range stream sort")
             return ApiError(errors.Code.UNIMPLEMENTED, REVISION_FILTER)
-        return answer
+        return response
 
     def history_from(self, start: int, compacted: int, events: list[Any]) -> list[Any]:
-        """Events that both sides owe a watcher that began at ``start``."""
+        """Return the events that both servers must send to a watcher from ``start``."""
         if start != compacted or not events:
             return events
         kept = [
@@ -175,12 +177,12 @@ class Differences:
 
 
 def valid_sort(request: rpc.RangeRequest) -> bool:
-    """Whether the sort options are known numbers."""
+    """Return whether the sort options are known enum values."""
     return request.sort_order in ORDERS and request.sort_target in TARGETS
 
 
 def ranges(txn: rpc.TxnRequest) -> Iterable[rpc.RangeRequest]:
-    """All ranges of a transaction, nested ones too."""
+    """Yield a transaction's range requests, including nested ones."""
     for op in (*txn.success, *txn.failure):
         if op.HasField("request_range"):
             yield op.request_range
@@ -188,15 +190,15 @@ def ranges(txn: rpc.TxnRequest) -> Iterable[rpc.RangeRequest]:
             yield from ranges(op.request_txn)
 
 
-def sound(txn: rpc.TxnRequest, ops_max: int) -> bool:
-    """Whether a transaction has no fault that comes before keys changed twice."""
+def well_formed(txn: rpc.TxnRequest, ops_max: int) -> bool:
+    """Return whether a transaction passes the checks before the duplicate key check."""
     ops = max(len(txn.compare), len(txn.success), len(txn.failure))
     if ops > ops_max or not all(compare.key for compare in txn.compare):
         return False
     for op in (*txn.success, *txn.failure):
         kind = op.WhichOneof("request")
         if kind == "request_txn":
-            if not sound(op.request_txn, ops_max - ops):
+            if not well_formed(op.request_txn, ops_max - ops):
                 return False
         elif kind is None or not getattr(op, kind).key:
             return False
@@ -207,7 +209,7 @@ def sound(txn: rpc.TxnRequest, ops_max: int) -> bool:
 
 
 def puts(txn: rpc.TxnRequest, *, nested: bool = False) -> bool:
-    """Whether a transaction has a put in a branch of its own, or in any."""
+    """Return whether a transaction has a put, optionally searching nested ones."""
     return any(
         op.HasField("request_put") or (nested and puts(op.request_txn, nested=True))
         for op in (*txn.success, *txn.failure)
@@ -217,21 +219,14 @@ def puts(txn: rpc.TxnRequest, *, nested: bool = False) -> bool:
 Span = tuple[bytes, bytes]
 
 
-def admitted(txn: rpc.TxnRequest) -> bool:
-    """Whether no branch puts a key twice or puts what it deletes: the rule itself."""
+def admitted(txn: rpc.TxnRequest, *, etcd: bool) -> bool:
+    """Return whether no branch puts a key twice, or puts a key that it deletes.
+
+    With ``etcd``, apply the weaker check of etcd's interval tree.
+    """
     try:
         for branch in (txn.success, txn.failure):
-            _collect(branch, etcd=False)
-    except _DuplicateError:
-        return False
-    return True
-
-
-def admitted_by_etcd(txn: rpc.TxnRequest) -> bool:
-    """The same as etcd's interval tree sees it."""
-    try:
-        for branch in (txn.success, txn.failure):
-            _collect(branch, etcd=True)
+            _collect(branch, etcd=etcd)
     except _DuplicateError:
         return False
     return True
@@ -244,12 +239,12 @@ class _DuplicateError(Exception):
 def _collect(
     branch: Iterable[rpc.RequestOp], *, etcd: bool
 ) -> tuple[set[bytes], list[Span]]:
-    """Puts and deletes of a branch, nested ones too.
+    """Return a branch's puts and deletes, including nested ones.
 
-    The operations of the branch itself are one part, each nested transaction is one
-    more; within a nested one only its own branches were to be checked. By the rule no
-    part may put what another deletes; etcd looks at deletes of earlier parts only, and
-    takes the branch's own puts last and its own deletes first.
+    The branch's own operations form one part, and each nested transaction forms
+    another, whose branches are checked separately. No part may put a key that another
+    deletes. etcd checks only the deletes of earlier parts, and orders the branch's own
+    deletes first and its own puts last.
     """
     own_puts: list[bytes] = []
     own_spans: list[Span] = []
@@ -268,13 +263,13 @@ def _collect(
         raise _DuplicateError
     parts = [(set(), own_spans), *parts, (set(own_puts), [])]
     all_puts: set[bytes] = set()
-    for at, (puts, _) in enumerate(parts):
-        others = parts[:at] if etcd else parts[:at] + parts[at + 1 :]
-        spans = [span for _, found in others for span in found]
+    for index, (puts, _) in enumerate(parts):
+        others = parts[:index] if etcd else parts[:index] + parts[index + 1 :]
+        spans = [span for _, deletes in others for span in deletes]
         if puts & all_puts or any(_covered(key, spans, etcd=etcd) for key in puts):
             raise _DuplicateError
         all_puts |= puts
-    return all_puts, [span for _, found in parts for span in found]
+    return all_puts, [span for _, deletes in parts for span in deletes]
 
 
 def _covered(key: bytes, spans: Iterable[Span], *, etcd: bool) -> bool:

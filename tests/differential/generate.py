@@ -1,8 +1,8 @@
-"""A seeded generator of requests, valid ones and odd ones.
+"""A seeded generator of valid and invalid requests.
 
-Few keys, so that things collide; keys with 00 and ff, and keys longer than an LMDB page
-takes. Requests that crash etcd 3.4.23 (unknown sort targets) or change its state where
-revstore refuses carry a mark in ``differences`` and are not sent to it.
+The key set is small to force collisions. It includes 00 and ff bytes and keys too long
+for an LMDB page. ``differences`` keeps a request from etcd 3.4.23 if it would crash it
+(unknown sort targets), or if etcd would apply it although revstore rejects it.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ UNKNOWN_LEASE = 999
 VALUES = (b"", b"x", b"y", b"z", b"\x00\xff", b"v" * 40, b"w" * 700)
 STREAMS = 3
 WATCH_IDS = (501, 502, -7, 2**40)
-"""Ids that clients choose; the servers' own numbers do not come that far."""
+"""Client-chosen ids, out of reach of server-assigned ones."""
 
 DEPTH_MAX = 3
 
@@ -75,7 +75,7 @@ class Generator:
         return self.random.choice(PLAIN_KEYS if draw < 0.7 else ODD_KEYS)
 
     def span(self) -> tuple[bytes, bytes]:
-        """Key and range_end in every form there is."""
+        """A key and range_end, in any of the possible forms."""
         key = self.key()
         form = self.random.randrange(12)
         if form < 4:
@@ -92,8 +92,8 @@ class Generator:
             return key, key
         return key, self.key()
 
-    def asked_revision(self) -> int:
-        """Mostly the current one; else any, also compacted, future and negative."""
+    def pick_revision(self) -> int:
+        """Usually the current revision, else past, compacted, future or negative."""
         draw = self.random.random()
         if draw < 0.55:
             return 0
@@ -118,7 +118,7 @@ class Generator:
         request = rpc.RangeRequest(
             key=key,
             range_end=end,
-            revision=self.asked_revision(),
+            revision=self.pick_revision(),
             serializable=random.random() < 0.3,
             keys_only=random.random() < 0.15,
             count_only=random.random() < 0.1,
@@ -169,7 +169,7 @@ class Generator:
         )
 
     def compare(self) -> rpc.Compare:
-        """A compare of any target, result and value, also wrong ones."""
+        """A compare with any target, result and value, including invalid ones."""
         random = self.random
         compare = rpc.Compare(key=self.key())
         if random.random() < 0.25:
@@ -183,9 +183,9 @@ class Generator:
         if union == 0:
             compare.version = random.randrange(4)
         elif union == 1:
-            compare.create_revision = random.choice([0, self.asked_revision()])
+            compare.create_revision = random.choice([0, self.pick_revision()])
         elif union == 2:
-            compare.mod_revision = random.choice([0, self.asked_revision()])
+            compare.mod_revision = random.choice([0, self.pick_revision()])
         elif union == 3:
             compare.value = random.choice(VALUES)
         elif union == 4:
@@ -199,31 +199,31 @@ class Generator:
         for _ in range(random.choice([0, 1, 1, 1, 2, 3])):
             request.compare.append(self.compare())
         for branch in (request.success, request.failure):
-            wanted = random.choice([0, 1, 1, 2, 2, 3, 4])
+            op_count = random.choice([0, 1, 1, 2, 2, 3, 4])
             if random.random() < 0.02:
-                wanted = TXN_OPS_MAX - random.randrange(-1, 3)
-            fresh = random.sample(KEYS, len(KEYS))
-            for _ in range(wanted):
-                branch.append(self.txn_op(depth, fresh))
+                op_count = TXN_OPS_MAX - random.randrange(-1, 3)
+            unused_keys = random.sample(KEYS, len(KEYS))
+            for _ in range(op_count):
+                branch.append(self.txn_op(depth, unused_keys))
         return request
 
-    def txn_op(self, depth: int, fresh: list[bytes]) -> rpc.RequestOp:
-        """One operation of a branch; most puts take a key of their own."""
+    def txn_op(self, depth: int, unused_keys: list[bytes]) -> rpc.RequestOp:
+        """One operation of a branch; most puts use a distinct key."""
         random = self.random
         draw = random.random()
         if draw < 0.005:
             return rpc.RequestOp()
         if draw < 0.45:
             put = self.put()
-            if put.key and fresh and random.random() < 0.9:
-                put.key = fresh.pop()
+            if put.key and unused_keys and random.random() < 0.9:
+                put.key = unused_keys.pop()
             if put.lease == UNKNOWN_LEASE and random.random() < 0.7:
                 put.lease = 0
             return rpc.RequestOp(request_put=put)
         if draw < 0.58:
             delete = self.delete()
-            if delete.key and fresh and random.random() < 0.7:
-                delete.key, delete.range_end = fresh.pop(), b""
+            if delete.key and unused_keys and random.random() < 0.7:
+                delete.key, delete.range_end = unused_keys.pop(), b""
             return rpc.RequestOp(request_delete_range=delete)
         if draw < 0.88 or depth == DEPTH_MAX:
             request = self.range()
@@ -233,7 +233,7 @@ class Generator:
         return rpc.RequestOp(request_txn=self.txn(depth + 1))
 
     def txn_with_bad_sort(self) -> rpc.TxnRequest:
-        """A transaction with nothing wrong but one sort option."""
+        """A transaction that is valid except for one sort option."""
         get = rpc.RangeRequest(key=b"a", sort_order=7)  # type: ignore[arg-type]  # unknown on purpose
         success = [
             rpc.RequestOp(request_put=rpc.PutRequest(key=b"b", value=b"never")),
@@ -245,7 +245,7 @@ class Generator:
         return rpc.TxnRequest(success=success)
 
     def nested_put(self) -> rpc.TxnRequest:
-        """A transaction that puts in a nested one only."""
+        """A transaction whose only put is nested."""
         put = rpc.RequestOp(request_put=rpc.PutRequest(key=b"b", value=b"never"))
         inner = rpc.RequestOp(request_txn=rpc.TxnRequest(success=[put]))
         return rpc.TxnRequest(success=[inner])
@@ -268,7 +268,7 @@ class Generator:
         )
 
     def compaction(self) -> rpc.CompactionRequest:
-        """A compaction, mostly of older history, sometimes of all or of nonsense."""
+        """A compaction, usually at an old revision, sometimes current or invalid."""
         random = self.random
         draw = random.random()
         if draw < 0.55:
@@ -283,7 +283,7 @@ class Generator:
         return rpc.CompactionRequest(revision=revision, physical=random.random() < 0.5)
 
     def lease_op(self) -> Op:
-        """Anything about leases; lifetimes are long, so that nothing expires."""
+        """A lease operation; TTLs are long enough that nothing expires."""
         random = self.random
         lease = random.choice([*LEASES, *LEASES, UNKNOWN_LEASE])
         draw = random.randrange(10)
@@ -291,8 +291,8 @@ class Generator:
             ttl = random.choice([5000, 70_000, 10**6, 9_000_000_000])
             if random.random() < 0.1:
                 ttl = 9_000_000_001
-            identity = random.choice(LEASES)
-            return Unary("LeaseGrant", rpc.LeaseGrantRequest(ID=identity, TTL=ttl))
+            lease_id = random.choice(LEASES)
+            return Unary("LeaseGrant", rpc.LeaseGrantRequest(ID=lease_id, TTL=ttl))
         if draw < 6:
             return Unary("LeaseRevoke", rpc.LeaseRevokeRequest(ID=lease))
         if draw < 8:
@@ -300,8 +300,8 @@ class Generator:
             request = rpc.LeaseTimeToLiveRequest(ID=lease, keys=keys)
             return Unary("LeaseTimeToLive", request)
         if draw == 8:
-            some = (*LEASES, UNKNOWN_LEASE)
-            return KeepAlive(tuple(random.choices(some, k=random.randint(1, 3))))
+            leases = (*LEASES, UNKNOWN_LEASE)
+            return KeepAlive(tuple(random.choices(leases, k=random.randint(1, 3))))
         if random.random() < 0.2:
             return ChosenLease(random.choice([0, -5, 1, 600]))
         return Unary("LeaseLeases", rpc.LeaseLeasesRequest())
@@ -337,15 +337,15 @@ class Generator:
         )
 
     def watch_op(self) -> Op:
-        """Anything on a watch stream."""
+        """An operation on a watch stream."""
         random = self.random
         stream = random.randrange(STREAMS)
         draw = random.random()
         if draw < 0.5:
             return Watch(stream, self.watch_create())
         if draw < 0.65:
-            identity = random.choice([0, 1, 2, *WATCH_IDS])
-            cancel = rpc.WatchCancelRequest(watch_id=identity)
+            watch_id = random.choice([0, 1, 2, *WATCH_IDS])
+            cancel = rpc.WatchCancelRequest(watch_id=watch_id)
             return Watch(stream, rpc.WatchRequest(cancel_request=cancel))
         if draw < 0.9:
             progress = rpc.WatchProgressRequest()
@@ -358,7 +358,7 @@ class Generator:
         return NegativeWatch(request)
 
     def alarm_ops(self) -> list[Op]:
-        """An alarm comes, forbids what needs room, and goes."""
+        """Raise NOSPACE, try some writes, and clear it."""
 
         def alarm(action: int) -> Op:
             request = rpc.AlarmRequest(action=action, memberID=1, alarm=1)  # type: ignore[arg-type]  # numbers as sent
@@ -383,18 +383,18 @@ class Generator:
         late = rpc.WatchCreateRequest(
             key=b"h", start_revision=deletion - 1, watch_id=WATCH_IDS[0]
         )
-        again = rpc.WatchCreateRequest(key=b"g", watch_id=WATCH_IDS[0])
+        reused_id = rpc.WatchCreateRequest(key=b"g", watch_id=WATCH_IDS[0])
         return [
             Unary("Put", put),
             Unary("DeleteRange", rpc.DeleteRangeRequest(key=b"h")),
             Unary("Compact", compact),
             Watch(0, rpc.WatchRequest(create_request=create)),
             Watch(1, rpc.WatchRequest(create_request=late)),
-            Watch(1, rpc.WatchRequest(create_request=again)),
+            Watch(1, rpc.WatchRequest(create_request=reused_id)),
         ]
 
     def too_large(self) -> Op:
-        """A put beyond the limit of a request."""
+        """A put that exceeds the request size limit."""
         value = bytes(1_600_000)
         return Unary("Put", rpc.PutRequest(key=b"a", value=value))
 
@@ -417,12 +417,12 @@ class Generator:
         if draw < 95.2:
             return [Unary("Compact", self.compaction())]
         if draw < 97.7:
-            revision = self.asked_revision()
+            revision = self.pick_revision()
             return [Unary("HashKV", rpc.HashKVRequest(revision=revision))]
         return self.rare()
 
     def rare(self) -> list[Op]:
-        """What differs from etcd 3.4.23 on purpose, and what is slow."""
+        """Operations that are slow or deliberately differ from etcd 3.4.23."""
         random = self.random
         draw = random.randrange(13)
         if draw == 12:
@@ -446,23 +446,23 @@ class Generator:
         if draw < 10:
             head = self.revision
             everything = rpc.CompactionRequest(revision=head, physical=True)
-            ask = rpc.HashKVRequest(revision=head)
-            return [Unary("Compact", everything), Unary("HashKV", ask)]
+            hash_kv = rpc.HashKVRequest(revision=head)
+            return [Unary("Compact", everything), Unary("HashKV", hash_kv)]
         return self.alarm_ops()
 
     def each_difference(self) -> list[Op]:
-        """Operations that together show every difference there is."""
+        """Operations that together exercise every known difference."""
         future = rpc.WatchCreateRequest(key=b"a", start_revision=self.revision + 40)
-        plain = rpc.RangeRequest(key=b"a", range_end=b"c", limit=3)
+        unsorted = rpc.RangeRequest(key=b"a", range_end=b"c", limit=3)
         ordered = rpc.RangeRequest(key=b"a", sort_order=rpc.RangeRequest.DESCEND)
-        ask = rpc.WatchRequest(progress_request=rpc.WatchProgressRequest())
+        progress = rpc.WatchRequest(progress_request=rpc.WatchProgressRequest())
         negative = rpc.WatchCreateRequest(key=b"a", start_revision=-1)
         return [
             CloseWatches(2),
             Watch(2, rpc.WatchRequest(create_request=future)),
             Unary("Put", rpc.PutRequest(key=b"a")),
-            Watch(2, ask),
-            RangeStream(plain),
+            Watch(2, progress),
+            RangeStream(unsorted),
             RangeStream(ordered),
             Unary("HashKV", rpc.HashKVRequest(revision=-1)),
             NegativeWatch(rpc.WatchRequest(create_request=negative)),
@@ -473,6 +473,6 @@ class Generator:
         ]
 
     def restart(self, *, kill: bool) -> list[Op]:
-        """Hashes of all history, an end of either kind, and the hashes again."""
+        """A stop or kill, with all history hashes compared before and after."""
         put = Unary("Put", rpc.PutRequest(key=b"a", value=b"before the end"))
         return [CompareHistory(), put, Restart(kill), CompareHistory()]

@@ -1,4 +1,4 @@
-"""A whole differential run: two servers, a seed, and what to print when they differ."""
+"""Drive a seeded differential run, and shrink it if the servers differ."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ from tests.support.server import start_server
 
 SEED_VARIABLE = "REVSTORE_SEED"
 FAILURES = (MismatchError, TimeoutError, ConnectionError)
-"""What a run ends with when the two servers differ."""
+"""Exceptions that mean the servers differ."""
 
 
 def chosen_seed(default: int) -> int:
-    """The seed of a run: the one asked for, or the usual one."""
+    """Return the seed from the environment, or the default."""
     return int(os.environ.get(SEED_VARIABLE, default))
 
 
 class Run:
-    """The operations of one run as they were made, and the differences used."""
+    """One run's recorded operations and the differences they exercised."""
 
     def __init__(self, backend: str, folder: Path) -> None:
         self.backend = backend
@@ -42,29 +42,31 @@ class Run:
         """Run these operations. Raises: one of FAILURES."""
         asyncio.run(self._lock_step(iter(ops), None))
 
-    def generate(self, seed: int, wanted: int, restarts: int) -> None:
-        """Run ``wanted`` random operations. Raises: one of FAILURES."""
+    def generate(self, seed: int, op_count: int, restarts: int) -> None:
+        """Run ``op_count`` random operations. Raises: one of FAILURES."""
         generator = Generator(Random(seed))
-        made = self._made(generator, wanted, restarts)
-        asyncio.run(self._lock_step(made, generator))
+        ops = self._generate_ops(generator, op_count, restarts)
+        asyncio.run(self._lock_step(ops, generator))
 
-    def _made(self, generator: Generator, wanted: int, restarts: int) -> Iterable[Op]:
-        every = wanted // (restarts + 1)
+    def _generate_ops(
+        self, generator: Generator, op_count: int, restarts: int
+    ) -> Iterable[Op]:
+        interval = op_count // (restarts + 1)
         done = 0
-        while len(self.ops) < wanted:
-            made = generator.next()
-            if done < restarts and len(self.ops) >= every * (done + 1):
-                made = generator.restart(kill=done % 2 == 0)
+        while len(self.ops) < op_count:
+            ops = generator.next()
+            if done < restarts and len(self.ops) >= interval * (done + 1):
+                ops = generator.restart(kill=done % 2 == 0)
                 if done == 0:
                     for part in (
                         generator.each_difference,
                         generator.compacted_deletion,
                     ):
-                        yield from self._noted(part())
+                        yield from self._record(part())
                 done += 1
-            yield from self._noted(made)
+            yield from self._record(ops)
 
-    def _noted(self, ops: Iterable[Op]) -> Iterable[Op]:
+    def _record(self, ops: Iterable[Op]) -> Iterable[Op]:
         for op in ops:
             self.ops.append(op)
             yield op
@@ -92,7 +94,7 @@ class Run:
 def shrink(
     ops: Sequence[Op], differs: Callable[[Sequence[Op]], bool], runs_max: int
 ) -> list[Op]:
-    """Fewer operations that still differ: chunks are left out while that helps."""
+    """Shrink a failing list by dropping chunks for as long as it still fails."""
     best = list(ops)
     runs = 0
     size = max(len(best) // 2, 1)
@@ -110,7 +112,7 @@ def shrink(
 
 
 def differs_again(backend: str, folder: Path) -> Callable[[Sequence[Op]], bool]:
-    """Whether operations make two fresh servers differ."""
+    """Return a predicate that tests whether operations make fresh servers differ."""
     trials = count()
 
     def differs(ops: Sequence[Op]) -> bool:
@@ -125,7 +127,7 @@ def differs_again(backend: str, folder: Path) -> Callable[[Sequence[Op]], bool]:
     return differs
 
 
-def has_restarts(ops: Iterable[Op]) -> tuple[int, int]:
-    """How many restarts there are by SIGTERM and by SIGKILL."""
+def count_restarts(ops: Iterable[Op]) -> tuple[int, int]:
+    """Return the number of SIGTERM restarts and SIGKILL restarts."""
     kinds = [op.kill for op in ops if isinstance(op, Restart)]
     return kinds.count(False), kinds.count(True)

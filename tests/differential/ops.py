@@ -1,7 +1,7 @@
 """The operations of a differential run.
 
-An operation holds its whole request, so that a recorded list of operations runs again
-without the generator; numbers of leases that a server chooses do not occur in it.
+Each holds its complete request, so a recorded list can be replayed without the
+generator. Server-assigned lease ids never appear in it.
 """
 
 from __future__ import annotations
@@ -38,10 +38,10 @@ UNARY: dict[str, tuple[str, Any, Any]] = {
 """Unary methods by name: path, request type, response type."""
 
 TXN_OPS_MAX = 12
-"""What both servers get as --max-txn-ops."""
+"""The --max-txn-ops value for both servers."""
 
 READS = frozenset({"Range", "LeaseTimeToLive", "LeaseLeases", "HashKV"})
-"""Methods whose calls may overlap: they change nothing."""
+"""Read-only methods, which may run concurrently."""
 
 
 class Unary(msgspec.Struct, frozen=True):
@@ -55,7 +55,7 @@ class Unary(msgspec.Struct, frozen=True):
 
 
 class RangeStream(msgspec.Struct, frozen=True):
-    """The streamed range, which stands beside etcd's plain one."""
+    """A RangeStream call, compared with etcd's Range."""
 
     request: Message
 
@@ -64,7 +64,7 @@ class RangeStream(msgspec.Struct, frozen=True):
 
 
 class KeepAlive(msgspec.Struct, frozen=True):
-    """One keep-alive stream with these leases, one after the other."""
+    """Renew these leases in order on one keep-alive stream."""
 
     leases: tuple[int, ...]
 
@@ -73,7 +73,7 @@ class KeepAlive(msgspec.Struct, frozen=True):
 
 
 class ChosenLease(msgspec.Struct, frozen=True):
-    """A lease whose number the server chooses: granted, asked for, revoked."""
+    """Grant, query and revoke a lease with a server-assigned id."""
 
     ttl: int
 
@@ -101,7 +101,7 @@ class NegativeWatch(msgspec.Struct, frozen=True):
 
 
 class CloseWatches(msgspec.Struct, frozen=True):
-    """The end of one watch stream, by the client."""
+    """Close one watch stream from the client side."""
 
     stream: int
 
@@ -110,7 +110,7 @@ class CloseWatches(msgspec.Struct, frozen=True):
 
 
 class Restart(msgspec.Struct, frozen=True):
-    """Both servers end, by SIGTERM or SIGKILL, and start again."""
+    """Restart both servers with SIGTERM or SIGKILL."""
 
     kill: bool
 
@@ -139,6 +139,6 @@ Op = (
 
 
 def line(message: Message, length_max: int = 600) -> str:
-    """A message as one line, long values cut."""
+    """Format a message on one line, truncated if long."""
     text = MessageToString(message, as_one_line=True)
     return text if len(text) <= length_max else text[:length_max] + "..."

@@ -1,9 +1,9 @@
-"""Two servers in lock step: every operation on both, the answers compared.
+"""Run every operation on both servers in lockstep, and compare the responses.
 
-Reads between two writes overlap; everything else goes one by one. Watches are compared
-at barriers: revstore answers a progress request when its watchers have everything, and
-etcd then has to show the very same (its own progress answer may come too early, so it
-only counts as an answer).
+Consecutive reads run concurrently; everything else is sequential. Watches are compared
+at barriers: revstore responds to a progress request once its watchers have caught up,
+and etcd must then deliver the same messages. etcd's own progress notification may
+arrive early, so it is compared but not used as a barrier.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Any
 from revstore import errors
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2 as rpc
-from tests.differential.compare import difference, plain
+from tests.differential.compare import difference, normalize
 from tests.differential.differences import Differences
 from tests.differential.ops import (
     READS,
@@ -42,8 +42,8 @@ PROGRESS = rpc.WatchRequest(progress_request=rpc.WatchProgressRequest())
 class MismatchError(AssertionError):
     """The two servers differ; ``op`` is the operation that showed it."""
 
-    def __init__(self, op: Op, what: str) -> None:
-        super().__init__(f"{op}\n{what}")
+    def __init__(self, op: Op, detail: str) -> None:
+        super().__init__(f"{op}\n{detail}")
         self.op = op
 
 
@@ -62,15 +62,14 @@ class Runner:
         self._unsettled = False
         self._lagging = False
         self._hashes: dict[int, Any] = {}
-        """etcd's HashKV at each compacted revision, from just before; None where no
-        key was alive."""
+        """etcd's HashKV just before each compaction; None if no key was live."""
 
     @property
     def _sides(self) -> tuple[Side, Side]:
         return self.etcd, self.revstore
 
     async def close(self) -> None:
-        """Forget what still runs, and close both connections."""
+        """Cancel pending reads and close both connections."""
         for _op, task in self._reads:
             task.cancel()
         tasks = [task for _op, task in self._reads]
@@ -81,7 +80,7 @@ class Runner:
         """Run one operation.
 
         Raises:
-            MismatchError: the answers differ; that of a read may come a little later.
+            MismatchError: the responses differ; for a read, a later call may raise it.
         """
         self.done += 1
         if isinstance(op, Unary) and op.name in READS:
@@ -111,7 +110,7 @@ class Runner:
                 await self._compare_history(op)
 
     async def settle_reads(self) -> None:
-        """Wait for the reads that are under way. Raises: as ``run``."""
+        """Wait for in-flight reads. Raises: see ``run``."""
         reads, self._reads = self._reads, []
         tasks = [task for _op, task in reads]
         results = await asyncio.gather(*tasks, return_exceptions=True)
@@ -120,21 +119,21 @@ class Runner:
                 raise result
 
     async def finish(self) -> None:
-        """Compare what is left to compare. Raises: as ``run``."""
+        """Run the final comparisons. Raises: see ``run``."""
         await self.settle_reads()
         await self.barrier(CompareHistory())
         await self._compare_history(CompareHistory())
 
-    async def _ask(self, name: str, request: Any) -> tuple[Any, Any]:
-        answers = await asyncio.gather(
+    async def _call_both(self, name: str, request: Any) -> tuple[Any, Any]:
+        responses = await asyncio.gather(
             *(side.call(name, request) for side in self._sides)
         )
-        return plain(answers[0]), plain(answers[1])
+        return normalize(responses[0]), normalize(responses[1])
 
-    def _equal(self, op: Op, request: Any, expected: Any, got: Any) -> None:
-        found = difference(request, expected, got)
-        if found is not None:
-            raise MismatchError(op, found)
+    def _assert_equal(self, op: Op, request: Any, expected: Any, got: Any) -> None:
+        mismatch = difference(request, expected, got)
+        if mismatch is not None:
+            raise MismatchError(op, mismatch)
 
     async def _change(self, op: Unary) -> None:
         if isinstance(op.request, rpc.CompactionRequest):
@@ -156,55 +155,55 @@ class Runner:
 
     async def _unary(self, op: Unary) -> None:
         request = op.request
-        refusal = self.differences.not_for_etcd(request)
-        if refusal is not None:
-            got = plain(await self.revstore.call(op.name, request))
-            self._equal(op, request, refusal, got)
+        rejection = self.differences.not_for_etcd(request)
+        if rejection is not None:
+            got = normalize(await self.revstore.call(op.name, request))
+            self._assert_equal(op, request, rejection, got)
             return
         if isinstance(request, rpc.HashKVRequest):
             await self._hash(op, request)
             return
-        answer, got = await self._ask(op.name, request)
-        expected = self.differences.expected(request, answer, self.revision)
-        self._equal(op, request, expected, got)
-        self._follow(op, got)
+        response, got = await self._call_both(op.name, request)
+        expected = self.differences.expected(request, response, self.revision)
+        self._assert_equal(op, request, expected, got)
+        self._track_state(op, got)
 
     async def _hash(self, op: Op, request: rpc.HashKVRequest) -> Any:
         """Compare hashes and return etcd's.
 
-        Where no key is alive etcd counts the rows that a compaction has yet to delete;
-        so another hash than revstore's only counts once it stays.
+        With no live keys, etcd also hashes rows that a compaction has yet to delete, so
+        a mismatch counts only if it persists.
         """
-        got = plain(await self.revstore.call("HashKV", request))
+        got = normalize(await self.revstore.call("HashKV", request))
         for_etcd = self.differences.for_etcd(request)
         deadline = time.monotonic() + SETTLED_S
         while True:
-            answer = plain(await self.etcd.call("HashKV", for_etcd))
-            if answer == errors.COMPACTED:
-                self._compacted_hash(op, request, answer, got)
-                return answer
-            expected = self.differences.expected(request, answer, self.revision)
+            response = normalize(await self.etcd.call("HashKV", for_etcd))
+            if response == errors.COMPACTED:
+                self._compacted_hash(op, request, response, got)
+                return response
+            expected = self.differences.expected(request, response, self.revision)
             if expected == got or time.monotonic() > deadline:
-                self._equal(op, request, expected, got)
+                self._assert_equal(op, request, expected, got)
                 return expected
 
     def _compacted_hash(
-        self, op: Op, request: rpc.HashKVRequest, answer: Any, got: Any
+        self, op: Op, request: rpc.HashKVRequest, response: Any, got: Any
     ) -> None:
         if request.revision not in self._hashes:
-            self._equal(op, request, answer, got)
+            self._assert_equal(op, request, response, got)
             return
         known = self._hashes[request.revision]
         if known is None:
-            # With no key alive a compaction's hash is one that only 3.6 computes.
+            # With no live keys, only 3.6 computes a compaction hash.
             return
         known.header.revision = self.revision
         allowed = self.differences.compacted_hash(known, self.compacted)
         again = got != errors.COMPACTED and got.compact_revision == self.compacted
         if got not in allowed and not (again and request.revision == self.compacted):
-            self._equal(op, request, known, got)
+            self._assert_equal(op, request, known, got)
 
-    def _follow(self, op: Unary, got: Any) -> None:
+    def _track_state(self, op: Unary, got: Any) -> None:
         if isinstance(got, ApiError) or op.name in READS:
             return
         if got.header.revision > self.revision:
@@ -222,17 +221,17 @@ class Runner:
         plain_request.CopyFrom(request)
         plain_request.ClearField("sort_order")
         plain_request.ClearField("sort_target")
-        answer = plain(await self.etcd.call("Range", plain_request))
-        got = plain(await self.revstore.range_stream(request))
-        expected = self.differences.range_stream(request, answer)
-        self._equal(op, plain_request, expected, got)
+        response = normalize(await self.etcd.call("Range", plain_request))
+        got = normalize(await self.revstore.range_stream(request))
+        expected = self.differences.range_stream(request, response)
+        self._assert_equal(op, plain_request, expected, got)
 
     async def _keep_alive(self, op: KeepAlive) -> None:
-        answers = await asyncio.gather(
+        responses = await asyncio.gather(
             *(side.keep_alive(op.leases) for side in self._sides)
         )
-        for expected, got in zip(*answers, strict=True):
-            self._equal(op, None, plain(expected), plain(got))
+        for expected, got in zip(*responses, strict=True):
+            self._assert_equal(op, None, normalize(expected), normalize(got))
 
     async def _chosen_lease(self, op: ChosenLease) -> None:
         seen = await asyncio.gather(
@@ -242,8 +241,8 @@ class Runner:
             raise MismatchError(op, f"  etcd:     {seen[0]}\n  revstore: {seen[1]}")
 
     async def _use_chosen_lease(self, side: Side, ttl: int) -> list[str]:
-        """Grant, use and revoke a lease; what was seen, without its number."""
-        granted: Any = plain(
+        """Grant, use and revoke a lease; return the results without its id."""
+        granted: Any = normalize(
             await side.call("LeaseGrant", rpc.LeaseGrantRequest(TTL=ttl))
         )
         assert not isinstance(granted, ApiError), granted
@@ -258,7 +257,7 @@ class Runner:
             f"ttl {granted.TTL} at {granted.header.revision}",
             f"alive {alive.TTL} {lease == alive.ID}",
             f"listed {lease in ids}",
-            f"revoked {plain(revoked)}",
+            f"revoked {normalize(revoked)}",
             f"again {again}",
         ]
 
@@ -279,7 +278,7 @@ class Runner:
             await self.barrier(op, only=op.stream)
 
     def _names_ended_watch(self, op: Watch) -> bool:
-        """Whether the request names a watcher that a compaction has ended."""
+        """Return whether the request refers to a watcher canceled by compaction."""
         tape = self.etcd.tapes.get(op.stream)
         if tape is None:
             return False
@@ -302,7 +301,7 @@ class Runner:
                 tape,
             )
         left, right = (tape.records[-1].control[0] for tape in tapes)
-        self._equal(op, None, plain(left), plain(right))
+        self._assert_equal(op, None, normalize(left), normalize(right))
         self._unsettled = True
         self._lagging = self._lagging or 0 < start <= self.revision
         if 0 < start < self.compacted:
@@ -310,11 +309,11 @@ class Runner:
             await until(lambda: all(r.ended for r in records), f"end of {op}", *tapes)
 
     async def _let_etcd_catch_up(self) -> None:
-        """Wait until etcd's watchers have read the history that they asked for.
+        """Wait until etcd's watchers have read the history they requested.
 
-        It reads history ten times a second for all of them together, and a compaction
-        before that ends even those that have nothing to read. So one more watcher that
-        certainly gets something tells when that has happened.
+        etcd syncs all lagging watchers together every 100 ms, and an earlier compaction
+        cancels even those with nothing to read. An extra watcher that is sure to get a
+        response signals when the sync has run.
         """
         if not self._lagging:
             return
@@ -332,7 +331,7 @@ class Runner:
             await tape.close()
 
     async def _cancel(self, op: Watch, tapes: list[WatchTape]) -> None:
-        """Cancel, and see by a progress answer that nothing else came."""
+        """Cancel, then use a progress request to check nothing else arrived."""
         for tape in tapes:
             await tape.send(op.request)
         self._unsettled = True
@@ -342,8 +341,8 @@ class Runner:
         tape = await WatchTape.open(self.revstore.client, "revstore")
         try:
             await tape.send(op.request)
-            await until(lambda: bool(tape.records), f"an answer to {op}", tape)
-            got = plain(tape.records[0].control[0])
+            await until(lambda: bool(tape.records), f"a response to {op}", tape)
+            got = normalize(tape.records[0].control[0])
         finally:
             await tape.close()
         reason = "etcdserver: mvcc: required revision has been compacted"
@@ -352,7 +351,7 @@ class Runner:
         )
         expected.header.revision = self.revision
         self.differences.use("negative watch")
-        self._equal(op, None, expected, got)
+        self._assert_equal(op, None, expected, got)
 
     async def _close_watches(self, op: CloseWatches) -> None:
         await self.barrier(op)
@@ -369,16 +368,16 @@ class Runner:
         await asyncio.gather(*(side.restart(kill=op.kill) for side in self._sides))
 
     async def _commit_in_etcd(self) -> None:
-        """Let etcd store what it has applied, by a call that begins with that.
+        """Force etcd to commit its applied state, a side effect of the Hash call.
 
-        After a restart 3.4.23 applies entries again beyond the last successful change
-        to a key, on leases that are newer: a put that was refused because its lease was
-        not there can succeed then, and does.
+        After a restart, 3.4.23 reapplies the entries that follow the last successful
+        key change, against newer leases. A put that was rejected for a missing lease
+        can then succeed.
         """
         await self.etcd.client.unary("/etcdserverpb.Maintenance/Hash", b"")
 
     async def _compare_history(self, op: CompareHistory) -> None:
-        """HashKV from behind the compacted revision up to the current one."""
+        """Compare HashKV at every revision after the compact revision."""
         for revision in range(max(self.compacted + 1, 1), self.revision + 1):
             request = rpc.HashKVRequest(revision=revision)
             read = Unary("HashKV", request)
@@ -388,7 +387,7 @@ class Runner:
         await self.settle_reads()
 
     async def barrier(self, op: Op, only: int | None = None) -> None:
-        """Compare what the watch streams (or one of them) have said so far."""
+        """Compare the messages received so far on one or all watch streams."""
         if only is None and not self._unsettled:
             return
         await self.settle_reads()
@@ -405,27 +404,31 @@ class Runner:
             self.differences.use("progress beside a future watch")
         else:
             await self._progress(op, etcd, revstore)
-            promised = self._all_said(stream, revstore)
+            promised = self._stream_messages(stream, revstore)
 
-        def due() -> list[list[Any]]:
-            return self._all_said(stream, revstore) if promised is None else promised
+        def expected() -> list[list[Any]]:
+            return (
+                self._stream_messages(stream, revstore)
+                if promised is None
+                else promised
+            )
 
         try:
             await until(
-                lambda: self._all_said(stream, etcd) == due(),
+                lambda: self._stream_messages(stream, etcd) == expected(),
                 f"equal watches for {op}",
                 etcd,
                 revstore,
             )
         except TimeoutError:
-            what = _first_difference(self._all_said(stream, etcd), due())
-            raise MismatchError(op, f"  on stream {stream}, {what}") from None
+            detail = _first_difference(self._stream_messages(stream, etcd), expected())
+            raise MismatchError(op, f"  on stream {stream}, {detail}") from None
         problems = [p for record in revstore.records for p in record.problems]
         if problems:
             raise MismatchError(op, f"  revstore on stream {stream}: {problems}")
 
     def _waits_for_future(self, stream: int, tape: WatchTape) -> bool:
-        """Whether a watcher is there whose first revision is not."""
+        """Return whether an active watcher starts at a future revision."""
         starts = self._starts.get(stream, [])
         return any(
             start > self.revision + 1 and not record.ended
@@ -433,8 +436,8 @@ class Runner:
         )
 
     async def _progress(self, op: Op, etcd: WatchTape, revstore: WatchTape) -> None:
-        """Ask both how far they are; revstore then has sent everything."""
-        answers = []
+        """Request progress from both servers; revstore has then sent every event."""
+        responses = []
         for tape in (etcd, revstore):
             count = len(tape.progress) + 1
             await tape.send(PROGRESS)
@@ -443,28 +446,33 @@ class Runner:
                 f"progress for {op}",
                 tape,
             )
-            answers.append(plain(tape.progress[-1]))
-        self._equal(op, None, *answers)
+            responses.append(normalize(tape.progress[-1]))
+        self._assert_equal(op, None, *responses)
 
-    def _all_said(self, stream: int, tape: WatchTape) -> list[list[Any]]:
-        return [self._said(stream, at, r) for at, r in enumerate(tape.records)]
+    def _stream_messages(self, stream: int, tape: WatchTape) -> list[list[Any]]:
+        return [
+            self._watcher_messages(stream, index, r)
+            for index, r in enumerate(tape.records)
+        ]
 
-    def _said(self, stream: int, at: int, record: Record) -> list[Any]:
+    def _watcher_messages(self, stream: int, index: int, record: Record) -> list[Any]:
         """A record in comparable form."""
-        start, compacted = self._starts[stream][at]
+        start, compacted = self._starts[stream][index]
         events = self.differences.history_from(start, compacted, record.events)
-        control = [plain(response) for response in record.control]
+        control = [normalize(response) for response in record.control]
         return [*control, *events]
 
 
-def _first_difference(said: list[list[Any]], due: list[list[Any]]) -> str:
-    """Where two streams begin to differ, in words."""
-    for number, pair in enumerate(zip(said, due, strict=False)):
+def _first_difference(received: list[list[Any]], expected: list[list[Any]]) -> str:
+    """Describe the first difference between two streams."""
+    for number, pair in enumerate(zip(received, expected, strict=False)):
         for position, (left, right) in enumerate(zip_longest(*pair)):
             if left != right:
-                texts = [line(one) if one else "nothing" for one in (left, right)]
+                texts = [
+                    line(message) if message else "nothing" for message in (left, right)
+                ]
                 return (
                     f"watcher {number}, message {position}:\n"
                     f"  etcd:     {texts[0]}\n  revstore: {texts[1]}"
                 )
-    return f"{len(said)} watchers of etcd, {len(due)} of revstore"
+    return f"{len(received)} watchers in etcd, {len(expected)} in revstore"

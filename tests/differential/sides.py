@@ -1,4 +1,4 @@
-"""One of the two servers of a differential run, asked in the same way as the other."""
+"""A uniform client for either server of a differential run."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from tests.support.server import ServerProcess
 CALL_S = 60.0
 KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
 RANGE_STREAM = "/etcdserverpb.KV/RangeStream"
-MISSED = {4, 14}
-"""Codes of a call that may not have been answered at all."""
+NO_RESPONSE_CODES = {4, 14}
+"""DEADLINE_EXCEEDED and UNAVAILABLE: the server may not have responded."""
 
 
 class Side:
@@ -32,58 +32,58 @@ class Side:
         self.tapes: dict[int, WatchTape] = {}
 
     async def close(self) -> None:
-        """End watches and the connection."""
+        """Close the watch streams and the connection."""
         for tape in self.tapes.values():
             await tape.close()
         self.tapes.clear()
         await self.client.close()
 
     async def restart(self, *, kill: bool) -> None:
-        """End the server and start it again."""
+        """Restart the server and reconnect."""
         await self.close()
         await asyncio.to_thread(self.process.restart, kill=kill)
         self.client = GrpcioClient(self.process.url)
 
     async def call(self, name: str, request: Message) -> Message | ApiError:
-        """A unary call's answer, or its error.
+        """Make a unary call and return its response or error.
 
         Raises:
-            ConnectionError: the server did not answer.
+            ConnectionError: the server did not respond.
         """
         path, _, response = UNARY[name]
         try:
-            answer = await self.client.unary(
+            raw = await self.client.unary(
                 path, request.SerializeToString(), timeout_s=CALL_S
             )
         except ApiError as error:
-            if error.code in MISSED:
+            if error.code in NO_RESPONSE_CODES:
                 log = self.process.log_text[-3000:]
                 raise ConnectionError(f"{path}: {error}\n{log}") from error
             return error
-        parsed: Message = response.FromString(answer)
+        parsed: Message = response.FromString(raw)
         return parsed
 
     async def tape(self, stream: int) -> WatchTape:
-        """The watch stream of that number, opened if it is not yet."""
+        """Return the given watch stream, opening it on first use."""
         if stream not in self.tapes:
             self.tapes[stream] = await WatchTape.open(self.client, self.name)
         return self.tapes[stream]
 
     async def keep_alive(self, leases: tuple[int, ...]) -> list[Any]:
-        """The answers on one keep-alive stream."""
+        """Renew the leases on one stream and return the responses."""
         stream = await self.client.bidi_stream(KEEP_ALIVE)
-        answers = []
+        responses = []
         for lease in leases:
             request = rpc.LeaseKeepAliveRequest(ID=lease)
             await stream.send(request.SerializeToString())
             async with asyncio.timeout(CALL_S):
                 message = await stream.receive()
             assert message is not None, "the keep-alive stream ended early"
-            answers.append(rpc.LeaseKeepAliveResponse.FromString(message))
+            responses.append(rpc.LeaseKeepAliveResponse.FromString(message))
         await stream.half_close()
         async with asyncio.timeout(CALL_S):
-            assert await stream.receive() is None, "one answer too many"
-        return answers
+            assert await stream.receive() is None, "unexpected extra response"
+        return responses
 
     async def range_stream(self, request: Message) -> Message | ApiError:
         """A streamed range, its messages merged into one."""

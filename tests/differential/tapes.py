@@ -1,7 +1,7 @@
-"""What one side sent on a watch stream, sorted by watcher.
+"""Record a server's watch responses, grouped by watcher.
 
-Servers may cut the events of a watcher into responses as they like, as long as a
-revision stays whole; so the events of a watcher are kept as one list.
+A server may batch events however it likes as long as it does not split a revision, so
+each watcher's events are kept in one flat list.
 """
 
 from __future__ import annotations
@@ -14,22 +14,22 @@ from revstore.proto import rpc_pb2 as rpc
 from revstore_grpcio.client import GrpcioClient, GrpcioClientStream
 
 PATH = "/etcdserverpb.Watch/Watch"
-ANSWER_S = 30.0
+TIMEOUT_S = 30.0
 
 
 class Record:
-    """One watcher's life: its control responses and its events."""
+    """One watcher's control responses and events."""
 
     def __init__(self, created: rpc.WatchResponse) -> None:
         self.control = [created]
         self.events: list[Any] = []
-        self.cut_at: list[int] = []
+        self.boundaries: list[int] = []
         """Positions in ``events`` where a response ended."""
         self.problems: list[str] = []
 
     @property
     def watch_id(self) -> int:
-        """The id the server gave."""
+        """The server-assigned id."""
         return self.control[0].watch_id
 
     @property
@@ -43,23 +43,23 @@ class Record:
         return bool(self.control[-1].compact_revision)
 
     def add_events(self, response: rpc.WatchResponse) -> None:
-        """Append the events of a response, and note what no server may do."""
+        """Append a response's events and record any protocol violations."""
         events = list(response.events)
         first, last = events[0].kv.mod_revision, events[-1].kv.mod_revision
         if self.events and first < self.events[-1].kv.mod_revision:
             self.problems.append(f"revision {first} came late")
-        whole = not self.cut_at or self.cut_at[-1] == len(self.events)
+        whole = not self.boundaries or self.boundaries[-1] == len(self.events)
         if self.events and whole and first == self.events[-1].kv.mod_revision:
             self.problems.append(f"revision {first} was split")
         if response.header.revision < last:
             self.problems.append(f"header below the event of revision {last}")
         self.events += events
         if not response.fragment:
-            self.cut_at.append(len(self.events))
+            self.boundaries.append(len(self.events))
 
 
 class WatchTape:
-    """One open watch stream of one side, and everything it said."""
+    """An open watch stream and everything received on it."""
 
     def __init__(self, stream: GrpcioClientStream, name: str) -> None:
         self._stream = stream
@@ -69,13 +69,13 @@ class WatchTape:
         self.records: list[Record] = []
         self.progress: list[rpc.WatchResponse] = []
         self.largest = 0
-        """The bytes of the largest response."""
+        """Size of the largest response in bytes."""
         self.fragments = 0
         self.failure: BaseException | None = None
 
     @classmethod
     async def open(cls, client: GrpcioClient, name: str) -> WatchTape:
-        """A new stream to the server of that name."""
+        """Open a stream; ``name`` identifies the server in error messages."""
         return cls(await client.bidi_stream(PATH), name)
 
     async def send(self, request: rpc.WatchRequest) -> None:
@@ -95,7 +95,7 @@ class WatchTape:
                 if message is None:
                     raise ConnectionError("the server ended the watch stream")
                 self.largest = max(self.largest, len(message))
-                self._take(rpc.WatchResponse.FromString(message))
+                self._record(rpc.WatchResponse.FromString(message))
                 self.changed.set()
         except asyncio.CancelledError:
             raise
@@ -103,7 +103,7 @@ class WatchTape:
             self.failure = exc
             self.changed.set()
 
-    def _take(self, response: rpc.WatchResponse) -> None:
+    def _record(self, response: rpc.WatchResponse) -> None:
         if response.created:
             self.records.append(Record(response))
         elif response.watch_id == -1 and not response.events:
@@ -120,11 +120,11 @@ class WatchTape:
         for record in reversed(self.records):
             if record.watch_id == watch_id:
                 return record
-        raise AssertionError(f"a response for watcher {watch_id}, which is not created")
+        raise AssertionError(f"response for unknown watcher {watch_id}")
 
 
 async def until(condition: Callable[[], bool], what: str, *tapes: WatchTape) -> None:
-    """Wait for what the servers say on these streams.
+    """Wait until the responses on these streams satisfy ``condition``.
 
     Raises:
         TimeoutError: the condition did not come true.
@@ -133,7 +133,7 @@ async def until(condition: Callable[[], bool], what: str, *tapes: WatchTape) -> 
     for tape in tapes:
         tape.changed = changed
     try:
-        async with asyncio.timeout(ANSWER_S):
+        async with asyncio.timeout(TIMEOUT_S):
             while not condition():
                 for tape in tapes:
                     if tape.failure is not None:
@@ -142,4 +142,4 @@ async def until(condition: Callable[[], bool], what: str, *tapes: WatchTape) -> 
                 await changed.wait()
     except TimeoutError:
         names = " and ".join(tape.name for tape in tapes)
-        raise TimeoutError(f"{what}: not from {names} within {ANSWER_S} s") from None
+        raise TimeoutError(f"{what}: {names} timed out after {TIMEOUT_S} s") from None

@@ -1,4 +1,4 @@
-"""Thousands of keys beside a real etcd: ranges, deletes and history beyond one chunk."""
+"""Compare with etcd on ranges, deletes and history that span several chunks."""
 
 from __future__ import annotations
 
@@ -22,16 +22,16 @@ from tests.differential.ops import (
 from tests.support.etcd import ETCD, NO_ETCD
 
 KEYS = 3_000
-ASKED = 150
+RANGES = 150
 
 
 def key(number: int) -> bytes:
-    """One of the keys, in the order of the numbers."""
+    """Return a key that sorts by ``number``."""
     return b"n%06d" % number
 
 
 def load(random: Random) -> Iterator[Op]:
-    """All keys in transactions, in any order, with values that differ."""
+    """Put all keys in random order, in transactions, with varied values."""
     numbers = random.sample(range(KEYS), KEYS)
     for start in range(0, KEYS, TXN_OPS_MAX):
         request = rpc.TxnRequest()
@@ -42,7 +42,7 @@ def load(random: Random) -> Iterator[Op]:
         yield Unary("Txn", request)
 
 
-def asked(random: Random, head: int) -> rpc.RangeRequest:
+def wide_range(random: Random, head: int) -> rpc.RangeRequest:
     """A wide range."""
     request = rpc.RangeRequest(
         key=key(random.randrange(KEYS // 3)),
@@ -71,13 +71,13 @@ def asked(random: Random, head: int) -> rpc.RangeRequest:
 
 def ranges(random: Random, head: int) -> Iterator[Op]:
     """Wide ranges, plain and streamed."""
-    for number in range(ASKED):
-        request = asked(random, head)
+    for number in range(RANGES):
+        request = wide_range(random, head)
         yield RangeStream(request) if number % 5 == 0 else Unary("Range", request)
 
 
 def session(random: Random) -> Iterator[Op]:
-    """Load, read, delete half of it, compact, read again, and once more later."""
+    """Load, delete half, compact, restart and delete the rest, reading in between."""
     loaded = 1 + KEYS // TXN_OPS_MAX
     yield from load(random)
     yield from ranges(random, loaded)
@@ -106,7 +106,7 @@ def session(random: Random) -> Iterator[Op]:
 @pytest.mark.skipif(ETCD is None, reason=NO_ETCD)
 @pytest.mark.parametrize("backend", ["memory", "lmdb", "rocksdb"])
 def test_thousands_of_keys_are_read_as_in_etcd(tmp_path: Path, backend: str) -> None:
-    """Ranges, events and hashes over thousands of keys are etcd's."""
+    """Ranges, events and hashes over thousands of keys match etcd."""
     seed = chosen_seed(7)
     run = Run(backend, tmp_path)
     run.replay(list(session(Random(seed))))

@@ -1,4 +1,4 @@
-"""The page on compatibility and the lists that the tests hold."""
+"""docs/compatibility.md stays in sync with the tests."""
 
 from __future__ import annotations
 
@@ -19,5 +19,5 @@ def test_the_page_lists_what_the_tests_allow() -> None:
         named |= set(re.findall(r"`([^`]+)`", row))
     sessions = "".join(session.read_text() for session in SESSIONS)
     labels = re.findall(r"^# differs: (.*)", sessions, re.M)
-    # No session has the status, which depends on the machine.
+    # No session covers status, because it depends on the machine.
     assert named == {*DIFFERENCES, *labels, "status"}

@@ -1,4 +1,4 @@
-"""Thousands of random operations, answered as a real etcd answers them."""
+"""Thousands of random operations get the same responses as from a real etcd."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from tests.differential.harness import (
     SEED_VARIABLE,
     Run,
     chosen_seed,
+    count_restarts,
     differs_again,
-    has_restarts,
     shrink,
 )
 from tests.differential.ops import CloseWatches, Op
@@ -22,7 +22,7 @@ from tests.differential.sides import Side
 from tests.support.etcd import ETCD, NO_ETCD
 
 OPS, RESTARTS = 2_600, 2
-"""Of each of the two runs on a backend."""
+"""Per run; there are two runs per backend."""
 
 OPS_LONG, RESTARTS_LONG = 20_000, 20
 SHRINK_RUNS = 60
@@ -34,13 +34,13 @@ needs_etcd = pytest.mark.skipif(ETCD is None, reason=NO_ETCD)
 @pytest.mark.etcd
 @pytest.mark.slow
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize("usual_seed", [1, 2])
+@pytest.mark.parametrize("default_seed", [1, 2])
 @pytest.mark.parametrize("backend", ["memory", "lmdb", "rocksdb"])
-def test_random_operations_get_etcds_answers(
-    tmp_path: Path, backend: str, usual_seed: int, long_run: bool
+def test_random_operations_match_etcd(
+    tmp_path: Path, backend: str, default_seed: int, long_run: bool
 ) -> None:
-    """Every answer, event and hash is etcd's, across restarts, but for the list."""
-    seed = chosen_seed(usual_seed + 10 * len(backend))
+    """Responses, events and hashes match etcd across restarts, except as listed."""
+    seed = chosen_seed(default_seed + 10 * len(backend))
     run = Run(backend, tmp_path)
     count, restarts = (OPS_LONG, RESTARTS_LONG) if long_run else (OPS, RESTARTS)
     try:
@@ -49,10 +49,10 @@ def test_random_operations_get_etcds_answers(
         pytest.fail(_report(run, seed, error, long_run), pytrace=False)
     assert len(run.ops) >= count
     assert run.reached > count // 5
-    assert min(has_restarts(run.ops)) >= 1
+    assert min(count_restarts(run.ops)) >= 1
     assert run.differences.used["hash revision"] > count // 50
     unused = run.differences.unused()
-    assert not unused, f"seed {seed}: differences that did not show: {unused}"
+    assert not unused, f"seed {seed}: differences not exercised: {unused}"
 
 
 def _report(run: Run, seed: int, error: Exception, long_run: bool) -> str:
@@ -63,11 +63,11 @@ def _report(run: Run, seed: int, error: Exception, long_run: bool) -> str:
     )
     kept = run.ops
     if long_run:
-        again = differs_again(run.backend, run.folder)
-        kept = shrink(run.ops, again, SHRINK_RUNS)
+        differs = differs_again(run.backend, run.folder)
+        kept = shrink(run.ops, differs, SHRINK_RUNS)
     tail = "\n".join(str(op) for op in kept[-60:])
     return (
-        f"operation {len(run.ops)} of seed {seed} differs; again with\n  {command}\n"
+        f"operation {len(run.ops)} of seed {seed} differs; rerun with\n  {command}\n"
         f"{error}\nlast of {len(kept)} operations:\n{tail}"
     )
 
@@ -75,17 +75,17 @@ def _report(run: Run, seed: int, error: Exception, long_run: bool) -> str:
 @needs_etcd
 @pytest.mark.etcd
 @pytest.mark.slow
-def test_a_wrong_answer_is_noticed(
+def test_wrong_response_is_detected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A single answer that is not etcd's ends the run at that operation."""
-    honest = Side.call
+    """A single mismatch stops the run at that operation."""
+    real_call = Side.call
 
     async def call(side: Side, name: str, request: Any) -> Any:
-        answer: Any = await honest(side, name, request)
+        response: Any = await real_call(side, name, request)
         if side.name == "revstore" and name == "DeleteRange":
-            answer.deleted += 1
-        return answer
+            response.deleted += 1
+        return response
 
     monkeypatch.setattr(Side, "call", call)
     run = Run("memory", tmp_path)
@@ -95,12 +95,12 @@ def test_a_wrong_answer_is_noticed(
 
 
 def test_a_failing_list_is_shrunk() -> None:
-    """Of a list whose failure takes two operations, these two are left."""
+    """A failure that needs two operations shrinks to exactly those two."""
     ops: list[Op] = [CloseWatches(number) for number in range(100)]
 
-    def differs(some: object) -> bool:
-        assert isinstance(some, list)
-        return ops[17] in some and ops[20] in some
+    def differs(subset: object) -> bool:
+        assert isinstance(subset, list)
+        return ops[17] in subset and ops[20] in subset
 
     assert shrink(ops, differs, 1000) == [ops[17], ops[20]]
     assert len(shrink(ops, differs, 3)) == 50

@@ -1,4 +1,4 @@
-"""Watch streams beside a real etcd, where a random run seldom comes."""
+"""Compare with etcd on watch cases that random runs rarely reach."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.server import start_server
 
 REQUEST_BYTES = 65_536
 MESSAGE_BYTES = REQUEST_BYTES + 512 * 1024
-"""Where etcd begins to split."""
+"""The size at which etcd starts to fragment responses."""
 
 pytestmark = [
     pytest.mark.etcd,
@@ -25,20 +25,20 @@ pytestmark = [
     pytest.mark.skipif(ETCD is None, reason=NO_ETCD),
 ]
 
-Scene = Callable[[Side], Coroutine[Any, Any, Any]]
+Scenario = Callable[[Side], Coroutine[Any, Any, Any]]
 
 
-def both(folder: Path, scene: Scene) -> tuple[Any, Any]:
-    """What etcd and revstore show in the same scene."""
+def run_on_both(folder: Path, scenario: Scenario) -> tuple[Any, Any]:
+    """Run a scenario on etcd and revstore, and return both results."""
 
     async def play() -> tuple[Any, Any]:
         sides = [Side(etcd), Side(revstore)]
         try:
-            shown = [await scene(side) for side in sides]
+            results = [await scenario(side) for side in sides]
         finally:
             for side in sides:
                 await side.close()
-        return shown[0], shown[1]
+        return results[0], results[1]
 
     flags: dict[str, Any] = {"max_request_bytes": REQUEST_BYTES}
     with (
@@ -49,7 +49,7 @@ def both(folder: Path, scene: Scene) -> tuple[Any, Any]:
 
 
 async def create(tape: WatchTape, **fields: Any) -> rpc.WatchResponse:
-    """Create a watcher; the server's first answer."""
+    """Create a watcher and return the first response."""
     count = len(tape.records) + 1
     request = rpc.WatchCreateRequest(**fields)
     await tape.send(rpc.WatchRequest(create_request=request))
@@ -58,20 +58,20 @@ async def create(tape: WatchTape, **fields: Any) -> rpc.WatchResponse:
 
 
 async def put(side: Side, key: bytes, value: bytes = b"") -> int:
-    """Put a key; the revision."""
-    answer: Any = await side.call("Put", rpc.PutRequest(key=key, value=value))
-    revision: int = answer.header.revision
+    """Put a key and return the revision."""
+    response: Any = await side.call("Put", rpc.PutRequest(key=key, value=value))
+    revision: int = response.header.revision
     return revision
 
 
 def test_large_responses_are_split_when_asked(tmp_path: Path) -> None:
-    """History beyond a message's limit comes in fragments, or whole, as in etcd."""
+    """As in etcd, oversized history is fragmented only on request."""
 
-    async def scene(side: Side) -> Any:
+    async def scenario(side: Side) -> Any:
         value = b"v" * 60_000
         for number in range(24):
             head = await put(side, b"k%d" % number, value)
-        shown = []
+        results = []
         for fragment in (False, True):
             tape = await side.tape(int(fragment))
             span = {"key": b"\0", "range_end": b"\0", "start_revision": 2}
@@ -84,38 +84,38 @@ def test_large_responses_are_split_when_asked(tmp_path: Path) -> None:
                 "all history",
                 tape,
             )
-            shown.append(record.events)
+            results.append(record.events)
             assert not record.problems
             if fragment:
                 assert tape.largest < MESSAGE_BYTES + len(value), side.name
                 assert tape.fragments, side.name
             else:
                 assert not tape.fragments, side.name
-        return shown
+        return results
 
-    etcd, revstore = both(tmp_path, scene)
+    etcd, revstore = run_on_both(tmp_path, scenario)
     assert etcd == revstore
     assert len(etcd[0]) == 24
 
 
-def test_chosen_ids_pass_over_taken_ones(tmp_path: Path) -> None:
-    """The server's own ids count up and leave out those that a client took."""
+def test_assigned_ids_skip_ids_in_use(tmp_path: Path) -> None:
+    """Server-assigned ids count up, skipping those that the client chose."""
 
-    async def scene(side: Side) -> list[int]:
+    async def scenario(side: Side) -> list[int]:
         tape = await side.tape(0)
-        wanted = (1, 0, 0, 3, 0, 2, 0, 0)
-        created = [await create(tape, key=b"a", watch_id=one) for one in wanted]
-        return [answer.watch_id for answer in created]
+        ids = (1, 0, 0, 3, 0, 2, 0, 0)
+        created = [await create(tape, key=b"a", watch_id=watch_id) for watch_id in ids]
+        return [response.watch_id for response in created]
 
-    etcd, revstore = both(tmp_path, scene)
+    etcd, revstore = run_on_both(tmp_path, scenario)
     assert etcd == revstore
     assert etcd[:4] == [1, 0, 2, 3]
 
 
-def test_the_id_of_an_ended_watcher_is_free(tmp_path: Path) -> None:
-    """After a compaction ended a watcher its id may be used; etcd refuses it."""
+def test_compacted_watcher_id_can_be_reused(tmp_path: Path) -> None:
+    """The id of a watcher canceled by compaction is reusable; etcd rejects it."""
 
-    async def scene(side: Side) -> bool:
+    async def scenario(side: Side) -> bool:
         for _ in range(3):
             head = await put(side, b"a")
         compact = rpc.CompactionRequest(revision=head, physical=True)
@@ -126,13 +126,13 @@ def test_the_id_of_an_ended_watcher_is_free(tmp_path: Path) -> None:
         again = await create(tape, key=b"a", watch_id=7)
         return again.canceled
 
-    assert both(tmp_path, scene) == (True, False)
+    assert run_on_both(tmp_path, scenario) == (True, False)
 
 
 def test_progress_waits_for_a_future_watcher(tmp_path: Path) -> None:
     """Progress is reported once every watcher has begun; 3.4.23 did not wait."""
 
-    async def scene(side: Side) -> tuple[bool, int]:
+    async def scenario(side: Side) -> tuple[bool, int]:
         head = await put(side, b"a")
         tape = await side.tape(0)
         await create(tape, key=b"b", start_revision=head + 3)
@@ -145,16 +145,16 @@ def test_progress_waits_for_a_future_watcher(tmp_path: Path) -> None:
         await until(lambda: bool(tape.progress), "progress", tape)
         return early, head - tape.progress[0].header.revision
 
-    etcd, revstore = both(tmp_path, scene)
+    etcd, revstore = run_on_both(tmp_path, scenario)
     assert etcd == (True, 3)
     assert revstore[0] is False
     assert revstore[1] <= 1
 
 
-def test_an_expired_lease_takes_its_keys(tmp_path: Path) -> None:
+def test_lease_expiry_deletes_its_keys(tmp_path: Path) -> None:
     """Expiry deletes the keys of a lease, sorted, in one revision, as etcd does."""
 
-    async def scene(side: Side) -> list[Any]:
+    async def scenario(side: Side) -> list[Any]:
         grant = rpc.LeaseGrantRequest(ID=5, TTL=1)
         granted: Any = await side.call("LeaseGrant", grant)
         for key in (b"c", b"a", b"b"):
@@ -171,6 +171,6 @@ def test_an_expired_lease_takes_its_keys(tmp_path: Path) -> None:
         hashed: Any = await side.call("HashKV", rpc.HashKVRequest())
         return [granted.TTL, record.events, live.TTL, live.grantedTTL, hashed.hash]
 
-    etcd, revstore = both(tmp_path, scene)
+    etcd, revstore = run_on_both(tmp_path, scenario)
     assert etcd == revstore
     assert [event.kv.key for event in etcd[1][4:]] == [b"a", b"b", b"c"]

@@ -1,1 +1,1 @@
-"""Tests of the data directory: its lock, its first opening, the systems it is on."""
+"""Tests for the data directory: locking, creation and platform support."""

@@ -23,12 +23,12 @@ PATHS = {
     "os.scandir": 1,
     "os.truncate": 1,
 }
-"""Audit events of files, with the number of their arguments that are paths."""
+"""File audit events, and how many of their arguments are paths."""
 
 watching = False
 
 
-def refuse_relative(event: str, arguments: tuple[Any, ...]) -> None:
+def reject_relative(event: str, arguments: tuple[Any, ...]) -> None:
     """The audit hook."""
     if not watching:
         return
@@ -38,7 +38,7 @@ def refuse_relative(event: str, arguments: tuple[Any, ...]) -> None:
 
 
 def main(backend: str) -> None:
-    """Fill several log files in another directory than the one of the opening."""
+    """Open a store, change directory, and fill several WAL segments."""
     global watching
     Path("elsewhere").mkdir()
     Path("disk").mkdir()
@@ -50,7 +50,7 @@ def main(backend: str) -> None:
     os.chdir("elsewhere")
     (home / "link").unlink()
     (home / "link").symlink_to("elsewhere")
-    sys.addaudithook(refuse_relative)
+    sys.addaudithook(reject_relative)
     watching = True
     for number in range(300):
         shell.put(b"k%d" % number, bytes(500_000))

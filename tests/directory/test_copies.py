@@ -1,4 +1,4 @@
-"""A copy of a data directory that is open is no backup, and is refused as what it is."""
+"""A copy of an open data directory is not a valid backup, and is rejected."""
 
 from __future__ import annotations
 
@@ -25,19 +25,19 @@ os.kill(os.getpid(), signal.SIGKILL)
 
 
 @pytest.fixture(autouse=True)
-def exact(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Tell copies apart that are made at once."""
+def no_tolerance(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Detect even a copy that is made immediately after opening."""
     monkeypatch.setattr(open_marker, "TOLERANCE_NS", 0)
 
 
 def kill_a_store(path: Path) -> None:
-    """Leave the directory of a process that was killed."""
-    done = subprocess.run([sys.executable, "-c", KILLED, str(path)], check=False)
-    assert done.returncode == -signal.SIGKILL
+    """Create a store and kill its process."""
+    result = subprocess.run([sys.executable, "-c", KILLED, str(path)], check=False)
+    assert result.returncode == -signal.SIGKILL
 
 
-def test_a_copy_of_an_open_directory_is_refused(tmp_path: Path) -> None:
-    """Every opening of it says so, and the original goes on."""
+def test_copy_of_an_open_directory_is_rejected(tmp_path: Path) -> None:
+    """Every attempt to open the copy fails; the original is unaffected."""
     with revstore.open(tmp_path / "data") as store:
         store.put("a", "1")
         shutil.copytree(tmp_path / "data", tmp_path / "copy")
@@ -50,8 +50,8 @@ def test_a_copy_of_an_open_directory_is_refused(tmp_path: Path) -> None:
         assert store.count() == 1
 
 
-def test_a_killed_store_opens_where_it_is(tmp_path: Path) -> None:
-    """Also when it was moved, or given to another user; a copy opens once told so."""
+def test_killed_store_is_not_mistaken_for_a_copy(tmp_path: Path) -> None:
+    """It opens after a move or chown; a copy opens once the marker is removed."""
     kill_a_store(tmp_path / "data")
     shutil.copytree(tmp_path / "data", tmp_path / "copy")
     (tmp_path / "data").rename(tmp_path / "moved")

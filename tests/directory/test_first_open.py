@@ -1,4 +1,4 @@
-"""The first opening of a directory is all or nothing."""
+"""Creating a data directory is atomic."""
 
 from __future__ import annotations
 
@@ -24,21 +24,21 @@ CALLS_MAX = 200
 
 
 def listing(path: Path) -> list[str]:
-    """All names below a directory."""
-    return sorted(str(one.relative_to(path)) for one in path.rglob("*"))
+    """List a directory recursively."""
+    return sorted(str(entry.relative_to(path)) for entry in path.rglob("*"))
 
 
-def failure(shell: VirtualShell, path: Path, **places: Any) -> StorageError | None:
-    """The error of an opening, None if it succeeds."""
+def try_open(shell: VirtualShell, path: Path, **options: Any) -> StorageError | None:
+    """Open a member and return the error, or None on success."""
     try:
-        shell.open(path, **places)
+        shell.open(path, **options)
     except StorageError as error:
         return error
     return None
 
 
 class FullDisk:
-    """Makes the system calls of an opening fail from the ``at``-th on."""
+    """Injects ENOSPC into system calls, starting at the ``at``-th."""
 
     def __init__(self, patch: pytest.MonkeyPatch, at: int, *, once: bool) -> None:
         self.count = 0
@@ -47,41 +47,39 @@ class FullDisk:
             patch.setattr(os, name, self._failing(getattr(os, name)))
 
     def _failing(self, call: Callable[..., Any]) -> Callable[..., Any]:
-        def failing(*arguments: Any, **named: Any) -> Any:
+        def failing(*args: Any, **kwargs: Any) -> Any:
             self.count += 1
             if self.count == self._at or (self.count > self._at and not self._once):
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-            return call(*arguments, **named)
+            return call(*args, **kwargs)
 
         return failing
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
 @pytest.mark.parametrize("once", [True, False])
-def test_a_disk_that_is_full_at_any_call(
-    tmp_path: Path, backend: str, once: bool
-) -> None:
-    """The error says that there is no space; then the directory can be made."""
-    places = {"backend": backend, "wal": LOG}
+def test_disk_full_at_any_system_call(tmp_path: Path, backend: str, once: bool) -> None:
+    """The error reports the full disk, and a later attempt succeeds."""
+    options = {"backend": backend, "wal": LOG}
     for at in range(1, CALLS_MAX):
         path = tmp_path / str(at)
-        places["wal_dir"] = path / "log"
+        options["wal_dir"] = path / "log"
         path.mkdir()
         (path / "notes").touch()
         shell = VirtualShell()
         with pytest.MonkeyPatch.context() as patch:
             disk = FullDisk(patch, at, once=once)
-            error = failure(shell, path / "a" / "data", **places)
+            error = try_open(shell, path / "a" / "data", **options)
         if error is None:
             shell.close()
             if disk.count < at:
                 break
-            continue  # The call was one that may fail.
+            continue  # This call is allowed to fail.
         assert "No space left on device" in str(error)
         if once and not has_data(path / "a" / "data"):
             assert listing(path) == ["notes"], f"call {at}"
         shell = VirtualShell()
-        shell.open(path / "a" / "data", **places)
+        shell.open(path / "a" / "data", **options)
         shell.close()
     assert 10 < at < CALLS_MAX
 
@@ -98,7 +96,7 @@ def test_a_disk_that_is_full_at_any_call(
 def test_wrong_options_leave_nothing(
     tmp_path: Path, options: dict[str, Any], error: type[RevstoreError], exists: bool
 ) -> None:
-    """After a misspelt option the directory is not bound to it."""
+    """An invalid option is not recorded in the directory."""
     path = tmp_path / "some" / "data"
     if exists:
         path.mkdir(parents=True)
@@ -113,19 +111,19 @@ def test_wrong_options_leave_nothing(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("backend", BACKENDS)
-def test_a_first_opening_that_is_killed_at_any_line(
+def test_kill_at_any_line_of_the_first_open(
     tmp_path: Path, backend: str, long_run: bool
 ) -> None:
-    """The next one removes what is left, and begins again."""
-    every = 1 if long_run else 41
+    """The next open removes the leftovers and starts over."""
+    stride = 1 if long_run else 41
     command = [sys.executable, "-m", "tests.directory.kills"]
-    command += [backend, str(every), str(tmp_path)]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-    assert int(done.stdout) > 100 // every
+    command += [backend, str(stride), str(tmp_path)]
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stderr
+    assert int(result.stdout) > 100 // stride
 
 
-def test_a_directory_of_etcd_is_left_alone(tmp_path: Path) -> None:
+def test_etcd_directory_is_left_alone(tmp_path: Path) -> None:
     """Data that is not ours is neither opened nor removed."""
     (tmp_path / "member" / "snap").mkdir(parents=True)
     before = listing(tmp_path)
@@ -134,29 +132,29 @@ def test_a_directory_of_etcd_is_left_alone(tmp_path: Path) -> None:
     assert listing(tmp_path) == before
 
 
-def test_what_an_interrupted_creation_does_not_own_stays(tmp_path: Path) -> None:
-    """The place of a log that was never made can have been given to another store."""
-    one, two, log = (tmp_path / name for name in ("one", "two", "log"))
+def test_cleanup_spares_another_stores_wal(tmp_path: Path) -> None:
+    """After an interrupted creation, another store may have taken the WAL path."""
+    first, second, log = (tmp_path / name for name in ("one", "two", "log"))
     shell = VirtualShell()
-    shell.open(one, wal_dir=log)
+    shell.open(first, wal_dir=log)
     shell.close()
-    (one / MANIFEST).rename(one / UNFINISHED)
+    (first / MANIFEST).rename(first / UNFINISHED)
     for file in log.iterdir():
         file.unlink()
-    shell.open(two, wal_dir=log)
+    shell.open(second, wal_dir=log)
     shell.settle()
     shell.put(b"k")
     shell.settle()
     shell.close()
     with pytest.raises(ConfigError, match="has files already"):
-        shell.open(one, wal_dir=log)
-    shell.open(two, wal_dir=log)
+        shell.open(first, wal_dir=log)
+    shell.open(second, wal_dir=log)
     shell.settle()
     assert shell.replica.store.revision == 2
     shell.close()
 
 
-def test_a_log_of_another_directory_is_refused(tmp_path: Path) -> None:
+def test_foreign_wal_is_rejected(tmp_path: Path) -> None:
     """Two members whose log directories are swapped do not start."""
     for name in ("one", "two"):
         shell = VirtualShell()
@@ -166,8 +164,8 @@ def test_a_log_of_another_directory_is_refused(tmp_path: Path) -> None:
         VirtualShell().open(tmp_path / "one", wal_dir=tmp_path / "log-two")
 
 
-def test_an_engine_of_another_directory_is_refused(tmp_path: Path) -> None:
-    """A backup is restored as a whole; the log would go on behind other data."""
+def test_foreign_backend_is_rejected(tmp_path: Path) -> None:
+    """A partial restore would replay the WAL on top of unrelated data."""
     for name in ("one", "two"):
         shell = VirtualShell()
         shell.open(tmp_path / name, backend="lmdb")
@@ -182,8 +180,8 @@ def test_an_engine_of_another_directory_is_refused(tmp_path: Path) -> None:
     shell.close()
 
 
-def test_a_log_that_is_not_mounted_is_missed(tmp_path: Path) -> None:
-    """Without its log directory a member does not begin with an empty one."""
+def test_unmounted_wal_is_detected(tmp_path: Path) -> None:
+    """A member whose WAL directory is missing does not start with an empty one."""
     shell = VirtualShell()
     shell.open(tmp_path / "data", wal_dir=tmp_path / "log")
     shell.close()
@@ -197,8 +195,8 @@ def test_a_log_that_is_not_mounted_is_missed(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("place", [".", "..", "member", "member/memory"])
-def test_a_log_directory_that_overlaps_is_refused(tmp_path: Path, place: str) -> None:
-    """The files of the log never lie among others."""
+def test_overlapping_wal_directory_is_rejected(tmp_path: Path, place: str) -> None:
+    """The WAL never shares a directory with other files."""
     data = tmp_path / "data"
     log = (data / place).resolve()
     with pytest.raises(ConfigError, match="overlap"):

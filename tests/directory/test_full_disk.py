@@ -29,16 +29,16 @@ PUTS_MAX = 20_000
 @pytest.fixture
 def disk(tmp_path: Path) -> Iterator[Path]:
     """A file system of 24 MiB, 4 of which a test can free."""
-    place = tmp_path / "disk"
-    if not small_file_system(place, 24):
+    mount = tmp_path / "disk"
+    if not small_file_system(mount, 24):
         pytest.skip("this process may not mount a small file system")
-    (place / "ballast").write_bytes(bytes(4 << 20))
-    yield place
-    subprocess.run(["umount", "-l", str(place)], check=True)
+    (mount / "ballast").write_bytes(bytes(4 << 20))
+    yield mount
+    subprocess.run(["umount", "-l", str(mount)], check=True)
 
 
-def failure(call: Callable[[], object]) -> RevstoreError | None:
-    """The error of a call, None if it succeeds."""
+def error_from(call: Callable[[], object]) -> RevstoreError | None:
+    """Return the error that ``call`` raises, or None."""
     try:
         call()
     except RevstoreError as error:
@@ -48,32 +48,32 @@ def failure(call: Callable[[], object]) -> RevstoreError | None:
 
 @pytest.mark.parametrize("backend", ENGINES)
 def test_a_full_disk(disk: Path, backend: str) -> None:
-    """The error names the cause; reads go on or say why not; with space all is there."""
+    """Errors name the cause, reads work or fail cleanly, and no data is lost."""
 
-    def opened() -> revstore.EmbeddedStore:
+    def open_store() -> revstore.EmbeddedStore:
         engine = ENGINES[backend]
         return revstore.open(
             disk / "data", backend=backend, backend_options=engine, wal_options=LOG
         )
 
-    store = opened()
+    store = open_store()
     values = (VALUE + b"%d" % number for number in range(PUTS_MAX))
-    done: list[bytes] = []
+    written: list[bytes] = []
     for value in values:
-        error = failure(partial(store.put, f"k{len(done) % 50}", value))
+        error = error_from(partial(store.put, f"k{len(written) % 50}", value))
         if error is not None:
             break
-        done.append(value)
+        written.append(value)
     assert isinstance(error, StorageError)
     assert error.__cause__ is not None
     calls: list[Callable[[], object]] = [partial(store.get, "k1"), store.count]
     calls += [lambda: list(store.range()), store.close]
-    for each in (error, *map(failure, calls)):
-        assert each is None or "No space left on device" in str(each)
+    for outcome in (error, *map(error_from, calls)):
+        assert outcome is None or "No space left on device" in str(outcome)
     (disk / "ballast").unlink()
-    with opened() as store:
-        # The last put was refused; whether it was made is open.
-        assert store.revision - len(done) in (1, 2)
-        newest = store.get(f"k{(len(done) - 1) % 50}")
+    with open_store() as store:
+        # The last put failed, but may still have been applied.
+        assert store.revision - len(written) in (1, 2)
+        newest = store.get(f"k{(len(written) - 1) % 50}")
         assert newest is not None
-        assert newest.value == done[-1]
+        assert newest.value == written[-1]

@@ -1,4 +1,4 @@
-"""One owner at a time; the lock ends with it, whoever it has forked."""
+"""A directory lock has one owner and dies with it, even if the owner has forked."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ signal.pause()
 """
 
 
-def test_a_second_owner_is_refused(tmp_path: Path) -> None:
-    """The message names the process; after the release there is no lock."""
+def test_second_owner_is_rejected(tmp_path: Path) -> None:
+    """The error names the owning process; releasing frees the lock."""
     lock = DirectoryLock(tmp_path / "lock")
     with pytest.raises(LockedError, match=rf"in this process \(pid {os.getpid()}\)"):
         DirectoryLock(tmp_path / "lock")
@@ -39,24 +39,24 @@ def test_a_second_owner_is_refused(tmp_path: Path) -> None:
 
 
 def test_one_of_many_threads_gets_the_lock(tmp_path: Path) -> None:
-    """However they come, one thread has it, and the others get the error."""
+    """When threads race, exactly one wins and the others get LockedError."""
     held: list[DirectoryLock] = []
-    refused: list[LockedError] = []
-    together = threading.Barrier(8)
+    rejected: list[LockedError] = []
+    barrier = threading.Barrier(8)
 
-    def take() -> None:
-        together.wait()
+    def acquire() -> None:
+        barrier.wait()
         try:
             held.append(DirectoryLock(tmp_path / "lock"))
         except LockedError as error:
-            refused.append(error)
+            rejected.append(error)
 
-    threads = [threading.Thread(target=take) for _ in range(8)]
+    threads = [threading.Thread(target=acquire) for _ in range(8)]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
-    assert (len(held), len(refused)) == (1, 7)
+    assert (len(held), len(rejected)) == (1, 7)
     held[0].release()
 
 
@@ -76,16 +76,16 @@ def test_children_do_not_keep_the_lock_of_a_dead_owner(tmp_path: Path) -> None:
         DirectoryLock(file).release()
 
 
-def test_a_file_that_its_owner_removes_locks_nobody(
+def test_lock_file_removed_during_acquire(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Who opened the file before it was removed locks the new one."""
+    """If the owner removes the file after we open it, we lock a new file."""
     file = tmp_path / "lock"
     first = DirectoryLock(file)
     real = os.open
 
-    def open_late(*arguments: object, **named: object) -> int:
-        handle = real(*arguments, **named)  # type: ignore[arg-type]  # as they came
+    def open_late(*args: object, **kwargs: object) -> int:
+        handle = real(*args, **kwargs)  # type: ignore[arg-type]  # passed through
         monkeypatch.setattr(os, "open", real)
         first.release(remove=True)
         return handle

@@ -1,4 +1,4 @@
-"""Paths are made absolute where they enter, once for the whole life of a program."""
+"""Paths are made absolute once, at the point where they are passed in."""
 
 from __future__ import annotations
 
@@ -45,21 +45,21 @@ def _home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     ],
 )
 def test_every_kind_of_path(tmp_path: Path, given: AnyPath, expected: str) -> None:
-    """Texts, bytes and path objects, with the home directory for a tilde."""
+    """str, bytes and Path are accepted, and a tilde expands to the home directory."""
     assert absolute_path(given) == tmp_path / expected
 
 
 @pytest.mark.parametrize("given", ["", b"", "a\0b"])
-def test_what_is_no_path(given: AnyPath) -> None:
+def test_invalid_paths_are_rejected(given: AnyPath) -> None:
     """An empty variable does not mean the working directory."""
     with pytest.raises(UsageError, match="not a path"):
         absolute_path(given)
 
 
-def test_a_working_directory_that_is_gone(
+def test_deleted_working_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A relative path means nothing there; an absolute one does."""
+    """Relative paths are rejected; absolute paths still work."""
     gone = tmp_path / "gone"
     gone.mkdir()
     monkeypatch.chdir(gone)
@@ -70,15 +70,15 @@ def test_a_working_directory_that_is_gone(
     monkeypatch.chdir(tmp_path)
 
 
-def test_names_say_what_is_a_path() -> None:
-    """A new setting for a file or a directory cannot be forgotten."""
-    endings = ("-dir", "-file", "-cert", "-key", "-cacert")
-    named = [name for name in SETTINGS if name.endswith(endings)]
+def test_path_settings_are_declared_as_paths() -> None:
+    """Exactly the settings named like a file or directory have Form.PATH."""
+    suffixes = ("-dir", "-file", "-cert", "-key", "-cacert")
+    named = [name for name in SETTINGS if name.endswith(suffixes)]
     assert named == PATHS
 
 
 @pytest.mark.parametrize("name", PATHS)
-def test_settings_of_a_server(tmp_path: Path, name: str) -> None:
+def test_server_settings(tmp_path: Path, name: str) -> None:
     """A path is absolute, whether from a flag, a variable, TOML or YAML."""
     layers = Layers()
     for take in (layers.take_text, layers.take_value):
@@ -90,26 +90,26 @@ def test_settings_of_a_server(tmp_path: Path, name: str) -> None:
     assert "is not a path" in layers.problems[0]
 
 
-def test_default_directory_of_a_server(tmp_path: Path) -> None:
-    """What follows from the name is as absolute as what was given."""
+def test_default_data_directory(tmp_path: Path) -> None:
+    """The directory derived from the member name is absolute too."""
     loaded = load_config({"name": "~one"}, {})
     assert loaded.config.data_dir == str(tmp_path / "~one.revstore")
 
 
-def test_settings_of_an_embedded_store(tmp_path: Path) -> None:
-    """Also the directory of the log, and a directory that is named by bytes."""
+def test_embedded_store_settings(tmp_path: Path) -> None:
+    """The WAL directory and a bytes path are made absolute too."""
     settings = make_settings(b"data", wal_dir="~/log")
     assert settings.data_dir == tmp_path / "data"
     assert settings.wal_dir == tmp_path / "home" / "log"
 
 
 class Options(msgspec.Struct):
-    """The options of some plugin."""
+    """Example plugin options."""
 
     directory: Path
 
 
-def test_options_of_plugins(tmp_path: Path) -> None:
+def test_plugin_options(tmp_path: Path) -> None:
     """A plugin gets an absolute path for an option of that type."""
     options = convert_options(Options, {"directory": OptionText("cold")}, "a plugin")
     assert options == Options(tmp_path / "cold")
@@ -118,24 +118,24 @@ def test_options_of_plugins(tmp_path: Path) -> None:
 
 
 def test_sockets(tmp_path: Path) -> None:
-    """A client that connects again, and a server that removes its socket at the end."""
+    """Socket paths are absolute, so reconnects and cleanup survive a chdir."""
     assert parse_endpoints("unix://a.sock") == (f"unix://{tmp_path}/a.sock",)
     assert parse_url("unix://a.sock", {}, "").path == str(tmp_path / "a.sock")
 
 
 @pytest.mark.parametrize("backend", ["lmdb", "rocksdb", "memory"])
-def test_a_program_that_changes_its_directory(tmp_path: Path, backend: str) -> None:
-    """An open store neither follows it nor a symbolic link that is changed."""
-    place = tmp_path / "place"
-    place.mkdir()
+def test_chdir_after_open(tmp_path: Path, backend: str) -> None:
+    """An open store is unaffected by chdir or by a retargeted symlink."""
+    workdir = tmp_path / "place"
+    workdir.mkdir()
     command = [sys.executable, "-m", "tests.directory.life", backend]
     paths = {"PYTHONPATH": str(REPOSITORY)}
-    done = subprocess.run(
+    result = subprocess.run(
         command,
-        cwd=place,
+        cwd=workdir,
         env={**os.environ, **paths},
         capture_output=True,
         text=True,
         check=False,
     )
-    assert done.returncode == 0, done.stderr
+    assert result.returncode == 0, result.stderr

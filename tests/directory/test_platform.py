@@ -1,4 +1,4 @@
-"""The systems that revstore runs on, by taking away what they lack."""
+"""Simulate other platforms by removing the system calls they lack."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ for name in ("new", "old"):
 
 
 def put_and_reopen(path: Path, backend: str) -> None:
-    """Write a key, close, and find it again."""
+    """Check that a write survives reopening."""
     for expected in (2, 3):
         shell = VirtualShell()
         shell.open(path, backend=backend)
@@ -46,10 +46,10 @@ def put_and_reopen(path: Path, backend: str) -> None:
 
 @pytest.mark.parametrize("backend", ["lmdb", "rocksdb", "memory"])
 def test_macos(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, backend: str) -> None:
-    """Neither fdatasync nor fallocate; what is durable has left the drive's cache."""
+    """macOS has no fdatasync or fallocate; syncs must flush the drive's cache."""
     full_syncs: list[int] = []
 
-    def control(handle: int, command: int, argument: object = 0) -> int:
+    def fake_fcntl(handle: int, command: int, argument: object = 0) -> int:
         assert command == F_FULLFSYNC
         os.fsync(handle)
         full_syncs.append(handle)
@@ -58,7 +58,7 @@ def test_macos(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, backend: str) ->
     monkeypatch.delattr(os, "fdatasync")
     monkeypatch.delattr(os, "posix_fallocate")
     monkeypatch.setattr(fcntl, "F_FULLFSYNC", F_FULLFSYNC, raising=False)
-    monkeypatch.setattr(fcntl, "fcntl", control)
+    monkeypatch.setattr(fcntl, "fcntl", fake_fcntl)
     shell = VirtualShell()
     shell.open(tmp_path / "one")
     shell.settle()
@@ -71,24 +71,24 @@ def test_macos(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, backend: str) ->
 
 
 @pytest.mark.parametrize("code", [errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS])
-def test_a_file_system_that_reserves_no_space(
+def test_file_system_without_fallocate(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int
 ) -> None:
-    """NFS, ZFS and others refuse fallocate, each with its own error."""
+    """NFS, ZFS and others reject fallocate with different error codes."""
 
-    def refuse(*_: object) -> None:
+    def unsupported(*_: object) -> None:
         raise OSError(code, os.strerror(code))
 
-    monkeypatch.setattr(os, "posix_fallocate", refuse)
+    monkeypatch.setattr(os, "posix_fallocate", unsupported)
     put_and_reopen(tmp_path, "lmdb")
 
 
 def test_windows(tmp_path: Path) -> None:
-    """The store is refused in one sentence and leaves nothing; the client is there."""
+    """open() fails with a one-line error and creates nothing; the client imports."""
     (tmp_path / "old").mkdir()
     command = [sys.executable, "-c", WINDOWS, str(tmp_path)]
-    done = subprocess.run(command, capture_output=True, text=True, check=True)
-    lines = done.stdout.splitlines()
+    result = subprocess.run(command, capture_output=True, text=True, check=True)
+    lines = result.stdout.splitlines()
     assert len(lines) == 2
     assert all("on Linux and macOS" in line for line in lines)
-    assert [one.name for one in tmp_path.rglob("*")] == ["old"]
+    assert [entry.name for entry in tmp_path.rglob("*")] == ["old"]

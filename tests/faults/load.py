@@ -1,12 +1,12 @@
-"""Clients and watchers of a cluster that is being disturbed, and what they remember.
+"""Clients and watchers that load a cluster during faults and record a history.
 
-Rules of this file:
+Invariants:
 
-1. Nothing is asked again: a client goes on with its next request, at another member
-   after a failure. A request without an answer has an unknown outcome for ever.
-2. A watcher resumes behind the last revision it has seen, at any member; what it has
-   seen in all must be the whole history from where it began.
-3. A failure is an honest error or a failed test: see ``honest``.
+1. Requests are never retried. After a failure, a client sends its next request to
+   another member. The outcome of a request without a response stays unknown.
+2. A watcher resumes on any member after the last revision it saw. Its events must add
+   up to the complete history since its start.
+3. Any error that ``is_expected`` does not accept fails the test.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ TIMEOUT_S = 3.0
 PAUSE_S = 0.02
 AFTER_FAILURE_S = 0.05
 GROUPS, GROUP_KEYS = 4, 4
-HONEST_CODES = frozenset({errors.Code.UNAVAILABLE, errors.Code.DEADLINE_EXCEEDED})
+EXPECTED_CODES = frozenset({errors.Code.UNAVAILABLE, errors.Code.DEADLINE_EXCEEDED})
 
 
 class Change(msgspec.Struct, frozen=True, gc=False):
@@ -47,13 +47,13 @@ class Change(msgspec.Struct, frozen=True, gc=False):
     """None: deleted."""
 
 
-def honest(error: ApiError) -> bool:
-    """Whether an error says that the cluster could not serve, and nothing false."""
-    return error.code in HONEST_CODES or error.message in REJECTED
+def is_expected(error: ApiError) -> bool:
+    """Return whether an error is one that a fault may legitimately cause."""
+    return error.code in EXPECTED_CODES or error.message in REJECTED
 
 
 def change_of(event: kv_pb2.Event) -> Change:
-    """An event of the API in short."""
+    """Convert an API event to a ``Change``."""
     deleted = event.type == kv_pb2.Event.DELETE
     value = None if deleted else event.kv.value
     return Change(event.kv.mod_revision, event.kv.key, value)
@@ -64,7 +64,7 @@ class Load:
 
     def __init__(self, urls: Sequence[str], seed: int) -> None:
         self.urls = list(urls)
-        """Where members are; may be changed while the load runs."""
+        """Member URLs; may be changed while the load is running."""
         self.seed = seed
         self.plugins = PluginManager()
         self.operations: list[Operation] = []
@@ -77,7 +77,7 @@ class Load:
         self._tasks: list[asyncio.Task[None]] = []
 
     def random(self, name: str) -> Random:
-        """Randomness of one part."""
+        """Return a seeded generator for one component."""
         return Random(f"{self.seed}/{name}")
 
     def open(self, url: str) -> Channel:
@@ -89,51 +89,48 @@ class Load:
         return transport.open_channel(url, ChannelOptions(connect_timeout_s=1.0))
 
     def start(self) -> None:
-        """Begin."""
+        """Start the clients and watchers."""
         runs = [client.run() for client in self._clients]
         runs += [watcher.run() for watcher in self.watchers]
         self._tasks = [asyncio.ensure_future(run) for run in runs]
 
     async def answered(self, count: int, timeout_s: float = 120.0) -> None:
-        """Wait until so many more requests have been answered.
-
-        Raises: TimeoutError: the cluster does not serve.
-        """
+        """Wait for ``count`` more successful requests. Raises: TimeoutError."""
         goal = self.figures["answered"] + count
         async with asyncio.timeout(timeout_s):
             while self.figures["answered"] < goal:
                 await self.look()
 
     async def attempted(self, count: int) -> None:
-        """Wait until so many more requests have ended, one way or the other."""
+        """Wait for ``count`` more requests to succeed or fail."""
         goal = self.figures["ended"] + count
         while self.figures["ended"] < goal:
             await self.look()
 
     async def look(self) -> None:
-        """Let a moment pass, if nobody has failed."""
+        """Re-raise any task failure, then sleep briefly."""
         for task in self._tasks:
             if task.done():
                 task.result()
         await asyncio.sleep(0.01)
 
     async def stop(self) -> None:
-        """End the clients, but not the watchers: they have to see it all first."""
+        """Stop the clients, leaving the watchers running so they can catch up."""
         self.stopping = True
         clients = self._tasks[: len(self._clients)]
         await asyncio.gather(*clients)
 
     async def close(self) -> None:
-        """End the watchers."""
+        """Cancel all remaining tasks."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def failed(self, error: ApiError, method: str) -> None:
-        """Remember a failure, and whether it was honest (rule 3)."""
+        """Record a failure, noting whether it was expected (rule 3)."""
         text = f"{method}: {error.code} {error.message}"
         self.failures[text[:100]] += 1
-        if not honest(error):
+        if not is_expected(error):
             self.dishonest.append(text)
 
 
@@ -148,7 +145,7 @@ class Client:
         )
 
     async def run(self) -> None:
-        """Ask until the load stops."""
+        """Send requests until the load stops."""
         channel: Channel | None = None
         url = ""
         try:
@@ -156,7 +153,7 @@ class Client:
                 if channel is None:
                     url = self._random.choice(self._load.urls)
                     channel = self._load.open(url)
-                if not await self._ask(channel, url):
+                if not await self._send(channel, url):
                     await channel.close()
                     channel = None
                     await asyncio.sleep(AFTER_FAILURE_S)
@@ -165,11 +162,11 @@ class Client:
             if channel is not None:
                 await channel.close()
 
-    async def _ask(self, channel: Channel, url: str) -> bool:
+    async def _send(self, channel: Channel, url: str) -> bool:
         load, requests = self._load, self._requests
         method, request, operation = requests.choose()
         try:
-            answer = await channel.unary(KV + method, request, timeout_s=TIMEOUT_S)
+            response = await channel.unary(KV + method, request, timeout_s=TIMEOUT_S)
         except ApiError as error:
             load.failed(error, method)
             if not isinstance(error, NotSent) and error.message not in REJECTED:
@@ -180,7 +177,7 @@ class Client:
         finally:
             load.figures["ended"] += 1
         load.figures["answered"] += 1
-        load.operations.append(requests.finish(operation, method, answer, url))
+        load.operations.append(requests.finish(operation, method, response, url))
         return True
 
 

@@ -1,4 +1,4 @@
-"""The faults, each a coroutine that begins one, lets the load go on, and ends it."""
+"""Faults. Each coroutine injects one, lets the load run, and then heals it."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ SLOW_SYNC_US = 300_000
 
 
 class Nemesis:
-    """What disturbs one cluster under one load."""
+    """Injects faults into a cluster under load."""
 
     def __init__(
         self, cluster: Cluster, load: Load, random: Random, network: Network | None
@@ -31,46 +31,46 @@ class Nemesis:
 
     @property
     def network(self) -> Network:
-        """The network. Invariant: the fault is only run where there is one."""
+        """The network; network faults run only if there is one."""
         assert self._network is not None
         return self._network
 
     async def leader(self) -> MemberProcess:
-        """Who leads now."""
+        """Return the current leader."""
         return await asyncio.to_thread(self.cluster.leader)
 
     async def follower(self) -> MemberProcess:
-        """Somebody who does not lead."""
-        found = await asyncio.to_thread(self.cluster.followers)
-        return self.random.choice(found)
+        """Return a random follower."""
+        followers = await asyncio.to_thread(self.cluster.followers)
+        return self.random.choice(followers)
 
     def others(self, member: MemberProcess) -> list[MemberProcess]:
-        """All but one."""
-        return [one for one in self.cluster.members.values() if one is not member]
+        """Return all other members."""
+        return [peer for peer in self.cluster.members.values() if peer is not member]
 
     async def restart(self, member: MemberProcess) -> None:
-        """Start a member that has ended, and wait until it serves."""
+        """Restart a stopped member and wait until it is ready."""
         member.spawn()
         await asyncio.to_thread(self.cluster.await_ready, member)
 
     # ----- faults
 
     async def kill_leader(self) -> None:
-        """SIGKILL the leader; it comes back later."""
+        """SIGKILL the leader and restart it later."""
         member = await self.leader()
         member.kill()
         await self.load.answered(30)
         await self.restart(member)
 
     async def kill_follower(self) -> None:
-        """SIGKILL a follower; it comes back later."""
+        """SIGKILL a follower and restart it later."""
         member = await self.follower()
         member.kill()
         await self.load.answered(100)
         await self.restart(member)
 
     async def kill_all(self) -> None:
-        """SIGKILL everybody at once, and start them again."""
+        """SIGKILL all members at once and restart them."""
         members = list(self.cluster.members.values())
         for member in members:
             member.kill()
@@ -81,7 +81,7 @@ class Nemesis:
             await asyncio.to_thread(self.cluster.await_ready, member)
 
     async def pause_leader(self) -> None:
-        """SIGSTOP the leader until another leads and serves, then let it go on."""
+        """SIGSTOP the leader until a new leader is serving, then resume it."""
         member = await self.leader()
         os.kill(member.pid, signal.SIGSTOP)
         try:
@@ -96,24 +96,24 @@ class Nemesis:
         await self._cut_both_ways(member)
 
     async def partition_follower(self) -> None:
-        """The same with a follower."""
+        """Cut a follower off from the other members, not from its clients."""
         member = await self.follower()
         await self._cut_both_ways(member)
 
     async def _cut_both_ways(self, member: MemberProcess) -> None:
-        pairs = [(member.host, one.host) for one in self.others(member)]
+        pairs = [(member.host, peer.host) for peer in self.others(member)]
         pairs += [(target, source) for source, target in pairs]
         await self._blocked(pairs)
 
     async def one_way_out(self) -> None:
-        """What the leader sends to the others is lost; it hears them."""
+        """Drop packets from the leader to its peers."""
         member = await self.leader()
-        await self._blocked([(member.host, one.host) for one in self.others(member)])
+        await self._blocked([(member.host, peer.host) for peer in self.others(member)])
 
     async def one_way_in(self) -> None:
-        """What the others send to the leader is lost; they hear it."""
+        """Drop packets to the leader from its peers."""
         member = await self.leader()
-        await self._blocked([(one.host, member.host) for one in self.others(member)])
+        await self._blocked([(peer.host, member.host) for peer in self.others(member)])
 
     async def _blocked(self, pairs: list[tuple[str, str]]) -> None:
         for source, target in pairs:
@@ -126,7 +126,7 @@ class Nemesis:
         await self.load.answered(60)
 
     async def packet_loss(self) -> None:
-        """Short losses of everything at each member in turn, again and again."""
+        """Briefly drop all traffic for each member in turn, several times."""
         for _ in range(6):
             for member in self.cluster.members.values():
                 self.network.carry(member.host, False)
@@ -136,7 +136,7 @@ class Nemesis:
         await self.load.answered(60)
 
     async def slow_disk(self) -> None:
-        """Every sync of the leader takes a third of a second longer."""
+        """Delay each of the leader's syncs by 300 ms."""
         member = await self.leader()
         strace = await asyncio.create_subprocess_exec(
             *("strace", "-f", "-qq", "-o", "/dev/null", "-p", str(member.pid)),
@@ -152,7 +152,7 @@ class Nemesis:
         await self.load.answered(60)
 
     async def full_disk(self) -> None:
-        """A follower's file system is full: it stops, and comes back with space."""
+        """Fill a follower's disk until it stops, then free space and restart it."""
         member = await self.follower()
         filler = member.data_dir / "filler"
         with filler.open("wb") as file:
@@ -168,8 +168,8 @@ class Nemesis:
         filler.unlink()
         await self.restart(member)
 
-    async def replace_leadership(self) -> None:
-        """Move leadership from one to the other on request."""
+    async def transfer_leadership(self) -> None:
+        """Transfer leadership a few times."""
         for _ in range(3):
             leader, target = await self.leader(), await self.follower()
             await asyncio.to_thread(
@@ -184,7 +184,7 @@ PROCESS_FAULTS: tuple[Fault, ...] = (
     Nemesis.kill_leader,
     Nemesis.pause_leader,
     Nemesis.kill_follower,
-    Nemesis.replace_leadership,
+    Nemesis.transfer_leadership,
     Nemesis.kill_all,
 )
 NETWORK_FAULTS: tuple[Fault, ...] = (
@@ -197,13 +197,13 @@ NETWORK_FAULTS: tuple[Fault, ...] = (
 DISK_FAULTS: tuple[Fault, ...] = (Nemesis.slow_disk,)
 
 
-def small_file_system(place: Path, megabytes: int) -> bool:
-    """Mount a small file system; False if this process may not."""
-    place.mkdir(parents=True, exist_ok=True)
+def small_file_system(path: Path, megabytes: int) -> bool:
+    """Mount a small tmpfs; return False if that is not permitted."""
+    path.mkdir(parents=True, exist_ok=True)
     size = f"size={megabytes}m"
-    done = subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", size, "none", str(place)],
+    result = subprocess.run(
+        ["mount", "-t", "tmpfs", "-o", size, "none", str(path)],
         capture_output=True,
         check=False,
     )
-    return done.returncode == 0
+    return result.returncode == 0

@@ -1,8 +1,8 @@
-"""A cluster of real processes under load stays right, whatever happens to it.
+"""A cluster of real processes stays correct under load and faults.
 
-Each run ends with the whole verdict: the history is linearizable, nothing acknowledged
-is lost, every watcher saw everything once and in order, HashKV is equal on all members,
-and each failure that a client saw was an honest error.
+Each run verifies that the history is linearizable, no acknowledged write is lost, every
+watcher saw each event once and in order, HashKV matches on all members, and clients saw
+only expected errors.
 """
 
 from __future__ import annotations
@@ -49,29 +49,29 @@ def network() -> Iterator[Network]:
     """A network whose links can be cut."""
     if not namespaces_work():
         pytest.skip(NO_NAMESPACES)
-    with Network() as made:
-        yield made
+    with Network() as network:
+        yield network
 
 
-async def disturb(
+async def run_faults(
     cluster: Cluster,
     network: Network | None,
     faults: Sequence[Fault],
     seed: int,
     long_s: float,
 ) -> None:
-    """One run: every fault once, or again and again for ``long_s`` seconds."""
+    """Inject every fault once, then random faults until ``long_s`` has passed."""
     members = list(cluster.members.values())
-    urls = [one.tcp_url for one in members] + [one.client_url for one in members]
+    urls = [m.tcp_url for m in members] + [m.client_url for m in members]
     load = Load(urls, seed)
     nemesis = Nemesis(cluster, load, Random(seed), network)
     load.start()
     try:
         await load.answered(50)
-        ends = time.monotonic() + long_s
+        deadline = time.monotonic() + long_s
         for fault in faults:
             await fault(nemesis)
-        while time.monotonic() < ends:
+        while time.monotonic() < deadline:
             await nemesis.random.choice(list(faults))(nemesis)
         await load.answered(50)
         await judge(load)
@@ -80,17 +80,15 @@ async def disturb(
         await load.close()
 
 
-def test_processes_that_die_and_freeze(
-    tmp_path: Path, seed: int, long_run: bool
-) -> None:
-    """SIGKILL, SIGSTOP, moved leadership, and everybody killed at once."""
+def test_process_faults(tmp_path: Path, seed: int, long_run: bool) -> None:
+    """SIGKILL, SIGSTOP, leadership transfer, and killing all members at once."""
     with Cluster(tmp_path, BACKENDS) as cluster:
         cluster.start()
-        run = disturb(cluster, None, PROCESS_FAULTS, seed, LONG_S if long_run else 0)
+        run = run_faults(cluster, None, PROCESS_FAULTS, seed, LONG_S if long_run else 0)
         asyncio.run(run)
 
 
-def test_networks_that_lose(
+def test_network_faults(
     tmp_path: Path, seed: int, long_run: bool, network: Network
 ) -> None:
     """Partitions of leader and follower, one-way partitions, and packet loss."""
@@ -99,22 +97,26 @@ def test_networks_that_lose(
             member.prefix = network.prefix(member.host)
             member.command = cluster.command(member)
         cluster.start()
-        run = disturb(cluster, network, NETWORK_FAULTS, seed, LONG_S if long_run else 0)
+        run = run_faults(
+            cluster, network, NETWORK_FAULTS, seed, LONG_S if long_run else 0
+        )
         asyncio.run(run)
 
 
-def test_disks_that_are_slow(tmp_path: Path, seed: int, long_run: bool) -> None:
-    """Syncs that wait: the cluster goes on, slower."""
+def test_slow_disk(tmp_path: Path, seed: int, long_run: bool) -> None:
+    """The cluster keeps making progress when syncs are slow."""
     if shutil.which("strace") is None or os.geteuid() != 0:
         pytest.skip("slow syncs need strace and root")
     with Cluster(tmp_path, BACKENDS) as cluster:
         cluster.start()
-        run = disturb(cluster, None, DISK_FAULTS, seed, LONG_S / 2 if long_run else 0)
+        run = run_faults(
+            cluster, None, DISK_FAULTS, seed, LONG_S / 2 if long_run else 0
+        )
         asyncio.run(run)
 
 
-def test_disks_that_are_full(tmp_path: Path, seed: int, long_run: bool) -> None:
-    """A member without space stops and loses nothing; with space it comes back."""
+def test_full_disk(tmp_path: Path, seed: int, long_run: bool) -> None:
+    """A member with a full disk stops without data loss, and recovers given space."""
     with ExitStack() as mounts, Cluster(tmp_path, BACKENDS) as cluster:
         for member in cluster.members.values():
             if not small_file_system(member.data_dir, 160):
@@ -123,4 +125,6 @@ def test_disks_that_are_full(tmp_path: Path, seed: int, long_run: bool) -> None:
             mounts.callback(subprocess.run, unmount, check=True)
         cluster.start()
         faults = (Nemesis.full_disk,)
-        asyncio.run(disturb(cluster, None, faults, seed, LONG_S / 4 if long_run else 0))
+        asyncio.run(
+            run_faults(cluster, None, faults, seed, LONG_S / 4 if long_run else 0)
+        )

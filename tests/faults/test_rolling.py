@@ -1,4 +1,4 @@
-"""A cluster moves from one backend to another, member by member, while it serves."""
+"""Rolling migration of a live cluster from one backend to another."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.etcd, pytest.mark.slow, pytest.mark.timeout(300)]
 
 
 def replace(cluster: Cluster, old: MemberProcess, name: str) -> MemberProcess:
-    """Learner, promote, remove; returns the new member."""
+    """Add a learner, promote it, remove ``old``, and return the new member."""
     new = cluster.add(name, "rocksdb", learner=True)
 
     def promoted() -> bool:
@@ -30,17 +30,17 @@ def replace(cluster: Cluster, old: MemberProcess, name: str) -> MemberProcess:
     wait_for(promoted, "the promotion")
     if cluster.leader() is old:
         cluster.ctl("move-leader", new.member_id, on=old)
-    rest = [one for one in cluster.members.values() if one is not old]
+    rest = [member for member in cluster.members.values() if member is not old]
     cluster.ctl("member", "remove", old.member_id, on=rest)
-    wait_for(lambda: old.returncode is not None, "the end of the removed member")
+    wait_for(lambda: old.returncode is not None, "the removed member to exit")
     del cluster.members[old.name]
     return new
 
 
 async def roll(cluster: Cluster) -> Load:
-    """Replace every member under load, and judge."""
+    """Replace every member under load and verify the history."""
     members = list(cluster.members.values())
-    load = Load([one.tcp_url for one in members], seed=1)
+    load = Load([member.tcp_url for member in members], seed=1)
     load.start()
     try:
         await load.answered(100)
@@ -57,18 +57,27 @@ async def roll(cluster: Cluster) -> Load:
 
 
 def test_every_member_is_replaced_under_load(tmp_path: Path) -> None:
-    """From LMDB to RocksDB; clients meet leader changes and members that left, and no
-    other error."""
+    """From LMDB to RocksDB; only leader changes and removals cause client errors."""
     with Cluster(tmp_path, ("lmdb", "lmdb", "lmdb")) as cluster:
         cluster.start()
         load = asyncio.run(roll(cluster))
-        assert {one.backend for one in cluster.members.values()} == {"rocksdb"}
+        assert {member.backend for member in cluster.members.values()} == {"rocksdb"}
         assert len(cluster.members) == 3
         for text in load.failures:
             if text.startswith("Range"):
-                assert any(word in text for word in LEFT_OR_LED), text
+                assert any(word in text for word in EXPECTED_ERROR_WORDS), text
 
 
-LEFT_OR_LED = ("leader", "connect", "stopped", "lost", "closed", "learner", "server")
-"""Words of the errors that a leader change, or a member that leaves, gives to reads. A
-write that was under way to an old leader may also be told that its time is up."""
+EXPECTED_ERROR_WORDS = (
+    "leader",
+    "connect",
+    "stopped",
+    "lost",
+    "closed",
+    "learner",
+    "server",
+)
+"""Words in read errors caused by a leader change or a departing member.
+
+A write in flight to the old leader may also time out.
+"""

@@ -1,4 +1,4 @@
-"""What must hold when the faults are over; see ``Load`` for what is remembered."""
+"""Verify the history recorded by ``Load`` once the faults are healed."""
 
 from __future__ import annotations
 
@@ -21,36 +21,36 @@ from tests.faults.load import (
 
 HASH = "/etcdserverpb.Maintenance/HashKV"
 RANGE = "/etcdserverpb.KV/Range"
-PATIENCE_S = 60.0
+SETTLE_TIMEOUT_S = 60.0
 
 
 async def judge(load: Load) -> None:
-    """Check everything. Raises: AssertionError with what does not hold."""
+    """Stop the load and run all checks. Raises: AssertionError."""
     await load.stop()
     replay = f"(seed {load.seed}, {dict(load.figures)}, failures {dict(load.failures)})"
-    assert not load.dishonest, f"dishonest errors: {load.dishonest[:5]} {replay}"
+    assert not load.dishonest, f"unexpected errors: {load.dishonest[:5]} {replay}"
     revision = await _revision(load)
-    journal = await _history(load, revision)
-    _acknowledged(load, journal)
+    history = await _history(load, revision)
+    _check_acknowledged(load, history)
     for group in partitions(load.operations):
         verdict = check(group)
         assert verdict.linearizable, f"{verdict.text}\n{replay}"
-    await _watchers(load, journal, revision)
+    await _check_watchers(load, history)
     await load.close()
-    await _hashes(load, revision)
+    await _check_hashes(load, revision)
 
 
 async def _revision(load: Load) -> int:
-    """The revision of the store, now that nobody writes."""
+    """Return the final revision, after the writers have stopped."""
     request = rpc_pb2.RangeRequest(key=b"k")
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(SETTLE_TIMEOUT_S):
         while True:
             channel = load.open(load.urls[0])
             try:
-                answer = await channel.unary(
+                response = await channel.unary(
                     RANGE, request.SerializeToString(), timeout_s=TIMEOUT_S
                 )
-                return rpc_pb2.RangeResponse.FromString(answer).header.revision
+                return rpc_pb2.RangeResponse.FromString(response).header.revision
             except ApiError:
                 await asyncio.sleep(0.1)
             finally:
@@ -62,7 +62,7 @@ async def _history(load: Load, revision: int) -> list[Change]:
     channel = load.open(load.urls[-1])
     changes: list[Change] = []
     try:
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(SETTLE_TIMEOUT_S):
             stream = await channel.bidi_stream(WATCH)
             create = rpc_pb2.WatchCreateRequest(
                 key=PREFIX, range_end=PREFIX_END, start_revision=1
@@ -91,53 +91,52 @@ async def _last_change(channel: Channel) -> int:
         sort_target=rpc_pb2.RangeRequest.MOD,
         limit=1,
     )
-    answer = await channel.unary(RANGE, request.SerializeToString(), timeout_s=10.0)
-    found = rpc_pb2.RangeResponse.FromString(answer).kvs
-    return found[0].mod_revision if found else 0
+    response = await channel.unary(RANGE, request.SerializeToString(), timeout_s=10.0)
+    kvs = rpc_pb2.RangeResponse.FromString(response).kvs
+    return kvs[0].mod_revision if kvs else 0
 
 
-def _acknowledged(load: Load, journal: Sequence[Change]) -> None:
-    """What was acknowledged happened, at its revision."""
-    happened = {(change.revision, change.key): change.value for change in journal}
-    newest = journal[-1].revision
+def _check_acknowledged(load: Load, history: Sequence[Change]) -> None:
+    """Check that every acknowledged put is in the history at its revision."""
+    values = {(change.revision, change.key): change.value for change in history}
+    newest = history[-1].revision
     for operation in load.operations:
         if not operation.known or not operation.writes():
             continue
-        done = operation.then if operation.succeeded else operation.otherwise
-        for action in done:
+        branch = operation.then if operation.succeeded else operation.otherwise
+        for action in branch:
             if action.kind == "put" and operation.revision <= newest:
-                place = (operation.revision, action.key)
-                found = happened.get(place)
-                assert found == action.value, f"lost: {operation.text()}"
+                value = values.get((operation.revision, action.key))
+                assert value == action.value, f"lost: {operation.text()}"
 
 
-async def _watchers(load: Load, journal: Sequence[Change], revision: int) -> None:
+async def _check_watchers(load: Load, history: Sequence[Change]) -> None:
     """Every watcher has seen everything, in order, once."""
-    last = journal[-1].revision
-    async with asyncio.timeout(PATIENCE_S):
+    last = history[-1].revision
+    async with asyncio.timeout(SETTLE_TIMEOUT_S):
         while any(watcher.seen_to < last for watcher in load.watchers):
             await load.look()
     for watcher in load.watchers:
         seen = [change for change in watcher.changes if change.revision <= last]
-        assert seen == list(journal), (
-            f"a watcher saw another history (seed {load.seed})"
+        assert seen == list(history), (
+            f"a watcher saw a different history (seed {load.seed})"
         )
 
 
-async def _hashes(load: Load, revision: int) -> None:
+async def _check_hashes(load: Load, revision: int) -> None:
     """HashKV is equal on all members at the last revision."""
-    found = {}
+    hashes = {}
     request = rpc_pb2.HashKVRequest(revision=revision).SerializeToString()
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(SETTLE_TIMEOUT_S):
         for url in load.urls:
-            while url not in found:
+            while url not in hashes:
                 channel = load.open(url)
                 try:
-                    answer = await channel.unary(HASH, request, timeout_s=TIMEOUT_S)
-                    found[url] = rpc_pb2.HashKVResponse.FromString(answer).hash
+                    response = await channel.unary(HASH, request, timeout_s=TIMEOUT_S)
+                    hashes[url] = rpc_pb2.HashKVResponse.FromString(response).hash
                 except ApiError:
                     # The member has not applied that revision yet.
                     await asyncio.sleep(0.1)
                 finally:
                     await channel.close()
-    assert len(set(found.values())) == 1, f"the members differ: {found}"
+    assert len(set(hashes.values())) == 1, f"the members differ: {hashes}"

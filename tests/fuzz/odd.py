@@ -1,6 +1,7 @@
-"""Random requests, made fast: right, odd, deep, wide and broken ones.
+"""A fast generator of valid, unusual, deep, wide and malformed requests.
 
-The strategies of ``wire`` can be shrunk; these are a hundred times as many.
+Unlike the strategies in ``wire`` it cannot shrink, but it produces a hundred times as
+many requests.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from tests.fuzz.wire import (
 
 DEPTH = 4
 WIDE = 140
-"""Operations of a wide transaction; some are over the limit."""
+"""Operations in the widest transaction, which exceeds the limit."""
 LONG_KEYS = (
     b"\0" * 1_300_000,
     b"\xff" * 2_097_152,
@@ -38,13 +39,13 @@ GOOD_NUMBERS = (0, 0, 1, 1, 2, 3, 5, 7, 50, 777)
 
 
 class OddRequests:
-    """Bytes of requests, from one source of randomness."""
+    """Generates serialized requests from one random source."""
 
     def __init__(self, random: Random) -> None:
         self.random = random
 
     def request(self, kind: Any) -> bytes:
-        """What a client sends where a message of ``kind`` is expected."""
+        """Return bytes to send as a ``kind`` message."""
         random = self.random
         draw = random.random()
         if kind.name == "TxnRequest" and draw < 0.2:
@@ -78,13 +79,13 @@ class OddRequests:
         return length_field(branch, length_field(2, key))
 
     def _group(self) -> bytes:
-        """Unknown groups inside one another, as an old client could send them."""
+        """Nested unknown groups, as an old client might send."""
         depth = self.random.choice((1, 50, 95, 98, 99, 100, 101))
         start, end = varint(77 << 3 | GROUP), varint(77 << 3 | GROUP + 1)
         return start * depth + end * depth
 
     def message(self, kind: Any, depth: int, *, good: bool) -> bytes:
-        """A message with random fields; a good one has a chance to be done."""
+        """A message with random fields; a ``good`` one has a chance of succeeding."""
         random = self.random
         parts = []
         only = {group.name: random.choice(group.fields).number for group in kind.oneofs}
@@ -99,7 +100,7 @@ class OddRequests:
         if random.random() < 0.02:
             parts.append(self._group())
         if random.random() < 0.05:
-            # A field that comes twice, or in another order.
+            # Duplicate a field and reorder them.
             parts += parts[:1]
             random.shuffle(parts)
         return b"".join(parts)
@@ -123,7 +124,7 @@ class OddRequests:
             return number_field(number, random.choice(known))
         value = random.choice(GOOD_NUMBERS if good else NUMBERS)
         if random.random() < 0.02:
-            # The same number in more bytes than it needs.
+            # An overlong varint.
             low = value & 0x7F | 0x80
             return varint(number << 3) + bytes((low, 0x80, 0x80, 0))
         return number_field(number, value)

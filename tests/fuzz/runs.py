@@ -1,4 +1,4 @@
-"""Random runs with a seed that is told."""
+"""Run Hypothesis with a reproducible seed."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ Drawn = TypeVar("Drawn")
 
 def run(
     name: str,
-    usual_seed: int,
+    default_seed: int,
     examples: int,
     strategy: st.SearchStrategy[Drawn],
     body: Callable[[Drawn], None],
     long_run: bool,
 ) -> None:
-    """Draw examples and try each; a failure tells the seed and how to replay.
+    """Run ``body`` on each example; a failure prints the command to replay it.
 
-    The server keeps its state from one example to the next, so what failed may not
-    fail alone: the seed brings the whole run back. Raises: what ``body`` raises.
+    The server keeps its state between examples, so a failing example may pass on its
+    own. The seed reproduces the whole run.
     """
-    chosen = int(os.environ.get(SEED_VARIABLE, usual_seed))
+    chosen = int(os.environ.get(SEED_VARIABLE, default_seed))
     option = " --long" if long_run else ""
     command = f"{SEED_VARIABLE}={chosen} pytest -n 0 tests/fuzz -k {name}{option}"
 
@@ -48,6 +48,6 @@ def run(
         body(drawn)
 
     with warnings.catch_warnings():
-        # A request of a megabyte may be part of what failed; the seed brings it back.
+        # Failing examples can be a megabyte long; the seed reproduces them.
         warnings.simplefilter("ignore", HypothesisWarning)
         attempt()

@@ -1,4 +1,4 @@
-"""A server under fire: calls as bytes, and what must not change when one fails."""
+"""The fuzz target: raw calls to a server, and checks that failures change nothing."""
 
 from __future__ import annotations
 
@@ -22,16 +22,16 @@ from tests.fuzz.wire import number_field
 from tests.support.server import ServerProcess, start_server
 
 CALL_S = 60.0
-"""An answer that takes longer is none; nothing here takes long by itself."""
+"""A call that takes this long has hung; nothing here is inherently slow."""
 
 ELECTION_TIMEOUT_MS = 50_000
-"""So long that no request times out on a slow machine."""
+"""Long enough that no request times out on a slow machine."""
 
 TTL_MIN_S = 10**6
-"""No lease expires between two looks at the state."""
+"""Long enough that no lease expires between two state checks."""
 
 CLEAN_EVERY = 60
-"""Number of calls between two cleanings."""
+"""Number of calls between cleanups."""
 
 OPTIONS = (
     ("grpc.max_receive_message_length", -1),
@@ -45,9 +45,9 @@ KNOWN = {
     for error in vars(errors).values()
     if isinstance(error, ApiError)
 }
-"""Every error of the table; only those of them may be UNKNOWN."""
+"""Every error in ``revstore.errors``; only these may use a forbidden code."""
 
-NEVER = {
+FORBIDDEN_CODES = {
     grpc.StatusCode.UNKNOWN,
     grpc.StatusCode.INTERNAL,
     grpc.StatusCode.DEADLINE_EXCEEDED,
@@ -57,14 +57,14 @@ NEVER = {
 }
 
 MESSAGE_BYTES_MAX = 1_572_864 + 524_288
-"""What the transport takes."""
+"""The transport's message size limit."""
 
 MALFORMED = "revstore: malformed request: "
 PREFIXES = ("etcdserver: ", "revstore: ", "grpc: ", "RangeStream ", "unknown service")
 
 
-class Answer(msgspec.Struct, frozen=True):
-    """What a call came to."""
+class Outcome(msgspec.Struct, frozen=True):
+    """The status and response messages of a call."""
 
     code: grpc.StatusCode
     text: str
@@ -76,8 +76,8 @@ class Answer(msgspec.Struct, frozen=True):
         return self.code is grpc.StatusCode.OK
 
 
-class Going(msgspec.Struct, frozen=True):
-    """A call that has begun."""
+class PendingCall(msgspec.Struct, frozen=True):
+    """A call in flight."""
 
     call: Any
     stream: bool
@@ -88,18 +88,18 @@ class Rpc(msgspec.Struct, frozen=True):
 
     path: str
     descriptor: Descriptor
-    """Of the request."""
+    """The request's descriptor."""
     request: type[Message]
     response: type[Message]
     server_stream: bool
 
     def parses(self, raw: bytes) -> bool:
-        """Whether bytes are a request of this method."""
+        """Return whether ``raw`` is a well-formed request for this method."""
         return parses(self.request, raw)
 
 
 def parses(kind: type[Message], raw: bytes) -> bool:
-    """Whether bytes are a message of the kind, however deep."""
+    """Return whether ``raw`` parses as ``kind``, at any nesting depth."""
     try:
         (parse_txn if kind is rpc.TxnRequest else kind.FromString)(raw)
     except DecodeError:
@@ -110,7 +110,7 @@ def parses(kind: type[Message], raw: bytes) -> bool:
 
 
 def _is_shallow(method: Rpc, raw: bytes) -> bool:
-    """Whether protobuf's own parser takes a request; if not, the answer is as deep."""
+    """Return whether protobuf can parse the request, and therefore its response."""
     try:
         method.request.FromString(raw)
     except DecodeError:
@@ -129,7 +129,7 @@ def _rpc(method: MethodDescriptor) -> Rpc:
 
 
 def methods(*services: str) -> list[Rpc]:
-    """The methods of services that take one request; all services if none is named."""
+    """Return the single-request methods of the given services (default: all)."""
     files = (rpc.DESCRIPTOR, health_pb2.DESCRIPTOR)
     return [
         _rpc(method)
@@ -142,11 +142,11 @@ def methods(*services: str) -> list[Rpc]:
 
 
 HEALTH_WATCH = "grpc.health.v1.Health.Watch"
-"""Never ends by itself."""
+"""Excluded because it never ends."""
 
 
 class Target:
-    """A channel to a server, with the checks that hold for every answer."""
+    """A channel to a server, with checks that apply to every response."""
 
     def __init__(self, server: ServerProcess, data_dir: Path) -> None:
         self.server = server
@@ -154,21 +154,21 @@ class Target:
         self.calls = 0
         self.failures = 0
         self.token = ""
-        """Goes with the calls that look at the state."""
-        self._known: dict[str, bytes] | None = None
-        """The facts, as long as nothing was asked since."""
+        """The auth token for calls that read the state."""
+        self._cached_facts: dict[str, bytes] | None = None
+        """The result of ``facts``, valid until the next request."""
         self._connect()
 
     def _connect(self) -> None:
         self.channel = grpc.insecure_channel(self.server.address, options=OPTIONS)
 
     def close(self) -> None:
-        """End the connection."""
+        """Close the connection."""
         self.channel.close()
 
-    def start_call(self, path: str, raw: bytes, token: str = "") -> Going:
-        """A call going on; ``answer`` waits for it."""
-        how: Any = {
+    def start_call(self, path: str, raw: bytes, token: str = "") -> PendingCall:
+        """Start a call; pass the result to ``wait``."""
+        options: Any = {
             "timeout": CALL_S,
             "metadata": (("token", token),) if token else (),
             "wait_for_ready": True,
@@ -176,119 +176,125 @@ class Target:
         channel: Any = self.channel
         raw = bytes(raw)
         if path in SERVER_STREAMS:
-            return Going(channel.unary_stream(path)(raw, **how), stream=True)
-        return Going(channel.unary_unary(path).future(raw, **how), stream=False)
+            return PendingCall(channel.unary_stream(path)(raw, **options), stream=True)
+        return PendingCall(
+            channel.unary_unary(path).future(raw, **options), stream=False
+        )
 
-    def answer(self, going: Going) -> Answer:
-        """What a call came to."""
+    def wait(self, pending: PendingCall) -> Outcome:
+        """Wait for a call to finish."""
         messages = []
-        call = going.call
+        call = pending.call
         try:
-            if going.stream:
+            if pending.stream:
                 messages.extend(call)
             else:
                 messages.append(call.result())
         except grpc.RpcError:
-            return Answer(call.code(), call.details() or "", messages)
-        return Answer(grpc.StatusCode.OK, "", messages)
+            return Outcome(call.code(), call.details() or "", messages)
+        return Outcome(grpc.StatusCode.OK, "", messages)
 
-    def call(self, path: str, raw: bytes, token: str = "") -> Answer:
+    def call(self, path: str, raw: bytes, token: str = "") -> Outcome:
         """Make one call."""
-        return self.answer(self.start_call(path, raw, token))
+        return self.wait(self.start_call(path, raw, token))
 
-    def ask(self, path: str, request: Message, kind: type[Any]) -> Any:
+    def must_call(self, path: str, request: Message, kind: type[Any]) -> Any:
         """A call that must succeed. Raises: AssertionError."""
-        self._known = None
-        answer = self.call(path, request.SerializeToString(), self.token)
-        assert answer.ok, (path, request, answer)
-        return kind.FromString(answer.messages[0])
+        self._cached_facts = None
+        outcome = self.call(path, request.SerializeToString(), self.token)
+        assert outcome.ok, (path, request, outcome)
+        return kind.FromString(outcome.messages[0])
 
     def facts(self) -> dict[str, bytes]:
-        """Everything that a refused request must leave alone."""
+        """Return the state that a rejected request must not change."""
         calls = {
             path: self.start_call(path, request.SerializeToString(), self.token)
             for path, request in FACTS.items()
         }
-        found = {}
+        facts = {}
         for path, call in calls.items():
-            answer = self.answer(call)
-            assert answer.ok, (path, answer)
-            found[path] = _comparable(path, answer.messages[0])
-        return found
+            outcome = self.wait(call)
+            assert outcome.ok, (path, outcome)
+            facts[path] = _comparable(path, outcome.messages[0])
+        return facts
 
-    def check(self, method: Rpc, raw: bytes, answer: Answer) -> None:
-        """Insist that an answer is one that a client can live with.
-
-        Raises: AssertionError.
-        """
+    def check(self, method: Rpc, raw: bytes, outcome: Outcome) -> None:
+        """Assert that the outcome is a valid response or a meaningful error."""
         self.calls += 1
-        self.failures += not answer.ok
-        shown = (method.path, raw[:200], answer)
-        assert self.server.returncode is None, (shown, self.server.run_log_text[-4000:])
-        if answer.ok:
-            for message in answer.messages if _is_shallow(method, raw) else ():
+        self.failures += not outcome.ok
+        context = (method.path, raw[:200], outcome)
+        assert self.server.returncode is None, (
+            context,
+            self.server.run_log_text[-4000:],
+        )
+        if outcome.ok:
+            for message in outcome.messages if _is_shallow(method, raw) else ():
                 method.response.FromString(message)
-            assert answer.messages or method.server_stream, shown
-            assert method.parses(raw), shown
+            assert outcome.messages or method.server_stream, context
+            assert method.parses(raw), context
             return
-        known = (answer.code.value[0], answer.text) in KNOWN
-        assert known or answer.code not in NEVER, shown
-        assert known or answer.text.startswith(PREFIXES), shown
+        known = (outcome.code.value[0], outcome.text) in KNOWN
+        assert known or outcome.code not in FORBIDDEN_CODES, context
+        assert known or outcome.text.startswith(PREFIXES), context
         if len(raw) > MESSAGE_BYTES_MAX:
-            assert answer.code is grpc.StatusCode.RESOURCE_EXHAUSTED, shown
+            assert outcome.code is grpc.StatusCode.RESOURCE_EXHAUSTED, context
         else:
-            assert method.parses(raw) != answer.text.startswith(MALFORMED), shown
+            assert method.parses(raw) != outcome.text.startswith(MALFORMED), context
 
-    def fire(self, method: Rpc, raw: bytes, token: str = "") -> Answer:
+    def fuzz(self, method: Rpc, raw: bytes, token: str = "") -> Outcome:
         """One request with all checks. Raises: AssertionError."""
         if method.path == GRANT and method.parses(raw):
-            # The last value of a field counts.
+            # For a duplicated field, the last value wins.
             ttl = rpc.LeaseGrantRequest.FromString(raw).TTL
             raw += number_field(1, max(ttl, TTL_MIN_S))
-        before = self._known or self.facts()
-        answer = self.call(method.path, raw, token)
-        self._known = None
-        self.check(method, raw, answer)
-        if not answer.ok:
-            self._known = after = self.facts()
-            assert before == after, (method.path, raw[:200], answer, before, after)
-        return answer
+        before = self._cached_facts or self.facts()
+        outcome = self.call(method.path, raw, token)
+        self._cached_facts = None
+        self.check(method, raw, outcome)
+        if not outcome.ok:
+            self._cached_facts = after = self.facts()
+            assert before == after, (method.path, raw[:200], outcome, before, after)
+        return outcome
 
     def clean(self) -> None:
-        """Now and then take back what makes later calls dull: alarms, leases, keys."""
+        """Periodically clear alarms, leases and keys, to keep later calls varied."""
         if self.calls % CLEAN_EVERY:
             return
         self.disarm()
-        found = self.ask(LEASES, rpc.LeaseLeasesRequest(), rpc.LeaseLeasesResponse)
-        for lease in found.leases:
+        response = self.must_call(
+            LEASES, rpc.LeaseLeasesRequest(), rpc.LeaseLeasesResponse
+        )
+        for lease in response.leases:
             request = rpc.LeaseRevokeRequest(ID=lease.ID)
-            self.ask(REVOKE, request, rpc.LeaseRevokeResponse)
+            self.must_call(REVOKE, request, rpc.LeaseRevokeResponse)
         everything = rpc.DeleteRangeRequest(key=b"\0", range_end=b"\0")
-        self.ask("/etcdserverpb.KV/DeleteRange", everything, rpc.DeleteRangeResponse)
+        self.must_call(
+            "/etcdserverpb.KV/DeleteRange", everything, rpc.DeleteRangeResponse
+        )
 
     def disarm(self) -> None:
-        """Take back all alarms."""
-        found = self.ask(ALARM, rpc.AlarmRequest(), rpc.AlarmResponse)
-        for one in found.alarms:
-            self.alarm(rpc.AlarmRequest.DEACTIVATE, one.alarm, one.memberID)
+        """Clear all alarms."""
+        response = self.must_call(ALARM, rpc.AlarmRequest(), rpc.AlarmResponse)
+        for alarm in response.alarms:
+            self.alarm(rpc.AlarmRequest.DEACTIVATE, alarm.alarm, alarm.memberID)
 
     def alarm(self, action: int, kind: int, member_id: int = 0) -> None:
-        """Raise or take back an alarm."""
+        """Raise or clear an alarm."""
         request = rpc.AlarmRequest(memberID=member_id)
         request.action = action  # type: ignore[assignment]  # stubs want the enum's type
         request.alarm = kind  # type: ignore[assignment]  # stubs want the enum's type
-        self.ask(ALARM, request, rpc.AlarmResponse)
+        self.must_call(ALARM, request, rpc.AlarmResponse)
 
-    def survive(self) -> None:
-        """End it hard and insist that it comes back as it was. Raises: AssertionError."""
-        self.no_complaints()
+    def check_recovery(self) -> None:
+        """Kill the server and assert that it restarts with the same state."""
+        self.check_log()
         before = self.facts()
         self.restart()
         assert self.facts() == before
-        self.no_complaints()
+        self.check_log()
 
     def restart(self, *flags: str) -> None:
-        """End it hard and start it again, this time with more flags."""
+        """Kill the server and restart it with extra flags for this run only."""
         self.close()
         server, command = self.server, self.server.command
         server.command = [*command, *flags]
@@ -296,8 +302,8 @@ class Target:
         server.command = command
         self._connect()
 
-    def no_complaints(self) -> None:
-        """Insist that the server lives and logged no error. Raises: AssertionError."""
+    def check_log(self) -> None:
+        """Assert that the server is running and has logged no errors."""
         text = self.server.run_log_text
         assert self.server.returncode is None, text[-4000:]
         bad = [
@@ -310,7 +316,7 @@ class Target:
     def memory_bytes(self) -> int:
         """The server's anonymous memory."""
         status = Path(f"/proc/{self.server.pid}/status").read_text()
-        line = next(one for one in status.splitlines() if one.startswith("RssAnon"))
+        line = next(line for line in status.splitlines() if line.startswith("RssAnon"))
         return int(line.split()[1]) * 1024
 
 
@@ -334,7 +340,7 @@ FACTS: dict[str, Message] = {
 
 
 def _comparable(path: str, raw: bytes) -> bytes:
-    """An answer without what may change at any time."""
+    """Strip the volatile fields from a response."""
     if path == STATUS:
         status = rpc.StatusResponse.FromString(raw)
         return status.downgradeInfo.SerializeToString()
@@ -342,13 +348,13 @@ def _comparable(path: str, raw: bytes) -> bytes:
         leases = rpc.LeaseLeasesResponse.FromString(raw)
         return repr(sorted(lease.ID for lease in leases.leases)).encode()
     if path == HASH_KV:
-        found = rpc.HashKVResponse.FromString(raw)
-        found.header.raft_term = 0
-        return found.SerializeToString()
+        response = rpc.HashKVResponse.FromString(raw)
+        response.header.raft_term = 0
+        return response.SerializeToString()
     kind: Any = RESPONSES[path]
-    answer = kind.FromString(raw)
-    answer.header.raft_term = 0
-    return bytes(answer.SerializeToString(deterministic=True))
+    message = kind.FromString(raw)
+    message.header.raft_term = 0
+    return bytes(message.SerializeToString(deterministic=True))
 
 
 RESPONSES = {method.path: method.response for method in methods()}
@@ -356,8 +362,8 @@ SERVER_STREAMS = {method.path for method in methods() if method.server_stream}
 
 
 @contextmanager
-def under_fire(folder: Path, **flags: object) -> Iterator[Target]:
-    """A fresh server on LMDB with its target."""
+def start_target(folder: Path, **flags: object) -> Iterator[Target]:
+    """Start a fresh LMDB server and yield its target."""
     data_dir = folder / "data"
     options: dict[str, Any] = {
         "election_timeout": ELECTION_TIMEOUT_MS,

@@ -1,4 +1,4 @@
-"""Too large, too many, too slow: what a client can do by sheer amount."""
+"""Oversized requests, floods of calls, and slow clients."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 
 from revstore import errors
 from revstore.proto import rpc_pb2 as rpc
-from tests.fuzz.target import MESSAGE_BYTES_MAX, NEVER, Target
+from tests.fuzz.target import FORBIDDEN_CODES, MESSAGE_BYTES_MAX, Target
 from tests.fuzz.test_streams import WATCH, open_stream
 from tests.fuzz.wire import length_field
 from tests.support.process import wait_for
@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 @pytest.fixture
 def target(shared_target: Target) -> Target:
-    """One server stands all of it."""
+    """Share one server across this module."""
     return shared_target
 
 
@@ -40,27 +40,27 @@ WRITES = {
 
 
 def padded(raw: bytes, size: int) -> bytes:
-    """The request with a field that nobody knows, ``size`` bytes in all."""
+    """Pad a request to exactly ``size`` bytes with an unknown field."""
     for overhead in range(8):
-        found = raw + length_field(500, bytes(size - len(raw) - overhead))
-        if len(found) == size:
-            return found
+        request = raw + length_field(500, bytes(size - len(raw) - overhead))
+        if len(request) == size:
+            return request
     raise AssertionError("no such size")
 
 
 @pytest.mark.parametrize("path", WRITES)
-def test_a_write_over_the_limit_of_the_log(target: Target, path: str) -> None:
-    """What fits into a message but not into the log is "too large", and not done."""
+def test_write_over_the_request_limit(target: Target, path: str) -> None:
+    """A write that fits in a message but not in the log is rejected as too large."""
     before = target.facts()
     for size in (REQUEST_BYTES + 100, MESSAGE_BYTES_MAX):
-        answer = target.call(path, padded(WRITES[path], size))
-        assert answer.code is grpc.StatusCode.INVALID_ARGUMENT, (size, answer)
-        assert answer.text == errors.REQUEST_TOO_LARGE.message
+        outcome = target.call(path, padded(WRITES[path], size))
+        assert outcome.code is grpc.StatusCode.INVALID_ARGUMENT, (size, outcome)
+        assert outcome.text == errors.REQUEST_TOO_LARGE.message
     assert target.facts() == before
 
 
-def test_a_message_over_the_limit_of_the_transport(target: Target) -> None:
-    """Every method and stream refuses a larger message; both servers' words are right."""
+def test_message_over_the_transport_limit(target: Target) -> None:
+    """Calls and streams reject it; either gRPC server's wording is accepted."""
     before = target.facts()
     for size in (
         MESSAGE_BYTES_MAX + 1,
@@ -69,9 +69,9 @@ def test_a_message_over_the_limit_of_the_transport(target: Target) -> None:
         40_000_000,
     ):
         for path in (PUT, RANGE, "/etcdserverpb.Maintenance/Status"):
-            answer = target.call(path, padded(b"", size))
-            assert answer.code is grpc.StatusCode.RESOURCE_EXHAUSTED, (path, answer)
-            assert "larger than max" in answer.text, answer
+            outcome = target.call(path, padded(b"", size))
+            assert outcome.code is grpc.StatusCode.RESOURCE_EXHAUSTED, (path, outcome)
+            assert "larger than max" in outcome.text, outcome
         queue: SimpleQueue[bytes | None] = SimpleQueue()
         queue.put(padded(b"", size))
         call = open_stream(target, WATCH, queue)
@@ -84,7 +84,7 @@ def test_a_message_over_the_limit_of_the_transport(target: Target) -> None:
 
 
 def test_header_bombs(target: Target) -> None:
-    """Metadata of any amount is refused or ignored, and others go on."""
+    """Excessive metadata is rejected or ignored without affecting other calls."""
     channel: Any = target.channel
     status = rpc.StatusRequest().SerializeToString()
     bombs: list[Any] = [
@@ -103,14 +103,14 @@ def test_header_bombs(target: Target) -> None:
         )
         error = call.exception()
         if error is not None:
-            assert call.code() not in NEVER, (str(metadata)[:100], error)
+            assert call.code() not in FORBIDDEN_CODES, (str(metadata)[:100], error)
         assert target.facts()
 
 
 def test_a_thousand_calls_at_once(target: Target) -> None:
-    """All of 1000 calls in flight are answered, each as if it were alone."""
+    """1000 concurrent calls all complete without affecting each other."""
     head = rpc.RangeRequest(key=b"k")
-    first = target.ask(RANGE, head, rpc.RangeResponse).header.revision
+    first = target.must_call(RANGE, head, rpc.RangeResponse).header.revision
     lease = rpc.LeaseGrantRequest(TTL=3600)
     kinds = [
         (PUT, rpc.PutRequest(key=b"k", value=b"v" * 1000)),
@@ -122,24 +122,24 @@ def test_a_thousand_calls_at_once(target: Target) -> None:
         ("/etcdserverpb.Maintenance/Snapshot", rpc.SnapshotRequest()),
         ("/etcdserverpb.KV/NoSuchMethod", rpc.RangeRequest()),
     ]
-    going = [
+    pending = [
         target.start_call(path, request.SerializeToString())
         for _ in range(125)
         for path, request in kinds
     ]
-    codes = Counter(target.answer(call).code for call in going)
+    codes = Counter(target.wait(call).code for call in pending)
     assert codes == {
         grpc.StatusCode.OK: 750,
         grpc.StatusCode.INVALID_ARGUMENT: 125,
         grpc.StatusCode.UNIMPLEMENTED: 125,
     }
-    found = target.ask(RANGE, head, rpc.RangeResponse)
-    assert found.header.revision == first + 2 * 125
+    response = target.must_call(RANGE, head, rpc.RangeResponse)
+    assert response.header.revision == first + 2 * 125
 
 
 def test_watchers_that_never_read(target: Target) -> None:
-    """200 streams that are not read cost bounded memory, hold nobody up, lose nothing."""
-    head = target.ask(RANGE, rpc.RangeRequest(key=b"w"), rpc.RangeResponse)
+    """200 unread streams use bounded memory, block no one, and lose no events."""
+    head = target.must_call(RANGE, rpc.RangeRequest(key=b"w"), rpc.RangeResponse)
     first = head.header.revision + 1
     queues = []
     calls = []
@@ -166,11 +166,11 @@ def test_watchers_that_never_read(target: Target) -> None:
 
 
 def test_noise_on_the_port(target: Target) -> None:
-    """Connections that speak no HTTP/2, half of it, or nothing, harm nobody else."""
+    """Silent, non-HTTP/2 and malformed connections do not affect other clients."""
     host, _, port = target.server.address.rpartition(":")
     preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
     settings = b"\0\0\0\x04\0\0\0\0\0"
-    noises = [
+    payloads = [
         b"",
         b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",
         b"\xff" * 5000,
@@ -185,21 +185,21 @@ def test_noise_on_the_port(target: Target) -> None:
     before = target.facts()
     sockets = []
     for number in range(150):
-        one = socket.create_connection((host, int(port)), timeout=20)
-        sockets.append(one)
+        connection = socket.create_connection((host, int(port)), timeout=20)
+        sockets.append(connection)
         try:
-            one.sendall(noises[number % len(noises)])
+            connection.sendall(payloads[number % len(payloads)])
         except OSError:
-            assert number >= len(noises) or noises[number % len(noises)]
+            assert number >= len(payloads) or payloads[number % len(payloads)]
     try:
         assert target.facts() == before
     finally:
-        for one in sockets:
-            one.close()
+        for connection in sockets:
+            connection.close()
     assert target.facts() == before
     wait_for(lambda: open_files(target) < 60, "the server closed them")
 
 
 def open_files(target: Target) -> int:
-    """How many descriptors the server has open."""
+    """Return the number of file descriptors the server has open."""
     return sum(1 for _ in Path(f"/proc/{target.server.pid}/fd").iterdir())

@@ -1,7 +1,7 @@
-"""Odd requests to a cluster whose members use different backends.
+"""Fuzz a cluster whose members use different backends.
 
-The members are real replicas in one process on a virtual clock. What one of them
-answers must leave all of them alike, and never keep one from starting again.
+The members are real replicas in one process on a virtual clock. No request may make
+them diverge or prevent one from restarting.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ BATCHES, BATCH = 70, 15
 """About a thousand requests a round."""
 RESTART_EVERY = 10
 REQUEST_BYTES_MAX = 3 << 20
-"""Above the longest key that is taken."""
+"""Larger than the longest accepted key."""
 WEIGHTS = {"KV": 8, "Lease": 3, "Auth": 2, "Maintenance": 1, "Cluster": 1}
 IDENTITIES = ("root", "root", "root", "u", "")
 STREAMS = (
@@ -49,7 +49,7 @@ STREAMS = (
 
 
 class Members:
-    """A cluster under fire."""
+    """The cluster being fuzzed."""
 
     def __init__(self, path: Path, seed: int) -> None:
         self.random = Random(seed)
@@ -74,7 +74,7 @@ class Members:
         ]
 
     def _watch_proposals(self, replica: Replica) -> None:
-        """Insist that a request is what all others will read from its bytes."""
+        """Assert that each proposal equals what peers will parse from its payload."""
         propose: Any = replica.propose
 
         def checked(tag: int, payload: bytes, request: Any, *rest: Any) -> None:
@@ -87,22 +87,24 @@ class Members:
         patched: Any = replica
         patched.propose = checked
 
-    def fire(self) -> None:
-        """A batch of requests, through all members at a time."""
+    def fuzz(self) -> None:
+        """Send a batch of concurrent requests, spread over all members."""
         calls = [self._call() for _ in range(BATCH)]
         self.cluster.settle()
         for _ in range(200):
-            if all(one.outcome is not None for one in calls if type(one) is DirectCall):
+            if all(
+                call.outcome is not None for call in calls if type(call) is DirectCall
+            ):
                 break
             self.cluster.advance(0.1)
-        for one in calls:
-            if isinstance(one, DirectStream):
-                one.cancel()
+        for call in calls:
+            if isinstance(call, DirectStream):
+                call.cancel()
                 continue
-            assert one.outcome is not None, "a call has no answer"
-            failed = isinstance(one.outcome, ApiError)
-            assert "report this" not in str(one.outcome), one.outcome
-            self.outcomes["refused" if failed else "done"] += 1
+            assert call.outcome is not None, "a call got no response"
+            failed = isinstance(call.outcome, ApiError)
+            assert "report this" not in str(call.outcome), call.outcome
+            self.outcomes["rejected" if failed else "done"] += 1
 
     def _call(self) -> DirectCall | DirectStream:
         random = self.random
@@ -124,17 +126,17 @@ class Members:
         return member.raw_call(method.path, raw, metadata)
 
     def restart(self) -> None:
-        """Kill a member and start it again while the others go on."""
+        """Kill and restart one member while the others keep running."""
         name = self.random.choice(sorted(BACKENDS))
         member = self.cluster[name]
         member.crash()
         if self.random.random() < 0.5:
-            self.fire()
+            self.fuzz()
         member.start()
         self._watch_proposals(member.replica)
 
     def recover(self) -> None:
-        """Take back what makes most requests fail: alarms, auth, strange members."""
+        """Undo changes that make most requests fail: alarms, auth, extra members."""
         self.cluster.until(self.cluster.leaders, seconds=60)
         leader = self.cluster.leaders()[0]
         replica = leader.replica
@@ -146,29 +148,29 @@ class Members:
             )
             self._internal(leader, Tag.ALARM, request)
         self._internal(leader, Tag.AUTH_DISABLE, rpc.AuthDisableRequest())
-        own = {one.replica.member_id for one in self.cluster.members.values()}
-        for stranger in replica.cluster.members():
-            if stranger.ID not in own:
-                remove = rpc.MemberRemoveRequest(ID=stranger.ID)
+        own = {member.replica.member_id for member in self.cluster.members.values()}
+        for listed in replica.cluster.members():
+            if listed.ID not in own:
+                remove = rpc.MemberRemoveRequest(ID=listed.ID)
                 call = leader.call("Cluster/MemberRemove", remove)
                 self.cluster.until(lambda call=call: call.outcome is not None)  # type: ignore[misc]
 
     def _internal(self, leader: VirtualMember, tag: Tag, request: Message) -> None:
-        answers: list[object] = []
-        leader.replica.proposer.propose_internal(tag, request, answers.append)
-        self.cluster.until(lambda: answers)
+        results: list[object] = []
+        leader.replica.proposer.propose_internal(tag, request, results.append)
+        self.cluster.until(lambda: results)
 
     def check(self) -> None:
-        """Insist that all members run and hold the same."""
+        """Assert that all members are running and have the same data."""
         replicas = [member.replica for member in self.cluster.members.values()]
-        for one in replicas:
-            assert one.failure is None, one.failure
-            assert not one.stopped
+        for replica in replicas:
+            assert replica.failure is None, replica.failure
+            assert not replica.stopped
         self.cluster.until(
-            lambda: len({one.store.applied_index for one in replicas}) == 1
+            lambda: len({replica.store.applied_index for replica in replicas}) == 1
         )
-        for what in (lambda store: store.hash_kv(0), _system_rows):
-            first, *others = [what(one.store) for one in replicas]
+        for read in (lambda store: store.hash_kv(0), _system_rows):
+            first, *others = [read(replica.store) for replica in replicas]
             assert [first] * 2 == others, (first, others)
 
 
@@ -179,24 +181,26 @@ def _system_rows(store: Store) -> dict[str, list[Pair]]:
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """A test for each seed, or for that of the environment."""
+    """Parametrize over all seeds, or the one set in the environment."""
     chosen = os.environ.get(SEED_VARIABLE)
     count = ROUNDS_LONG if metafunc.config.getoption("--long") else ROUNDS
     metafunc.parametrize("seed", [int(chosen)] if chosen else range(count))
 
 
-def test_members_stay_alike(tmp_path: Path, seed: int) -> None:
-    """Whatever was answered, all members hold the same, and start again."""
+def test_members_stay_consistent(tmp_path: Path, seed: int) -> None:
+    """After any requests, all members have the same data and can restart."""
     sys.stdout.write(
-        f"replay: {SEED_VARIABLE}={seed} pytest tests/fuzz -k stay_alike\n"
+        f"replay: {SEED_VARIABLE}={seed} pytest tests/fuzz -k stay_consistent\n"
     )
     members = Members(tmp_path, seed)
     for number in range(1, BATCHES + 1):
-        members.fire()
+        members.fuzz()
         if number % RESTART_EVERY == 0:
             members.restart()
             members.recover()
             members.check()
     members.cluster.close()
     outcomes = members.outcomes
-    assert min(outcomes["done"], outcomes["refused"]) > outcomes.total() // 10, outcomes
+    assert min(outcomes["done"], outcomes["rejected"]) > outcomes.total() // 10, (
+        outcomes
+    )

@@ -1,4 +1,4 @@
-"""Streams of requests in any order, right, odd and broken."""
+"""Fuzz streaming RPCs with valid, unusual and malformed requests in any order."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from revstore.proto import rpc_pb2 as rpc
 from tests.fuzz.runs import run
-from tests.fuzz.target import CALL_S, MALFORMED, NEVER, Target, parses
+from tests.fuzz.target import CALL_S, FORBIDDEN_CODES, MALFORMED, Target, parses
 from tests.fuzz.wire import length_field, messages, number_field, requests
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(3000)]
@@ -28,23 +28,23 @@ def open_stream(
     sent: SimpleQueue[bytes | None],
     timeout_s: float | None = CALL_S,
 ) -> Any:
-    """A stream of bytes both ways that sends what is queued, up to None."""
+    """Open a raw bidirectional stream that sends queued messages until None."""
     stream: Any = target.channel.stream_stream(path)
     return stream(iter(sent.get, None), timeout=timeout_s, wait_for_ready=True)
 
 
 def check_end(error: Any, kind: type[Any], sent: Sequence[bytes]) -> None:
-    """A stream may end only because of a request that is none."""
-    assert error.code() not in NEVER, (sent, error)
+    """Assert that a stream failed as malformed only if a request really was."""
+    assert error.code() not in FORBIDDEN_CODES, (sent, error)
     broken = not all(parses(kind, raw) for raw in sent)
     assert broken == error.details().startswith(MALFORMED), (sent, error)
 
 
 def test_watch(target: Target, long_run: bool) -> None:
-    """Watch: nothing but bytes that are no request ends it; nothing changes the store."""
+    """Only a malformed request ends a watch stream, and none changes the store."""
     for number in range(30):
         put = rpc.PutRequest(key=b"abc"[number % 3 :][:1], value=bytes([number]))
-        target.ask("/etcdserverpb.KV/Put", put, rpc.PutResponse)
+        target.must_call("/etcdserverpb.KV/Put", put, rpc.PutResponse)
     before = target.facts()
     last = rpc.WatchCreateRequest(key=b"zz", watch_id=LAST_ID, start_revision=10**12)
     marker = rpc.WatchRequest(create_request=last).SerializeToString()
@@ -56,8 +56,8 @@ def test_watch(target: Target, long_run: bool) -> None:
         call = open_stream(target, WATCH, queue)
         try:
             for raw in call:
-                answer = rpc.WatchResponse.FromString(raw)
-                if answer.created and answer.watch_id == LAST_ID:
+                response = rpc.WatchResponse.FromString(raw)
+                if response.created and response.watch_id == LAST_ID:
                     assert all(parses(rpc.WatchRequest, raw) for raw in sent), sent
                     break
         except grpc.RpcError as error:
@@ -66,10 +66,12 @@ def test_watch(target: Target, long_run: bool) -> None:
             queue.put(None)
             call.cancel()
 
-    # Mostly real requests: one that is none ends the stream.
+    # Mostly valid requests, because a malformed one ends the stream.
     kind: Any = rpc.WatchRequest.DESCRIPTOR
-    one = st.one_of(_watches(), _watches(), _watches(), messages(kind), requests(kind))
-    run("test_watch", 5, 150, st.lists(one, max_size=8), body, long_run)
+    request = st.one_of(
+        _watches(), _watches(), _watches(), messages(kind), requests(kind)
+    )
+    run("test_watch", 5, 150, st.lists(request, max_size=8), body, long_run)
     assert target.facts() == before
 
 
@@ -91,10 +93,12 @@ def _watches() -> st.SearchStrategy[bytes]:
 
 
 def test_keep_alive(target: Target, long_run: bool) -> None:
-    """LeaseKeepAlive: one answer for each request in order, until one that is none."""
+    """Each keep-alive gets one response, in order, up to the first malformed one."""
     for lease_id in (1, 2, 777, -5):
         grant = rpc.LeaseGrantRequest(ID=lease_id, TTL=3600)
-        target.ask("/etcdserverpb.Lease/LeaseGrant", grant, rpc.LeaseGrantResponse)
+        target.must_call(
+            "/etcdserverpb.Lease/LeaseGrant", grant, rpc.LeaseGrantResponse
+        )
     before = target.facts()
     kind: Any = rpc.LeaseKeepAliveRequest
 
@@ -105,12 +109,12 @@ def test_keep_alive(target: Target, long_run: bool) -> None:
         queue.put(None)
         call = open_stream(target, KEEP_ALIVE, queue)
         try:
-            answers = [rpc.LeaseKeepAliveResponse.FromString(raw).ID for raw in call]
+            ids = [rpc.LeaseKeepAliveResponse.FromString(raw).ID for raw in call]
         except grpc.RpcError as error:
             check_end(error, kind, sent)
         else:
-            assert answers == [kind.FromString(raw).ID for raw in sent]
+            assert ids == [kind.FromString(raw).ID for raw in sent]
 
-    one = st.one_of(messages(kind.DESCRIPTOR), requests(kind.DESCRIPTOR))
-    run("test_keep_alive", 6, 100, st.lists(one, max_size=12), body, long_run)
+    request = st.one_of(messages(kind.DESCRIPTOR), requests(kind.DESCRIPTOR))
+    run("test_keep_alive", 6, 100, st.lists(request, max_size=12), body, long_run)
     assert target.facts() == before

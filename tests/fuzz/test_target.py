@@ -1,4 +1,4 @@
-"""The checks of the fuzz tests see what they are there for."""
+"""The fuzz target's checks catch the bugs they are meant to catch."""
 
 from __future__ import annotations
 
@@ -8,67 +8,67 @@ import grpc
 import pytest
 
 from revstore.proto import rpc_pb2 as rpc
-from tests.fuzz.target import Answer, Rpc, Target, methods, under_fire
+from tests.fuzz.target import Outcome, Rpc, Target, methods, start_target
 
 pytestmark = pytest.mark.slow
 
-PUT = next(one for one in methods("KV") if one.path.endswith("/Put"))
+PUT = next(method for method in methods("KV") if method.path.endswith("/Put"))
 VALID = rpc.PutRequest(key=b"k").SerializeToString()
-REFUSED = Answer(grpc.StatusCode.INVALID_ARGUMENT, "etcdserver: key not found")
+REJECTED = Outcome(grpc.StatusCode.INVALID_ARGUMENT, "etcdserver: key not found")
 
 
 class Liar(Target):
-    """Says that every put was refused, and does it."""
+    """Applies every put but reports it as rejected."""
 
-    def call(self, path: str, raw: bytes, token: str = "") -> Answer:
+    def call(self, path: str, raw: bytes, token: str = "") -> Outcome:
         """Make one call."""
-        answer = super().call(path, raw, token)
-        return REFUSED if path == PUT.path else answer
+        outcome = super().call(path, raw, token)
+        return REJECTED if path == PUT.path else outcome
 
 
 @pytest.fixture(scope="module")
 def target(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Target]:
     """A server for the tests of this module."""
-    with under_fire(tmp_path_factory.mktemp("checks")) as found:
-        yield found
+    with start_target(tmp_path_factory.mktemp("checks")) as target:
+        yield target
 
 
-def test_a_refused_request_that_is_done_is_seen(target: Target) -> None:
-    """A change by a request that got an error fails the check."""
+def test_side_effect_of_a_rejected_request_is_detected(target: Target) -> None:
+    """A request that fails but changes the state fails the check."""
     liar = Liar(target.server, target.data_dir)
     with pytest.raises(AssertionError, match="key not found"):
-        liar.fire(PUT, VALID)
+        liar.fuzz(PUT, VALID)
     liar.close()
 
 
 @pytest.mark.parametrize(
-    ("raw", "answer"),
+    ("raw", "outcome"),
     [
-        (VALID, Answer(grpc.StatusCode.INTERNAL, "revstore: internal error")),
-        (VALID, Answer(grpc.StatusCode.UNKNOWN, "etcdserver: what")),
-        (VALID, Answer(grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded")),
-        (VALID, Answer(grpc.StatusCode.INVALID_ARGUMENT, "no idea")),
+        (VALID, Outcome(grpc.StatusCode.INTERNAL, "revstore: internal error")),
+        (VALID, Outcome(grpc.StatusCode.UNKNOWN, "etcdserver: what")),
+        (VALID, Outcome(grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded")),
+        (VALID, Outcome(grpc.StatusCode.INVALID_ARGUMENT, "no idea")),
         (
             VALID,
-            Answer(grpc.StatusCode.INVALID_ARGUMENT, "revstore: malformed request: x"),
+            Outcome(grpc.StatusCode.INVALID_ARGUMENT, "revstore: malformed request: x"),
         ),
         (
             b"\xff",
-            Answer(grpc.StatusCode.INVALID_ARGUMENT, "etcdserver: key not found"),
+            Outcome(grpc.StatusCode.INVALID_ARGUMENT, "etcdserver: key not found"),
         ),
-        (b"\xff", Answer(grpc.StatusCode.OK, "", [b""])),
-        (VALID, Answer(grpc.StatusCode.OK, "", [])),
+        (b"\xff", Outcome(grpc.StatusCode.OK, "", [b""])),
+        (VALID, Outcome(grpc.StatusCode.OK, "", [])),
     ],
 )
-def test_answers_no_client_can_live_with(
-    target: Target, raw: bytes, answer: Answer
+def test_bad_outcomes_are_detected(
+    target: Target, raw: bytes, outcome: Outcome
 ) -> None:
-    """Codes that say nothing, texts that explain nothing, and wrong reasons fail."""
+    """Vague codes, unhelpful messages and wrong reasons all fail the check."""
     with pytest.raises(AssertionError):
-        target.check(PUT, raw, answer)
+        target.check(PUT, raw, outcome)
 
 
 def test_all_methods_are_known() -> None:
-    """The methods under fire are all that take one request."""
-    found: list[Rpc] = methods()
-    assert len(found) == len({one.path for one in found}) == 42
+    """Every single-request method is fuzzed."""
+    rpcs: list[Rpc] = methods()
+    assert len(rpcs) == len({method.path for method in rpcs}) == 42

@@ -1,4 +1,4 @@
-"""Every method that takes one request, with fields of every value."""
+"""Fuzz every single-request method with arbitrary field values."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _txns = st.builds(
 
 
 def test_key_value(target: Target, long_run: bool) -> None:
-    """KV: no request kills, nothing refused changes anything, with alarms and without."""
+    """No KV request crashes or, if rejected, has an effect, with or without alarms."""
     strategy = st.tuples(
         calls_of("KV"), st.sampled_from((*[0] * 12, int(NOSPACE), int(CORRUPT)))
     )
@@ -41,7 +41,7 @@ def test_key_value(target: Target, long_run: bool) -> None:
         (method, raw), alarm = drawn
         if alarm:
             target.alarm(rpc.AlarmRequest.ACTIVATE, alarm)
-        target.fire(method, raw)
+        target.fuzz(method, raw)
         if alarm:
             target.disarm()
         target.clean()
@@ -51,23 +51,23 @@ def test_key_value(target: Target, long_run: bool) -> None:
 
 
 def test_deep_transactions(target: Target, long_run: bool) -> None:
-    """Transactions nested to any depth are done or refused, never half done."""
-    txn = next(one for one in methods("KV") if one.path.endswith("/Txn"))
+    """A transaction of any depth is applied in full or rejected."""
+    txn = next(method for method in methods("KV") if method.path.endswith("/Txn"))
 
     def body(raw: bytes) -> None:
-        target.fire(txn, raw)
+        target.fuzz(txn, raw)
 
     run("deep_transactions", 2, 60, _txns, body, long_run)
     assert 0 < target.failures < target.calls
 
 
 def test_lease_maintenance_and_cluster(target: Target, long_run: bool) -> None:
-    """Leases, maintenance, membership, health: the same, whatever the fields say."""
+    """No lease, maintenance, cluster or health request crashes or fails halfway."""
     strategy = calls_of("Lease", "Maintenance", "Cluster", "Health")
 
     def body(drawn: tuple[Rpc, bytes]) -> None:
         method, raw = drawn
-        if target.fire(method, raw).ok and method.path.endswith("/MemberAdd"):
+        if target.fuzz(method, raw).ok and method.path.endswith("/MemberAdd"):
             # There is no quorum until the new member starts, which never happens.
             target.restart("--force-new-cluster")
         target.disarm()
@@ -80,10 +80,10 @@ def test_lease_maintenance_and_cluster(target: Target, long_run: bool) -> None:
 ADMIN, PASSWORD = "admin-of-the-test", "p"
 
 
-class AuthFire:
-    """Requests of several users to a server whose users and roles they change.
+class AuthFuzzer:
+    """Sends requests as several users while they modify users and roles.
 
-    A user of the role root that no request names keeps the way in open.
+    An admin with the root role, whom no request names, prevents a lockout.
     """
 
     def __init__(self, target: Target) -> None:
@@ -91,47 +91,47 @@ class AuthFire:
         self.on = False
         self.tokens = {"": ""}
         user = rpc.AuthUserAddRequest(name=ADMIN, password=PASSWORD)
-        self.ask("UserAdd", user, rpc.AuthUserAddResponse)
+        self.must_call("UserAdd", user, rpc.AuthUserAddResponse)
 
-    def ask(self, name: str, request: object, kind: type[object]) -> object:
-        """A call of the service that must succeed. Raises: AssertionError."""
-        return self.target.ask(f"/etcdserverpb.Auth/{name}", request, kind)  # type: ignore[arg-type]  # any of the messages
+    def must_call(self, name: str, request: object, kind: type[object]) -> object:
+        """Make an Auth call that must succeed."""
+        return self.target.must_call(f"/etcdserverpb.Auth/{name}", request, kind)  # type: ignore[arg-type]  # any of the messages
 
-    def fire(self, method: Rpc, raw: bytes, who: str) -> None:
-        """One request of one user, and everything back under control."""
+    def fuzz(self, method: Rpc, raw: bytes, who: str) -> None:
+        """Send one request as ``who``, and track any change to the auth state."""
         target = self.target
-        self.keep_way_in()
+        self.ensure_admin()
         token = target.token if who == "admin" else self.tokens.get(who, "")
-        answer = target.fire(method, raw, token)
-        if answer.ok and method.path.endswith("/AuthEnable"):
-            self.enabled()
-        elif answer.ok and method.path.endswith("/AuthDisable"):
+        outcome = target.fuzz(method, raw, token)
+        if outcome.ok and method.path.endswith("/AuthEnable"):
+            self.log_in()
+        elif outcome.ok and method.path.endswith("/AuthDisable"):
             self.on, target.token = False, ""
-        elif answer.ok and method.path.endswith("/Authenticate"):
-            found = rpc.AuthenticateResponse.FromString(answer.messages[0])
-            self.tokens["user"] = found.token
+        elif outcome.ok and method.path.endswith("/Authenticate"):
+            response = rpc.AuthenticateResponse.FromString(outcome.messages[0])
+            self.tokens["user"] = response.token
 
-    def enabled(self) -> None:
-        """Auth is on: look at the state as the administrator from now on."""
+    def log_in(self) -> None:
+        """Read the state as the admin, now that auth is enabled."""
         request = rpc.AuthenticateRequest(name=ADMIN, password=PASSWORD)
         path = "/etcdserverpb.Auth/Authenticate"
-        answer = self.target.call(path, request.SerializeToString())
-        assert answer.ok, answer
-        found = rpc.AuthenticateResponse.FromString(answer.messages[0])
-        self.on, self.target.token = True, found.token
+        outcome = self.target.call(path, request.SerializeToString())
+        assert outcome.ok, outcome
+        response = rpc.AuthenticateResponse.FromString(outcome.messages[0])
+        self.on, self.target.token = True, response.token
 
-    def keep_way_in(self) -> None:
-        """While auth is off, see to it that the administrator is one."""
+    def ensure_admin(self) -> None:
+        """While auth is off, make sure that the admin has the root role."""
         if self.on:
             return
-        roles = self.ask(
+        roles = self.must_call(
             "RoleList", rpc.AuthRoleListRequest(), rpc.AuthRoleListResponse
         )
         assert isinstance(roles, rpc.AuthRoleListResponse)
         if "root" not in roles.roles:
             role = rpc.AuthRoleAddRequest(name="root")
-            self.ask("RoleAdd", role, rpc.AuthRoleAddResponse)
-        # Else auth is hardly ever enabled by what is drawn.
+            self.must_call("RoleAdd", role, rpc.AuthRoleAddResponse)
+        # Without a root user, random requests would almost never enable auth.
         root = rpc.AuthUserAddRequest(name="root", password=PASSWORD)
         self.target.call("/etcdserverpb.Auth/UserAdd", root.SerializeToString())
         for name in (ADMIN, "root"):
@@ -141,8 +141,8 @@ class AuthFire:
 
 
 def test_auth(target: Target, long_run: bool) -> None:
-    """Users, roles and permissions, auth on and off, by anybody: the same."""
-    fire = AuthFire(target)
+    """No request by any user crashes or fails halfway, with auth on or off."""
+    fuzzer = AuthFuzzer(target)
     strategy = st.tuples(
         st.one_of(calls_of("Auth"), calls_of("Auth"), calls_of("KV", "Lease")),
         st.sampled_from(("admin", "admin", "user", "")),
@@ -152,28 +152,28 @@ def test_auth(target: Target, long_run: bool) -> None:
     def body(drawn: tuple[tuple[Rpc, bytes], str]) -> None:
         nonlocal was_on
         (method, raw), who = drawn
-        fire.fire(method, raw, who)
-        was_on += fire.on
+        fuzzer.fuzz(method, raw, who)
+        was_on += fuzzer.on
 
     run("auth", 4, 400, strategy, body, long_run)
     assert was_on, "auth was never on"
-    if fire.on:
+    if fuzzer.on:
         raw = rpc.AuthDisableRequest().SerializeToString()
         assert target.call("/etcdserverpb.Auth/AuthDisable", raw, target.token).ok
         target.token = ""
 
 
-def test_numbers_no_enum_has(target: Target) -> None:
-    """Unknown enum numbers are refused with a reason or ignored as in etcd."""
-    found = {}
+def test_unknown_enum_values(target: Target) -> None:
+    """Unknown enum values are rejected with a reason, or ignored as in etcd."""
+    outcomes = {}
     for number in (-1, 6, 99, 2**31 - 1):
         for method in methods():
             for field in method.request.DESCRIPTOR.fields:
                 if field.enum_type is not None:
                     raw = length_field(1, b"k") if field.number != 1 else b""
                     raw += number_field(field.number, number)
-                    found[method.path, field.name] = target.fire(method, raw)
-    assert len(found) >= 5
-    # Who asks for the alarms of an unknown type gets those there are: none.
-    taken = {name for name, answer in found.items() if answer.ok}
-    assert taken == {("/etcdserverpb.Maintenance/Alarm", "alarm")}, found
+                    outcomes[method.path, field.name] = target.fuzz(method, raw)
+    assert len(outcomes) >= 5
+    # Listing alarms of an unknown type succeeds with an empty list.
+    accepted = {name for name, outcome in outcomes.items() if outcome.ok}
+    assert accepted == {("/etcdserverpb.Maintenance/Alarm", "alarm")}, outcomes

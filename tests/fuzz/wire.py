@@ -1,8 +1,7 @@
-"""Strategies for the bytes of requests: right, odd and broken.
+"""Hypothesis strategies for valid, unusual and malformed request bytes.
 
-Encoded by hand, because a protobuf library does not write most of what is wanted here:
-numbers no enum has, text that is not UTF-8, fields of the wrong wire type, members of a
-oneof side by side, fields that nobody knows.
+These are encoded by hand, because protobuf libraries will not produce unknown enum
+values, invalid UTF-8, wrong wire types, several members of a oneof, or unknown fields.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from hypothesis import strategies as st
 
 KEYS = (b"a", b"b", b"c", b"ab", b"\0", b"\xff", b"a\0", b"", b"k" * 300)
-"""Few, so that requests meet one another."""
+"""A small set, so that requests collide."""
 
 TEXTS = (
     *(b"root", b"u", b"r", b"secret", b"3.5.0", b"3.6.0", b"x.y", b"", b"\0"),
@@ -59,7 +58,7 @@ _bools = st.sampled_from((0, 1, 1, 2, 2**64 - 1))
 
 
 def varint(number: int) -> bytes:
-    """A number as protobuf writes it, negative ones in ten bytes."""
+    """Encode a protobuf varint; negative numbers take ten bytes."""
     number &= 2**64 - 1
     out = bytearray()
     while number > 0x7F:
@@ -70,12 +69,12 @@ def varint(number: int) -> bytes:
 
 
 def length_field(number: int, payload: bytes) -> bytes:
-    """A field of bytes, text or a message."""
+    """Encode a length-delimited field."""
     return varint(number << 3 | LENGTH) + varint(len(payload)) + payload
 
 
 def number_field(number: int, value: int) -> bytes:
-    """A field of a number."""
+    """Encode a varint field."""
     return varint(number << 3 | VARINT) + varint(value)
 
 
@@ -83,10 +82,7 @@ def number_field(number: int, value: int) -> bytes:
 def messages(
     draw: Callable[[Any], Any], kind: Descriptor, depth: int = DEPTH, tame: bool = False
 ) -> bytes:
-    """A message whose fields are all drawn.
-
-    A tame one can be parsed and has a chance to be done; else anything goes.
-    """
+    """A message with random fields; a ``tame`` one parses and may succeed."""
     parts: list[bytes] = []
     chosen = {
         group.name: draw(st.sampled_from([field.number for field in group.fields]))
@@ -98,8 +94,8 @@ def messages(
             continue
         if tame and not depth and field.type == FieldDescriptor.TYPE_MESSAGE:
             continue
-        one = tame and (group is not None or field.name == "key")
-        count = 1 if one else draw(_counts(field))
+        required = tame and (group is not None or field.name == "key")
+        count = 1 if required else draw(_counts(field))
         parts += [draw(_field(field, depth, tame)) for _ in range(count)]
     if not tame and draw(st.integers(0, 19)) == 0:
         parts.append(draw(_odd_fields))
@@ -163,7 +159,7 @@ _odd_fields = st.one_of(
 
 
 class Raw(bytes):
-    """Bytes that are not shown in full when they are long; the seed brings them back."""
+    """Bytes with a truncated repr; the seed reproduces the full value."""
 
     def __repr__(self) -> str:
         shown = bytes.__repr__(self[:SHOWN_BYTES])
@@ -171,21 +167,21 @@ class Raw(bytes):
 
 
 def requests(kind: Descriptor) -> st.SearchStrategy[Raw]:
-    """What a client sends where a message of ``kind`` is expected."""
+    """Bytes to send as a ``kind`` message."""
     return _requests(kind).map(Raw)
 
 
 @st.composite
 def _requests(draw: Callable[[Any], Any], kind: Descriptor) -> bytes:
-    what = draw(st.sampled_from(SHAPES))
-    if what == "garbage":
+    shape = draw(st.sampled_from(SHAPES))
+    if shape == "garbage":
         garbage: bytes = draw(st.binary(max_size=200))
         return garbage
-    message: bytes = draw(messages(kind, tame=what == "tame"))
-    if what == "cut" and message:
+    message: bytes = draw(messages(kind, tame=shape == "tame"))
+    if shape == "cut" and message:
         size: int = draw(st.integers(0, len(message) - 1))
         return message[:size]
-    if what == "noise" and message:
+    if shape == "noise" and message:
         at = draw(st.integers(0, len(message) - 1))
         noise: bytes = draw(st.binary(min_size=1, max_size=3))
         return message[:at] + noise + message[at + 1 :]
@@ -193,7 +189,7 @@ def _requests(draw: Callable[[Any], Any], kind: Descriptor) -> bytes:
 
 
 def nested_txn(levels: int, innermost: bytes, branch: int) -> bytes:
-    """A transaction in a transaction in a transaction."""
+    """Wrap ``innermost`` in ``levels`` nested transactions."""
     message = innermost
     for _ in range(levels):
         message = length_field(branch, length_field(4, message))

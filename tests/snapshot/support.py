@@ -1,4 +1,4 @@
-"""Backends with content, and snapshots of them."""
+"""Helpers to populate backends and take snapshots of them."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ Content = Mapping[str, list[Pair]]
 
 @contextmanager
 def open_backend(name: str, path: Path) -> Iterator[Backend]:
-    """An engine in a directory."""
+    """Open a backend in a directory."""
     path.mkdir(parents=True, exist_ok=True)
     backend = PluginManager().make_backend(name, path, KEYSPACES, {})
     try:
@@ -34,7 +34,7 @@ def open_backend(name: str, path: Path) -> Iterator[Backend]:
 
 
 def fill(backend: Backend, keys: int, mark: bytes = b"v", first: int = 1) -> None:
-    """Put keys, delete one, compact, and have a membership, as a member would."""
+    """Store a membership and some keys, as a member would."""
     store = Store(backend)
     Cluster(store).set_conf_state(ConfState(voters=(MEMBER_ID, 7), learners=(9,)))
     for number in range(keys):

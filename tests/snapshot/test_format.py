@@ -1,4 +1,4 @@
-"""The format of snapshots: what is written is read, and damage is refused."""
+"""The snapshot format round-trips, and corruption is rejected."""
 
 from __future__ import annotations
 
@@ -43,11 +43,11 @@ HEADER = SnapshotHeader(
 
 
 class Rows(Snapshot):
-    """A view of a backend that makes its rows up, and counts what it holds at once."""
+    """A fake read view that records the largest chunk it returned."""
 
     def __init__(self, rows: dict[str, Sequence[Pair]]) -> None:
         self.rows = rows
-        self.most = 0
+        self.rows_max = 0
 
     def get(self, keyspace: str, key: bytes) -> bytes | None:
         """See ``Snapshot``."""
@@ -70,7 +70,7 @@ class Rows(Snapshot):
         """See ``Snapshot``."""
         rows = self.rows.get(keyspace, ())
         for start in range(0, len(rows), chunk):
-            self.most = max(self.most, len(rows[start : start + chunk]))
+            self.rows_max = max(self.rows_max, len(rows[start : start + chunk]))
             yield list(rows[start : start + chunk])
 
     def close(self) -> None:
@@ -78,26 +78,26 @@ class Rows(Snapshot):
 
 
 def pieces_of(rows: dict[str, Sequence[Pair]], compression: str | None) -> list[bytes]:
-    """A snapshot of made-up rows."""
+    """Serialize the rows as a snapshot."""
     return list(writer.write_snapshot(Rows(rows), HEADER, compression))
 
 
 def rows_in(data: bytes) -> dict[str, list[Pair]]:
-    """What a snapshot holds."""
+    """Verify a snapshot and return its rows."""
     file = BytesIO(data)
     expected = check_whole(file)
     reader = SnapshotReader(file)
-    found: dict[str, list[Pair]] = {name: [] for name in KEYSPACES}
+    decoded: dict[str, list[Pair]] = {name: [] for name in KEYSPACES}
     for name, pairs in reader.batches():
-        found[name] += pairs
+        decoded[name] += pairs
     assert reader.rows == expected
     reader.close()
-    return found
+    return decoded
 
 
 @pytest.mark.parametrize("compression", [None, "lz4", "zstd"])
-def test_what_is_written_is_read(tmp_path: Path, compression: str | None) -> None:
-    """All rows of all keyspaces come back, and the header says where they stand."""
+def test_round_trip(tmp_path: Path, compression: str | None) -> None:
+    """All rows are read back, and the header records their log position."""
     with open_backend("memory", tmp_path) as backend:
         fill(backend, 300)
         header, pieces = snapshot_of(backend, compression)
@@ -120,18 +120,18 @@ def test_every_kind_of_row_survives(compression: str | None) -> None:
         ],
         META: [(b"state", b"{}")],
     }
-    found = rows_in(b"".join(pieces_of(rows, compression)))
-    assert {name: pairs for name, pairs in found.items() if pairs} == rows
+    decoded = rows_in(b"".join(pieces_of(rows, compression)))
+    assert {name: pairs for name, pairs in decoded.items() if pairs} == rows
 
 
 def test_a_store_without_rows_has_a_snapshot() -> None:
-    """Header, end and footer are there all the same."""
-    found = rows_in(b"".join(pieces_of({}, "lz4")))
-    assert not any(found.values())
+    """An empty snapshot still has a header, an end marker and a footer."""
+    decoded = rows_in(b"".join(pieces_of({}, "lz4")))
+    assert not any(decoded.values())
 
 
 def test_any_arrow_reader_reads_it() -> None:
-    """The footer is behind the stream's end, so it does not disturb."""
+    """The footer follows the end of the Arrow stream, so other readers ignore it."""
     data = b"".join(pieces_of({CURRENT: [(b"k", b"v")]}, None))
     with pa.ipc.open_stream(BytesIO(data)) as stream:
         table = stream.read_all()
@@ -139,32 +139,32 @@ def test_any_arrow_reader_reads_it() -> None:
 
 
 def test_memory_is_bounded_by_a_batch() -> None:
-    """No piece is much larger than a batch, and no more rows are read at once."""
+    """Pieces stay close to the batch size, and rows are read in bounded chunks."""
     for value_bytes in (4000, 400_000):
         rows = [
             (b"%08d" % n, b"x" * value_bytes) for n in range(8_000_000 // value_bytes)
         ]
         view = Rows({CURRENT: rows})
         sizes = [len(piece) for piece in writer.write_snapshot(view, HEADER, None)]
-        most = min(value_bytes * writer.SCAN_ROWS, value_bytes + 100_000)
-        assert max(sizes) < 1.1 * layout.BATCH_BYTES + max(most, 260_000)
-        assert view.most == min(writer.SCAN_ROWS, len(rows))
+        scan_bytes = min(value_bytes * writer.SCAN_ROWS, value_bytes + 100_000)
+        assert max(sizes) < 1.1 * layout.BATCH_BYTES + max(scan_bytes, 260_000)
+        assert view.rows_max == min(writer.SCAN_ROWS, len(rows))
         assert len(sizes) >= 6
 
 
 @pytest.mark.parametrize("compression", [None, "lz4"])
-def test_every_flipped_bit_is_noticed(compression: str | None) -> None:
-    """Whichever byte is damaged, nothing of the snapshot is used."""
+def test_every_bit_flip_is_detected(compression: str | None) -> None:
+    """Corrupting any byte fails verification."""
     data = b"".join(pieces_of({CURRENT: [(b"key", b"value" * 9)]}, compression))
-    for place in range(len(data)):
+    for offset in range(len(data)):
         damaged = bytearray(data)
-        damaged[place] ^= 1 << place % 8
+        damaged[offset] ^= 1 << offset % 8
         with pytest.raises(CorruptionError):
             check_whole(BytesIO(bytes(damaged)))
 
 
-def test_every_cut_is_noticed() -> None:
-    """A snapshot that ends early is refused, wherever it ends."""
+def test_every_truncation_is_detected() -> None:
+    """A snapshot truncated at any offset is rejected."""
     data = b"".join(pieces_of({CURRENT: [(b"key", b"value" * 9)]}, None))
     for end in range(len(data)):
         with pytest.raises(CorruptionError, match=r"truncated|damaged"):
@@ -172,7 +172,7 @@ def test_every_cut_is_noticed() -> None:
 
 
 def test_the_checker_takes_pieces_of_any_size() -> None:
-    """What it finds does not depend on how the bytes were cut."""
+    """The result does not depend on how the bytes are split."""
     data = b"".join(pieces_of({CURRENT: [(b"a", b"1"), (b"b", b"2")]}, None))
     random = Random(5)
     for _ in range(50):
@@ -185,13 +185,13 @@ def test_the_checker_takes_pieces_of_any_size() -> None:
         assert checker.bytes == len(data)
 
 
-def rewritten(data: bytes, rows: int) -> bytes:
-    """An Arrow stream with a footer that is right for it."""
+def with_footer(data: bytes, rows: int) -> bytes:
+    """Append a valid footer to ``data``."""
     return data + layout.footer(rows, google_crc32c.value(data))
 
 
 def stream_of(batches: list[tuple[int, list[bytes], bytes]]) -> bytes:
-    """A snapshot of batches (keyspace, keys, checksum) whatever they are."""
+    """Build a snapshot from unvalidated (keyspace, keys, checksum) batches."""
     schema = writer.make_schema(HEADER)
     sink = BytesIO()
     with pa.ipc.new_stream(sink, schema) as stream:
@@ -199,7 +199,7 @@ def stream_of(batches: list[tuple[int, list[bytes], bytes]]) -> bytes:
             batch = writer.make_batch(schema, number, keys, keys)
             checksum = checksum or b"%08x" % writer.checksum_of(batch)
             stream.write_batch(batch, custom_metadata={layout.CHECKSUM: checksum})
-    return rewritten(sink.getvalue(), sum(len(keys) for _, keys, _ in batches))
+    return with_footer(sink.getvalue(), sum(len(keys) for _, keys, _ in batches))
 
 
 @pytest.mark.parametrize(
@@ -211,10 +211,10 @@ def stream_of(batches: list[tuple[int, list[bytes], bytes]]) -> bytes:
         ([(0, [], b"")], "not of one keyspace"),
     ],
 )
-def test_batches_that_cannot_be_are_refused(
+def test_invalid_batches_are_rejected(
     batches: list[tuple[int, list[bytes], bytes]], text: str
 ) -> None:
-    """A mistake of whoever wrote it is damage, although the bytes came as sent."""
+    """A writer bug counts as corruption, even if the bytes arrived intact."""
     file = BytesIO(stream_of(batches))
     check_whole(file)
     reader = SnapshotReader(file)
@@ -223,16 +223,16 @@ def test_batches_that_cannot_be_are_refused(
     reader.close()
 
 
-def test_bytes_that_are_no_arrow_are_refused() -> None:
-    """Right checksums do not make a snapshot."""
-    file = BytesIO(rewritten(b"something else entirely", 0))
+def test_non_arrow_data_is_rejected() -> None:
+    """A valid checksum alone is not enough."""
+    file = BytesIO(with_footer(b"something else entirely", 0))
     check_whole(file)
     with pytest.raises(CorruptionError, match="not a snapshot"):
         SnapshotReader(file)
 
 
-def test_an_arrow_stream_of_somebody_else_is_refused() -> None:
-    """Without a header it says nothing of itself."""
+def test_foreign_arrow_stream_is_rejected() -> None:
+    """An Arrow stream without our header is not a snapshot."""
     sink = BytesIO()
     with pa.ipc.new_stream(sink, pa.schema([("a", pa.int8())])):
         pass
@@ -240,20 +240,20 @@ def test_an_arrow_stream_of_somebody_else_is_refused() -> None:
         SnapshotReader(BytesIO(sink.getvalue()))
 
 
-def test_a_newer_format_is_refused_with_what_to_do() -> None:
-    """Members of different versions say so, also if the header has changed."""
+def test_newer_format_is_rejected() -> None:
+    """A version mismatch is reported even if the header layout has changed."""
     newer = msgspec.json.encode({"format": 2, "version": "9.9", "else": True})
     with pytest.raises(FormatError, match=r"same version on all members \(9\.9"):
         decode_header(newer)
-    strange = msgspec.structs.replace(HEADER, keyspaces=("current", "colours"))
+    unknown = msgspec.structs.replace(HEADER, keyspaces=("current", "colours"))
     with pytest.raises(FormatError, match="colours"):
-        decode_header(layout.encode_header(strange))
+        decode_header(layout.encode_header(unknown))
 
 
-def test_missing_pyarrow_is_told_with_the_extra_to_install(
+def test_missing_pyarrow(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Whoever starts a cluster without it learns what to install."""
+    """The error names the extra to install."""
     monkeypatch.setitem(sys.modules, "pyarrow", None)
     with pytest.raises(ConfigError, match=r"pip install 'revstore\[arrow\]'"):
         layout.arrow()

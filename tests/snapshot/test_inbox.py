@@ -1,4 +1,4 @@
-"""The inbox: one snapshot that waits, one that comes in, and nothing half."""
+"""The inbox holds one pending and one incoming snapshot; commits are atomic."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from revstore.errors import StorageError
 from revstore.replica.snapshot_inbox import FileInbox
 
 
-def waiting(inbox: FileInbox) -> bytes | None:
-    """What waits."""
+def read_pending(inbox: FileInbox) -> bytes | None:
+    """Return the pending snapshot, or None."""
     file = inbox.open()
     if file is None:
         return None
@@ -19,28 +19,28 @@ def waiting(inbox: FileInbox) -> bytes | None:
         return file.read()
 
 
-def test_what_is_committed_waits_until_it_is_cleared(tmp_path: Path) -> None:
-    """A spool becomes the snapshot that waits in one step, and leaves with ``clear``."""
+def test_committed_snapshot_is_pending_until_cleared(tmp_path: Path) -> None:
+    """``commit`` publishes a spool atomically, and ``clear`` removes it."""
     inbox = FileInbox(tmp_path / "snapshot.in")
-    assert waiting(inbox) is None
+    assert read_pending(inbox) is None
     spool = inbox.spool()
     spool.write(b"some")
     spool.write(b" bytes")
     spool.finish()
     with spool.open() as file:
         assert file.read() == b"some bytes"
-    assert waiting(inbox) is None
+    assert read_pending(inbox) is None
     spool.commit()
-    assert waiting(FileInbox(tmp_path / "snapshot.in")) == b"some bytes"
+    assert read_pending(FileInbox(tmp_path / "snapshot.in")) == b"some bytes"
     spool.discard()
-    assert waiting(inbox) == b"some bytes"
+    assert read_pending(inbox) == b"some bytes"
     inbox.clear()
-    assert waiting(inbox) is None
+    assert read_pending(inbox) is None
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_new_spool_takes_the_place_of_an_old_one(tmp_path: Path) -> None:
-    """Who still holds the old one can neither write to the new one nor remove it."""
+def test_new_spool_replaces_the_old_one(tmp_path: Path) -> None:
+    """A stale spool can neither write to the new one nor remove it."""
     inbox = FileInbox(tmp_path / "snapshot.in")
     old = inbox.spool()
     old.write(b"old")
@@ -50,12 +50,12 @@ def test_a_new_spool_takes_the_place_of_an_old_one(tmp_path: Path) -> None:
     old.discard()
     new.finish()
     new.commit()
-    assert waiting(inbox) == b"new"
+    assert read_pending(inbox) == b"new"
     inbox.clear()
 
 
-def test_a_spool_that_a_crash_left_is_removed(tmp_path: Path) -> None:
-    """Nobody goes on with it."""
+def test_spool_left_by_a_crash_is_removed(tmp_path: Path) -> None:
+    """An interrupted transfer is never resumed."""
     spool = FileInbox(tmp_path / "snapshot.in").spool()
     spool.write(b"half")
     spool.finish()
@@ -63,8 +63,8 @@ def test_a_spool_that_a_crash_left_is_removed(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_disk_that_fails_is_a_storage_error(tmp_path: Path) -> None:
-    """Each step says what could not be done, and with which file."""
+def test_io_errors_become_storage_errors(tmp_path: Path) -> None:
+    """Each error names the failed operation and the file."""
     gone = FileInbox(tmp_path / "gone" / "snapshot.in")
     with pytest.raises(StorageError, match=r"created: .*No such file"):
         gone.spool()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, cast
 
 import msgspec
@@ -20,37 +21,19 @@ from revstore.state.snapshot.writer import write_snapshot
 from revstore.types import SnapshotMeta
 from tests.snapshot.support import BACKENDS, content, fill, open_backend, snapshot_of
 
-PAIRS = [(one, other) for one in BACKENDS for other in BACKENDS]
-
 
 class Crash(BaseException):
-    """The process ends."""
-
-
-class Marker(msgspec.Struct):
-    """The part of a log's recovery that counts here."""
-
-    snapshot: SnapshotMeta
-
-
-class MarkedLog:
-    """A log that knows of a snapshot up to an entry."""
-
-    def __init__(self, index: int) -> None:
-        self._found = Marker(SnapshotMeta(index, 3))
-
-    def recovery(self) -> Marker:
-        """What was found at open."""
-        return self._found
+    """A simulated process crash."""
 
 
 def log_at(index: int) -> Wal:
-    """See ``MarkedLog``."""
-    return cast(Wal, MarkedLog(index))
+    """Return a stub WAL with a snapshot marker at ``index``."""
+    recovery = SimpleNamespace(snapshot=SnapshotMeta(index, 3))
+    return cast(Wal, SimpleNamespace(recovery=lambda: recovery))
 
 
-class Dying:
-    """A backend in front of which the process ends after so many writes."""
+class CrashingBackend:
+    """A backend wrapper that crashes after a given number of writes."""
 
     def __init__(self, backend: Backend, writes: int) -> None:
         self.capabilities = backend.capabilities
@@ -72,13 +55,13 @@ class Dying:
         self._backend.write(batch, durability)
 
 
-def dying(backend: Backend, writes: int) -> Any:
-    """See ``Dying``."""
-    return Dying(backend, writes)
+def crash_after(backend: Backend, writes: int) -> Any:
+    """See ``CrashingBackend``."""
+    return CrashingBackend(backend, writes)
 
 
-def received(inbox: FileInbox, pieces: Sequence[bytes]) -> None:
-    """Have a snapshot wait."""
+def put_in_inbox(inbox: FileInbox, pieces: Sequence[bytes]) -> None:
+    """Commit a snapshot to the inbox."""
     spool = inbox.spool()
     for piece in pieces:
         spool.write(piece)
@@ -86,8 +69,8 @@ def received(inbox: FileInbox, pieces: Sequence[bytes]) -> None:
     spool.commit()
 
 
-def waits(inbox: FileInbox) -> bool:
-    """Whether a snapshot waits."""
+def is_pending(inbox: FileInbox) -> bool:
+    """Return whether the inbox holds a snapshot."""
     file = inbox.open()
     if file is not None:
         file.close()
@@ -95,7 +78,7 @@ def waits(inbox: FileInbox) -> bool:
 
 
 def install_all(backend: Backend, inbox: FileInbox) -> None:
-    """Every step of an installation."""
+    """Run an installation to completion."""
     file = inbox.open()
     assert file is not None
     installation = Installation(backend, file)
@@ -106,24 +89,25 @@ def install_all(backend: Backend, inbox: FileInbox) -> None:
         installation.close()
 
 
-@pytest.mark.parametrize(("source", "target"), PAIRS)
-def test_any_backend_takes_over_what_any_other_holds(
+@pytest.mark.parametrize("target", BACKENDS)
+@pytest.mark.parametrize("source", BACKENDS)
+def test_install_between_any_two_backends(
     tmp_path: Path, source: str, target: str
 ) -> None:
-    """All rows are there afterwards, none of the old ones is, and a restart has them."""
+    """The snapshot's rows replace all old rows and survive a restart."""
     inbox = FileInbox(tmp_path / "snapshot.in")
     with open_backend(source, tmp_path / "a") as backend:
         fill(backend, 400)
         _, pieces = snapshot_of(backend)
-        wanted = content(backend)
+        expected = content(backend)
     with open_backend(target, tmp_path / "b") as backend:
         fill(backend, 450, b"old")
-        received(inbox, pieces)
+        put_in_inbox(inbox, pieces)
         install_all(backend, inbox)
-        assert content(backend) == wanted
+        assert content(backend) == expected
     if target != "memory":
         with open_backend(target, tmp_path / "b") as backend:
-            assert content(backend) == wanted
+            assert content(backend) == expected
     inbox.clear()
 
 
@@ -131,51 +115,51 @@ def test_any_backend_takes_over_what_any_other_holds(
 def test_a_crash_at_any_step_is_finished_at_the_next_start(
     tmp_path: Path, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whatever was written, the next start has exactly the snapshot."""
+    """However far the install got, recovery ends with exactly the snapshot."""
     monkeypatch.setattr(install, "BATCH_BYTES", 10_000)
     monkeypatch.setattr("revstore.state.snapshot.format.BATCH_BYTES", 4_000)
     inbox = FileInbox(tmp_path / "snapshot.in")
     with open_backend("memory", tmp_path / "a") as source:
         fill(source, 300)
         header, pieces = snapshot_of(source)
-        wanted = content(source)
+        expected = content(source)
     steps = 0
-    over = False
-    while not over:
+    finished = False
+    while not finished:
         with open_backend(name, tmp_path / f"b{steps}") as backend:
             fill(backend, 50, b"old")
-            received(inbox, pieces)
+            put_in_inbox(inbox, pieces)
             kept = not backend.capabilities.persistent
             try:
-                install_all(dying(backend, steps), inbox)
-                over = True
+                install_all(crash_after(backend, steps), inbox)
+                finished = True
             except Crash:
-                assert content(backend) != wanted
+                assert content(backend) != expected
             finish_install(backend, log_at(header.index), inbox)
-            assert content(backend) == wanted, f"after {steps} writes"
-            assert waits(inbox) is kept
+            assert content(backend) == expected, f"after {steps} writes"
+            assert is_pending(inbox) is kept
         steps += 1
     assert steps >= 12
 
 
 def test_steps_are_bounded_and_only_the_last_is_synced(tmp_path: Path) -> None:
-    """No batch is much larger than the bound, and syncs do not add up."""
+    """Batches stay close to the size limit, and there is only one sync."""
     inbox = FileInbox(tmp_path / "snapshot.in")
     with open_backend("lmdb", tmp_path / "a") as backend:
         fill(backend, 20, b"x" * 40_000)
         _, pieces = snapshot_of(backend)
-        received(inbox, pieces)
-        watched = dying(backend, 1000)
-        install_all(watched, inbox)
-    last = watched.levels.pop()
+        put_in_inbox(inbox, pieces)
+        spy = crash_after(backend, 1000)
+        install_all(spy, inbox)
+    last = spy.levels.pop()
     assert last is Durability.SYNC
-    assert set(watched.levels) == {Durability.ORDERED}
-    assert watched.bytes_max < install.BATCH_BYTES + 3 * (1 << 20)
+    assert set(spy.levels) == {Durability.ORDERED}
+    assert spy.bytes_max < install.BATCH_BYTES + 3 * (1 << 20)
     inbox.clear()
 
 
-def test_what_the_log_does_not_know_of_is_not_installed(tmp_path: Path) -> None:
-    """The crash came before the log forgot anything: the member goes on as it was."""
+def test_snapshot_without_a_wal_marker_is_discarded(tmp_path: Path) -> None:
+    """The crash came before the WAL dropped anything, so the old state is kept."""
     inbox = FileInbox(tmp_path / "snapshot.in")
     with open_backend("memory", tmp_path / "a") as backend:
         fill(backend, 30)
@@ -183,27 +167,27 @@ def test_what_the_log_does_not_know_of_is_not_installed(tmp_path: Path) -> None:
     with open_backend("memory", tmp_path / "b") as backend:
         fill(backend, 10, b"old")
         before = content(backend)
-        received(inbox, pieces)
+        put_in_inbox(inbox, pieces)
         finish_install(backend, log_at(header.index - 1), inbox)
         assert content(backend) == before
-    assert not waits(inbox)
+    assert not is_pending(inbox)
 
 
-def test_what_was_finished_is_not_installed_again(tmp_path: Path) -> None:
-    """A file that a power cut brought back does not turn the member back."""
+def test_finished_install_is_not_repeated(tmp_path: Path) -> None:
+    """A snapshot file resurrected by a power cut does not roll the member back."""
     inbox = FileInbox(tmp_path / "snapshot.in")
     with open_backend("lmdb", tmp_path / "a") as backend:
         fill(backend, 30)
         header, pieces = snapshot_of(backend)
         fill(backend, 10, b"later", first=31)
         before = content(backend)
-        received(inbox, pieces)
+        put_in_inbox(inbox, pieces)
         finish_install(backend, log_at(header.index + 5), inbox)
         assert content(backend) == before
-    assert not waits(inbox)
+    assert not is_pending(inbox)
 
 
-def test_a_damaged_snapshot_that_waits_stops_the_start(tmp_path: Path) -> None:
+def test_corrupt_pending_snapshot_fails_startup(tmp_path: Path) -> None:
     """The backend may be half replaced, so the member has to be added again."""
     inbox = FileInbox(tmp_path / "snapshot.in")
     with open_backend("memory", tmp_path / "a") as backend:
@@ -211,22 +195,22 @@ def test_a_damaged_snapshot_that_waits_stops_the_start(tmp_path: Path) -> None:
         header, pieces = snapshot_of(backend)
         data = bytearray(b"".join(pieces))
         data[len(data) // 2] ^= 4
-        received(inbox, [bytes(data)])
+        put_in_inbox(inbox, [bytes(data)])
         before = content(backend)
         with pytest.raises(CorruptionError, match="delete its data directory"):
             finish_install(backend, log_at(header.index), inbox)
         assert content(backend) == before
-    assert waits(inbox)
+    assert is_pending(inbox)
 
 
-def test_a_snapshot_whose_rows_say_something_else_is_refused(tmp_path: Path) -> None:
-    """The header's place in the log has to be that of the rows."""
+def test_header_that_contradicts_the_rows_is_rejected(tmp_path: Path) -> None:
+    """The header's index must match the applied index in the rows."""
     inbox = FileInbox(tmp_path / "snapshot.in")
     with open_backend("memory", tmp_path / "a") as backend:
         fill(backend, 30)
         with backend.snapshot() as reader:
             header = msgspec.structs.replace(snapshot_of(backend)[0], index=31)
             pieces = list(write_snapshot(reader, header))
-        received(inbox, pieces)
+        put_in_inbox(inbox, pieces)
         with pytest.raises(CorruptionError, match="is for entry 31"):
             install_all(backend, inbox)

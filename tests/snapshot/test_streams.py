@@ -1,4 +1,4 @@
-"""Snapshots over a transport: real loops and threads, links in memory."""
+"""Snapshot transfer with real event loops and threads over an in-memory network."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ class Pair:
         return node
 
     async def leader(self, backend: str) -> AsyncNode:
-        """A leader whose log does not go back to the beginning."""
+        """Start a leader whose log has been purged."""
         node = await self.open("leader", backend)
         for number in range(KEYS):
             await put(node, b"key/%06d" % number, b"v" * 200)
@@ -91,24 +91,24 @@ async def put(node: AsyncNode, key: bytes, value: bytes) -> None:
 async def until(condition: Callable[[], object], what: str) -> None:
     """Poll until a condition holds."""
     async with asyncio.timeout(DEADLINE_S):
-        while not condition():  # noqa: ASYNC110 - nobody would set an event
+        while not condition():  # noqa: ASYNC110 - there is no event to wait on
             await asyncio.sleep(0.005)
     assert condition(), what
 
 
-async def flushed(node: AsyncNode) -> None:
-    """Bring what was applied to the backend."""
+async def flush(node: AsyncNode) -> None:
+    """Flush applied entries to the backend."""
     done: asyncio.Future[ApiError | None] = asyncio.Future()
     node.replica.flusher.when_flushed(done.set_result)
     assert await done is None
 
 
-async def same_content(one: AsyncNode, other: AsyncNode) -> None:
-    """Both hold the same, once the second has applied all."""
-    await until(lambda: other.replica.applied == one.replica.applied, "the rest")
-    await flushed(one)
-    await flushed(other)
-    ours, theirs = content(one.replica.backend), content(other.replica.backend)
+async def assert_same_content(first: AsyncNode, second: AsyncNode) -> None:
+    """Wait for ``second`` to catch up, and compare the backends."""
+    await until(lambda: second.replica.applied == first.replica.applied, "the rest")
+    await flush(first)
+    await flush(second)
+    ours, theirs = content(first.replica.backend), content(second.replica.backend)
     assert {**ours, "meta": []} == {**theirs, "meta": []}
 
 
@@ -116,32 +116,32 @@ async def same_content(one: AsyncNode, other: AsyncNode) -> None:
 @pytest.mark.parametrize(
     ("source", "target"), [("lmdb", "rocksdb"), ("rocksdb", "lmdb"), ("lmdb", "memory")]
 )
-async def test_a_member_that_joins_gets_everything(
+async def test_joining_member_catches_up(
     tmp_path: Path, source: str, target: str
 ) -> None:
-    """Whatever the two store it in; and it goes on from there, also after a restart."""
+    """It works across backends, and replication continues, even after a restart."""
     async with pair(tmp_path) as members:
         leader = await members.leader(source)
         joiner = await members.open("joiner", target)
         await put(leader, b"after", b"1")
-        await same_content(leader, joiner)
+        await assert_same_content(leader, joiner)
         await joiner.close()
-        # What the memory has lost, the snapshot and the log give back.
+        # The memory backend keeps the snapshot, to rebuild from it and the WAL.
         kept = 1 if target == "memory" else 0
         assert len(list((tmp_path / "joiner/member").glob("snapshot*"))) == kept
-        await same_content(leader, await members.open("joiner", target))
+        await assert_same_content(leader, await members.open("joiner", target))
 
 
-class Spoiled(OutgoingStream):
-    """A stream that does something to one of its chunks."""
+class FaultyStream(OutgoingStream):
+    """A stream that passes each chunk through ``fault``."""
 
-    def __init__(self, stream: OutgoingStream, spoil: Callable[[bytes], bytes]) -> None:
+    def __init__(self, stream: OutgoingStream, fault: Callable[[bytes], bytes]) -> None:
         self._stream = stream
-        self._spoil = spoil
+        self._fault = fault
 
     async def write(self, chunk: bytes) -> None:
         """See ``OutgoingStream``."""
-        await self._stream.write(self._spoil(chunk))
+        await self._stream.write(self._fault(chunk))
 
     async def finish(self) -> bytes:
         """See ``OutgoingStream``."""
@@ -153,21 +153,21 @@ class Spoiled(OutgoingStream):
 
 
 def flip(chunk: bytes) -> bytes:
-    """One bit changed."""
+    """Flip one bit."""
     return chunk[:-1] + bytes((chunk[-1] ^ 1,))
 
 
 def cut(chunk: bytes) -> bytes:
-    """The connection breaks."""
+    """Break the connection."""
     raise TransportError("the connection broke")
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("spoil", [flip, cut])
-async def test_what_is_spoiled_is_sent_again(
-    tmp_path: Path, spoil: Callable[[bytes], bytes], monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("fault", [flip, cut])
+async def test_failed_transfer_is_retried(
+    tmp_path: Path, fault: Callable[[bytes], bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Damage and breaks leave nothing behind, and the member catches up after all."""
+    """Corruption and disconnects leave no files behind, and the member catches up."""
     async with pair(tmp_path) as members:
         leader = await members.leader("lmdb")
         assert leader.peering is not None
@@ -175,15 +175,15 @@ async def test_what_is_spoiled_is_sent_again(
         open_stream = peers.open_stream
         opened = 0
 
-        async def open_spoiled(to: int, meta: bytes) -> OutgoingStream:
+        async def open_faulty(to: int, meta: bytes) -> OutgoingStream:
             nonlocal opened
             opened += 1
             stream = await open_stream(to, meta)
-            return Spoiled(stream, spoil) if opened < 3 else stream
+            return FaultyStream(stream, fault) if opened < 3 else stream
 
-        monkeypatch.setattr(peers, "open_stream", open_spoiled)
+        monkeypatch.setattr(peers, "open_stream", open_faulty)
         joiner = await members.open("joiner", "lmdb")
-        await same_content(leader, joiner)
+        await assert_same_content(leader, joiner)
         assert opened >= 3
         assert sorted((tmp_path / "joiner/member").glob("snapshot*")) == []
 
@@ -192,7 +192,7 @@ async def test_what_is_spoiled_is_sent_again(
 async def test_closing_does_not_wait_for_the_other_side(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Both ends can be closed while a snapshot is on its way; no thread is left."""
+    """Both ends can close in the middle of a transfer without leaking a thread."""
     async with pair(tmp_path) as members:
         leader = await members.leader("lmdb")
         taken: list[IncomingStream] = []
@@ -200,7 +200,7 @@ async def test_closing_does_not_wait_for_the_other_side(
         def take(self: SnapshotStreams, stream: IncomingStream) -> None:
             taken.append(stream)
 
-        # A receiver that takes nothing: the sender waits for room, or for the end.
+        # The receiver never reads, so the sender blocks until it is closed.
         monkeypatch.setattr(SnapshotStreams, "receive", take)
         opening = asyncio.ensure_future(members.open("joiner", "lmdb"))
         await until(lambda: taken, "the stream")

@@ -1,4 +1,4 @@
-"""What members do around a snapshot: on one virtual clock, step by step."""
+"""Sending and installing snapshots, step by step on a virtual clock."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ KEYS = 24
 
 
 class Stage:
-    """Three members, one of which has missed more than the others' logs go back."""
+    """Three members, one of which needs entries that the others have purged."""
 
     def __init__(self, path: Path) -> None:
         self.cluster = VirtualCluster(
@@ -48,12 +48,14 @@ class Stage:
         )
         self.leader = self.cluster.elect("a")
         self.lagging = self.cluster["c"]
-        self.carried: list[OutgoingSnapshot] = []
-        self.whole = self.cluster.deliver
-        self.cluster.deliver = lambda sender, outgoing: self.carried.append(outgoing)
+        self.intercepted: list[OutgoingSnapshot] = []
+        self.real_deliver = self.cluster.deliver
+        self.cluster.deliver = lambda sender, outgoing: self.intercepted.append(
+            outgoing
+        )
 
     def lag(self) -> None:
-        """Have the third member miss everything from here on."""
+        """Partition the third member and write until it is too far behind."""
         self.put(b"before")
         self.cluster.advance(0.5)
         self.cluster.partition("c")
@@ -63,27 +65,35 @@ class Stage:
 
     def put(self, key: bytes) -> None:
         """One acknowledged write."""
-        answers = self.leader.put(key, b"value")
-        self.cluster.until(lambda: answers)
-        assert not isinstance(answers[0], ApiError)
+        results = self.leader.put(key, b"value")
+        self.cluster.until(lambda: results)
+        assert not isinstance(results[0], ApiError)
 
-    def offered(self) -> OutgoingSnapshot:
-        """The snapshot that the leader sends once the link is mended."""
+    def wait_for_offer(self) -> OutgoingSnapshot:
+        """Heal the partition and return the snapshot that the leader sends."""
         self.cluster.heal()
-        self.cluster.until(lambda: self.carried)
-        return self.carried.pop()
+        self.cluster.until(lambda: self.intercepted)
+        return self.intercepted.pop()
 
     def spools(self) -> list[Path]:
-        """Files of snapshots in the lagging member's directory."""
+        """Return the snapshot files in the lagging member's directory."""
         return sorted((self.lagging.path / "member").glob("snapshot.*"))
 
-    def received(self, outgoing: OutgoingSnapshot) -> IncomingSnapshot:
-        """Bring it to the lagging member, all but the last call."""
+    def transfer(self, outgoing: OutgoingSnapshot) -> IncomingSnapshot:
+        """Transfer a snapshot, stopping short of ``finish_receiving``."""
         receiver = self.lagging.replica.snapshots
         incoming = receiver.accept_offer(self.leader.replica.member_id, outgoing.offer)
         while (piece := outgoing.read()) is not None:
             incoming.write(piece)
         incoming.finish()
+        return incoming
+
+    def start_install(self) -> IncomingSnapshot:
+        """Deliver a snapshot, so that the lagging member starts to install it."""
+        outgoing = self.wait_for_offer()
+        incoming = self.transfer(outgoing)
+        self.lagging.replica.snapshots.finish_receiving(incoming)
+        finish_sending(self, outgoing)
         return incoming
 
     def caught_up(self) -> bool:
@@ -94,22 +104,22 @@ class Stage:
 @pytest.fixture
 def stage(tmp_path: Path) -> Iterator[Stage]:
     """A stage whose third member lags."""
-    found = Stage(tmp_path)
-    found.lag()
-    yield found
-    for outgoing in found.carried:
+    stage = Stage(tmp_path)
+    stage.lag()
+    yield stage
+    for outgoing in stage.intercepted:
         outgoing.close()
-    found.cluster.close()
+    stage.cluster.close()
 
 
-def sent(stage: Stage, outgoing: OutgoingSnapshot, failure: str = "") -> None:
-    """Tell the leader how it went."""
+def finish_sending(stage: Stage, outgoing: OutgoingSnapshot, failure: str = "") -> None:
+    """Report the outcome of a transfer to the leader."""
     stage.leader.replica.snapshots.finish_sending(outgoing, failure)
 
 
-def test_a_member_that_missed_too_much_gets_a_snapshot(stage: Stage) -> None:
-    """Afterwards it holds what the leader holds, and goes on from the log."""
-    stage.cluster.deliver = stage.whole
+def test_lagging_member_gets_a_snapshot(stage: Stage) -> None:
+    """It ends up with the leader's data and resumes log replication."""
+    stage.cluster.deliver = stage.real_deliver
     stage.cluster.heal()
     stage.cluster.until(stage.caught_up)
     stage.put(b"after")
@@ -122,17 +132,17 @@ def test_a_member_that_missed_too_much_gets_a_snapshot(stage: Stage) -> None:
     assert stage.spools() == []
 
 
-def test_reads_are_refused_while_a_snapshot_is_taken_over(stage: Stage) -> None:
-    """Nobody sees half a state; membership stays readable, and then all is."""
-    outgoing = stage.offered()
-    incoming = stage.received(outgoing)
+def test_reads_are_rejected_during_install(stage: Stage) -> None:
+    """Partial state is never visible, but the membership stays readable."""
+    outgoing = stage.wait_for_offer()
+    incoming = stage.transfer(outgoing)
     replica = stage.lagging.replica
     everything = rpc_pb2.RangeRequest(key=b"\x00", range_end=b"\x00", serializable=True)
     assert apply_range(replica.store, everything).body
     assert replica.snapshots.finish_receiving(incoming)
-    sent(stage, outgoing)
+    finish_sending(stage, outgoing)
     assert replica.installing
-    works = 0
+    steps = 0
     while replica.installing:
         call = stage.lagging.call("KV/Range", everything)
         with pytest.raises(ApiError, match="installing a snapshot"):
@@ -141,36 +151,33 @@ def test_reads_are_refused_while_a_snapshot_is_taken_over(stage: Stage) -> None:
             replica.store.get(b"before")
         assert len(replica.cluster.members()) == 3
         stage.lagging.thread_work.popleft()()
-        works += 1
-    assert works > 9
+        steps += 1
+    assert steps > 9
     stage.cluster.until(stage.caught_up)
-    found = stage.lagging.call("KV/Range", everything).result()
-    assert rpc_pb2.RangeResponse.FromString(found).count == KEYS + 1
+    response = stage.lagging.call("KV/Range", everything).result()
+    assert rpc_pb2.RangeResponse.FromString(response).count == KEYS + 1
 
 
-def test_a_range_that_spans_the_installation_ends(stage: Stage) -> None:
-    """Its first rows are of another state than the rest would be."""
-    outgoing = stage.offered()
-    incoming = stage.received(outgoing)
+def test_range_that_spans_an_install_fails(stage: Stage) -> None:
+    """Otherwise it would mix rows from the old and the new state."""
+    outgoing = stage.wait_for_offer()
+    incoming = stage.transfer(outgoing)
     store = stage.lagging.replica.store
     chunks = store.range_chunks(RangeQuery(b"\x00", b"\x00"), rows=1)
     first = next(chunks)
     assert first.kvs
     stage.lagging.replica.snapshots.finish_receiving(incoming)
-    sent(stage, outgoing)
+    finish_sending(stage, outgoing)
     stage.cluster.until(stage.caught_up)
-    with pytest.raises(ApiError) as refused:
+    with pytest.raises(ApiError) as raised:
         list(chunks)
-    assert refused.value == errors.INSTALLING
+    assert raised.value == errors.INSTALLING
 
 
-def test_the_member_is_heard_while_it_installs(stage: Stage) -> None:
-    """The leader must not take a long installation for the end of the member."""
-    outgoing = stage.offered()
-    incoming = stage.received(outgoing)
-    stage.lagging.replica.snapshots.finish_receiving(incoming)
-    sent(stage, outgoing)
-    kept, stage.lagging.thread_work = (
+def test_member_responds_to_heartbeats_during_install(stage: Stage) -> None:
+    """The leader must not mistake a long install for a dead member."""
+    stage.start_install()
+    paused_work, stage.lagging.thread_work = (
         stage.lagging.thread_work,
         type(stage.lagging.thread_work)(),
     )
@@ -183,16 +190,16 @@ def test_the_member_is_heard_while_it_installs(stage: Stage) -> None:
     }
     log = stage.lagging.replica.wal
     end = log.last_index()
-    answers = stage.leader.put(b"meanwhile", b"1")
+    results = stage.leader.put(b"meanwhile", b"1")
     stage.cluster.advance(5.0)
     assert stage.lagging.replica.installing
-    assert log.last_index() == end, "what follows was appended in front of it"
-    assert answers == []
+    assert log.last_index() == end, "entries were appended during the install"
+    assert results == []
     assert stage.leader.replica.is_leader
     assert stage.leader.replica.term == before
-    stage.lagging.thread_work = kept
-    stage.cluster.until(lambda: answers)
-    assert not isinstance(answers[0], ApiError)
+    stage.lagging.thread_work = paused_work
+    stage.cluster.until(lambda: results)
+    assert not isinstance(results[0], ApiError)
     stage.cluster.heal()
     stage.cluster.until(stage.caught_up)
 
@@ -200,75 +207,72 @@ def test_the_member_is_heard_while_it_installs(stage: Stage) -> None:
 def test_a_kill_at_any_step_is_finished_by_the_next_start(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The process ends between any two steps; started again, the member catches up."""
-    begun: list[Installation] = []
+    """A member killed between any two steps catches up after a restart."""
+    installations: list[Installation] = []
 
     def begin(backend: Backend, file: BinaryIO) -> Installation:
-        begun.append(Installation(backend, file))
-        return begun[-1]
+        installations.append(Installation(backend, file))
+        return installations[-1]
 
     monkeypatch.setattr(snapshots, "Installation", begin)
     monkeypatch.setattr(snapshots, "LOG_RETENTION_S", 0.0)
     steps = 0
     while True:
-        outgoing = stage.offered()
-        incoming = stage.received(outgoing)
-        stage.lagging.replica.snapshots.finish_receiving(incoming)
-        sent(stage, outgoing)
+        incoming = stage.start_install()
         for _ in range(steps):
             stage.lagging.thread_work.popleft()()
-        over = not stage.lagging.replica.installing
+        finished = not stage.lagging.replica.installing
         stage.lagging.crash()
-        for installation in begun:
+        for installation in installations:
             installation.close()
         stage.lagging.start()
         assert stage.spools() == []
         applied = stage.lagging.replica.applied
         if steps:
-            # Only the first step of all leaves the member what it was.
+            # Only a kill before the first step keeps the old state.
             assert applied == incoming.header.index, f"after {steps} steps"
-        if over:
+        if finished:
             break
         steps += 3
         stage.lag()
-    stage.cluster.deliver = stage.whole
+    stage.cluster.deliver = stage.real_deliver
     stage.cluster.until(stage.caught_up)
 
 
 def test_inbox_then_log_then_backend(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each is touched only when what it relies on is durable; the inbox ends last."""
-    outgoing = stage.offered()
-    incoming = stage.received(outgoing)
+    """Each step waits for the previous one to be durable; the inbox is cleared last."""
+    outgoing = stage.wait_for_offer()
+    incoming = stage.transfer(outgoing)
     replica = stage.lagging.replica
-    done: list[str] = []
+    calls: list[str] = []
 
-    def note(owner: object, method: str) -> None:
+    def spy_on(owner: object, method: str) -> None:
         original = getattr(owner, method)
 
-        def noted(*arguments: object) -> object:
-            if not done or done[-1] != method:
-                done.append(method)
+        def spy(*arguments: object) -> object:
+            if not calls or calls[-1] != method:
+                calls.append(method)
             return original(*arguments)
 
-        monkeypatch.setattr(owner, method, noted)
+        monkeypatch.setattr(owner, method, spy)
 
-    note(incoming.spool, "commit")
-    note(replica.wal, "save_snapshot")
-    note(replica.backend, "write")
-    note(replica.snapshots._inbox, "clear")
+    spy_on(incoming.spool, "commit")
+    spy_on(replica.wal, "save_snapshot")
+    spy_on(replica.backend, "write")
+    spy_on(replica.snapshots._inbox, "clear")
     replica.snapshots.finish_receiving(incoming)
-    sent(stage, outgoing)
+    finish_sending(stage, outgoing)
     while replica.installing:
         stage.lagging.thread_work.popleft()()
-    assert done == ["commit", "save_snapshot", "write", "clear"]
+    assert calls == ["commit", "save_snapshot", "write", "clear"]
     stage.cluster.until(stage.caught_up)
 
 
-def test_a_damaged_piece_is_refused_and_another_one_sent(stage: Stage) -> None:
-    """Nothing of it stays, and the leader begins anew."""
-    outgoing = stage.offered()
+def test_corrupt_snapshot_is_rejected_and_resent(stage: Stage) -> None:
+    """The receiver discards it, and the leader starts over."""
+    outgoing = stage.wait_for_offer()
     receiver = stage.lagging.replica.snapshots
     incoming = receiver.accept_offer(stage.leader.replica.member_id, outgoing.offer)
     pieces = list(iter(outgoing.read, None))
@@ -282,14 +286,14 @@ def test_a_damaged_piece_is_refused_and_another_one_sent(stage: Stage) -> None:
     assert stage.spools() != []
     receiver.discard(incoming)
     assert stage.spools() == []
-    stage.cluster.deliver = stage.whole
-    sent(stage, outgoing, "damaged")
+    stage.cluster.deliver = stage.real_deliver
+    finish_sending(stage, outgoing, "damaged")
     stage.cluster.until(stage.caught_up)
 
 
-def test_a_stream_that_is_cut_leaves_nothing(stage: Stage) -> None:
-    """The receiver forgets it, and takes the next one."""
-    outgoing = stage.offered()
+def test_interrupted_transfer_is_discarded(stage: Stage) -> None:
+    """The receiver drops the partial snapshot and accepts the next one."""
+    outgoing = stage.wait_for_offer()
     receiver = stage.lagging.replica.snapshots
     incoming = receiver.accept_offer(stage.leader.replica.member_id, outgoing.offer)
     piece = outgoing.read()
@@ -297,51 +301,51 @@ def test_a_stream_that_is_cut_leaves_nothing(stage: Stage) -> None:
     incoming.write(piece)
     receiver.discard(incoming)
     assert stage.spools() == []
-    stage.cluster.deliver = stage.whole
-    sent(stage, outgoing, "cut")
+    stage.cluster.deliver = stage.real_deliver
+    finish_sending(stage, outgoing, "cut")
     stage.cluster.until(stage.caught_up)
 
 
-def refusal(stage: Stage, sender: int, offer: bytes) -> str:
-    """Why the lagging member does not take what is offered."""
-    with pytest.raises(SnapshotRejected) as refused:
+def rejection(stage: Stage, sender: int, offer: bytes) -> str:
+    """Return the lagging member's reason for rejecting an offer."""
+    with pytest.raises(SnapshotRejected) as raised:
         stage.lagging.replica.snapshots.accept_offer(sender, offer)
-    return f"{refused.value}"
+    return f"{raised.value}"
 
 
-def test_what_is_not_for_this_member_is_refused(stage: Stage) -> None:
-    """Of another cluster, to another member, from somebody else, or unreadable."""
-    outgoing = stage.offered()
+def test_invalid_offers_are_rejected(stage: Stage) -> None:
+    """Wrong cluster, wrong sender, undecodable, or a mismatched index."""
+    outgoing = stage.wait_for_offer()
     leader = stage.leader.replica.member_id
     good = msgspec.msgpack.decode(outgoing.offer, type=Offer)
     header = msgspec.structs.replace(decode_header(good.header), cluster_id=0xBAD)
-    strange = msgspec.msgpack.encode(Offer(good.message, encode_header(header)))
-    assert "it belongs to cluster bad" in refusal(stage, leader, strange)
-    assert "not a snapshot for this member" in refusal(
+    foreign = msgspec.msgpack.encode(Offer(good.message, encode_header(header)))
+    assert "it belongs to cluster bad" in rejection(stage, leader, foreign)
+    assert "not a snapshot for this member" in rejection(
         stage, leader + 1, outgoing.offer
     )
-    assert "cannot be decoded" in refusal(stage, leader, b"what is this")
+    assert "cannot be decoded" in rejection(stage, leader, b"what is this")
     moved = msgspec.structs.replace(decode_header(good.header), index=10_000)
     other = msgspec.msgpack.encode(Offer(good.message, encode_header(moved)))
-    assert "not a snapshot for this member" in refusal(stage, leader, other)
+    assert "not a snapshot for this member" in rejection(stage, leader, other)
     assert stage.spools() == []
-    sent(stage, outgoing, "refused")
+    finish_sending(stage, outgoing, "rejected")
 
 
-def test_no_second_one_is_taken_while_one_is_installed(stage: Stage) -> None:
-    """The leader hears it and tries again later."""
-    outgoing = stage.offered()
-    incoming = stage.received(outgoing)
+def test_offer_is_rejected_during_install(stage: Stage) -> None:
+    """The leader gets the rejection and retries later."""
+    outgoing = stage.wait_for_offer()
+    incoming = stage.transfer(outgoing)
     stage.lagging.replica.snapshots.finish_receiving(incoming)
     leader = stage.leader.replica.member_id
-    assert "another snapshot" in refusal(stage, leader, outgoing.offer)
-    sent(stage, outgoing)
+    assert "another snapshot" in rejection(stage, leader, outgoing.offer)
+    finish_sending(stage, outgoing)
     stage.cluster.until(stage.caught_up)
 
 
-def test_a_newer_one_takes_the_place_of_what_comes_in(stage: Stage) -> None:
-    """The sender has begun anew: what it gave up must not be waited for."""
-    outgoing = stage.offered()
+def test_new_offer_replaces_an_incoming_snapshot(stage: Stage) -> None:
+    """The sender has started over, so the abandoned transfer must not block it."""
+    outgoing = stage.wait_for_offer()
     receiver = stage.lagging.replica.snapshots
     leader = stage.leader.replica.member_id
     first = receiver.accept_offer(leader, outgoing.offer)
@@ -353,38 +357,38 @@ def test_a_newer_one_takes_the_place_of_what_comes_in(stage: Stage) -> None:
         second.write(piece)
     second.finish()
     assert receiver.finish_receiving(second)
-    sent(stage, outgoing)
+    finish_sending(stage, outgoing)
     stage.cluster.until(stage.caught_up)
 
 
-def test_what_this_member_has_already_is_refused_and_told(stage: Stage) -> None:
-    """Consensus answers where the member is, so that the leader need not send it."""
-    outgoing = stage.offered()
-    incoming = stage.received(outgoing)
+def test_redundant_snapshot_is_rejected(stage: Stage) -> None:
+    """The member reports its position, so the leader need not send the snapshot."""
+    outgoing = stage.wait_for_offer()
+    incoming = stage.transfer(outgoing)
     stage.lagging.replica.snapshots.finish_receiving(incoming)
-    sent(stage, outgoing)
+    finish_sending(stage, outgoing)
     stage.cluster.until(stage.caught_up)
     leader = stage.leader.replica.member_id
     before = len(stage.cluster.wire)
-    assert "already has" in refusal(stage, leader, outgoing.offer)
+    assert "already has" in rejection(stage, leader, outgoing.offer)
     stage.lagging.settle()
     assert len(stage.cluster.wire) > before
 
 
-def test_one_of_an_older_term_is_refused(stage: Stage) -> None:
-    """A leader that was replaced has nothing to say."""
-    outgoing = stage.offered()
+def test_offer_from_an_older_term_is_rejected(stage: Stage) -> None:
+    """A deposed leader cannot send a snapshot."""
+    outgoing = stage.wait_for_offer()
     leader = stage.leader.replica.member_id
     own = stage.lagging.replica.member_id
     stage.lagging.replica.consensus.step(
         Message(MessageType.HEARTBEAT, to=own, sender=leader, term=99)
     )
-    assert "the current term is 99" in refusal(stage, leader, outgoing.offer)
-    sent(stage, outgoing, "refused")
+    assert "the current term is 99" in rejection(stage, leader, outgoing.offer)
+    finish_sending(stage, outgoing, "rejected")
 
 
 def test_a_snapshot_as_a_plain_message_is_ignored(stage: Stage) -> None:
-    """Its data would be nowhere; whoever sends it makes a mistake, and no more."""
+    """Such a message has no spooled data; it is the sender's bug, and harmless."""
     replica = stage.lagging.replica
     meta = SnapshotMeta(10_000, 1, stage.leader.replica.consensus.status().conf_state)
     for data in (b"", b"1", b"whole"):
@@ -404,49 +408,49 @@ def test_a_snapshot_as_a_plain_message_is_ignored(stage: Stage) -> None:
     assert not replica.stopped
 
 
-def test_the_log_stays_for_who_gets_a_snapshot(stage: Stage) -> None:
-    """Else the receiver would need another one as soon as it has this one."""
-    outgoing = stage.offered()
+def test_log_is_retained_for_the_receiver(stage: Stage) -> None:
+    """Otherwise the receiver would need another snapshot right after this one."""
+    outgoing = stage.wait_for_offer()
     needed = outgoing.first_needed_index
     wal = stage.leader.replica.wal
     for number in range(40):
         stage.put(b"more%d" % number)
         stage.cluster.advance(0.2)
-    # Also the entry itself: what follows it is sent with its term.
+    # Including that entry itself: the next append carries its term.
     assert wal.first_index() <= needed
-    kept = stage.leader.replica.snapshots
-    assert kept.purgeable(10_000) == needed - 1
-    incoming = stage.received(outgoing)
+    sender = stage.leader.replica.snapshots
+    assert sender.purgeable(10_000) == needed - 1
+    incoming = stage.transfer(outgoing)
     stage.lagging.replica.snapshots.finish_receiving(incoming)
-    sent(stage, outgoing)
-    assert kept.purgeable(10_000) == needed - 1
+    finish_sending(stage, outgoing)
+    assert sender.purgeable(10_000) == needed - 1
     stage.cluster.until(stage.caught_up)
-    assert stage.carried == []
+    assert stage.intercepted == []
     stage.cluster.advance(LOG_RETENTION_S + 1)
-    assert kept.purgeable(10_000) == 10_000
+    assert sender.purgeable(10_000) == 10_000
 
 
-def test_a_sender_that_leads_no_more_gives_up(stage: Stage) -> None:
-    """Its term is over, so nobody takes what it sends."""
-    outgoing = stage.offered()
+def test_deposed_leader_stops_sending(stage: Stage) -> None:
+    """Its term is over, so the receiver would reject the snapshot."""
+    outgoing = stage.wait_for_offer()
     assert stage.leader.replica.snapshots.is_current(outgoing)
-    heir = stage.cluster["b"].replica
-    stage.leader.replica.transfer_leader(heir.member_id, lambda error: None)
-    stage.cluster.until(lambda: heir.is_leader)
+    successor = stage.cluster["b"].replica
+    stage.leader.replica.transfer_leader(successor.member_id, lambda error: None)
+    stage.cluster.until(lambda: successor.is_leader)
     assert not stage.leader.replica.snapshots.is_current(outgoing)
-    sent(stage, outgoing, "given up")
+    finish_sending(stage, outgoing, "given up")
 
 
-def test_a_second_one_for_a_member_ends_the_first(
+def test_second_transfer_supersedes_the_first(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One goes to each member, and only the last one is reported."""
+    """There is one transfer per member, and only the latest is reported."""
     reports: list[tuple[int, bool]] = []
     leader = stage.leader.replica
-    first = stage.offered()
-    leader.snapshots.start_sending(first.message, stage.carried.append)
+    first = stage.wait_for_offer()
+    leader.snapshots.start_sending(first.message, stage.intercepted.append)
     stage.cluster.settle()
-    second = stage.carried.pop()
+    second = stage.intercepted.pop()
     report = leader.consensus.report_snapshot
     monkeypatch.setattr(
         leader.consensus, "report_snapshot", lambda to, ok: reports.append((to, ok))
@@ -460,12 +464,9 @@ def test_a_second_one_for_a_member_ends_the_first(
     report(first.message.to, True)
 
 
-def test_closing_in_the_middle_leaves_it_to_the_next_start(stage: Stage) -> None:
-    """A clean end does not wait for a long installation, nor does it mark half a one."""
-    outgoing = stage.offered()
-    incoming = stage.received(outgoing)
-    stage.lagging.replica.snapshots.finish_receiving(incoming)
-    sent(stage, outgoing)
+def test_close_during_install_resumes_on_restart(stage: Stage) -> None:
+    """Shutdown neither waits for an install nor marks a partial one as complete."""
+    incoming = stage.start_install()
     for _ in range(4):
         stage.lagging.thread_work.popleft()()
     stage.lagging.replica.stop()
@@ -473,4 +474,4 @@ def test_closing_in_the_middle_leaves_it_to_the_next_start(stage: Stage) -> None
     stage.lagging.start()
     assert stage.lagging.replica.applied == incoming.header.index
     stage.cluster.until(stage.caught_up)
-    assert stage.carried == []
+    assert stage.intercepted == []

@@ -1,1 +1,1 @@
-"""Helpers that the tests of several areas share."""
+"""Shared test helpers."""

@@ -1,10 +1,10 @@
-"""Time for machines that are driven by hand."""
+"""A fake clock for tests."""
 
 from __future__ import annotations
 
 
 class ManualClock:
-    """Time that moves when told to."""
+    """A clock that advances only when ``time`` is set."""
 
     def __init__(self, time: float = 1000.0) -> None:
         self.time = time

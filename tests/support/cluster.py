@@ -1,7 +1,7 @@
-"""A cluster of ``revstore serve`` processes on this machine.
+"""A local cluster of ``revstore serve`` processes.
 
-Each member has a loopback address of its own (all of 127.0.0.0/8 is this machine), so
-the ports can be the usual ones and clusters do not meet.
+Each member gets its own loopback address in 127.0.0.0/8, so clusters can use the
+standard ports without colliding.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ _hosts = itertools.count(1)
 
 
 def free_host() -> str:
-    """A loopback address that nobody in this run of the tests has."""
+    """Return a loopback address that is unused in this test run."""
     number = next(_hosts)
-    process = os.getpid()
-    return f"127.{64 + (process >> 8) % 128}.{process & 0xFF}.{number % 254 + 1}"
+    pid = os.getpid()
+    return f"127.{64 + (pid >> 8) % 128}.{pid & 0xFF}.{number % 254 + 1}"
 
 
 class MemberProcess(ServerProcess):
@@ -38,7 +38,7 @@ class MemberProcess(ServerProcess):
         self.name = name
         self.host = host
         self.prefix: tuple[str, ...] = ()
-        """What the command begins with, such as a change of the network namespace."""
+        """A command prefix, for example to enter a network namespace."""
         self.backend = backend
         self.data_dir = path / name
         self.peer_url = f"http://{self.host}:2380"
@@ -47,12 +47,12 @@ class MemberProcess(ServerProcess):
 
     @property
     def member_id(self) -> str:
-        """The id as the member said it, in hexadecimal."""
+        """The member id from the log, in hexadecimal."""
         return str(self.ready["member_id"])
 
 
 class Cluster:
-    """Members by name; a context manager that kills those that run."""
+    """Members by name; a context manager that kills them on exit."""
 
     def __init__(
         self,
@@ -61,7 +61,7 @@ class Cluster:
         flags: Sequence[str] = (),
         hosts: Callable[[], str] = free_host,
     ) -> None:
-        """``hosts`` gives the address of each member, also of one that joins later."""
+        """``hosts`` allocates each member's address, including later additions."""
         self.path = path
         self.hosts = hosts
         self.flags = tuple(flags)
@@ -83,7 +83,7 @@ class Cluster:
         return ",".join(f"{m.name}={m.peer_url}" for m in self.members.values())
 
     def command(self, member: MemberProcess, *flags: str) -> list[str]:
-        """How a member is started; ``flags`` come last and win."""
+        """Return a member's command line; ``flags`` override the defaults."""
         return [
             *member.prefix,
             str(Path(sys.executable).with_name("revstore")),
@@ -103,14 +103,14 @@ class Cluster:
         ]
 
     def start(self) -> None:
-        """Start all and wait until each serves clients."""
+        """Start all members and wait until they are ready."""
         for member in self.members.values():
             member.spawn()
         for member in self.members.values():
             self.await_ready(member)
 
     def await_ready(self, member: MemberProcess) -> None:
-        """Wait until a spawned member serves. Raises: as ``wait_for_log``."""
+        """Wait until a spawned member serves. Raises: see ``wait_for_log``."""
         member.ready = member.wait_for_log(ready_line, READY_S)
         member.url = member.client_url
 
@@ -130,17 +130,17 @@ class Cluster:
     def promote(
         self, learner: MemberProcess, through: MemberProcess | None = None
     ) -> None:
-        """Make a learner that is in sync a voter; ask ``through``, or the leader.
+        """Promote a caught-up learner via ``through`` (default: the leader).
 
         Raises:
-            AssertionError: the promotion was refused.
+            AssertionError: the promotion was rejected.
         """
 
         def promoted() -> bool:
-            asked = through or self.leader()
-            listed = self.ctl("member", "list", on=asked)
+            endpoint = through or self.leader()
+            listed = self.ctl("member", "list", on=endpoint)
             if "true" in listed:
-                self.ctl("member", "promote", learner.member_id, on=asked)
+                self.ctl("member", "promote", learner.member_id, on=endpoint)
             return "true" not in listed
 
         wait_for(promoted, "the promotion")
@@ -151,10 +151,10 @@ class Cluster:
         on: Sequence[MemberProcess] | MemberProcess | None = None,
         fails: bool = False,
     ) -> str:
-        """What etcdctl says, with the endpoints of ``on`` or of all members.
+        """Run etcdctl against ``on`` (default: all members) and return its output.
 
         Raises:
-            AssertionError: it failed, or with ``fails`` it did not.
+            AssertionError: it failed, or succeeded although ``fails`` is set.
         """
         assert ETCDCTL is not None, NO_ETCDCTL
         chosen = list(self.members.values()) if on is None else on
@@ -162,17 +162,17 @@ class Cluster:
             chosen = [chosen]
         endpoints = ",".join(member.client_url for member in chosen)
         command = [ETCDCTL, f"--endpoints={endpoints}", "--command-timeout=15s", *words]
-        done = subprocess.run(
+        result = subprocess.run(
             command, env=ENV, capture_output=True, text=True, timeout=60, check=False
         )
-        text = done.stdout + done.stderr
-        assert (done.returncode != 0) == fails, f"{words}: {text}"
-        return text if fails else done.stdout
+        text = result.stdout + result.stderr
+        assert (result.returncode != 0) == fails, f"{words}: {text}"
+        return text if fails else result.stdout
 
     def leader(self) -> MemberProcess:
-        """The member that leads, once one does."""
+        """Wait for a leader and return it."""
 
-        def look() -> MemberProcess | None:
+        def find_leader() -> MemberProcess | None:
             running = [m for m in self.members.values() if m.returncode is None]
             for member in running:
                 status = self.ctl("endpoint", "status", on=member)
@@ -180,10 +180,10 @@ class Cluster:
                     return member
             return None
 
-        return wait_for(look, "a leader")
+        return wait_for(find_leader, "a leader")
 
     def followers(self) -> list[MemberProcess]:
-        """The running members that do not lead."""
+        """Return the running followers."""
         leader = self.leader()
         running = [m for m in self.members.values() if m.returncode is None]
         return [member for member in running if member is not leader]

@@ -1,4 +1,4 @@
-"""A real etcd of one member as a real process."""
+"""Run a real single-member etcd."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ READY = "serving client traffic "
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports of 127.0.0.1 that are free now, all different."""
+    """Return distinct ports that are currently free on 127.0.0.1."""
     probes = [socket.socket() for _ in range(count)]
     try:
         for probe in probes:
@@ -28,7 +28,7 @@ def free_ports(count: int) -> list[int]:
 
 
 def tool(name: str) -> str | None:
-    """A program of etcd 3.7: etcd, etcdctl, etcdutl or benchmark; None if not built."""
+    """Return the path of etcd 3.7's etcd, etcdctl, etcdutl or benchmark, if built."""
     path = TOOLS / name
     return str(path) if path.exists() else None
 
@@ -44,12 +44,12 @@ class EtcdProcess(LoggingProcess):
         return self.url.partition("://")[2]
 
     def start(self, timeout_s: float = READY_S) -> None:
-        """Start and wait until clients are served. Raises: as ``wait_for_log``."""
+        """Start and wait until clients are served. Raises: see ``wait_for_log``."""
         self.spawn()
         self.wait_for_log(lambda text: True if READY in text else None, timeout_s)
 
     def restart(self, *, kill: bool = False) -> None:
-        """End (SIGTERM, or SIGKILL) and start again at the same address."""
+        """Restart at the same address, after SIGTERM or SIGKILL."""
         if kill:
             self.kill()
         else:
@@ -65,12 +65,12 @@ def start_etcd(
     ``binary`` is ``ETCD`` (Debian's) or ``tool("etcd")`` (3.7).
 
     Raises:
-        RuntimeError: it ended instead of serving.
-        TimeoutError: it did not serve in time.
+        RuntimeError: it exited during startup.
+        TimeoutError: it was not ready in time.
     """
     assert binary is not None, NO_ETCD
     client, peer = (f"http://127.0.0.1:{port}" for port in free_ports(2))
-    given: dict[str, object] = {
+    options: dict[str, object] = {
         "data_dir": data_dir,
         "name": "m",
         "listen_client_urls": client,
@@ -82,7 +82,7 @@ def start_etcd(
         **flags,
     }
     command = [binary]
-    command += [f"--{name.replace('_', '-')}={v}" for name, v in given.items()]
+    command += [f"--{name.replace('_', '-')}={v}" for name, v in options.items()]
     etcd = EtcdProcess(command, data_dir.with_name(f"{data_dir.name}.log"), None)
     etcd.url = client
     try:

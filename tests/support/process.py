@@ -1,4 +1,4 @@
-"""A child process that writes a log, and waiting for what it says there."""
+"""Run a child process and wait for output in its log."""
 
 from __future__ import annotations
 
@@ -14,30 +14,26 @@ READY_S = 60.0
 STOP_S = 30.0
 POLL_S = 0.005
 
-Found = TypeVar("Found")
+Result = TypeVar("Result")
 
 
 def wait_for(
-    condition: Callable[[], Found | None], what: str, timeout_s: float = READY_S
-) -> Found:
-    """The first true answer of ``condition``.
-
-    Raises:
-        TimeoutError: there was none in time.
-    """
+    condition: Callable[[], Result | None], what: str, timeout_s: float = READY_S
+) -> Result:
+    """Poll until ``condition`` is truthy and return its value. Raises: TimeoutError."""
     pause = threading.Event()
     deadline = time.monotonic() + timeout_s
     while True:
-        found = condition()
-        if found:
-            return found
+        result = condition()
+        if result:
+            return result
         if time.monotonic() > deadline:
-            raise TimeoutError(f"{what}: not within {timeout_s} s")
+            raise TimeoutError(f"{what}: timed out after {timeout_s} s")
         pause.wait(POLL_S)
 
 
 class LoggingProcess:
-    """One run after the other of a command, all writing to one log file.
+    """A restartable command whose runs all append to one log file.
 
     A context manager: the process is killed at the end if it still runs.
     """
@@ -49,7 +45,7 @@ class LoggingProcess:
         self.log_path = log_path
         self._env = None if env is None else dict(env)
         self._process: subprocess.Popen[bytes] | None = None
-        self._run_begins = 0
+        self._run_offset = 0
 
     def __enter__(self) -> Self:
         return self
@@ -58,10 +54,10 @@ class LoggingProcess:
         self.kill()
 
     def spawn(self) -> None:
-        """Start the command; its log goes behind that of the runs before."""
+        """Start the command, appending to the log."""
         self.log_path.parent.mkdir(parents=True, exist_ok=True)
         with self.log_path.open("ab") as log:
-            self._run_begins = log.tell()
+            self._run_offset = log.tell()
             self._process = subprocess.Popen(
                 self.command, stdout=log, stderr=log, env=self._env
             )
@@ -74,55 +70,55 @@ class LoggingProcess:
 
     @property
     def returncode(self) -> int | None:
-        """The exit status of the last run; None while it goes on."""
+        """The last run's exit status, or None while it is running."""
         return None if self._process is None else self._process.poll()
 
     @property
     def log_text(self) -> str:
-        """What all runs logged."""
+        """The log output of all runs."""
         return self.log_path.read_text(errors="replace")
 
     @property
     def run_log_text(self) -> str:
-        """What the current or last run logged."""
+        """The log output of the current or last run."""
         with self.log_path.open("rb") as log:
-            log.seek(self._run_begins)
+            log.seek(self._run_offset)
             return log.read().decode(errors="replace")
 
     def wait_for_log(
-        self, find: Callable[[str], Found | None], timeout_s: float = READY_S
-    ) -> Found:
-        """What ``find`` makes of the run's log, once it finds something.
+        self, find: Callable[[str], Result | None], timeout_s: float = READY_S
+    ) -> Result:
+        """Wait until ``find`` matches this run's log, and return its result.
 
         Raises:
-            RuntimeError: the process ended first.
-            TimeoutError: it said nothing of the kind in time.
+            RuntimeError: the process exited first.
+            TimeoutError: there was no match in time.
         """
 
-        def look() -> Found | None:
-            ended = self.returncode is not None
-            found = find(self.run_log_text)
-            if found is None and ended:
+        def poll() -> Result | None:
+            exited = self.returncode is not None
+            result = find(self.run_log_text)
+            if result is None and exited:
                 raise RuntimeError(
                     f"{self.command[:2]} ended with status {self.returncode}:\n"
                     f"{self.run_log_text[-4000:]}"
                 )
-            return found
+            return result
 
         try:
-            return wait_for(look, f"{self.command[:2]} ready", timeout_s)
+            return wait_for(poll, f"{self.command[:2]} ready", timeout_s)
         except TimeoutError as exc:
             raise TimeoutError(f"{exc}:\n{self.run_log_text[-4000:]}") from exc
 
     def stop(self, timeout_s: float = STOP_S) -> int:
-        """SIGTERM, and the exit status. Raises: TimeoutExpired if it does not end."""
-        return self._end(signal.SIGTERM, timeout_s)
+        """Send SIGTERM and return the exit status. Raises: TimeoutExpired."""
+        return self._terminate(signal.SIGTERM, timeout_s)
 
     def kill(self) -> int:
-        """SIGKILL, and the exit status; nothing if no run goes on."""
-        return self._end(signal.SIGKILL, STOP_S)
+        """Send SIGKILL if the process is running, and return the exit status."""
+        return self._terminate(signal.SIGKILL, STOP_S)
 
-    def _end(self, number: signal.Signals, timeout_s: float) -> int:
+    def _terminate(self, number: signal.Signals, timeout_s: float) -> int:
         if self._process is None:
             return 0
         if self._process.poll() is None:

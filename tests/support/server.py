@@ -17,7 +17,7 @@ SEGMENT_BYTES = 4 * 1024**2
 
 
 class ServerProcess(LoggingProcess):
-    """A member of one behind its own port; see ``start_server``."""
+    """A single-member server on its own port; see ``start_server``."""
 
     url: str = ""
     """Where the current run listens, like ``http://127.0.0.1:45678``."""
@@ -30,16 +30,16 @@ class ServerProcess(LoggingProcess):
         return self.url.partition("://")[2]
 
     def start(self, timeout_s: float = READY_S) -> None:
-        """Start and wait until clients are served. Raises: as ``wait_for_log``."""
+        """Start and wait until clients are served. Raises: see ``wait_for_log``."""
         self.spawn()
         self.ready = self.wait_for_log(ready_line, timeout_s)
         self.url = str(self.ready["addresses"][0])
 
     def restart(self, *, kill: bool = False) -> None:
-        """End (SIGTERM, or SIGKILL) and start again; the port may be another.
+        """Restart after SIGTERM or SIGKILL; the port may change.
 
         Raises:
-            AssertionError: the end by SIGTERM was not clean.
+            AssertionError: the server did not exit cleanly on SIGTERM.
         """
         status = self.kill() if kill else self.stop()
         assert kill or status == 0, self.run_log_text[-4000:]
@@ -47,7 +47,7 @@ class ServerProcess(LoggingProcess):
 
 
 def ready_line(text: str) -> Mapping[str, Any] | None:
-    """The fields of the line that says that clients are served, None before it."""
+    """Return the fields of the "ready" log line, or None if not logged yet."""
     complete = text.rpartition("\n")[0].splitlines()
     for line in complete:
         if READY in line:
@@ -66,17 +66,17 @@ def start_server(
     prefix: Sequence[str] = (),
     **flags: object,
 ) -> ServerProcess:
-    """A served member on any free port of 127.0.0.1; use it with ``with``.
+    """Start a server on a free port of 127.0.0.1; use it as a context manager.
 
     ``flags`` are those of ``revstore serve`` with ``_`` for ``-``; ``settings`` are
-    values of ``--set``; ``env`` comes on top of this process's environment; ``prefix``
+    values of ``--set``; ``env`` is added to this process's environment; ``prefix``
     is a command that runs the server, such as ``nice``.
 
     Raises:
-        RuntimeError: the server ended instead of serving.
-        TimeoutError: it did not serve in time.
+        RuntimeError: the server exited during startup.
+        TimeoutError: it was not ready in time.
     """
-    given: dict[str, object] = {
+    options: dict[str, object] = {
         "data_dir": data_dir,
         "backend": backend,
         "listen_client_urls": ANY_PORT,
@@ -85,8 +85,8 @@ def start_server(
         **flags,
     }
     command = [*prefix, str(Path(sys.executable).with_name("revstore")), "serve"]
-    command += [f"--{name.replace('_', '-')}={_text(v)}" for name, v in given.items()]
-    if "wal" not in given:
+    command += [f"--{name.replace('_', '-')}={_text(v)}" for name, v in options.items()]
+    if "wal" not in options:
         command.append(f"--set=segment.segment_bytes={SEGMENT_BYTES}")
     command += [f"--set={setting}" for setting in settings]
     log = log_path or data_dir.with_name(f"{data_dir.name}.log")

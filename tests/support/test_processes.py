@@ -1,4 +1,4 @@
-"""The process helpers themselves."""
+"""Tests for the process helpers."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ from tests.support.server import start_server
 
 
 def put(address: str, key: bytes) -> int:
-    """Put a key over a real connection; the revision."""
+    """Put a key over gRPC and return the revision."""
     with grpc.insecure_channel(address) as channel:
         call: Any = channel.unary_unary("/etcdserverpb.KV/Put")
         request = rpc_pb2.PutRequest(key=key)
-        answer = call(request.SerializeToString(), timeout=20, wait_for_ready=True)
-    return rpc_pb2.PutResponse.FromString(answer).header.revision
+        response = call(request.SerializeToString(), timeout=20, wait_for_ready=True)
+    return rpc_pb2.PutResponse.FromString(response).header.revision
 
 
 @pytest.mark.slow
 def test_a_server_starts_restarts_and_stops(tmp_path: Path) -> None:
-    """A started server serves at its address; what it holds outlives both ends."""
+    """A server is reachable at its address, and its data survives a stop and a kill."""
     with start_server("lmdb", tmp_path / "data") as server:
         assert put(server.address, b"a") == 2
         server.restart()
@@ -35,8 +35,8 @@ def test_a_server_starts_restarts_and_stops(tmp_path: Path) -> None:
         assert server.log_text.count("ready to serve") == 3
 
 
-def test_a_server_that_cannot_start_says_why(tmp_path: Path) -> None:
-    """A server that ends at its start fails the call with its log."""
+def test_startup_failure_includes_the_log(tmp_path: Path) -> None:
+    """If the server exits during startup, the error contains its log."""
     with pytest.raises(RuntimeError, match="no-such-backend"):
         start_server("no-such-backend", tmp_path / "data")
 

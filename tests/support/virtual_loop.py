@@ -7,22 +7,22 @@ import selectors
 
 
 class _VirtualSelector(selectors.SelectSelector):
-    """Instead of waiting it moves the clock."""
+    """Advances the clock instead of waiting."""
 
     now = 0.0
 
     def select(
         self, timeout: float | None = None
     ) -> list[tuple[selectors.SelectorKey, int]]:
-        found = super().select(0)
-        if not found:
-            assert timeout is not None, "everything waits and nothing will happen"
+        ready = super().select(0)
+        if not ready:
+            assert timeout is not None, "deadlock: no ready task and no timer"
             self.now += max(timeout, 0.0)
-        return found
+        return ready
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
-    """An event loop whose time passes at once when nothing is to be done."""
+    """An event loop that skips ahead to the next timer when idle."""
 
     def __init__(self) -> None:
         self.virtual = _VirtualSelector()

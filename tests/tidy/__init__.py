@@ -1,1 +1,1 @@
-"""The style, kept by the machine."""
+"""Automated style checks."""

@@ -1,4 +1,4 @@
-"""The files of the repository, as the tidy tests see them."""
+"""File listings for the tidy tests."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ ROOTS = ("core", "plugins", "backends", "transports", "conformance")
 
 @cache
 def tracked() -> tuple[Path, ...]:
-    """Files that git knows, or the ones on disk where there is no git."""
+    """Return the files known to git, or those on disk if git is unavailable."""
     command = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
     try:
         listed = subprocess.run(
             command, cwd=REPOSITORY, capture_output=True, check=True, text=True
         ).stdout
     except (OSError, subprocess.CalledProcessError):
-        found = (path for root in (*ROOTS, "tests", "docs") for path in _walk(root))
-        return tuple(sorted(found))
+        paths = (path for root in (*ROOTS, "tests", "docs") for path in _walk(root))
+        return tuple(sorted(paths))
     names = sorted(name for name in listed.split("\0") if name)
     return tuple(path for name in names if (path := REPOSITORY / name).is_file())
 
@@ -47,7 +47,7 @@ def python_files() -> tuple[Path, ...]:
 
 @cache
 def source_files() -> tuple[Path, ...]:
-    """Hand-written Python files of the packages, tests left out."""
+    """Hand-written Python files in the packages, excluding tests."""
     return tuple(path for path in python_files() if relative(path).startswith(ROOTS))
 
 

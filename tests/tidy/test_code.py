@@ -1,9 +1,10 @@
-"""The style of the code, kept by the machine."""
+"""Automated code style checks."""
 
 from __future__ import annotations
 
 import ast
 import re
+from collections.abc import Iterable
 from pathlib import Path
 
 from tests.tidy.files import python_files, relative, source_files, tree
@@ -17,8 +18,18 @@ def _functions(path: Path) -> list[ast.FunctionDef | ast.AsyncFunctionDef]:
     return [node for node in ast.walk(tree(path)) if isinstance(node, kinds)]
 
 
+def _grep(pattern: str, paths: Iterable[Path]) -> list[str]:
+    regex = re.compile(pattern)
+    return [
+        f"{relative(path)}:{number}"
+        for path in paths
+        for number, line in enumerate(path.read_text().splitlines(), 1)
+        if regex.search(line)
+    ]
+
+
 def test_modules_are_short() -> None:
-    """No module is longer than the limit; split it by idea."""
+    """No module exceeds the line limit."""
     long = [
         f"{relative(path)}: {lines} lines"
         for path in python_files()
@@ -28,7 +39,7 @@ def test_modules_are_short() -> None:
 
 
 def test_functions_are_short() -> None:
-    """No function is longer than the limit; give its parts names."""
+    """No function exceeds the line limit."""
     long = [
         f"{relative(path)}:{node.lineno} {node.name}"
         for path in source_files()
@@ -39,7 +50,7 @@ def test_functions_are_short() -> None:
 
 
 def test_source_is_ascii() -> None:
-    """Source files are ASCII, but for the diagrams of the error tree."""
+    """Source files are ASCII, except for the error hierarchy diagram."""
     allowed = {"core/revstore/errors.py"}
     bad = [
         relative(path)
@@ -49,41 +60,36 @@ def test_source_is_ascii() -> None:
     assert not bad, bad
 
 
-def test_modules_say_what_they_are() -> None:
+def test_modules_have_docstrings() -> None:
     """Every module opens with a docstring."""
-    silent = [
+    undocumented = [
         relative(path) for path in python_files() if not ast.get_docstring(tree(path))
     ]
-    assert not silent, silent
+    assert not undocumented, undocumented
 
 
-def test_tests_state_their_fact() -> None:
-    """Every test has a docstring that states the fact it holds."""
-    silent = [
+def test_tests_have_docstrings() -> None:
+    """Every test has a docstring that states what it verifies."""
+    undocumented = [
         f"{relative(path)}:{node.lineno} {node.name}"
         for path in python_files()
         if relative(path).startswith("tests/")
         for node in _functions(path)
         if node.name.startswith("test_") and not ast.get_docstring(node)
     ]
-    assert not silent, silent
+    assert not undocumented, undocumented
 
 
-def test_nothing_is_left_for_later() -> None:
+def test_no_unfinished_code() -> None:
     """No TODO, FIXME, breakpoint or NotImplementedError is left in the source."""
-    words = re.compile(r"\b(TODO|FIXME|XXX|breakpoint\(|NotImplementedError)\b")
-    found = [
-        f"{relative(path)}:{number}"
-        for path in source_files()
-        for number, line in enumerate(path.read_text().splitlines(), 1)
-        if words.search(line)
-    ]
-    assert not found, found
+    markers = r"\b(TODO|FIXME|XXX|breakpoint\(|NotImplementedError)\b"
+    offenders = _grep(markers, source_files())
+    assert not offenders, offenders
 
 
 def test_tests_do_not_sleep() -> None:
     """Tests wait for conditions, never for time to pass."""
-    found = [
+    offenders = [
         f"{relative(path)}:{node.lineno}"
         for path in python_files()
         if relative(path).startswith("tests/")
@@ -94,38 +100,26 @@ def test_tests_do_not_sleep() -> None:
         and isinstance(node.func.value, ast.Name)
         and node.func.value.id == "time"
     ]
-    assert not found, found
+    assert not offenders, offenders
 
 
-def test_one_module_asks_what_the_system_can_do() -> None:
-    """macOS and Windows lack some calls; ``revstore.common.platform`` has what to do then."""
-    lacking = re.compile(r"\b(fcntl|posix_fallocate)\b|\bos\.f(data)?sync\b")
-    found = [
-        f"{relative(path)}:{number}"
-        for path in source_files()
-        if relative(path).partition("/")[0] != "conformance"
-        and relative(path) != "core/revstore/common/platform.py"
-        for number, line in enumerate(path.read_text().splitlines(), 1)
-        if lacking.search(line)
-    ]
-    assert not found, found
+def test_platform_specific_calls_are_in_one_module() -> None:
+    """Only ``revstore.common.platform`` uses calls that macOS or Windows lack."""
+    exempt = ("conformance/", "core/revstore/common/platform.py")
+    paths = [path for path in source_files() if not relative(path).startswith(exempt)]
+    offenders = _grep(r"\b(fcntl|posix_fallocate)\b|\bos\.f(data)?sync\b", paths)
+    assert not offenders, offenders
 
 
 def test_type_ignores_give_their_reason() -> None:
-    """``type: ignore`` names the error and gives the reason behind it."""
-    pattern = re.compile(r"# type: ignore(?!\[[\w, -]+\]\s+#\s+\S)")
-    found = [
-        f"{relative(path)}:{number}"
-        for path in source_files()
-        for number, line in enumerate(path.read_text().splitlines(), 1)
-        if pattern.search(line)
-    ]
-    assert not found, found
+    """Every ``type: ignore`` has an error code followed by a reason."""
+    offenders = _grep(r"# type: ignore(?!\[[\w, -]+\]\s+#\s+\S)", source_files())
+    assert not offenders, offenders
 
 
-def test_interfaces_name_what_they_raise() -> None:
-    """Each method of a contract says in its docstring what it raises."""
-    silent = []
+def test_interfaces_document_their_exceptions() -> None:
+    """Every abstract interface method has a "Raises:" section."""
+    undocumented = []
     for path in source_files():
         if "revstore/interfaces/" not in relative(path):
             continue
@@ -135,9 +129,11 @@ def test_interfaces_name_what_they_raise() -> None:
             for item in node.body:
                 if not isinstance(item, ast.FunctionDef) or item.name.startswith("_"):
                     continue
-                decorators = {ast.unparse(each) for each in item.decorator_list}
+                decorators = {
+                    ast.unparse(decorator) for decorator in item.decorator_list
+                }
                 if "abstractmethod" not in decorators:
                     continue
                 if "Raises:" not in (ast.get_docstring(item) or ""):
-                    silent.append(f"{relative(path)}:{item.lineno} {item.name}")
-    assert not silent, silent
+                    undocumented.append(f"{relative(path)}:{item.lineno} {item.name}")
+    assert not undocumented, undocumented

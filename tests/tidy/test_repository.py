@@ -1,4 +1,4 @@
-"""The shape of the repository, kept by the machine."""
+"""Automated checks of the repository layout."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ def _project() -> dict[str, Any]:
 
 
 def test_every_package_is_listed_everywhere() -> None:
-    """A package is in the wheel, its check, and the import contracts alike."""
-    found = sorted(relative(package) for package in packages())
+    """Every package is in the wheel, the wheel check and the import contracts."""
+    paths = sorted(relative(package) for package in packages())
     names = sorted(package.name for package in packages())
     tool = _project()["tool"]
-    assert sorted(tool["hatch"]["build"]["targets"]["wheel"]["packages"]) == found
+    assert sorted(tool["hatch"]["build"]["targets"]["wheel"]["packages"]) == paths
     assert sorted(tool["check-wheel-contents"]["toplevel"]) == names
     assert sorted(tool["importlinter"]["root_packages"]) == names
     layers = " ".join(tool["importlinter"]["contracts"][0]["layers"])
@@ -27,27 +27,27 @@ def test_every_package_is_listed_everywhere() -> None:
 
 
 def test_every_plugin_has_an_entry_point() -> None:
-    """A package with a plugin module is announced, and nothing else is."""
+    """Entry points and plugin modules match exactly."""
     modules = {
         f"{package.name}.plugin"
         for package in packages()
         if (package / "plugin.py").exists()
     }
     groups = _project()["project"]["entry-points"].values()
-    announced = {module for group in groups for module in group.values()}
-    assert announced == modules
+    registered = {module for group in groups for module in group.values()}
+    assert registered == modules
 
 
 def test_every_package_is_typed() -> None:
-    """Each package carries the marker that makes its types count."""
+    """Every package has a py.typed marker."""
     missing = [
         package.name for package in packages() if not (package / "py.typed").exists()
     ]
     assert not missing
 
 
-def test_top_level_is_what_was_agreed() -> None:
-    """No folder appears at the top level beside the agreed ones."""
+def test_no_unexpected_top_level_folders() -> None:
+    """The top level contains only the known folders."""
     folders = {
         relative(path).split("/")[0] for path in tracked() if "/" in relative(path)
     }
@@ -55,34 +55,34 @@ def test_top_level_is_what_was_agreed() -> None:
 
 
 def test_no_lock_file_and_no_registry() -> None:
-    """No lock file is tracked and no requirement names where it comes from."""
+    """No lock file is tracked, and no requirements file names a package index."""
     locks = re.compile(
         r"(^|/)(uv\.lock|pylock[^/]*\.toml|poetry\.lock|package-lock\.json)$"
     )
     assert not [path for path in map(relative, tracked()) if locks.search(path)]
     options = re.compile(r"^\s*(--index-url|--extra-index-url|--find-links|-i )", re.M)
-    named = [
+    offenders = [
         relative(path)
         for path in tracked()
         if path.suffix in {".txt", ".toml", ".cfg"} and options.search(path.read_text())
     ]
-    assert not named
+    assert not offenders
 
 
-def test_no_path_of_a_machine() -> None:
-    """No tracked text names the folder the repository happens to lie in."""
-    place = f"{REPOSITORY}/"
-    found = [
+def test_no_absolute_checkout_paths() -> None:
+    """No tracked file contains the path of this checkout."""
+    checkout = f"{REPOSITORY}/"
+    offenders = [
         relative(path)
         for path in tracked()
         if path.suffix in {".py", ".md", ".toml", ".txt", ".proto", ""}
-        and place in path.read_text(errors="ignore")
+        and checkout in path.read_text(errors="ignore")
     ]
-    assert not found, found
+    assert not offenders, offenders
 
 
 def test_pages_have_one_title_and_live_links() -> None:
-    """Each Markdown page has one H1, and its relative links lead somewhere."""
+    """Each Markdown page has one H1 and no broken relative links."""
     problems = []
     for page in tracked():
         if page.suffix != ".md":
@@ -100,21 +100,23 @@ def test_pages_have_one_title_and_live_links() -> None:
 
 
 def test_synchronous_forms_are_up_to_date() -> None:
-    """Each is what ``make fix`` makes of its asyncio form."""
-    old = [
+    """Generated sync modules match what ``make fix`` produces from the asyncio code."""
+    stale = [
         relative(make_sync.target_of(source))
         for source in make_sync.sources()
         if make_sync.target_of(source).read_text() != make_sync.make_sync(source)
     ]
-    assert not old, old
+    assert not stale, stale
 
 
 def test_readme_commands_exist() -> None:
-    """Every ``make`` verb that the README names is one of the Makefile."""
-    verbs = set(re.findall(r"^([a-z]+):", (REPOSITORY / "Makefile").read_text(), re.M))
+    """Every ``make`` target mentioned in the README exists."""
+    targets = set(
+        re.findall(r"^([a-z]+):", (REPOSITORY / "Makefile").read_text(), re.M)
+    )
     readme = (REPOSITORY / "README.md").read_text()
     named = set(re.findall(r"`?make ([a-z]+)", readme))
-    assert named <= verbs, named - verbs
+    assert named <= targets, named - targets
 
 
 def test_paths_in_the_documentation_exist() -> None:
