@@ -1,1 +1,1 @@
-"""Tests of the HTTP/2 machine."""
+"""Tests for the sans-I/O HTTP/2 implementation."""

@@ -1,4 +1,4 @@
-"""A connection under test."""
+"""Shared HTTP/2 fixtures."""
 
 from __future__ import annotations
 
@@ -9,5 +9,5 @@ from tests.http2.wire import ServerWire
 
 @pytest.fixture
 def wire() -> ServerWire:
-    """A server's machine that has exchanged settings with its client."""
+    """Return a server connection that has completed the SETTINGS exchange."""
     return ServerWire()

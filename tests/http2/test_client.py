@@ -1,4 +1,4 @@
-"""The client's machine, with a server by hand."""
+"""The client connection, against a scripted server."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ from revstore_http2.events import (
 )
 from tests.http2.wire import (
     END,
-    SINGLE,
     STREAM,
+    UNARY,
     ClientWire,
     Pair,
     data,
@@ -38,24 +38,24 @@ OK = [("grpc-status", "0")]
 
 @pytest.fixture
 def wire() -> ClientWire:
-    """A client's machine that has exchanged settings with its server."""
+    """Return a client connection that has completed the SETTINGS exchange."""
     return ClientWire()
 
 
-def _answer(wire: ClientWire, number: int, *bodies: bytes) -> bytes:
-    content = b"".join(data(number, message(body)) for body in bodies)
-    return wire.head(number, HEAD) + content + wire.head(number, OK, 5)
+def _response(wire: ClientWire, stream_id: int, *bodies: bytes) -> bytes:
+    content = b"".join(data(stream_id, message(body)) for body in bodies)
+    return wire.head(stream_id, HEAD) + content + wire.head(stream_id, OK, 5)
 
 
 def _end(events: list[Event]) -> CallEnded:
-    (found,) = [event for event in events if isinstance(event, CallEnded)]
-    return found
+    (end,) = [event for event in events if isinstance(event, CallEnded)]
+    return end
 
 
-def test_a_call_as_it_is_sent(wire: ClientWire) -> None:
-    """A call with one message is a head and DATA that ends the stream."""
-    number = wire.connection.call(
-        SINGLE, b"hi", timeout_s=2.5, pairs=[("token", "t"), ("x-bin", b"\xff")]
+def test_request_frames(wire: ClientWire) -> None:
+    """A unary call is sent as HEADERS, then DATA with END_STREAM."""
+    stream_id = wire.connection.call(
+        UNARY, b"hi", timeout_s=2.5, pairs=[("token", "t"), ("x-bin", b"\xff")]
     )
     head, content = wire.frames()
     fields = dict(wire.decode(head.payload))
@@ -63,7 +63,7 @@ def test_a_call_as_it_is_sent(wire: ClientWire) -> None:
     assert fields == {
         ":method": "POST",
         ":scheme": "http",
-        ":path": SINGLE,
+        ":path": UNARY,
         ":authority": "h:1",
         "te": "trailers",
         "content-type": "application/grpc",
@@ -72,15 +72,15 @@ def test_a_call_as_it_is_sent(wire: ClientWire) -> None:
         "x-bin": "/w",
         "grpc-timeout": "2500000u",
     }
-    assert (content.stream_id, content.flags) == (number, END)
+    assert (content.stream_id, content.flags) == (stream_id, END)
     assert content.payload == message(b"hi")
 
 
-def test_a_call_as_it_is_answered(wire: ClientWire) -> None:
-    """A good answer is its start, its message, and an end with status 0."""
+def test_response_events(wire: ClientWire) -> None:
+    """A successful response produces a start, a message and an end with status 0."""
     for body in (b"one", b"two", b""):
-        number = wire.connection.call(SINGLE, b"x")
-        events = wire.feed(_answer(wire, number, body))
+        stream_id = wire.connection.call(UNARY, b"x")
+        events = wire.feed(_response(wire, stream_id, body))
         assert [type(event) for event in events] == [
             ResponseStarted,
             MessageReceived,
@@ -90,29 +90,29 @@ def test_a_call_as_it_is_answered(wire: ClientWire) -> None:
     assert wire.connection.open_streams == 0
 
 
-def test_a_stream_both_ways(wire: ClientWire) -> None:
-    """Messages go while answers come; the half-close is the end of this side alone."""
-    number = wire.connection.call(STREAM)
-    assert wire.connection.send(number, b"a") == 0
-    wire.feed(wire.head(number, HEAD), data(number, message(b"r")))
-    wire.connection.half_close(number)
-    assert wire.connection.send(number, b"late") == -1
+def test_bidi_stream(wire: ClientWire) -> None:
+    """Messages flow both ways, and a half-close ends only the client's side."""
+    stream_id = wire.connection.call(STREAM)
+    assert wire.connection.send(stream_id, b"a") == 0
+    wire.feed(wire.head(stream_id, HEAD), data(stream_id, message(b"r")))
+    wire.connection.half_close(stream_id)
+    assert wire.connection.send(stream_id, b"late") == -1
     frames = wire.frames()
-    assert [found.flags & END for found in frames] == [0, 0, END]
-    events = wire.feed(data(number, message(b"s")), wire.head(number, OK, 5))
+    assert [f.flags & END for f in frames] == [0, 0, END]
+    events = wire.feed(data(stream_id, message(b"s")), wire.head(stream_id, OK, 5))
     assert [type(event) for event in events] == [MessageReceived, CallEnded]
     assert wire.output() == b""
 
 
 def test_large_messages_wait_for_credit(wire: ClientWire) -> None:
-    """A message over the credit leaves in parts, the end behind its last."""
-    number = wire.connection.call(SINGLE, bytes(200_000))
-    sent = [found for found in wire.frames() if found.kind == 0]
-    assert sum(len(found.payload) for found in sent) == 65_535
-    wire.feed(window(0, 200_000), window(number, 200_000))
+    """A message larger than the window is split; the last frame has END_STREAM."""
+    stream_id = wire.connection.call(UNARY, bytes(200_000))
+    sent = [f for f in wire.frames() if f.kind == 0]
+    assert sum(len(f.payload) for f in sent) == 65_535
+    wire.feed(window(0, 200_000), window(stream_id, 200_000))
     sent += wire.frames()
-    assert b"".join(found.payload for found in sent) == message(bytes(200_000))
-    assert [found.flags for found in sent if found.flags] == [END]
+    assert b"".join(f.payload for f in sent) == message(bytes(200_000))
+    assert [f.flags for f in sent if f.flags] == [END]
 
 
 @pytest.mark.parametrize(
@@ -132,32 +132,32 @@ def test_large_messages_wait_for_credit(wire: ClientWire) -> None:
         ([(":status", "415"), ("grpc-status", "13"), ("grpc-message", "x")], 13, "x"),
     ],
 )
-def test_answers_without_messages(
+def test_trailers_only_responses(
     wire: ClientWire, fields: list[Pair], code: int, text: str | None
 ) -> None:
-    """A gRPC status counts before the HTTP status, which has its own meaning."""
-    number = wire.connection.call(SINGLE, b"x")
-    end = _end(wire.feed(wire.head(number, fields, 5)))
+    """grpc-status takes precedence; without it, the HTTP status is mapped."""
+    stream_id = wire.connection.call(UNARY, b"x")
+    end = _end(wire.feed(wire.head(stream_id, fields, 5)))
     assert end.code == code
     assert text is None or end.text == text
 
 
-def test_an_http_error_with_a_body(wire: ClientWire) -> None:
-    """The body of an answer that is not gRPC is not waited for."""
-    number = wire.connection.call(SINGLE, b"x")
-    end = _end(wire.feed(wire.head(number, [(":status", "502")])))
+def test_http_error_with_body(wire: ClientWire) -> None:
+    """The client does not wait for the body of a non-gRPC response."""
+    stream_id = wire.connection.call(UNARY, b"x")
+    end = _end(wire.feed(wire.head(stream_id, [(":status", "502")])))
     assert end.code == 14
-    assert wire.resets() == {number: ErrorCode.CANCEL}
-    assert wire.feed(data(number, b"<html>", END)) == []
+    assert wire.resets() == {stream_id: ErrorCode.CANCEL}
+    assert wire.feed(data(stream_id, b"<html>", END)) == []
 
 
 def test_details_and_metadata(wire: ClientWire) -> None:
-    """Details, metadata of the head and of the trailers arrive."""
-    number = wire.connection.call(SINGLE, b"x")
+    """Status details, initial metadata and trailing metadata are delivered."""
+    stream_id = wire.connection.call(UNARY, b"x")
     events = wire.feed(
-        wire.head(number, [*HEAD, ("a-bin", "AAE")]),
+        wire.head(stream_id, [*HEAD, ("a-bin", "AAE")]),
         wire.head(
-            number,
+            stream_id,
             [("grpc-status", "9"), ("grpc-status-details-bin", "AQI="), ("t", "u")],
             5,
         ),
@@ -180,69 +180,69 @@ def test_details_and_metadata(wire: ClientWire) -> None:
         (0xDEAD, 13, False),
     ],
 )
-def test_a_server_that_resets(code: int, status: int, unprocessed: bool) -> None:
-    """Each code of a reset has its status; a refused call may be made again."""
+def test_server_reset(code: int, status: int, unprocessed: bool) -> None:
+    """RST_STREAM codes map to gRPC statuses; REFUSED_STREAM is safe to retry."""
     wire = ClientWire()
-    number = wire.connection.call(SINGLE, b"x")
-    end = _end(wire.feed(rst(number, code)))
+    stream_id = wire.connection.call(UNARY, b"x")
+    end = _end(wire.feed(rst(stream_id, code)))
     assert (end.code, end.unprocessed) == (status, unprocessed)
 
 
-def test_a_server_that_goes_away(wire: ClientWire) -> None:
-    """Calls above the last stream end as unprocessed, the others go on; then it is over."""
-    first = wire.connection.call(SINGLE, b"x")
-    second = wire.connection.call(SINGLE, b"x")
-    gone = first.to_bytes(4, "big") + bytes(4) + b"maintenance"
-    events = wire.feed(frame(FrameType.GOAWAY, 0, 0, gone))
+def test_server_goaway(wire: ClientWire) -> None:
+    """GOAWAY fails later streams as unprocessed and lets earlier ones finish."""
+    first = wire.connection.call(UNARY, b"x")
+    second = wire.connection.call(UNARY, b"x")
+    payload = first.to_bytes(4, "big") + bytes(4) + b"maintenance"
+    events = wire.feed(frame(FrameType.GOAWAY, 0, 0, payload))
     assert isinstance(events[0], GoingAway)
     end = _end(events)
     assert (end.stream_id, end.code, end.unprocessed) == (second, 14, True)
     assert not wire.connection.can_call
     with pytest.raises(Unavailable):
-        wire.connection.call(SINGLE, b"x")
+        wire.connection.call(UNARY, b"x")
     assert not wire.connection.over
-    assert _end(wire.feed(_answer(wire, first, b"y"))).code == 0
+    assert _end(wire.feed(_response(wire, first, b"y"))).code == 0
     assert wire.connection.over
 
 
-def test_streams_at_once(wire: ClientWire) -> None:
-    """The server's bound is kept to, and the shell hears when there is room again."""
+def test_max_concurrent_streams(wire: ClientWire) -> None:
+    """The client obeys the server's limit and reports when a slot frees up."""
     wire.feed(settings((Setting.MAX_CONCURRENT_STREAMS, 2)))
-    numbers = [wire.connection.call(SINGLE, b"x") for _ in range(2)]
+    stream_ids = [wire.connection.call(UNARY, b"x") for _ in range(2)]
     assert not wire.connection.can_call
-    events = wire.feed(_answer(wire, numbers[0], b"y"))
+    events = wire.feed(_response(wire, stream_ids[0], b"y"))
     assert isinstance(events[-1], CallsAllowed)
     assert wire.connection.can_call
-    wire.connection.call(SINGLE, b"x")
+    wire.connection.call(UNARY, b"x")
     assert not wire.connection.can_call
     (event,) = wire.feed(settings((Setting.MAX_CONCURRENT_STREAMS, 3)))
     assert isinstance(event, CallsAllowed)
 
 
-def test_a_connection_that_breaks(wire: ClientWire) -> None:
+def test_connection_lost(wire: ClientWire) -> None:
     """Every open call ends with UNAVAILABLE, once."""
-    numbers = {wire.connection.call(STREAM) for _ in range(3)}
+    stream_ids = {wire.connection.call(STREAM) for _ in range(3)}
     events = wire.connection.lost("broken pipe")
-    assert {e.stream_id for e in events if isinstance(e, CallEnded)} == numbers
+    assert {e.stream_id for e in events if isinstance(e, CallEnded)} == stream_ids
     assert {e.code for e in events if isinstance(e, CallEnded)} == {14}
     assert wire.connection.lost() == []
     assert not wire.connection.can_call
 
 
-def test_a_server_that_does_not_speak_http2() -> None:
-    """Anything else than HTTP/2 ends the connection and its calls."""
-    wire = ClientWire(begun=False)
-    wire.connection.call(SINGLE, b"x")
+def test_non_http2_server() -> None:
+    """A response in another protocol fails the connection and its calls."""
+    wire = ClientWire(handshake=False)
+    wire.connection.call(UNARY, b"x")
     events = wire.feed(b"HTTP/1.1 400 Bad Request\r\n\r\n")
     assert [type(event) for event in events] == [CallEnded, ConnectionFailed]
 
 
-def test_a_call_that_the_shell_gives_up(wire: ClientWire) -> None:
-    """After reset nothing more is said of a call."""
-    number = wire.connection.call(SINGLE, b"x")
-    wire.connection.reset(number, ErrorCode.CANCEL)
-    assert wire.resets() == {number: ErrorCode.CANCEL}
-    assert wire.feed(_answer(wire, number, b"late")) == []
+def test_local_cancellation(wire: ClientWire) -> None:
+    """A call produces no events after the shell resets it."""
+    stream_id = wire.connection.call(UNARY, b"x")
+    wire.connection.reset(stream_id, ErrorCode.CANCEL)
+    assert wire.resets() == {stream_id: ErrorCode.CANCEL}
+    assert wire.feed(_response(wire, stream_id, b"late")) == []
 
 
 @pytest.mark.parametrize(
@@ -254,56 +254,56 @@ def test_a_call_that_the_shell_gives_up(wire: ClientWire) -> None:
     ],
     ids=["too long", "too long when unpacked", "cut off"],
 )
-def test_messages_that_are_wrong(content: bytes, code: int | None) -> None:
-    """Bounds and forms of messages hold for answers, too."""
+def test_invalid_messages(content: bytes, code: int | None) -> None:
+    """Size limits and framing checks also apply to responses."""
     wire = ClientWire(Limits(message_bytes_max=100))
-    number = wire.connection.call(SINGLE, b"x")
-    events = wire.feed(wire.head(number, HEAD), data(number, content))
+    stream_id = wire.connection.call(UNARY, b"x")
+    events = wire.feed(wire.head(stream_id, HEAD), data(stream_id, content))
     if code is None:
-        events = wire.feed(wire.head(number, OK, 5))
+        events = wire.feed(wire.head(stream_id, OK, 5))
     assert _end(events).code == (code or 13)
-    assert number in wire.resets()
+    assert stream_id in wire.resets()
 
 
-def test_compressed_answers(wire: ClientWire) -> None:
-    """Answers by gzip are taken."""
-    number = wire.connection.call(SINGLE, b"x")
+def test_compressed_responses(wire: ClientWire) -> None:
+    """gzip responses are decompressed."""
+    stream_id = wire.connection.call(UNARY, b"x")
     events = wire.feed(
-        wire.head(number, [*HEAD, ("grpc-encoding", "gzip")]),
-        data(number, message(gzip.compress(b"abc"), 1)),
+        wire.head(stream_id, [*HEAD, ("grpc-encoding", "gzip")]),
+        data(stream_id, message(gzip.compress(b"abc"), 1)),
     )
     assert isinstance(events[1], MessageReceived)
     assert events[1].message == b"abc"
 
 
-def test_an_answer_without_trailers(wire: ClientWire) -> None:
-    """DATA that ends the stream is no end of a call: INTERNAL."""
-    number = wire.connection.call(SINGLE, b"x")
-    sent = wire.head(number, HEAD) + data(number, message(b"x"), END)
+def test_response_without_trailers(wire: ClientWire) -> None:
+    """END_STREAM on a DATA frame fails the call with INTERNAL."""
+    stream_id = wire.connection.call(UNARY, b"x")
+    sent = wire.head(stream_id, HEAD) + data(stream_id, message(b"x"), END)
     assert _end(wire.feed(sent)).code == 13
 
 
 def test_informational_heads(wire: ClientWire) -> None:
-    """A head of 1xx comes before the answer's own (8.1)."""
-    number = wire.connection.call(SINGLE, b"x")
-    assert wire.feed(wire.head(number, [(":status", "103"), ("link", "x")])) == []
-    assert _end(wire.feed(_answer(wire, number, b"y"))).code == 0
+    """1xx headers before the final response are skipped (8.1)."""
+    stream_id = wire.connection.call(UNARY, b"x")
+    assert wire.feed(wire.head(stream_id, [(":status", "103"), ("link", "x")])) == []
+    assert _end(wire.feed(_response(wire, stream_id, b"y"))).code == 0
 
 
-def test_data_before_the_head(wire: ClientWire) -> None:
-    """DATA before any head is a fault of the stream (8.1)."""
-    number = wire.connection.call(SINGLE, b"x")
-    events = wire.must_reset(number, ErrorCode.PROTOCOL_ERROR, data(number, b"x"))
+def test_data_before_headers(wire: ClientWire) -> None:
+    """DATA before HEADERS is a stream error (8.1)."""
+    stream_id = wire.connection.call(UNARY, b"x")
+    events = wire.must_reset(stream_id, ErrorCode.PROTOCOL_ERROR, data(stream_id, b"x"))
     assert _end(events).code == 13
 
 
-def test_messages_on_hold_come_before_the_end(wire: ClientWire) -> None:
-    """What was held back is given before the call's end."""
-    number = wire.connection.call(STREAM)
-    wire.connection.hold(number)
-    sent = wire.head(number, HEAD) + data(number, message(b"a") + message(b"b"))
+def test_held_messages_precede_call_end(wire: ClientWire) -> None:
+    """Held messages are delivered before ``CallEnded``."""
+    stream_id = wire.connection.call(STREAM)
+    wire.connection.hold(stream_id)
+    sent = wire.head(stream_id, HEAD) + data(stream_id, message(b"a") + message(b"b"))
     assert [type(event) for event in wire.feed(sent)] == [ResponseStarted]
-    events = wire.feed(wire.head(number, OK, 5))
+    events = wire.feed(wire.head(stream_id, OK, 5))
     assert [type(event) for event in events] == [
         MessageReceived,
         MessageReceived,
@@ -323,123 +323,123 @@ def test_messages_on_hold_come_before_the_end(wire: ClientWire) -> None:
         ("", "x"),
     ],
 )
-def test_metadata_that_cannot_be_sent(pair: tuple[str, str | bytes]) -> None:
-    """What would break the protocol is refused before anything is sent."""
+def test_invalid_metadata(pair: tuple[str, str | bytes]) -> None:
+    """Invalid metadata is rejected before anything is sent."""
     wire = ClientWire()
     with pytest.raises(UsageError):
-        wire.connection.call(SINGLE, b"x", pairs=[pair])
+        wire.connection.call(UNARY, b"x", pairs=[pair])
     assert wire.output() == b""
 
 
-def test_a_server_with_a_smaller_table(wire: ClientWire) -> None:
+def test_server_shrinks_header_table(wire: ClientWire) -> None:
     """A smaller table is acknowledged in the next block (4.3.1)."""
     wire.feed(settings((Setting.HEADER_TABLE_SIZE, 0)))
     wire.output()
     wire.decoder.max_allowed_table_size = 0
     for _ in range(2):
-        wire.connection.call(SINGLE, b"x")
+        wire.connection.call(UNARY, b"x")
         head = wire.frames()[0]
-        assert (":path", SINGLE) in wire.decode(head.payload)
+        assert (":path", UNARY) in wire.decode(head.payload)
 
 
-def test_ping_of_the_shell(wire: ClientWire) -> None:
-    """A ping of the shell has 8 bytes that are not the machine's own."""
+def test_invalid_ping_payload(wire: ClientWire) -> None:
+    """A ping payload must be 8 bytes and not one reserved for internal use."""
     for payload in (b"short", b"\0keepaly"):
         with pytest.raises(UsageError):
             wire.connection.ping(payload)
     assert wire.output() == b""
 
 
-def test_a_header_list_that_is_too_large() -> None:
-    """A head over the bound ends its call alone (10.5.1)."""
+def test_oversized_header_list() -> None:
+    """An oversized header list fails only its own call (10.5.1)."""
     wire = ClientWire(Limits(header_list_bytes_max=300))
-    number = wire.connection.call(SINGLE, b"x")
-    end = _end(wire.feed(wire.head(number, [*HEAD, ("a", "b" * 300)])))
+    stream_id = wire.connection.call(UNARY, b"x")
+    end = _end(wire.feed(wire.head(stream_id, [*HEAD, ("a", "b" * 300)])))
     assert end.code == 8
-    number = wire.connection.call(SINGLE, b"x")
-    assert _end(wire.feed(_answer(wire, number, b"y"))).code == 0
+    stream_id = wire.connection.call(UNARY, b"x")
+    assert _end(wire.feed(_response(wire, stream_id, b"y"))).code == 0
 
 
 @pytest.mark.parametrize("fields", [[("x-bin", "%%%")], [("grpc-encoding", "snappy")]])
-def test_heads_that_cannot_be_read(wire: ClientWire, fields: list[Pair]) -> None:
-    """Metadata that is not base64 and unknown compressions end the call."""
-    number = wire.connection.call(SINGLE, b"x")
-    sent = wire.head(number, [*HEAD, *fields])
-    events = wire.must_reset(number, ErrorCode.PROTOCOL_ERROR, sent)
+def test_undecodable_headers(wire: ClientWire, fields: list[Pair]) -> None:
+    """Invalid base64 metadata or an unknown encoding fails the call."""
+    stream_id = wire.connection.call(UNARY, b"x")
+    sent = wire.head(stream_id, [*HEAD, *fields])
+    events = wire.must_reset(stream_id, ErrorCode.PROTOCOL_ERROR, sent)
     assert _end(events).code == 13
 
 
-def test_trailers_that_do_not_end(wire: ClientWire) -> None:
-    """Trailers without END_STREAM are a fault of their stream (8.1)."""
-    number = wire.connection.call(SINGLE, b"x")
-    wire.feed(wire.head(number, HEAD))
-    sent = wire.head(number, OK)
-    assert _end(wire.must_reset(number, ErrorCode.PROTOCOL_ERROR, sent)).code == 13
+def test_trailers_without_end_stream(wire: ClientWire) -> None:
+    """Trailers without END_STREAM are a stream error (8.1)."""
+    stream_id = wire.connection.call(UNARY, b"x")
+    wire.feed(wire.head(stream_id, HEAD))
+    sent = wire.head(stream_id, OK)
+    assert _end(wire.must_reset(stream_id, ErrorCode.PROTOCOL_ERROR, sent)).code == 13
 
 
-def test_heads_are_kept_up_to_a_bound(wire: ClientWire) -> None:
-    """Calls with ever new metadata do not fill the memory."""
-    for number in range(1000):
-        found = wire.connection.call(SINGLE, b"x", pairs=[("n", str(number))])
-        wire.connection.reset(found, ErrorCode.CANCEL)
+def test_head_cache_is_bounded(wire: ClientWire) -> None:
+    """Unique metadata on every call does not grow the cache without limit."""
+    for index in range(1000):
+        stream_id = wire.connection.call(UNARY, b"x", pairs=[("n", str(index))])
+        wire.connection.reset(stream_id, ErrorCode.CANCEL)
         wire.output()
     assert len(wire.connection._heads) <= 256
 
 
-def test_a_whole_message_on_hold(wire: ClientWire) -> None:
-    """A frame with exactly one message is held as any other."""
-    number = wire.connection.call(STREAM)
-    wire.feed(wire.head(number, HEAD))
-    wire.connection.hold(number)
-    assert wire.feed(data(number, message(b"a"))) == []
-    (event,) = wire.connection.release(number)
+def test_hold_applies_to_single_message_frames(wire: ClientWire) -> None:
+    """A frame that contains exactly one message is held like any other."""
+    stream_id = wire.connection.call(STREAM)
+    wire.feed(wire.head(stream_id, HEAD))
+    wire.connection.hold(stream_id)
+    assert wire.feed(data(stream_id, message(b"a"))) == []
+    (event,) = wire.connection.release(stream_id)
     assert isinstance(event, MessageReceived)
     assert event.message == b"a"
 
 
-def test_a_part_that_looks_like_a_message(wire: ClientWire) -> None:
-    """The rest of a message is never taken for a message, whatever it looks like."""
-    number = wire.connection.call(STREAM)
+def test_fragment_that_looks_like_a_message(wire: ClientWire) -> None:
+    """The tail of a message is never mistaken for a new message."""
+    stream_id = wire.connection.call(STREAM)
     inner = message(b"looks whole")
     whole = message(b"first" + inner)
-    wire.feed(wire.head(number, HEAD), data(number, whole[: -len(inner)]))
-    (event,) = wire.feed(data(number, inner))
+    wire.feed(wire.head(stream_id, HEAD), data(stream_id, whole[: -len(inner)]))
+    (event,) = wire.feed(data(stream_id, inner))
     assert isinstance(event, MessageReceived)
     assert event.message == b"first" + inner
 
 
 @pytest.mark.parametrize("whole", [False, True])
 def test_credit_is_renewed(whole: bool) -> None:
-    """A server that sends for ever never runs out of credit."""
+    """A server that keeps sending never runs out of credit."""
     limits = Limits(stream_window_bytes=20_000, connection_window_bytes=65_536)
     wire = ClientWire(limits)
-    number = wire.connection.call(STREAM, b"x")
+    stream_id = wire.connection.call(STREAM, b"x")
     wire.output()
-    credit = {0: 65_536, number: 20_000}
-    wire.feed(wire.head(number, HEAD))
+    credit = {0: 65_536, stream_id: 20_000}
+    wire.feed(wire.head(stream_id, HEAD))
     sent = message(bytes(5000))
     for _ in range(100):
         assert min(credit.values()) >= len(sent), "the sender is stuck"
         for part in (sent,) if whole else (sent[:7], sent[7:]):
-            wire.feed(data(number, part))
+            wire.feed(data(stream_id, part))
         for key in credit:
             credit[key] -= len(sent)
-        for found in wire.frames():
-            assert found.kind == FrameType.WINDOW_UPDATE
-            credit[found.stream_id] += int.from_bytes(found.payload, "big")
+        for f in wire.frames():
+            assert f.kind == FrameType.WINDOW_UPDATE
+            credit[f.stream_id] += int.from_bytes(f.payload, "big")
     assert credit[0] <= 65_536
-    assert credit[number] <= 20_000
+    assert credit[stream_id] <= 20_000
 
 
-def test_room_is_told_once(wire: ClientWire) -> None:
-    """``CallsAllowed`` comes once for each time that there was no room."""
+def test_calls_allowed_fires_once(wire: ClientWire) -> None:
+    """``CallsAllowed`` fires once each time the client drops below the limit."""
     wire.feed(settings((Setting.MAX_CONCURRENT_STREAMS, 2)))
-    numbers = [wire.connection.call(SINGLE, b"x") for _ in range(2)]
+    stream_ids = [wire.connection.call(UNARY, b"x") for _ in range(2)]
     assert not wire.connection.can_call
-    told = [
+    allowed = [
         event
-        for number in numbers
-        for event in wire.feed(_answer(wire, number, b"y"))
+        for stream_id in stream_ids
+        for event in wire.feed(_response(wire, stream_id, b"y"))
         if isinstance(event, CallsAllowed)
     ]
-    assert len(told) == 1
+    assert len(allowed) == 1

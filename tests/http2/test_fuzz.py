@@ -1,4 +1,4 @@
-"""Traffic that begins well and goes wrong, with a shell that does as it likes."""
+"""Fuzzing with mutated traffic and a shell that acts at random."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ from revstore_http2.stream import EMPTY
 from tests.http2.traffic import client_traffic
 from tests.http2.wire import (
     ACK,
-    SINGLE,
     STREAM,
+    UNARY,
     data,
     frame,
-    frames_of,
     message,
+    parse_frames,
     ping,
     route,
     rst,
@@ -52,15 +52,15 @@ SMALL = Limits(
     header_block_bytes_max=3000,
     plain_http=True,
 )
-"""So that bounds are met."""
+"""Small enough for the traffic to hit the limits."""
 
 
 def mutated(pieces: list[bytes], random: Random) -> list[bytes]:
-    """Pieces with something done to them."""
-    found = list(pieces)
+    """Return a copy of the pieces with random mutations."""
+    result = list(pieces)
     for _ in range(random.randrange(6)):
-        at = random.randrange(1, len(found))
-        piece = bytearray(found[at])
+        at = random.randrange(1, len(result))
+        piece = bytearray(result[at])
         match random.randrange(8):
             case 0 if piece:
                 piece[random.randrange(len(piece))] ^= 1 << random.randrange(8)
@@ -75,22 +75,22 @@ def mutated(pieces: list[bytes], random: Random) -> list[bytes]:
             case 4:
                 piece *= random.randrange(5)
             case 5:
-                other = random.randrange(1, len(found))
-                found[at], found[other] = found[other], found[at]
+                other = random.randrange(1, len(result))
+                result[at], result[other] = result[other], result[at]
                 continue
             case 6:
                 size = random.choice((0, 4, 5, 6, 8, 30, 500))
                 kind, flags = random.randrange(12), random.randrange(256)
-                number = random.choice((0, 1, 2, 3, 5, 9, 99))
-                piece += frame(kind, flags, number, random.randbytes(size))
+                stream_id = random.choice((0, 1, 2, 3, 5, 9, 99))
+                piece += frame(kind, flags, stream_id, random.randbytes(size))
             case _:
                 piece = bytearray()
-        found[at] = bytes(piece)
-    return found
+        result[at] = bytes(piece)
+    return result
 
 
 def check(connection: Connection) -> None:
-    """What always holds inside."""
+    """Assert the connection's internal invariants."""
     any_connection: Any = connection
     streams = [s for s in any_connection._streams.open.values() if s is not None]
     limits = connection.limits
@@ -99,12 +99,12 @@ def check(connection: Connection) -> None:
     alone = sum(1 for stream in streams if stream.queued) <= 1
     assert connection.queued_bytes <= limits.queued_bytes_max or alone
     assert not EMPTY
-    kept = sum(len(s.body) + sum(map(len, s.held)) for s in streams)
-    assert any_connection.kept_bytes == kept
+    buffered = sum(len(s.body) + sum(map(len, s.held)) for s in streams)
+    assert any_connection.kept_bytes == buffered
     if not connection.over:
-        lent = sum(stream.reserved for stream in streams)
+        reserved = sum(stream.reserved for stream in streams)
         assert (
-            lent + any_connection._receiver.unfinished_left
+            reserved + any_connection._receiver.unfinished_left
             == limits.unfinished_bytes_max
         )
     wanting = {s.stream_id for s in streams if s.wanted}
@@ -125,60 +125,62 @@ def check(connection: Connection) -> None:
         assert not connection.open_streams
 
 
-class Watch:
-    """Holds the events against their rules."""
+class EventChecker:
+    """Checks that events follow the stream lifecycle."""
 
     def __init__(self) -> None:
         self.open: set[int] = set()
         self.ended: set[int] = set()
 
     def see(self, events: list[Event]) -> list[int]:
-        """Check events; returns the streams that want something."""
+        """Check the events and return their stream ids."""
         active = []
         for event in events:
-            number = getattr(event, "stream_id", None)
-            if number is None or isinstance(event, StreamRefused):
+            stream_id = getattr(event, "stream_id", None)
+            if stream_id is None or isinstance(event, StreamRefused):
                 continue
             if isinstance(event, Request | StreamStarted) or "Http" in str(type(event)):
-                assert number not in self.open | self.ended
-                self.open.add(number)
+                assert stream_id not in self.open | self.ended
+                self.open.add(stream_id)
             else:
-                assert number in self.open, (number, event)
+                assert stream_id in self.open, (stream_id, event)
             if isinstance(event, Cancelled | CallEnded):
-                self.end(number)
-            active.append(number)
+                self.end(stream_id)
+            active.append(stream_id)
         return active
 
-    def end(self, number: int) -> None:
-        """The stream is over for its shell."""
-        self.open.discard(number)
-        self.ended.add(number)
+    def end(self, stream_id: int) -> None:
+        """Mark the stream as ended for the shell."""
+        self.open.discard(stream_id)
+        self.ended.add(stream_id)
 
 
-def _act(server: ServerConnection, watch: Watch, number: int, random: Random) -> None:
-    """Something that a shell may do with a stream, or with the connection."""
+def _act(
+    server: ServerConnection, checker: EventChecker, stream_id: int, random: Random
+) -> None:
+    """Perform a random shell action on the stream or the connection."""
     match random.randrange(12):
         case 0 | 1 | 2:
-            server.reply(number, random.randbytes(random.choice((0, 10, 700))))
-            watch.end(number)
+            server.reply(stream_id, random.randbytes(random.choice((0, 10, 700))))
+            checker.end(stream_id)
         case 3:
-            server.fail(number, random.randrange(17), "f\u00e4il", b"d")
-            watch.end(number)
+            server.fail(stream_id, random.randrange(17), "f\u00e4il", b"d")
+            checker.end(stream_id)
         case 4:
-            server.reset(number, ErrorCode.INTERNAL_ERROR)
-            watch.end(number)
+            server.reset(stream_id, ErrorCode.INTERNAL_ERROR)
+            checker.end(stream_id)
         case 5 | 6:
-            server.send(number, random.randbytes(random.choice((0, 3, 900))))
+            server.send(stream_id, random.randbytes(random.choice((0, 3, 900))))
         case 7:
-            server.send_head(number, [("a", "b")])
+            server.send_head(stream_id, [("a", "b")])
         case 8:
-            server.hold(number)
+            server.hold(stream_id)
         case 9:
-            server.respond(number, 200, [("x", "y")], b"body")
-            watch.end(number)
+            server.respond(stream_id, 200, [("x", "y")], b"body")
+            checker.end(stream_id)
         case 10:
-            server.finish(number)
-            watch.end(number)
+            server.finish(stream_id)
+            checker.end(stream_id)
         case _:
             random.choice((server.pause, lambda: None))()
 
@@ -186,7 +188,7 @@ def _act(server: ServerConnection, watch: Watch, number: int, random: Random) ->
 def _run(seed: int) -> ServerConnection:
     random = Random(seed)
     server = ServerConnection(route, SMALL, now=0.0)
-    watch = Watch()
+    checker = EventChecker()
     pieces = mutated(client_traffic(seed, random.randrange(1, 25), True), random)
     sent = b"".join(pieces)
     position, now = 0, 0.0
@@ -195,70 +197,74 @@ def _run(seed: int) -> ServerConnection:
         size = random.choice((1, 9, 40, 400, 4000))
         events = server.receive(sent[position : position + size], now)
         position += size
-        for number in watch.see(events):
-            if number in watch.open:
-                _act(server, watch, number, random)
-        watch.open -= {e.stream_id for e in server.pending if isinstance(e, Cancelled)}
+        for stream_id in checker.see(events):
+            if stream_id in checker.open:
+                _act(server, checker, stream_id, random)
+        checker.open -= {
+            e.stream_id for e in server.pending if isinstance(e, Cancelled)
+        }
         check(server)
         match random.randrange(12):
             case 0:
-                watch.see(server.resume())
+                checker.see(server.resume())
             case 1:
-                for number in list(watch.open):
-                    watch.see(server.release(number))
+                for stream_id in list(checker.open):
+                    checker.see(server.release(stream_id))
             case 2:
                 now += random.choice((0.1, 3.0, 25.0, 130.0))
-                watch.see(server.tick(now))
+                checker.see(server.tick(now))
             case 3 if random.random() < 0.1:
                 server.drain(now)
         if random.random() < 0.8:
-            while found := server.output():
-                out += b"".join(found)
+            while chunks := server.output():
+                out += b"".join(chunks)
         check(server)
     server.lost()
-    while found := server.output():
-        out += b"".join(found)
+    while chunks := server.output():
+        out += b"".join(chunks)
     assert server.over
     check(server)
-    _readable(out)
-    _repeatable(out, watch.open | watch.ended)
+    _check_well_formed(out)
+    _check_retry_safety(out, checker.open | checker.ended)
     return server
 
 
-def _repeatable(out: bytes, begun: set[int]) -> None:
-    """Clients repeat calls that end with these codes, or above the last stream of a
-    GOAWAY: none of them may have begun."""
+def _check_retry_safety(out: bytes, started: set[int]) -> None:
+    """Assert that no started call is reported as safe to retry.
+
+    Clients retry after CANCEL or REFUSED_STREAM, and above GOAWAY's last stream id.
+    """
     last_stream = 2**31
-    for found in frames_of(out):
-        if found.kind == FrameType.RST_STREAM and found.stream_id in begun:
-            assert found.code not in (ErrorCode.CANCEL, ErrorCode.REFUSED_STREAM)
-        elif found.kind == FrameType.GOAWAY:
-            named = int.from_bytes(found.payload[:4], "big")
-            assert max(begun, default=0) <= named <= last_stream
-            last_stream = named
+    for f in parse_frames(out):
+        if f.kind == FrameType.RST_STREAM and f.stream_id in started:
+            assert f.code not in (ErrorCode.CANCEL, ErrorCode.REFUSED_STREAM)
+        elif f.kind == FrameType.GOAWAY:
+            announced = int.from_bytes(f.payload[:4], "big")
+            assert max(started, default=0) <= announced <= last_stream
+            last_stream = announced
 
 
-def _readable(out: bytes) -> None:
-    """What was sent is whole frames, and header blocks that can be read."""
+def _check_well_formed(out: bytes) -> None:
+    """Assert that the output has only complete frames and valid header blocks."""
     decoder = hpack.Decoder()
-    for found in frames_of(out):
-        assert len(found.payload) <= 16_384
-        if found.kind == 1:
-            assert found.flags & 4
-            decoder.decode(found.payload)
+    for f in parse_frames(out):
+        assert len(f.payload) <= 16_384
+        if f.kind == 1:
+            assert f.flags & 4
+            decoder.decode(f.payload)
 
 
 @settings(max_examples=150, deadline=None)
 @given(st.integers(0, 2**32))
-def test_a_server_under_mutated_traffic(seed: int) -> None:
-    """No exception, no event against the rules, no bound crossed, good output."""
+def test_server_with_mutated_traffic(seed: int) -> None:
+    """The server never raises or exceeds a limit; events and output stay valid."""
     _run(seed)
 
 
 @settings(max_examples=60, deadline=None)
 @given(st.binary(max_size=300), st.integers(1, 50))
-def test_a_server_under_noise(noise: bytes, size: int) -> None:
-    """Any bytes behind the preface lead to nothing but events and an end."""
+def test_server_with_random_bytes(noise: bytes, size: int) -> None:
+    """Random bytes after the preface never raise, and the connection ends."""
     server = ServerConnection(route, SMALL, now=0.0)
     server.receive(PREFACE + settings_frame(), 0.0)
     for start in range(0, len(noise), size):
@@ -272,54 +278,58 @@ def _client_run(seed: int) -> None:
     random = Random(seed)
     client = ClientConnection("h:1", SMALL, now=0.0)
     encoder = hpack.Encoder()
-    watch = Watch()
+    checker = EventChecker()
     pieces = [settings_frame((3, 30)), frame(4, ACK, 0), window(0, 10_000)]
-    for number in range(1, random.randrange(3, 40), 2):
+    for stream_id in range(1, random.randrange(3, 40), 2):
         head = [(":status", "200"), ("content-type", "application/grpc")]
-        pieces.append(frame(1, 4, number, encoder.encode(head)))
-        pieces.append(data(number, message(random.randbytes(random.choice((0, 390))))))
+        pieces.append(frame(1, 4, stream_id, encoder.encode(head)))
+        pieces.append(
+            data(stream_id, message(random.randbytes(random.choice((0, 390)))))
+        )
         if random.random() < 0.8:
             end = [("grpc-status", str(random.randrange(3))), ("grpc-message", "%41")]
-            pieces.append(frame(1, 5, number, encoder.encode(end)))
+            pieces.append(frame(1, 5, stream_id, encoder.encode(end)))
         else:
-            pieces.append(random.choice((rst(number), window(number, 5), ping())))
-    # Nothing was put before the first call: the first piece may be hit as well.
+            pieces.append(random.choice((rst(stream_id), window(stream_id, 5), ping())))
+    # ``mutated`` spares the first piece, so pad the list to expose all of ours.
     sent = b"".join(mutated([b"", *pieces], random))
     position = 0
     while position < len(sent) and not client.over:
         while client.can_call and random.random() < 0.7:
             body = random.randbytes(random.choice((0, 50, 2000)))
             single = random.random() < 0.7
-            number = client.call(SINGLE if single else STREAM, body if single else None)
-            watch.open.add(number)
+            stream_id = client.call(
+                UNARY if single else STREAM, body if single else None
+            )
+            checker.open.add(stream_id)
             if not single:
-                client.send(number, body)
+                client.send(stream_id, body)
                 if random.random() < 0.5:
-                    client.half_close(number)
-        if watch.open and random.random() < 0.1:
-            number = random.choice(sorted(watch.open))
-            client.reset(number, ErrorCode.CANCEL)
-            watch.end(number)
+                    client.half_close(stream_id)
+        if checker.open and random.random() < 0.1:
+            stream_id = random.choice(sorted(checker.open))
+            client.reset(stream_id, ErrorCode.CANCEL)
+            checker.end(stream_id)
         size = random.choice((1, 30, 500))
-        watch.see(client.receive(sent[position : position + size], 0.0))
+        checker.see(client.receive(sent[position : position + size], 0.0))
         position += size
         check(client)
         if random.random() < 0.8:
             while client.output():
                 pass
-    watch.see(client.lost())
-    assert not watch.open, "a call without an end"
+    checker.see(client.lost())
+    assert not checker.open, "a call never ended"
     check(client)
 
 
 @settings(max_examples=100, deadline=None)
 @given(st.integers(0, 2**32))
-def test_a_client_under_mutated_traffic(seed: int) -> None:
-    """For a client it is the same, and every call gets its end."""
+def test_client_with_mutated_traffic(seed: int) -> None:
+    """The client keeps the same invariants, and every call ends."""
     _client_run(seed)
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_a_server_under_mutated_traffic_of_fixed_seeds(seed: int) -> None:
-    """The same with seeds that never change: replay one with this test's name."""
+def test_server_with_fixed_seeds(seed: int) -> None:
+    """The server survives fixed seeds, which can be replayed by test id."""
     _run(seed)

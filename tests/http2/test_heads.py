@@ -1,4 +1,4 @@
-"""Request heads: what gRPC servers answer to, and how; metadata and deadlines."""
+"""Request headers: validation, metadata and deadlines."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ from revstore_http2.metadata import (
     timeout_seconds,
     timeout_value,
 )
-from tests.http2.wire import END, SINGLE, Pair, ServerWire, call_fields, data, message
+from tests.http2.wire import END, UNARY, Pair, ServerWire, call_fields, data, message
 
 
 def _fields(**changes: str) -> list[Pair]:
-    found = dict(call_fields())
+    headers = dict(call_fields())
     for name, value in changes.items():
         key = ":" + name if name == "method" else name.replace("_", "-")
         if value:
-            found[key] = value
+            headers[key] = value
         else:
-            del found[key]
-    return list(found.items())
+            del headers[key]
+    return list(headers.items())
 
 
 @pytest.mark.parametrize(
@@ -66,49 +66,49 @@ def _fields(**changes: str) -> list[Pair]:
     ],
 )
 @pytest.mark.parametrize("end", [False, True])
-def test_requests_that_are_not_grpc(
+def test_non_grpc_requests(
     wire: ServerWire, fields: list[Pair], status: str, text: str, end: bool
 ) -> None:
-    """A wrong kind of request is answered in HTTP and in gRPC, as grpc-go does it."""
-    number = wire.number()
-    assert wire.feed(wire.head(number, fields, 5 if end else 4)) == []
+    """An invalid request gets both an HTTP and a gRPC status, as in grpc-go."""
+    stream_id = wire.next_id()
+    assert wire.feed(wire.head(stream_id, fields, 5 if end else 4)) == []
     frames = wire.frames()
-    found = dict(wire.decode(frames[0].payload))
+    headers = dict(wire.decode(frames[0].payload))
     assert frames[0].flags & END
-    assert found[":status"] == status
-    assert found["grpc-status"] == "13"
-    assert percent_decode(found["grpc-message"].encode()) == text
+    assert headers[":status"] == status
+    assert headers["grpc-status"] == "13"
+    assert percent_decode(headers["grpc-message"].encode()) == text
     assert [f.kind for f in frames[1:]] == ([] if end else [FrameType.RST_STREAM])
     assert wire.connection.open_streams == 0
 
 
 @pytest.mark.parametrize("end", [False, True])
-def test_a_call_whose_time_is_up_is_not_begun(wire: ServerWire, end: bool) -> None:
-    """Clients that repeat a call after its deadline send it with no time left."""
-    number = wire.number()
-    head = wire.head(number, _fields(grpc_timeout="0n"), 5 if end else 4)
-    assert wire.feed(head, b"" if end else data(number, message(b"x"), END)) == []
-    found = dict(wire.decode(wire.frames()[0].payload))
-    assert found[":status"] == "200"
-    assert found["grpc-status"] == "4"
+def test_expired_call_is_not_started(wire: ServerWire, end: bool) -> None:
+    """A zero timeout, as sent by a retry after the deadline, fails immediately."""
+    stream_id = wire.next_id()
+    head = wire.head(stream_id, _fields(grpc_timeout="0n"), 5 if end else 4)
+    assert wire.feed(head, b"" if end else data(stream_id, message(b"x"), END)) == []
+    headers = dict(wire.decode(wire.frames()[0].payload))
+    assert headers[":status"] == "200"
+    assert headers["grpc-status"] == "4"
     assert wire.connection.open_streams == 0
 
 
 @pytest.mark.parametrize(
     "kind", ["application/grpc", "application/grpc+proto", "application/grpc;v=1"]
 )
-def test_kinds_of_content_that_are_grpc(wire: ServerWire, kind: str) -> None:
-    """A suffix of the content type changes nothing."""
-    number = wire.number()
-    head = wire.head(number, _fields(content_type=kind))
-    (event,) = wire.feed(head, data(number, message(b"x"), END))
+def test_grpc_content_types(wire: ServerWire, kind: str) -> None:
+    """A content-type suffix is ignored."""
+    stream_id = wire.next_id()
+    head = wire.head(stream_id, _fields(content_type=kind))
+    (event,) = wire.feed(head, data(stream_id, message(b"x"), END))
     assert isinstance(event, Request)
 
 
 def test_metadata(wire: ServerWire) -> None:
-    """Text and binary metadata arrive; of a repeated name the first is in the mapping."""
+    """Text and binary metadata arrive; the mapping keeps a name's first value."""
     _, sent = wire.call(
-        SINGLE,
+        UNARY,
         b"x",
         ("token", "one"),
         ("token", "two"),
@@ -151,26 +151,26 @@ def test_metadata(wire: ServerWire) -> None:
         (b"123456789n", -1),
     ],
 )
-def test_deadlines_are_read(value: bytes, seconds: float) -> None:
-    """A deadline has up to 8 digits and one of six units; else it has no meaning."""
+def test_timeout_parsing(value: bytes, seconds: float) -> None:
+    """A valid timeout has up to 8 digits and one of six units."""
     assert timeout_seconds(value) == pytest.approx(seconds)
 
 
 @settings(deadline=None)
 @given(st.floats(min_value=0, max_value=1e10))
-def test_deadlines_are_written(seconds: float) -> None:
-    """What is written is readable, not shorter, and exact to a ten-thousandth."""
+def test_timeout_round_trip(seconds: float) -> None:
+    """An encoded timeout is never rounded down and is accurate to 0.01%."""
     value = timeout_value(seconds)
     assert len(value) <= 9
-    found = timeout_seconds(value)
-    assert found >= seconds * (1 - 1e-9)
-    assert found <= seconds * 1.0001 + 1e-8
+    decoded = timeout_seconds(value)
+    assert decoded >= seconds * (1 - 1e-9)
+    assert decoded <= seconds * 1.0001 + 1e-8
 
 
 @settings(deadline=None)
 @given(st.text())
-def test_texts_survive(text: str) -> None:
-    """Any text comes back from its percent-encoding, which is printable ASCII."""
+def test_percent_encoding_round_trip(text: str) -> None:
+    """Percent-encoding is reversible and produces printable ASCII."""
     encoded = percent_encode(text)
     assert all(0x20 <= byte <= 0x7E for byte in encoded)
     assert percent_decode(encoded) == text.encode("utf-8", "replace").decode()
@@ -178,24 +178,24 @@ def test_texts_survive(text: str) -> None:
 
 @settings(deadline=None)
 @given(st.binary())
-def test_any_text_can_be_read(value: bytes) -> None:
-    """No grpc-message is an error."""
+def test_percent_decode_never_fails(value: bytes) -> None:
+    """Any bytes can be decoded as a grpc-message."""
     percent_decode(value)
 
 
 @settings(deadline=None)
 @given(st.binary())
-def test_binary_values_survive(value: bytes) -> None:
-    """Binary metadata comes back, with padding and without."""
+def test_binary_metadata_round_trip(value: bytes) -> None:
+    """Binary metadata decodes with or without padding."""
     encoded = encode_binary(value)
     assert decode_binary(encoded) == value
     assert decode_binary(encoded + b"=" * (-len(encoded) % 4)) == value
 
 
 def test_plain_http() -> None:
-    """Where plain requests are wanted they come whole, and are answered as such."""
+    """With ``plain_http``, non-gRPC requests are delivered and get HTTP responses."""
     wire = ServerWire(Limits(plain_http=True))
-    number = wire.number()
+    stream_id = wire.next_id()
     fields = [
         (":method", "GET"),
         (":scheme", "https"),
@@ -203,12 +203,12 @@ def test_plain_http() -> None:
         (":authority", "h:1"),
         ("accept", "*/*"),
     ]
-    (event,) = wire.feed(wire.head(number, fields, 5))
+    (event,) = wire.feed(wire.head(stream_id, fields, 5))
     assert isinstance(event, HttpRequest)
     assert (event.method, event.path, event.body) == ("GET", "/health", b"")
     assert event.headers == {"accept": "*/*"}
-    wire.connection.respond(number, 200, [("Content-Type", "text/plain")], b"fine")
-    head, content, trailers = wire.answer(number)
+    wire.connection.respond(stream_id, 200, [("Content-Type", "text/plain")], b"fine")
+    head, content, trailers = wire.response(stream_id)
     assert head == [
         (":status", "200"),
         ("content-type", "text/plain"),
@@ -219,20 +219,20 @@ def test_plain_http() -> None:
 
 
 def test_plain_http_with_a_body() -> None:
-    """A body comes with its request, up to a bound."""
+    """The body is delivered with the request, up to a size limit."""
     wire = ServerWire(Limits(plain_http=True, body_bytes_max=1000))
     fields = _fields(content_type="application/json")
-    for size, good in ((1000, True), (1001, False)):
-        number = wire.number()
-        wire.feed(wire.head(number, fields), data(number, bytes(500)))
-        events = wire.feed(data(number, bytes(size - 500), END))
-        if good:
+    for size, accepted in ((1000, True), (1001, False)):
+        stream_id = wire.next_id()
+        wire.feed(wire.head(stream_id, fields), data(stream_id, bytes(500)))
+        events = wire.feed(data(stream_id, bytes(size - 500), END))
+        if accepted:
             (event,) = events
             assert isinstance(event, HttpRequest)
             assert event.body == bytes(1000)
-            wire.connection.respond(number, 204)
-        status = dict(wire.answer(number)[0])[":status"]
-        assert status == ("204" if good else "413")
+            wire.connection.respond(stream_id, 204)
+        status = dict(wire.response(stream_id)[0])[":status"]
+        assert status == ("204" if accepted else "413")
         assert wire.connection.open_streams == 0
 
 
@@ -248,7 +248,7 @@ def test_plain_http_with_a_body() -> None:
         {"stream_low_bytes": 1 << 21},
     ],
 )
-def test_bounds_that_do_not_fit(change: dict[str, int]) -> None:
-    """Bounds that contradict one another or the RFC are refused by name."""
+def test_invalid_limits(change: dict[str, int]) -> None:
+    """A limit that conflicts with another or with the RFC is named in the error."""
     with pytest.raises(ConfigError, match=next(iter(change))):
         Limits(**change)  # type: ignore[arg-type]  # all are numbers

@@ -1,4 +1,4 @@
-"""Header compression: against RFC 7541's examples and the library hpack."""
+"""HPACK, checked against the RFC 7541 examples and the hpack library."""
 
 from __future__ import annotations
 
@@ -45,24 +45,24 @@ LISTS = st.lists(st.tuples(NAMES, VALUES), max_size=8)
 
 
 def reference_pairs(fields: Iterable[object]) -> Pairs:
-    """What the library decoded, as plain pairs."""
-    found: Pairs = []
+    """Convert the library's decoded fields to plain pairs."""
+    pairs: Pairs = []
     for field in fields:
         assert isinstance(field, tuple)
-        found.append((bytes(field[0]), bytes(field[1])))
-    return found
+        pairs.append((bytes(field[0]), bytes(field[1])))
+    return pairs
 
 
 def pairs_of(decoder: Decoder, headers: Headers) -> Pairs:
-    """All fields of the block read last, the one kept apart in its place."""
+    """Return the last block's fields, including the separately stored deadline."""
     return [
         (field.name, (decoder.apart or b"") if field.apart else field.value)
         for field in headers.fields
     ]
 
 
-def one_deadline(pairs: Pairs) -> bool:
-    """Whether no list has two deadlines, of which the later would count."""
+def at_most_one_deadline(pairs: Pairs) -> bool:
+    """Return True unless grpc-timeout is repeated (the last value would win)."""
     return sum(name == b"grpc-timeout" for name, _ in pairs) <= 1
 
 
@@ -98,8 +98,8 @@ def one_deadline(pairs: Pairs) -> bool:
         ),
     ],
 )
-def test_examples_of_the_rfc(blocks: tuple[str, ...], table_size: int) -> None:
-    """The examples of RFC 7541, appendices C.3, C.4 and C.6, read as the library does."""
+def test_rfc_examples(blocks: tuple[str, ...], table_size: int) -> None:
+    """RFC 7541 examples C.3, C.4 and C.6 decode the same as in the library."""
     ours = Decoder(table_size)
     theirs = hpack.Decoder()
     theirs.max_allowed_table_size = table_size
@@ -111,9 +111,9 @@ def test_examples_of_the_rfc(blocks: tuple[str, ...], table_size: int) -> None:
 
 
 @settings(deadline=None)
-@given(st.lists(LISTS.filter(one_deadline), max_size=12), st.data())
-def test_what_the_library_writes(lists: list[Pairs], data: st.DataObject) -> None:
-    """Blocks of the library's encoder, with changes of the table, are read alike."""
+@given(st.lists(LISTS.filter(at_most_one_deadline), max_size=12), st.data())
+def test_decodes_library_output(lists: list[Pairs], data: st.DataObject) -> None:
+    """We decode the library's blocks, including table size updates."""
     encoder, ours = hpack.Encoder(), Decoder()
     for pairs in lists:
         if data.draw(st.booleans()):
@@ -128,9 +128,9 @@ def test_what_the_library_writes(lists: list[Pairs], data: st.DataObject) -> Non
 
 
 @settings(deadline=None)
-@given(st.lists(LISTS.filter(one_deadline), max_size=12), st.data())
-def test_what_the_library_reads(lists: list[Pairs], data: st.DataObject) -> None:
-    """Blocks of our encoder, with changes of the table, are read alike by both."""
+@given(st.lists(LISTS.filter(at_most_one_deadline), max_size=12), st.data())
+def test_library_decodes_our_output(lists: list[Pairs], data: st.DataObject) -> None:
+    """Both decoders read our blocks, including table size updates."""
     ours, theirs = Decoder(), hpack.Decoder()
     encoder = Encoder(huffman_code=data.draw(st.booleans()))
     for pairs in lists:
@@ -143,9 +143,9 @@ def test_what_the_library_reads(lists: list[Pairs], data: st.DataObject) -> None
 
 
 @settings(deadline=None)
-@given(LISTS.filter(one_deadline))
-def test_plain_blocks_need_no_state(pairs: Pairs) -> None:
-    """A plain block reads the same on any connection and changes no table."""
+@given(LISTS.filter(at_most_one_deadline))
+def test_plain_blocks_are_stateless(pairs: Pairs) -> None:
+    """A plain block neither depends on nor modifies the dynamic table."""
     block = encode_plain(pairs)
     theirs, ours = hpack.Decoder(), Decoder()
     for _ in range(2):
@@ -155,8 +155,8 @@ def test_plain_blocks_need_no_state(pairs: Pairs) -> None:
     assert not ours._entries
 
 
-def read_by_library(decoder: hpack.Decoder, block: bytes) -> Pairs | None:
-    """The library's reading; None where it refuses."""
+def reference_decode(decoder: hpack.Decoder, block: bytes) -> Pairs | None:
+    """Decode a block with the library; return None if it is rejected."""
     try:
         return reference_pairs(decoder.decode(block, raw=True))
     except hpack.HPACKError:
@@ -165,10 +165,14 @@ def read_by_library(decoder: hpack.Decoder, block: bytes) -> Pairs | None:
 
 @settings(max_examples=300, deadline=None)
 @given(
-    LISTS.filter(one_deadline), st.lists(st.binary(max_size=30), max_size=3), st.data()
+    LISTS.filter(at_most_one_deadline),
+    st.lists(st.binary(max_size=30), max_size=3),
+    st.data(),
 )
-def test_garbage(pairs: Pairs, garbage: list[bytes], data: st.DataObject) -> None:
-    """Mutated blocks are read as the library reads them, or refused by the one error."""
+def test_mutated_blocks(
+    pairs: Pairs, garbage: list[bytes], data: st.DataObject
+) -> None:
+    """A mutated block decodes as in the library or raises ``HpackError``."""
     encoder, ours, theirs = hpack.Encoder(), Decoder(), hpack.Decoder()
     blocks = [encoder.encode(pairs), encoder.encode(pairs)]
     for extra in garbage:
@@ -177,23 +181,23 @@ def test_garbage(pairs: Pairs, garbage: list[bytes], data: st.DataObject) -> Non
         mutated[at : at + data.draw(st.integers(0, 3))] = extra
         blocks.append(bytes(mutated))
     for block in blocks:
-        expected = read_by_library(theirs, block)
+        expected = reference_decode(theirs, block)
         try:
             headers = ours.decode(block)
         except HpackError:
-            # The library takes integers and lists of any length.
+            # Unlike us, the library accepts integers and lists of any length.
             return
         if expected is None:
-            # The library refuses a table that was not asked for to shrink; we do not.
+            # The library is stricter than we are about table size updates.
             return
-        if one_deadline(expected):
+        if at_most_one_deadline(expected):
             assert pairs_of(ours, headers) == expected
 
 
 @settings(deadline=None)
 @given(st.binary(max_size=200))
-def test_garbage_alone(block: bytes) -> None:
-    """Any bytes are read or refused by the one error."""
+def test_random_bytes(block: bytes) -> None:
+    """Random bytes either decode or raise ``HpackError``."""
     decoder = Decoder()
     for _ in range(2):
         try:
@@ -204,31 +208,31 @@ def test_garbage_alone(block: bytes) -> None:
 
 BAD = {
     "index 0": "80",
-    "an index behind the table": "be",
-    "a long index behind the table": "ff00",
+    "an index past the table": "be",
+    "a long index past the table": "ff00",
     "an integer that never ends": "ffffffffffffffffffff01",
-    "a name index behind the table": "7e0161",
+    "a name index past the table": "7e0161",
     "a string that is truncated": "00036162",
     "a length that is truncated": "00",
     "a value that is truncated": "0001610361",
     "a padding longer than seven bits": "00016182ff" + "ff",
     "a padding with a zero": "0001618100",
-    "the end of a string inside it": "00016184" + "ffffffff",
+    "EOS inside a string": "00016184" + "ffffffff",
     "a table larger than allowed": "3fe21f",
-    "a resize behind a field": "8220",
+    "a resize after a field": "8220",
     "a resize cut off": "3f",
 }
 
 
 @pytest.mark.parametrize("text", BAD.values(), ids=BAD.keys())
-def test_each_error(text: str) -> None:
-    """Each way to break a block is refused (RFC 7541, sections 2.3.3, 4.2, 5, 6)."""
+def test_malformed_blocks(text: str) -> None:
+    """Malformed blocks are rejected (RFC 7541, sections 2.3.3, 4.2, 5, 6)."""
     with pytest.raises(HpackError):
         Decoder().decode(bytes.fromhex(text))
 
 
-def test_a_repeated_block_is_the_same_object() -> None:
-    """A block repeated while nothing changed gives the very same headers."""
+def test_repeated_block_is_cached() -> None:
+    """A repeated block returns the same object while the table is unchanged."""
     encoder, decoder = Encoder(), Decoder()
     decoder.decode(encoder.encode(REQUEST))
     block = encoder.encode(REQUEST)
@@ -237,22 +241,22 @@ def test_a_repeated_block_is_the_same_object() -> None:
     assert block in decoder._blocks_now
 
 
-def test_an_insertion_ends_what_depended_on_the_table() -> None:
-    """The same bytes mean other fields after an insertion, and are read anew."""
+def test_insertion_invalidates_cache() -> None:
+    """An insertion invalidates only the cached blocks that depend on the table."""
     encoder, decoder = Encoder(), Decoder()
     decoder.decode(encoder.encode([(b"a", b"1")]))
     assert decoder.decode(b"\xbe").pairs() == [(b"a", b"1")]
     plain = encode_plain([(b"z", b"9")])
-    remembered = decoder.decode(plain)
+    cached = decoder.decode(plain)
     decoder.decode(encoder.encode([(b"b", b"2")]))
     assert decoder.decode(b"\xbe").pairs() == [(b"b", b"2")]
     assert decoder.decode(b"\xbf").pairs() == [(b"a", b"1")]
     assert plain in decoder._blocks_stable
-    assert decoder.decode(plain) is remembered
+    assert decoder.decode(plain) is cached
 
 
-def test_a_resize_ends_what_depended_on_the_table() -> None:
-    """A table made empty makes a remembered block an error."""
+def test_resize_invalidates_cache() -> None:
+    """A cached block becomes invalid once its table entry is evicted."""
     encoder, decoder = Encoder(), Decoder()
     decoder.decode(encoder.encode([(b"a", b"1")]))
     decoder.decode(b"\xbe")
@@ -262,24 +266,24 @@ def test_a_resize_ends_what_depended_on_the_table() -> None:
 
 
 @pytest.mark.parametrize("continued", [b"\x00", b"\x80\x00"])
-def test_a_literal_named_by_the_table_depends_on_it(continued: bytes) -> None:
-    """A literal whose name is a dynamic field is read anew after an insertion."""
+def test_insertion_invalidates_indexed_name(continued: bytes) -> None:
+    """A literal with a dynamic name index is decoded again after an insertion."""
     encoder, decoder = Encoder(), Decoder()
     decoder.decode(encoder.encode([(b"aaa", b"1")]))
     block = b"\x0f\x2f\x01x"  # 15 + 47: index 62
     assert decoder.decode(block).pairs() == [(b"aaa", b"x")]
     decoder.decode(encoder.encode([(b"bbb", b"2")]))
     assert decoder.decode(block).pairs() == [(b"bbb", b"x")]
-    padded = b"\x0f\x80" + continued + b"\x01x"  # 15 in a roundabout way
+    padded = b"\x0f\x80" + continued + b"\x01x"  # non-minimal encoding of 15
     assert decoder.decode(padded).pairs() == [(b"accept-charset", b"x")]
 
 
-def test_lists_that_differ_in_the_deadline_are_one() -> None:
-    """Calls that differ only in their deadline share their headers; it is apart."""
+def test_deadline_is_stored_separately() -> None:
+    """Calls that differ only in their deadline share one ``Headers`` object."""
     encoder, decoder = hpack.Encoder(), Decoder()
     seen = set()
-    for number in range(300):
-        timeout = b"%du" % (4_999_000 + number)
+    for index in range(300):
+        timeout = b"%du" % (4_999_000 + index)
         block = encoder.encode([*REQUEST, (b"grpc-timeout", timeout)])
         seen.add(decoder.decode(block))
         assert decoder.apart == timeout
@@ -295,7 +299,7 @@ CALLS: list[tuple[Pairs, Pairs]] = [
     ([], []),
 ]
 TIMEOUTS = st.one_of(
-    st.integers(0, 99_999_999).map(lambda number: b"%du" % number),
+    st.integers(0, 99_999_999).map(lambda micros: b"%du" % micros),
     st.sampled_from([b"5S", b"", b"x" * 130]),
 )
 
@@ -309,13 +313,13 @@ TIMEOUTS = st.one_of(
 def test_calls_with_deadlines(
     table_size: int, calls: list[tuple[tuple[Pairs, Pairs], bytes]], data: st.DataObject
 ) -> None:
-    """Long runs of calls with deadlines are read as the library reads them, at the end
-    also a block with a byte changed."""
+    """Runs of calls with deadlines match the library, even with a corrupt last
+    block."""
     encoder, ours, theirs = hpack.Encoder(), Decoder(), hpack.Decoder()
     encoder.header_table_size = table_size
     block = b""
-    for (before, behind), timeout in calls:
-        pairs = [*before, (b"grpc-timeout", timeout), *behind]
+    for (before, after), timeout in calls:
+        pairs = [*before, (b"grpc-timeout", timeout), *after]
         block = encoder.encode(pairs)
         expected = reference_pairs(theirs.decode(block, raw=True))
         assert pairs_of(ours, ours.decode(block)) == expected == pairs
@@ -324,24 +328,24 @@ def test_calls_with_deadlines(
     mutated[data.draw(st.integers(0, len(mutated) - 1))] = data.draw(
         st.integers(0, 255)
     )
-    twin, ours = hpack.Decoder(), Decoder()
+    reference, ours = hpack.Decoder(), Decoder()
     encoder = hpack.Encoder()
     encoder.header_table_size = table_size
-    for (before, behind), timeout in calls[:-1]:
-        block = encoder.encode([*before, (b"grpc-timeout", timeout), *behind])
-        twin.decode(block, raw=True)
+    for (before, after), timeout in calls[:-1]:
+        block = encoder.encode([*before, (b"grpc-timeout", timeout), *after])
+        reference.decode(block, raw=True)
         ours.decode(block)
-    expected_last = read_by_library(twin, bytes(mutated))
+    expected_last = reference_decode(reference, bytes(mutated))
     try:
         headers = ours.decode(bytes(mutated))
     except HpackError:
         return
-    if expected_last is not None and one_deadline(expected_last):
+    if expected_last is not None and at_most_one_deadline(expected_last):
         assert pairs_of(ours, headers) == expected_last
 
 
-def test_a_remembered_block_brings_its_deadline() -> None:
-    """A repeated block with a deadline sets it again, another one's does not stay."""
+def test_cached_block_restores_deadline() -> None:
+    """A cache hit sets that block's deadline and clears the previous one."""
     decoder = Decoder()
     with_deadline = encode_plain([*REQUEST, (b"grpc-timeout", b"5S")])
     without = encode_plain(REQUEST)
@@ -352,8 +356,8 @@ def test_a_remembered_block_brings_its_deadline() -> None:
         assert decoder.apart is None
 
 
-def test_a_large_list_is_refused_and_the_table_stays_in_step() -> None:
-    """More fields than are taken refuse one block; the next is read as ever."""
+def test_oversized_list_keeps_table_in_sync() -> None:
+    """An oversized header list is rejected, and the next block still decodes."""
     encoder, decoder = Encoder(), Decoder(header_list_max=1000)
     bomb = [(b"x", b"v" * 100)] * 10
     with pytest.raises(HeaderListTooLargeError, match="at most 1000"):
@@ -364,8 +368,8 @@ def test_a_large_list_is_refused_and_the_table_stays_in_step() -> None:
     assert decoder.decode(encoder.encode(after)).pairs() == after
 
 
-def test_an_indexed_bomb_costs_no_more_than_its_length() -> None:
-    """Thousands of references to a large field are refused (RFC 7541, section 7)."""
+def test_indexed_bomb() -> None:
+    """Thousands of references to a large field are rejected (RFC 7541, section 7)."""
     decoder = Decoder()
     decoder.decode(Encoder().encode([(b"x", b"v" * 400)]))
     with pytest.raises(HeaderListTooLargeError):
@@ -373,13 +377,13 @@ def test_an_indexed_bomb_costs_no_more_than_its_length() -> None:
     assert not decoder._lists or len(decoder._lists) == 1
 
 
-def test_what_is_remembered_is_bounded() -> None:
-    """Blocks, lists and fields that never come again do not pile up."""
+def test_caches_are_bounded() -> None:
+    """Blocks, lists and fields that never repeat do not pile up."""
     decoder = Decoder()
-    for number in range(2000):
-        decoder.decode(encode_plain([(b"x", b"%d" % number)]))
-        decoder.decode(Encoder().encode([(b"y", b"%d" % number)]))
-        decoder.decode(b"\xbe\x0f\x2f\x01" + bytes((number % 250,)))
+    for index in range(2000):
+        decoder.decode(encode_plain([(b"x", b"%d" % index)]))
+        decoder.decode(Encoder().encode([(b"y", b"%d" % index)]))
+        decoder.decode(b"\xbe\x0f\x2f\x01" + bytes((index % 250,)))
     assert len(decoder._blocks_stable) <= 64
     assert len(decoder._blocks_now) <= 64
     assert len(decoder._lists) <= 64
@@ -388,7 +392,7 @@ def test_what_is_remembered_is_bounded() -> None:
 
 
 def test_secrets_are_never_indexed() -> None:
-    """A token is sent as a literal that no hop may index, and stays out of the table."""
+    """A token is sent as a never-indexed literal and stays out of the table."""
     encoder = Encoder()
     fields = [(b"token", b"s3cret"), (b"grpc-timeout", b"5S"), (b"te", b"trailers")]
     block = encoder.encode(fields)
@@ -399,8 +403,8 @@ def test_secrets_are_never_indexed() -> None:
     assert list(decoder.header_table.dynamic_entries) == [(b"te", b"trailers")]
 
 
-def test_a_table_shrunk_and_grown_between_blocks_is_told_twice() -> None:
-    """The least size since the last block is told before the last one (section 4.2)."""
+def test_shrink_then_grow_sends_two_size_updates() -> None:
+    """The smallest size is signaled before the final one (section 4.2)."""
     encoder, decoder = Encoder(), hpack.Decoder()
     decoder.decode(encoder.encode(REQUEST))
     encoder.set_table_size(0)

@@ -1,7 +1,6 @@
-"""RFC 9113, sections 7 to 10: error codes, requests and responses, bounds.
+"""RFC 9113, sections 7 to 10: error codes, requests, responses and limits.
 
-What is wrong, and what it leads to. The server's machine is under test unless a name
-says otherwise.
+Tests target the server unless stated otherwise.
 """
 
 from __future__ import annotations
@@ -13,8 +12,8 @@ from revstore_http2 import ErrorCode, Limits
 from revstore_http2.events import Cancelled, Request, StreamRefused
 from tests.http2.wire import (
     END,
-    SINGLE,
     STREAM,
+    UNARY,
     ClientWire,
     Pair,
     ServerWire,
@@ -27,35 +26,35 @@ from tests.http2.wire import (
 
 
 def test_7_unknown_error_codes(wire: ServerWire) -> None:
-    """7: an unknown error code is as good as any."""
-    number = wire.start(STREAM)
-    (event,) = wire.feed(rst(number, 0xDEADBEEF))
+    """7: an unknown error code gets no special treatment."""
+    stream_id = wire.start(STREAM)
+    (event,) = wire.feed(rst(stream_id, 0xDEADBEEF))
     assert isinstance(event, Cancelled)
 
 
-def test_8_1_trailers_of_a_client(wire: ServerWire) -> None:
-    """8.1: trailers end the client's side; they must, and hold no pseudo-headers."""
-    number = wire.number()
-    head = wire.head(number, call_fields())
-    trailers = wire.head(number, [("x", "y")], 5)
-    (event,) = wire.feed(head, data(number, message(b"x")), trailers)
+def test_8_1_request_trailers(wire: ServerWire) -> None:
+    """8.1: request trailers must set END_STREAM and contain no pseudo-headers."""
+    stream_id = wire.next_id()
+    head = wire.head(stream_id, call_fields())
+    trailers = wire.head(stream_id, [("x", "y")], 5)
+    (event,) = wire.feed(head, data(stream_id, message(b"x")), trailers)
     assert isinstance(event, Request)
     for fields, flags in (([("x", "y")], 4), ([(":path", "/")], 5)):
         wire = ServerWire()
-        number = wire.start(STREAM)
-        sent = wire.head(number, fields, flags)
-        wire.must_reset(number, ErrorCode.PROTOCOL_ERROR, sent)
+        stream_id = wire.start(STREAM)
+        sent = wire.head(stream_id, fields, flags)
+        wire.must_reset(stream_id, ErrorCode.PROTOCOL_ERROR, sent)
 
 
 def test_8_1_1_content_length() -> None:
-    """8.1.1: content must be as long as content-length says."""
-    for length, good in ((6, True), (5, False), (7, False)):
+    """8.1.1: the body length must match content-length."""
+    for length, accepted in ((6, True), (5, False), (7, False)):
         wire = ServerWire()
-        number, sent = wire.call(SINGLE, b"x", ("content-length", str(length)))
-        if good:
+        stream_id, sent = wire.call(UNARY, b"x", ("content-length", str(length)))
+        if accepted:
             assert isinstance(wire.feed(sent)[0], Request)
         else:
-            wire.must_reset(number, ErrorCode.PROTOCOL_ERROR, sent)
+            wire.must_reset(stream_id, ErrorCode.PROTOCOL_ERROR, sent)
 
 
 @pytest.mark.parametrize(
@@ -90,17 +89,20 @@ def test_8_1_1_content_length() -> None:
     ],
 )
 def test_8_malformed_requests(section: str, fields: list[Pair]) -> None:
-    """8.2, 8.3: a malformed request is PROTOCOL_ERROR of its stream."""
-    for path_in_parts in (False, True):
+    """8.2, 8.3: a malformed request resets its stream with PROTOCOL_ERROR."""
+    for fragmented in (False, True):
         wire = ServerWire()
-        number = wire.number()
-        if path_in_parts:
+        stream_id = wire.next_id()
+        if fragmented:
             block = wire.encoder.encode(fields)
-            sent = frame(1, 0, number, block[:1]) + frame(9, 4, number, block[1:])
+            sent = frame(1, 0, stream_id, block[:1]) + frame(9, 4, stream_id, block[1:])
         else:
-            sent = wire.head(number, fields)
+            sent = wire.head(stream_id, fields)
         events = wire.must_reset(
-            number, ErrorCode.PROTOCOL_ERROR, sent, data(number, message(b"x"), END)
+            stream_id,
+            ErrorCode.PROTOCOL_ERROR,
+            sent,
+            data(stream_id, message(b"x"), END),
         )
         assert [type(event) for event in events] == [StreamRefused], section
 
@@ -118,23 +120,23 @@ def test_8_malformed_requests(section: str, fields: list[Pair]) -> None:
 def test_8_malformed_responses(fields: list[Pair]) -> None:
     """8.3.2: a malformed response ends its call with an error and PROTOCOL_ERROR."""
     client = ClientWire()
-    number = client.connection.call(SINGLE, b"x")
+    stream_id = client.connection.call(UNARY, b"x")
     client.output()
     block = hpack.Encoder().encode(fields)
     events = client.must_reset(
-        number, ErrorCode.PROTOCOL_ERROR, frame(1, 4, number, block)
+        stream_id, ErrorCode.PROTOCOL_ERROR, frame(1, 4, stream_id, block)
     )
     assert [getattr(event, "code", None) for event in events] == [1, 13]
     assert client.connection.can_call
 
 
-def test_10_5_1_a_header_list_that_is_too_large() -> None:
-    """10.5.1: a header list over the bound is answered 431; others go on."""
+def test_10_5_1_oversized_header_list() -> None:
+    """10.5.1: an oversized header list gets a 431; other calls are unaffected."""
     wire = ServerWire(Limits(header_list_bytes_max=500))
-    number, sent = wire.call(SINGLE, b"x", ("a", "b" * 500))
+    stream_id, sent = wire.call(UNARY, b"x", ("a", "b" * 500))
     assert wire.feed(sent) == []
-    head = dict(wire.answer(number)[0])
+    head = dict(wire.response(stream_id)[0])
     assert head[":status"] == "431"
     assert head["grpc-status"] == "8"
-    _, sent = wire.call(SINGLE)
+    _, sent = wire.call(UNARY)
     assert isinstance(wire.feed(sent)[0], Request)

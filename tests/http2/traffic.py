@@ -1,4 +1,4 @@
-"""Long traffic of a client and of a server, and a shell that answers it."""
+"""Generated client traffic, and a shell that responds to it."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from revstore_http2.events import (
 from tests.http2.wire import (
     ACK,
     END,
-    REFUSED,
-    SINGLE,
+    REJECTED,
     STREAM,
+    UNARY,
     call_fields,
     data,
     frame,
@@ -34,7 +34,7 @@ from tests.http2.wire import (
 
 
 def client_traffic(seed: int, calls: int, resets: bool = False) -> list[bytes]:
-    """Frames of an honest client, each a piece; calls overlap."""
+    """Return a well-behaved client's frames, with calls interleaved."""
     random = Random(seed)
     encoder = hpack.Encoder()
     waiting: list[list[bytes]] = []
@@ -42,25 +42,25 @@ def client_traffic(seed: int, calls: int, resets: bool = False) -> list[bytes]:
     pieces.append(window(0, 1_000_000))
     for call in range(calls):
         rest = _call(random, encoder, 2 * call + 1, resets)
-        # Header blocks must leave in the order in which they were encoded.
+        # Header blocks must be sent in the order they were encoded.
         while rest and rest[0][3] in (FrameType.HEADERS, FrameType.CONTINUATION):
             pieces.append(rest.pop(0))
         waiting.append(rest)
         for _ in range(random.randrange(4)):
-            found = random.choice(waiting)
-            if found:
-                pieces.append(found.pop(0))
+            queue = random.choice(waiting)
+            if queue:
+                pieces.append(queue.pop(0))
         if random.random() < 0.2:
             pieces.append(random.choice((ping(), frame(77, 1, 5, b"?"), window(0, 9))))
-    for found in waiting:
-        pieces += found
+    for queue in waiting:
+        pieces += queue
     return pieces
 
 
 def _call(
-    random: Random, encoder: hpack.Encoder, number: int, resets: bool
+    random: Random, encoder: hpack.Encoder, stream_id: int, resets: bool
 ) -> list[bytes]:
-    path = random.choice((SINGLE, SINGLE, SINGLE, STREAM, REFUSED))
+    path = random.choice((UNARY, UNARY, UNARY, STREAM, REJECTED))
     fields = call_fields(path)
     if random.random() < 0.7:
         fields.append(("grpc-timeout", f"{random.randrange(10**6)}u"))
@@ -68,69 +68,77 @@ def _call(
         fields.append(("token", str(random.randrange(3))))
     block = encoder.encode(fields)
     if random.random() < 0.2:
-        pieces = [frame(1, 0, number, block[:5]), frame(9, 4, number, block[5:])]
+        pieces = [frame(1, 0, stream_id, block[:5]), frame(9, 4, stream_id, block[5:])]
     elif random.random() < 0.2:
-        pieces = [frame(1, 0x2C, number, b"\x03" + bytes(5) + block + bytes(3))]
+        pieces = [frame(1, 0x2C, stream_id, b"\x03" + bytes(5) + block + bytes(3))]
     else:
-        pieces = [frame(1, 4, number, block)]
+        pieces = [frame(1, 4, stream_id, block)]
     body = message(random.randbytes(random.choice((0, 3, 40, 300))))
     if path == STREAM:
         body = body * random.randrange(3)
     cut = random.randrange(len(body) + 1)
     if random.random() < 0.3:
-        pieces += data(number, body[:cut]), window(number, 50), data(number, body[cut:])
-        pieces.append(data(number, b"", END))
+        pieces += (
+            data(stream_id, body[:cut]),
+            window(stream_id, 50),
+            data(stream_id, body[cut:]),
+        )
+        pieces.append(data(stream_id, b"", END))
     else:
-        pieces.append(data(number, body, END))
+        pieces.append(data(stream_id, body, END))
     if resets and random.random() < 0.1:
-        pieces[-1:] = [rst(number)]
+        pieces[-1:] = [rst(stream_id)]
     else:
-        pieces.append(window(number, 100_000))
+        pieces.append(window(stream_id, 100_000))
     return pieces
 
 
 class Shell:
-    """Answers what a server's machine gives, and keeps what it was given."""
+    """Responds to server events and records them."""
 
     def __init__(self) -> None:
         self.calls: dict[int, list[object]] = {}
-        """By stream, what was said of it."""
+        """Event history by stream id."""
         self.others: list[Event] = []
 
     def handle(self, server: ServerConnection, events: list[Event]) -> None:
-        """Act on events."""
+        """Record each event and respond to it."""
         for event in events:
-            number = getattr(event, "stream_id", None)
-            if number is None:
+            stream_id = getattr(event, "stream_id", None)
+            if stream_id is None:
                 self.others.append(event)
                 continue
-            said = self.calls.setdefault(number, [])
-            said.append(type(event).__name__)
+            history = self.calls.setdefault(stream_id, [])
+            history.append(type(event).__name__)
             if isinstance(event, Request):
-                said += event.message, event.timeout_s, event.head.metadata.get("token")
-                if number % 5:
-                    server.reply(number, event.message)
+                history += (
+                    event.message,
+                    event.timeout_s,
+                    event.head.metadata.get("token"),
+                )
+                if stream_id % 5:
+                    server.reply(stream_id, event.message)
                 else:
-                    server.fail(number, 9, "no")
+                    server.fail(stream_id, 9, "no")
             elif isinstance(event, StreamStarted):
-                said += event.timeout_s, event.head.metadata.get("token")
-                server.send_head(number)
+                history += event.timeout_s, event.head.metadata.get("token")
+                server.send_head(stream_id)
             elif isinstance(event, MessageReceived):
-                said.append(event.message)
-                server.send(number, event.message)
+                history.append(event.message)
+                server.send(stream_id, event.message)
             elif isinstance(event, HalfClosed):
-                server.finish(number)
+                server.finish(stream_id)
             elif isinstance(event, HttpRequest):
-                server.respond(number, 404, [], event.body)
+                server.respond(stream_id, 404, [], event.body)
 
 
 def exchange(server: ServerConnection, pieces: list[bytes]) -> tuple[Shell, bytes]:
-    """Feed pieces one by one and answer; returns what was said and all the output."""
+    """Feed the pieces one by one; return the shell and the server's output."""
     shell = Shell()
     out: list[bytes] = []
     for piece in pieces:
         shell.handle(server, server.receive(piece, 0.0))
-        while found := server.output():
-            out += found
+        while chunks := server.output():
+            out += chunks
     shell.handle(server, server.take_pending())
     return shell, b"".join(out)

@@ -1,4 +1,4 @@
-"""The other side of a connection, by hand: frames to write and frames to read."""
+"""A scripted HTTP/2 peer, with helpers to build and parse frames."""
 
 from __future__ import annotations
 
@@ -12,25 +12,25 @@ from revstore_http2 import ClientConnection, Connection, Limits, ServerConnectio
 from revstore_http2.codes import PREFACE, ErrorCode, Flag, FrameType
 from revstore_http2.events import ConnectionFailed, Event, Route
 
-SINGLE, STREAM, REFUSED = "/t.S/Single", "/t.S/Stream", "/t.S/Refused"
+UNARY, STREAM, REJECTED = "/t.S/Single", "/t.S/Stream", "/t.S/Refused"
 ROUTES = {
-    SINGLE: Route("single", single=True),
+    UNARY: Route("single", single=True),
     STREAM: Route("stream"),
-    REFUSED: Route(refusal=(12, "unknown method Refused for service t.S")),
+    REJECTED: Route(refusal=(12, "unknown method Refused for service t.S")),
 }
 END, ACK = Flag.END_STREAM, Flag.ACK
-HEADERS_DONE = Flag.END_HEADERS
+END_HEADERS = Flag.END_HEADERS
 
 Pair = tuple[str, str]
 
 
 def route(path: str) -> Route:
-    """The routes that tests use."""
+    """Return the test route for a path."""
     return ROUTES.get(path, Route(refusal=(12, f"no {path}")))
 
 
 class Frame(msgspec.Struct, frozen=True):
-    """A frame that was read."""
+    """A parsed frame."""
 
     kind: int
     flags: int
@@ -46,14 +46,14 @@ class Frame(msgspec.Struct, frozen=True):
 
 
 def frame(kind: int, flags: int, stream_id: int, payload: bytes = b"") -> bytes:
-    """The bytes of a frame, right or wrong."""
+    """Encode a frame without validating it."""
     head = len(payload).to_bytes(3, "big") + bytes((kind, flags))
     return head + stream_id.to_bytes(4, "big") + payload
 
 
-def frames_of(data: bytes) -> list[Frame]:
-    """All frames in bytes that hold nothing else."""
-    found = []
+def parse_frames(data: bytes) -> list[Frame]:
+    """Parse a sequence of complete frames."""
+    frames = []
     position = 0
     while position < len(data):
         assert len(data) - position >= 9, "a frame is truncated"
@@ -62,9 +62,9 @@ def frames_of(data: bytes) -> list[Frame]:
         assert end <= len(data), "a frame is truncated"
         stream_id = int.from_bytes(data[position + 5 : position + 9], "big")
         kind, flags = data[position + 3], data[position + 4]
-        found.append(Frame(kind, flags, stream_id, data[position + 9 : end]))
+        frames.append(Frame(kind, flags, stream_id, data[position + 9 : end]))
         position = end
-    return found
+    return frames
 
 
 def message(body: bytes, compressed: int = 0) -> bytes:
@@ -99,7 +99,7 @@ def data(stream_id: int, body: bytes, flags: int = 0) -> bytes:
 
 
 class Wire:
-    """A connection under test, and what passes."""
+    """Drives the connection under test."""
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
@@ -109,66 +109,64 @@ class Wire:
         self.decoder = hpack.Decoder()
 
     def feed(self, *pieces: bytes) -> list[Event]:
-        """Let bytes arrive in one piece; returns the events."""
-        found = self.connection.receive(b"".join(pieces), self.now)
-        self.events += found
-        return found
+        """Deliver the pieces in a single read and return the events."""
+        events = self.connection.receive(b"".join(pieces), self.now)
+        self.events += events
+        return events
 
     def tick(self, now: float) -> list[Event]:
-        """Let time pass; returns the events."""
+        """Advance the clock and return the events."""
         self.now = now
-        found = self.connection.tick(now)
-        self.events += found
-        return found
+        events = self.connection.tick(now)
+        self.events += events
+        return events
 
     def output(self) -> bytes:
-        """All that the machine has to send."""
+        """Drain and return the pending output."""
         pieces: list[bytes] = []
-        while found := self.connection.output():
-            pieces += found
+        while chunks := self.connection.output():
+            pieces += chunks
         return b"".join(pieces)
 
     def frames(self) -> list[Frame]:
-        """The same as frames."""
-        return frames_of(self.output())
+        """Drain the pending output and parse it into frames."""
+        return parse_frames(self.output())
 
     def skip(self) -> None:
-        """Take the output and look at it no further than a client must."""
-        for found in self.frames():
-            if found.kind == FrameType.HEADERS:
-                self.decode(found.payload)
+        """Discard the output, keeping the HPACK decoder in sync."""
+        for f in self.frames():
+            if f.kind == FrameType.HEADERS:
+                self.decode(f.payload)
 
     def decode(self, block: bytes) -> list[Pair]:
-        """The fields of a block of the machine; each block once and in order."""
+        """Decode a header block. Call once per block, in order."""
         pairs = cast("Iterable[tuple[Any, Any]]", self.decoder.decode(block))
         return [(str(name), str(value)) for name, value in pairs]
 
     def head(
-        self, stream_id: int, fields: Sequence[Pair], flags: int = HEADERS_DONE
+        self, stream_id: int, fields: Sequence[Pair], flags: int = END_HEADERS
     ) -> bytes:
         """A HEADERS frame."""
         return frame(FrameType.HEADERS, flags, stream_id, self.encoder.encode(fields))
 
     def goaway(self) -> Frame:
-        """The GOAWAY that the machine must have sent last."""
+        """Assert that the last frame sent is GOAWAY, and return it."""
         frames = self.frames()
         assert frames, "nothing was sent"
         assert frames[-1].kind == FrameType.GOAWAY, frames[-1]
         return frames[-1]
 
     def resets(self) -> dict[int, int]:
-        """Stream and code of each RST_STREAM in the output."""
+        """Return the RST_STREAM codes in the output, by stream id."""
         return {
-            found.stream_id: found.code
-            for found in self.frames()
-            if found.kind == FrameType.RST_STREAM
+            f.stream_id: f.code for f in self.frames() if f.kind == FrameType.RST_STREAM
         }
 
     def must_fail(self, code: ErrorCode, *pieces: bytes) -> ConnectionFailed:
-        """Bytes that must end the connection with a code."""
+        """Assert that the input causes a connection error with this code."""
         events = self.feed(*pieces)
         failed = [event for event in events if isinstance(event, ConnectionFailed)]
-        assert failed, f"the connection goes on: {events}"
+        assert failed, f"the connection is still open: {events}"
         assert failed[0].code == code, failed[0]
         assert self.goaway().code == code
         assert self.connection.over
@@ -178,15 +176,15 @@ class Wire:
     def must_reset(
         self, stream_id: int, code: ErrorCode, *pieces: bytes
     ) -> list[Event]:
-        """Bytes that must end one stream with a code, and nothing else."""
+        """Assert that the input resets the stream but not the connection."""
         events = self.feed(*pieces)
         assert self.resets().get(stream_id) == code, events
         assert not self.connection.over
         return events
 
 
-def call_fields(path: str = SINGLE, *more: Pair) -> list[Pair]:
-    """The fields of a call."""
+def call_fields(path: str = UNARY, *more: Pair) -> list[Pair]:
+    """Return the request headers for a call."""
     return [
         (":method", "POST"),
         (":scheme", "http"),
@@ -199,75 +197,75 @@ def call_fields(path: str = SINGLE, *more: Pair) -> list[Pair]:
 
 
 class ServerWire(Wire):
-    """A server's machine, with the client by hand."""
+    """A server connection with a scripted client."""
 
     connection: ServerConnection
 
-    def __init__(self, limits: Limits | None = None, *, begun: bool = True) -> None:
+    def __init__(self, limits: Limits | None = None, *, handshake: bool = True) -> None:
         super().__init__(ServerConnection(route, limits, now=0.0))
         self.next_stream = 1
-        if begun:
+        if handshake:
             self.feed(PREFACE, settings(), frame(FrameType.SETTINGS, ACK, 0))
             self.output()
 
-    def number(self) -> int:
-        """A new stream's number."""
+    def next_id(self) -> int:
+        """Allocate a stream id."""
         self.next_stream += 2
         return self.next_stream - 2
 
     def call(self, path: str, body: bytes = b"x", *more: Pair) -> tuple[int, bytes]:
-        """A whole call with one message: its number and its bytes."""
-        number = self.number()
-        head = self.head(number, call_fields(path, *more))
-        return number, head + data(number, message(body), END)
+        """Build a unary call and return its stream id and bytes."""
+        stream_id = self.next_id()
+        head = self.head(stream_id, call_fields(path, *more))
+        return stream_id, head + data(stream_id, message(body), END)
 
-    def ask(self, path: str = SINGLE, body: bytes = b"x", *more: Pair) -> int:
-        """Let a whole call with one message arrive; returns its number."""
-        number, sent = self.call(path, body, *more)
+    def request(self, path: str = UNARY, body: bytes = b"x", *more: Pair) -> int:
+        """Deliver a unary call and return its stream id."""
+        stream_id, sent = self.call(path, body, *more)
         self.feed(sent)
-        return number
+        return stream_id
 
     def start(self, path: str = STREAM, *more: Pair) -> int:
-        """Start a call and leave it open; returns its number."""
-        number = self.number()
-        self.feed(self.head(number, call_fields(path, *more)))
-        return number
+        """Start a call, leave it open and return its stream id."""
+        stream_id = self.next_id()
+        self.feed(self.head(stream_id, call_fields(path, *more)))
+        return stream_id
 
-    def answer(self, stream_id: int) -> tuple[list[Pair], bytes, list[Pair]]:
-        """Head, content and trailers of a whole answer; takes the output."""
-        return answer_of(self, self.frames(), stream_id)
+    def response(self, stream_id: int) -> tuple[list[Pair], bytes, list[Pair]]:
+        """Drain the output and return a response's headers, body and trailers."""
+        return parse_response(self, self.frames(), stream_id)
 
 
-def answer_of(
+def parse_response(
     wire: Wire, frames: Iterable[Frame], stream_id: int
 ) -> tuple[list[Pair], bytes, list[Pair]]:
-    """Head, content and trailers of one stream among frames."""
+    """Extract one stream's headers, body and trailers from the frames."""
     blocks: list[list[Pair]] = []
     content = b""
     ended = False
-    for found in frames:
-        if found.kind == FrameType.HEADERS:
-            pairs = wire.decode(found.payload)
-        if found.stream_id != stream_id or ended:
+    for f in frames:
+        if f.kind == FrameType.HEADERS:
+            pairs = wire.decode(f.payload)
+        if f.stream_id != stream_id or ended:
             continue
-        if found.kind == FrameType.DATA:
-            content += found.payload
-        elif found.kind == FrameType.HEADERS:
+        if f.kind == FrameType.DATA:
+            content += f.payload
+        elif f.kind == FrameType.HEADERS:
             blocks.append(pairs)
-        ended = found.kind in (0, 1) and bool(found.flags & END)
-    assert ended, f"the answer of {stream_id} does not end"
+        ended = f.kind in (0, 1) and bool(f.flags & END)
+    assert ended, f"incomplete response on stream {stream_id}"
     head = blocks[0]
     return head, content, blocks[1] if len(blocks) > 1 else []
 
 
 class ClientWire(Wire):
-    """A client's machine, with the server by hand."""
+    """A client connection with a scripted server."""
 
     connection: ClientConnection
 
-    def __init__(self, limits: Limits | None = None, *, begun: bool = True) -> None:
+    def __init__(self, limits: Limits | None = None, *, handshake: bool = True) -> None:
         super().__init__(ClientConnection("h:1", limits, now=0.0))
-        if begun:
+        if handshake:
             self.feed(settings(), frame(FrameType.SETTINGS, ACK, 0))
             sent = self.output()
             assert sent.startswith(PREFACE)

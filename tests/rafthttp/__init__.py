@@ -1,1 +1,1 @@
-"""Members of revstore among members of etcd."""
+"""Tests for clusters that mix revstore and etcd members."""

@@ -9,11 +9,11 @@ from tests.support.etcd import READY, tool
 from tests.support.process import READY_S, wait_for
 
 ETCD = "etcd"
-"""Stands for a backend: the member is an etcd server."""
+"""Pseudo-backend that makes the member an etcd server."""
 
 
 class MixedMember(MemberProcess):
-    """One member of either kind."""
+    """An etcd or revstore member."""
 
     @property
     def address(self) -> str:
@@ -33,7 +33,7 @@ class MixedCluster(Cluster):
     """Members by name; see ``Cluster``."""
 
     def __init__(self, path: Path, backends: tuple[str, ...], *flags: str) -> None:
-        """``flags`` are for every member."""
+        """``flags`` are passed to every member."""
         super().__init__(path, (), flags)
         for name, backend in zip("abcdefg", backends, strict=False):
             self.members[name] = MixedMember(name, path, backend, free_host())
@@ -45,13 +45,18 @@ class MixedCluster(Cluster):
         command = super().command(member, "--peer-transport=etcd", *flags)
         if member.backend != ETCD:
             return command
-        own = ("--backend=", "--set=", "--peer-transport=", "--listen-client-urls=")
+        revstore_only = (
+            "--backend=",
+            "--set=",
+            "--peer-transport=",
+            "--listen-client-urls=",
+        )
         return [
             str(tool("etcd")),
-            *(word for word in command[2:] if not word.startswith(own)),
+            *(arg for arg in command[2:] if not arg.startswith(revstore_only)),
             f"--listen-client-urls={member.client_url}",
             f"--advertise-client-urls={member.client_url}",
-            # It would refuse new members until all have been connected for 5 s.
+            # Otherwise etcd rejects new members until all have been connected for 5 s.
             "--strict-reconfig-check=false",
         ]
 
@@ -63,7 +68,7 @@ class MixedCluster(Cluster):
             wait_for(lambda m=member: self.serves(m), f"{member.name} serves")  # type: ignore[misc] # mypy cannot infer a lambda's default
 
     def serves(self, member: MemberProcess) -> bool:
-        """Whether a member says that it is ready; an error if it has ended."""
+        """Return True once the member logs that it is ready; fail if it exited."""
         assert member.returncode is None, member.run_log_text[-4000:]
         return (READY if member.backend == ETCD else "ready to") in member.run_log_text
 
@@ -79,35 +84,35 @@ class MixedCluster(Cluster):
         return member
 
     def id_of(self, member: MemberProcess) -> str:
-        """The id in hexadecimal, from the list of members."""
-        # A learner would not answer.
+        """Look up the member's hexadecimal id in the member list."""
+        # Query the leader, because a learner would not respond.
         lines = self.ctl("member", "list", on=self.leader()).splitlines()
         return next(line.split(", ")[0] for line in lines if member.peer_url in line)
 
     def promote(
         self, learner: MemberProcess, through: MemberProcess | None = None
     ) -> None:
-        """See ``Cluster``; also for learners that are etcd's."""
-        number = self.id_of(learner)
+        """See ``Cluster``; also works for etcd learners."""
+        member_id = self.id_of(learner)
 
         def promoted() -> bool:
-            asked = through or self.leader()
-            if "true" in self.ctl("member", "list", on=asked):
-                self.ctl("member", "promote", number, on=asked)
-            return "true" not in self.ctl("member", "list", on=asked)
+            target = through or self.leader()
+            if "true" in self.ctl("member", "list", on=target):
+                self.ctl("member", "promote", member_id, on=target)
+            return "true" not in self.ctl("member", "list", on=target)
 
         wait_for(promoted, f"the promotion of {learner.name}")
 
     def leave(self, member: MemberProcess) -> None:
-        """Remove a member and end it."""
-        number = self.id_of(member)
-        others = [one for one in self.members.values() if one is not member]
-        self.ctl("member", "remove", number, on=others)
-        member.kill()  # It ends by itself, but etcd waits for its clients.
+        """Remove a member and stop its process."""
+        member_id = self.id_of(member)
+        others = [peer for peer in self.members.values() if peer is not member]
+        self.ctl("member", "remove", member_id, on=others)
+        member.kill()  # It would exit anyway, but etcd waits for its clients.
         del self.members[member.name]
 
     def lead(self, member: MemberProcess) -> None:
-        """Hand leadership to a member."""
+        """Transfer leadership to a member."""
         if self.leader() is not member:
             self.ctl("move-leader", self.id_of(member), on=self.leader())
 

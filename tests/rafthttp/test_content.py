@@ -1,4 +1,4 @@
-"""Members of both kinds hold the same after the same log, whoever leads."""
+"""etcd and revstore reach the same state from the same log, under either leader."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ pytestmark = [
 ]
 
 SHORT_LOG = ("--snapshot-count=20", "--snapshot-catchup-entries=5")
-"""Who joins needs a snapshot."""
+"""Forces a joining member to catch up from a snapshot."""
 
 
-def agree(one: Api, other: Api) -> None:
-    """Wait until both have the same revision, and compare all that clients can read."""
-    revision = one.put("key/last", "x")
-    wait_for(lambda: other.revision() >= revision, f"revision {revision}")
-    assert facts(one) == facts(other)
+def assert_converged(writer: Api, reader: Api) -> None:
+    """Wait for both to reach the same revision, then compare client-visible state."""
+    revision = writer.put("key/last", "x")
+    wait_for(lambda: reader.revision() >= revision, f"revision {revision}")
+    assert facts(writer) == facts(reader)
 
 
 @pytest.mark.parametrize(
@@ -38,24 +38,26 @@ def agree(one: Api, other: Api) -> None:
 def test_content_is_equal(
     first: str, second: str, flags: tuple[str, ...], tmp_path: Path
 ) -> None:
-    """A member that joins gets history, leases, users and roles, by the log or by a
-    snapshot; what happens under its own lead is the same for both, too."""
+    """A new member gets history, leases, users and roles from the log or a snapshot.
+
+    Both members still assert_converged after it becomes the leader.
+    """
     with MixedCluster(tmp_path, (first,), "--bcrypt-cost=4", *flags) as cluster:
         cluster.start()
         old = cluster.members["a"]
-        with Api(old.address) as one:
-            fill(one)
-            one.alarm(r.AlarmRequest.DEACTIVATE)
-            # The helpers of the cluster have no password.
-            one.do("Auth/AuthDisable", r.AuthDisableRequest())
+        with Api(old.address) as old_api:
+            fill(old_api)
+            old_api.alarm(r.AlarmRequest.DEACTIVATE)
+            # The cluster helpers do not authenticate.
+            old_api.do("Auth/AuthDisable", r.AuthDisableRequest())
             new = cluster.join("b", second)
-            with Api(new.address) as other:
-                agree(one, other)
+            with Api(new.address) as new_api:
+                assert_converged(old_api, new_api)
                 cluster.lead(new)
-                other.do("Lease/LeaseRevoke", r.LeaseRevokeRequest(ID=600))
-                other.do("Auth/AuthEnable", r.AuthEnableRequest())
-                one.log_in()
-                other.log_in()
-                other.delete("key/06")
-                agree(one, other)
-                agree(other, one)
+                new_api.do("Lease/LeaseRevoke", r.LeaseRevokeRequest(ID=600))
+                new_api.do("Auth/AuthEnable", r.AuthEnableRequest())
+                old_api.log_in()
+                new_api.log_in()
+                new_api.delete("key/06")
+                assert_converged(old_api, new_api)
+                assert_converged(new_api, old_api)

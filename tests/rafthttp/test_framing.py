@@ -1,10 +1,10 @@
-"""The streams between members, byte by byte."""
+"""The wire format of etcd's peer streams."""
 
 from __future__ import annotations
 
 import pytest
 from hypothesis import given
-from hypothesis import strategies as some
+from hypothesis import strategies as st
 
 from revstore.interfaces.consensus import Message, MessageType
 from revstore.proto import raft_pb2
@@ -16,15 +16,17 @@ LOCAL, REMOTE, TERM, LIMIT = 0xA, 0xB, 7, 10_000
 
 
 def append(index: int, commit: int, *data: bytes) -> Message:
-    """A leader's message with entries behind an index."""
-    entries = tuple(Entry(TERM, index + n, one) for n, one in enumerate(data, 1))
+    """Build an append message whose entries follow ``index``."""
+    entries = tuple(
+        Entry(TERM, index + n, payload) for n, payload in enumerate(data, 1)
+    )
     return Message(
         MessageType.APP, LOCAL, REMOTE, TERM, TERM, index, entries, commit=commit
     )
 
 
-def short(message: Message) -> bytes:
-    """Type 1 as etcd's encoder writes it for entries that follow the message before."""
+def encode_compact(message: Message) -> bytes:
+    """Encode a message in etcd's compact form (type 1) for consecutive appends."""
     parts = [b"\x01", NUMBER.pack(len(message.entries))]
     for entry in message.entries:
         row = raft_pb2.Entry(Term=entry.term, Index=entry.index, Data=entry.data)
@@ -33,41 +35,47 @@ def short(message: Message) -> bytes:
 
 
 @given(
-    some.lists(some.lists(some.binary(max_size=40), max_size=3), min_size=1),
-    some.integers(1, 50),
+    st.lists(st.lists(st.binary(max_size=40), max_size=3), min_size=1),
+    st.integers(1, 50),
 )
-def test_entries_keep_their_places(batches: list[list[bytes]], piece: int) -> None:
-    """What follows a whole message in the short form is understood as the message that
-    it stands for, however the bytes are cut; heartbeats between them are nothing."""
+def test_compact_appends_are_expanded(
+    batches: list[list[bytes]], chunk_size: int
+) -> None:
+    """Compact appends decode to full messages, however the input is split.
+
+    Heartbeats in between are skipped.
+    """
     index, sent, stream = 3, [], b""
     for number, data in enumerate(batches):
         message = append(index, index, *data)
         index += len(data)
         sent.append(message)
         encoded = AppendStream.frame(encode_message(message))
-        stream += (short(message) if number else encoded) + AppendStream.heartbeat
+        stream += (
+            encode_compact(message) if number else encoded
+        ) + AppendStream.heartbeat
     reader = AppendStream(LOCAL, REMOTE, LIMIT)
-    found = [
+    received = [
         decode_message(payload)
-        for start in range(0, len(stream), piece)
-        for payload in reader.feed(stream[start : start + piece])
+        for start in range(0, len(stream), chunk_size)
+        for payload in reader.feed(stream[start : start + chunk_size])
     ]
-    assert found == sent
+    assert received == sent
 
 
-@given(some.lists(some.binary(max_size=40)), some.integers(1, 50))
-def test_messages_arrive_whole(payloads: list[bytes], piece: int) -> None:
-    """The other stream delivers what was framed, but for heartbeats."""
+@given(st.lists(st.binary(max_size=40)), st.integers(1, 50))
+def test_message_stream_round_trip(payloads: list[bytes], chunk_size: int) -> None:
+    """The message stream delivers every payload except heartbeats."""
     stream = b"".join(
-        MessageStream.frame(one) + MessageStream.heartbeat for one in payloads
+        MessageStream.frame(data) + MessageStream.heartbeat for data in payloads
     )
     reader = MessageStream(LOCAL, REMOTE, LIMIT)
-    found = [
+    received = [
         payload
-        for start in range(0, len(stream), piece)
-        for payload in reader.feed(stream[start : start + piece])
+        for start in range(0, len(stream), chunk_size)
+        for payload in reader.feed(stream[start : start + chunk_size])
     ]
-    assert found == [one for one in payloads if one != b"\x08\x08"]
+    assert received == [data for data in payloads if data != b"\x08\x08"]
 
 
 @pytest.mark.parametrize(
@@ -80,7 +88,7 @@ def test_messages_arrive_whole(payloads: list[bytes], piece: int) -> None:
     ],
     ids=["type", "size", "message before entries", "entry"],
 )
-def test_other_bytes_are_refused(data: bytes) -> None:
-    """What no member of etcd sends ends the stream."""
+def test_invalid_input_is_rejected(data: bytes) -> None:
+    """Input that etcd would never send raises ``FramingError``."""
     with pytest.raises(FramingError):
         AppendStream(LOCAL, REMOTE, LIMIT).feed(data)

@@ -1,4 +1,4 @@
-"""A cluster of etcd becomes one of revstore while it serves, and the reverse."""
+"""Live migration from etcd to revstore and back."""
 
 from __future__ import annotations
 
@@ -20,30 +20,29 @@ pytestmark = [
     pytest.mark.skipif(ETCDCTL is None, reason=NO_ETCDCTL),
 ]
 
-ETCD_STOPS = "raft: stopped"
-"""What etcd says to requests that it has when it is removed, with the code UNKNOWN."""
-ANSWERS = 100
-"""Requests that are answered between two changes."""
+ETCD_STOPPED = "raft: stopped"
+"""etcd's error (code UNKNOWN) for requests in flight when the member is removed."""
+RESPONSES = 100
+"""Number of responses to wait for between membership changes."""
 
 
 async def replace(cluster: MixedCluster, load: Load, backend: str, names: str) -> None:
-    """Put a member of another kind in the place of each, one after the other."""
+    """Replace the oldest members, one at a time, with members on ``backend``."""
     for name in names:
         old = cluster.members[next(iter(cluster.members))]
         member = await asyncio.to_thread(cluster.join, name, backend)
         load.urls.append(member.client_url)
-        await load.answered(ANSWERS)
+        await load.answered(RESPONSES)
         load.urls.remove(old.client_url)
         await asyncio.to_thread(cluster.leave, old)
-        await load.answered(ANSWERS)
+        await load.answered(RESPONSES)
 
 
-def test_there_and_back(tmp_path: Path, long_run: bool) -> None:
-    """Three members of etcd give way to three of revstore, and those to members of etcd
-    again: to one, or in a long run to three.
+def test_migration_and_rollback(tmp_path: Path, long_run: bool) -> None:
+    """Three etcd members are replaced by revstore members under load, then back.
 
-    Meanwhile clients read, write and watch. Every read is linearizable, no watcher
-    misses anything, and all members have the same HashKV.
+    The rollback replaces one member, or all three in a long run. Every read is
+    linearizable, no watcher misses an event, and all members have the same HashKV.
     """
 
     async def run(cluster: MixedCluster) -> None:
@@ -54,7 +53,9 @@ def test_there_and_back(tmp_path: Path, long_run: bool) -> None:
         await replace(cluster, load, "lmdb", "f")
         assert {m.backend for m in cluster.members.values()} == {"lmdb", "rocksdb"}
         await replace(cluster, load, ETCD, "ghi" if long_run else "g")
-        load.dishonest = [one for one in load.dishonest if ETCD_STOPS not in one]
+        load.dishonest = [
+            error for error in load.dishonest if ETCD_STOPPED not in error
+        ]
         await judge(load)
 
     with MixedCluster(tmp_path, (ETCD,) * 3) as cluster:

@@ -1,4 +1,4 @@
-"""Random requests through members of both kinds leave the same on both."""
+"""Random requests leave etcd and revstore members in the same state."""
 
 from __future__ import annotations
 
@@ -29,42 +29,45 @@ pytestmark = [
 WRITES = {"Put", "DeleteRange", "Txn", "Compact", "LeaseGrant", "LeaseRevoke", "Alarm"}
 OPS, OPS_LONG = 800, 10_000
 TURNS = 4
-"""Leaders in one run."""
+"""Number of leadership turns per run."""
 
 
 def test_every_request_has_the_same_effect(tmp_path: Path, long_run: bool) -> None:
-    """Whoever takes a request and whoever leads: content, leases, events and the hashes
-    of all revisions are equal, also after requests that only etcd lets pass."""
+    """Data, leases, events and all revision hashes match on both members.
+
+    This holds whichever member leads or receives the request, and even for requests
+    that only etcd accepts.
+    """
     seed = chosen_seed(1)
     random = Random(seed)
     generator = Generator(random)
     with MixedCluster(tmp_path, (ETCD,)) as cluster:
         cluster.start()
         members = [cluster.members["a"], cluster.join("b", "lmdb")]
-        with Api(members[0].address) as one, Api(members[1].address) as other:
+        with Api(members[0].address) as etcd, Api(members[1].address) as revstore:
             for turn in range(TURNS):
                 cluster.lead(members[turn % 2])
                 done = 0
                 while done < (OPS_LONG if long_run else OPS) // TURNS:
                     for op in generator.next():
                         if isinstance(op, Unary) and op.name in WRITES:
-                            ask(random.choice((one, other)), op, generator)
+                            send(random.choice((etcd, revstore)), op, generator)
                             done += 1
-                revision = one.put("last", "x")
-                wait_for(lambda at=revision: other.revision() >= at, f"seed {seed}")  # type: ignore[misc] # mypy cannot infer a lambda's default
-                found = facts(one)
-                assert found == facts(other), f"seed {seed}, turn {turn}"
-                start = found["compacted"] + 1
-                assert one.events(start, revision) == other.events(start, revision)
+                revision = etcd.put("last", "x")
+                wait_for(lambda at=revision: revstore.revision() >= at, f"seed {seed}")  # type: ignore[misc] # mypy cannot infer a lambda's default
+                state = facts(etcd)
+                assert state == facts(revstore), f"seed {seed}, turn {turn}"
+                start = state["compacted"] + 1
+                assert etcd.events(start, revision) == revstore.events(start, revision)
 
 
-def ask(api: Api, op: Unary, generator: Generator) -> None:
-    """Send a request; an error is an answer, too."""
+def send(api: Api, op: Unary, generator: Generator) -> None:
+    """Send a request, ignoring errors."""
     path, _, response = UNARY[op.name]
     try:
-        answer: Any = api(path.removeprefix("/etcdserverpb."), op.request, response)
+        reply: Any = api(path.removeprefix("/etcdserverpb."), op.request, response)
     except grpc.RpcError:
         return
-    generator.revision = max(generator.revision, answer.header.revision)
+    generator.revision = max(generator.revision, reply.header.revision)
     if isinstance(op.request, rpc_pb2.CompactionRequest):
         generator.compacted = op.request.revision

@@ -1,4 +1,4 @@
-"""What a member asks the leader for, when one is etcd's and the other is not."""
+"""Requests forwarded to the leader between etcd and revstore members."""
 
 from __future__ import annotations
 
@@ -23,9 +23,8 @@ pytestmark = [
 CHECKED = "finished peer corruption check"
 
 
-def test_followers_ask_the_leader(tmp_path: Path) -> None:
-    """Leases are renewed and learners promoted through either member, whoever leads; the
-    leader compares hashes and finds no difference."""
+def test_followers_forward_to_leader(tmp_path: Path) -> None:
+    """Lease renewal, promotion and the corruption check work under either leader."""
     flags = ("--corrupt-check-time=300ms", "--bcrypt-cost=4")
     with MixedCluster(tmp_path, (ETCD, "lmdb"), *flags) as cluster:
         cluster.start()
@@ -35,8 +34,8 @@ def test_followers_ask_the_leader(tmp_path: Path) -> None:
         for leader, follower in ((first, second), (second, first)):
             cluster.lead(leader)
             for member in (leader, follower):
-                said = cluster.ctl("lease", "keep-alive", "--once", lease, on=member)
-                assert "keepalived with TTL(600)" in said
+                output = cluster.ctl("lease", "keep-alive", "--once", lease, on=member)
+                assert "keepalived with TTL(600)" in output
             learner = cluster.join(f"x{leader.name}", "memory", voter=False)
             cluster.promote(learner, through=follower)
             cluster.leave(learner)
@@ -44,17 +43,17 @@ def test_followers_ask_the_leader(tmp_path: Path) -> None:
         assert cluster.ctl("alarm", "list") == ""
 
 
-def test_a_promotion_with_users(tmp_path: Path) -> None:
-    """With authentication on, etcd's leader gets the token of whoever asks a follower."""
+def test_promotion_with_auth(tmp_path: Path) -> None:
+    """With auth enabled, a follower forwards the caller's token to an etcd leader."""
     with MixedCluster(tmp_path, (ETCD, "lmdb"), "--bcrypt-cost=4") as cluster:
         cluster.start()
         learner = cluster.join("c", "memory", voter=False)
-        number = int(cluster.id_of(learner), 16)
+        member_id = int(cluster.id_of(learner), 16)
         cluster.lead(cluster.members["a"])
         leader = Api(cluster.members["a"].address)
         with Api(cluster.members["b"].address) as api, leader:
             fill(api)
-            leader.log_in()  # Then it has also applied the login before.
-            request = r.MemberPromoteRequest(ID=number)
-            found = api("Cluster/MemberPromote", request, r.MemberPromoteResponse)
-        assert not any(member.isLearner for member in found.members)
+            leader.log_in()  # Ensures the leader has applied the earlier login too.
+            request = r.MemberPromoteRequest(ID=member_id)
+            response = api("Cluster/MemberPromote", request, r.MemberPromoteResponse)
+        assert not any(member.isLearner for member in response.members)

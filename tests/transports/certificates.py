@@ -1,4 +1,4 @@
-"""Certificates for tests, made with the openssl command."""
+"""Test certificates, generated with the openssl command."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Authority:
         return str(self.folder / name)
 
     def sign(self, name: str, subject: str, alternative: str = "") -> None:
-        """Make NAME.crt and NAME.key, signed by the CA."""
+        """Create NAME.crt and NAME.key, signed by the CA."""
         signed = ["-CA", "ca.crt", "-CAkey", "ca.key"]
         if alternative:
             signed += ["-addext", f"subjectAltName={alternative}"]

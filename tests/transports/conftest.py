@@ -1,4 +1,4 @@
-"""What many tests of the transports use."""
+"""Shared transport fixtures."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from revstore_grpc.transport import GrpcTransport
 
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
-    """Members over gRPC; grpcio logs no warning."""
+    """Yield a gRPC cluster and check that grpcio logs no warnings."""
     with quiet_library():
         yield members(GrpcTransport, LOCAL)
 
 
 @pytest.fixture(scope="module")
 def certificates(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A CA, a server certificate for localhost and one of a client named ann."""
+    """Create a CA, a localhost server certificate and a client certificate for ann."""
     authority = Authority(tmp_path_factory.mktemp("certificates"))
     authority.sign("server", "server", "DNS:localhost,IP:127.0.0.1")
     authority.sign("client", "ann")

@@ -1,4 +1,4 @@
-"""What the tests of members over gRPC share: members, and raw calls from and to them."""
+"""Helpers for gRPC peer tests: raw calls to members, and fake peers."""
 
 from __future__ import annotations
 
@@ -34,23 +34,23 @@ from revstore_grpc.lanes.wire import (
 
 LOCAL = "http://127.0.0.1:0"
 FAKE = 2
-"""The member that a fake pretends to be."""
+"""Member id used by fake servers."""
 STRANGER = 9
-"""The member that a raw call pretends to be."""
+"""Member id used by raw callers."""
 WELCOME = write_welcome(DEFAULT_CLUSTER, FAKE)
 
 
 EXPECTED = ("PollerCompletionQueue._handle_events", "due to server stop")
-"""Warnings of grpcio that are no fault: its poller serves the closed loop of an earlier
-test, and a server of a test stops with calls open."""
+"""Harmless grpcio warnings: its poller touches an earlier test's closed loop, or a test
+server stops with calls still open."""
 
 
 @contextmanager
 def quiet_library() -> Iterator[None]:
-    """Nothing in here makes grpcio log a warning, and no task ends unheard."""
+    """Fail if grpcio logs a warning or a task dies with an unretrieved exception."""
     with captured_logs() as lines:
         yield
-    loud = [
+    unexpected = [
         line.getMessage()
         for line in lines
         if line.name.partition(".")[0] in ("grpc", "asyncio")
@@ -58,7 +58,7 @@ def quiet_library() -> Iterator[None]:
         and not any(text in line.getMessage() for text in EXPECTED)
         and not _is_cancelled(line)
     ]
-    assert not loud
+    assert not unexpected
 
 
 def _is_cancelled(line: logging.LogRecord) -> bool:
@@ -66,50 +66,50 @@ def _is_cancelled(line: logging.LogRecord) -> bool:
     return line.exc_info is not None and line.exc_info[0] is asyncio.CancelledError
 
 
-async def undisturbed(cluster: Cluster) -> None:
-    """The first two members still talk, on the connection they had."""
-    one, two = cluster.members[:2]
-    await cluster.reach(one, two)
-    assert not one.unreachable
-    assert {sender for sender, _, _ in two.messages} <= {1, STRANGER}
+async def assert_undisturbed(cluster: Cluster) -> None:
+    """Assert that the first two members still use their original connection."""
+    m1, m2 = cluster.members[:2]
+    await cluster.reach(m1, m2)
+    assert not m1.unreachable
+    assert {sender for sender, _, _ in m2.messages} <= {1, STRANGER}
 
 
 def target_of(member: Member) -> str:
-    """Where the library calls a member."""
+    """Return the member's grpcio target."""
     return urlsplit(member.peers.addresses()[0]).netloc
 
 
-def hello_of(
+def make_hello(
     sender: int,
     to: int,
     lane: Lane = Lane.LOG,
     cluster_id: int = DEFAULT_CLUSTER,
     link: int = 1,
 ) -> Metadata:
-    """The metadata of a call of a member."""
+    """Build the metadata for a peer call."""
     return write_hello(Hello(cluster_id, sender, to, lane, link))
 
 
 class Caller:
-    """A call to a member that sends what it likes."""
+    """A raw call that can send arbitrary frames to a member."""
 
     def __init__(self, call: Any) -> None:
         self.call = call
 
     async def send(self, *frames: Any) -> None:
-        """Send frames; bytes go as they are."""
+        """Send frames; ``bytes`` are sent verbatim."""
         for frame in frames:
             data = frame if isinstance(frame, bytes) else encode(frame)
             await asyncio.wait_for(self.call.write(data), TIMEOUT_S)
 
     async def next(self, read: Callable[[bytes], Frame]) -> Frame:
-        """The next frame that the member sends."""
+        """Read the next frame from the member."""
         return read(await asyncio.wait_for(self.call.read(), TIMEOUT_S))
 
     async def end(self) -> tuple[grpc.StatusCode, str]:
-        """Wait until the member ends the call; how it does."""
+        """Wait for the member to end the call; return the status code and details."""
         async with asyncio.timeout(TIMEOUT_S):
-            # The status comes behind the messages and only to who has read them.
+            # The status is only available after all messages have been read.
             with contextlib.suppress(grpc.aio.AioRpcError):
                 while await self.call.read() is not grpc.aio.EOF:
                     pass
@@ -120,7 +120,7 @@ class Caller:
 async def calling(
     member: Member, hello: Metadata, path: str = LANE_PATH
 ) -> AsyncIterator[Caller]:
-    """A call to a member, made by hand."""
+    """Open a raw call to a member."""
     async with grpc.aio.insecure_channel(target_of(member)) as channel:
         call: Any = channel.stream_stream(path)(metadata=hello)
         yield Caller(call)
@@ -129,33 +129,33 @@ async def calling(
 
 @asynccontextmanager
 async def streaming(member: Member, sender: int) -> AsyncIterator[Caller]:
-    """A stream to a member, made by hand, and the lane it needs."""
-    hello = hello_of(sender, member.member, Lane.BULK)
+    """Open a raw stream to a member, along with the bulk lane it requires."""
+    hello = make_hello(sender, member.member, Lane.BULK)
     async with calling(member, hello) as lane:
         await asyncio.wait_for(lane.call.initial_metadata(), TIMEOUT_S)
         async with calling(member, hello, STREAM_PATH) as caller:
             yield caller
 
 
-Answering = Callable[[Any], Awaitable[None]]
+CallHandler = Callable[[Any], Awaitable[None]]
 
 
 @asynccontextmanager
-async def answering(
-    answer: Answering, welcome: Metadata = WELCOME
+async def fake_peer(
+    handler: CallHandler, welcome: Metadata = WELCOME
 ) -> AsyncIterator[list[str]]:
-    """A server that takes the calls of members and does what a test says; its URLs."""
+    """Run a fake peer that passes every call to ``handler``; yield its URLs."""
 
-    async def take(_frames: Any, context: Any) -> None:
+    async def handle(_frames: Any, context: Any) -> None:
         await context.send_initial_metadata(welcome)
-        await answer(context)
+        await handler(context)
 
-    class Everything(grpc.GenericRpcHandler):
+    class CatchAll(grpc.GenericRpcHandler):
         def service(self, handler_call_details: Any) -> Any:
-            return grpc.stream_stream_rpc_method_handler(take)
+            return grpc.stream_stream_rpc_method_handler(handle)
 
     server = grpc.aio.server()
-    server.add_generic_rpc_handlers((Everything(),))
+    server.add_generic_rpc_handlers((CatchAll(),))
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()
     try:
@@ -164,8 +164,8 @@ async def answering(
         await server.stop(None)
 
 
-async def forever(context: Any) -> None:
-    """Answer nothing until the caller goes."""
+async def hang(context: Any) -> None:
+    """Never respond; block until the caller disconnects."""
     while await context.read() is not grpc.aio.EOF:
         pass
     await asyncio.get_running_loop().create_future()

@@ -1,4 +1,4 @@
-"""The transport "grpc" and its plain HTTP, for tests."""
+"""Helpers for testing the "grpc" transport and its plain HTTP support."""
 
 from __future__ import annotations
 
@@ -22,41 +22,41 @@ LOCAL = "http://127.0.0.1:0"
 async def serving_grpc(
     *methods: Method, routes: Mapping[str, Any] = {}, **options: Any
 ) -> AsyncIterator[GrpcServer]:
-    """A server of these methods, and of these functions for paths of plain HTTP."""
+    """Serve the given methods and plain HTTP routes."""
     transport = GrpcTransport()
     http = HttpRoutes()
     for path, function in routes.items():
         http.register(path, function)
     table = table_of(*(methods or (ECHO,)))
-    chosen: dict[str, Any] = {"urls": [LOCAL], "http": http, **options}
-    server = await transport.serve_clients(table, ServeOptions(**chosen))
+    merged: dict[str, Any] = {"urls": [LOCAL], "http": http, **options}
+    server = await transport.serve_clients(table, ServeOptions(**merged))
     try:
         yield server
     finally:
         await server.drain(0)
 
 
-def port_of(server: GrpcServer) -> int:
-    """The port of its first address."""
+def server_port(server: GrpcServer) -> int:
+    """Return the port of the server's first address."""
     return int(server.addresses()[0].rpartition(":")[2])
 
 
 async def exchange(
     server: GrpcServer, request: bytes, context: ssl.SSLContext | None = None
 ) -> bytes:
-    """Everything that comes back on a connection of its own, until it is closed."""
+    """Send a request on a new connection and read until EOF."""
     reader, writer = await asyncio.open_connection(
-        "127.0.0.1", port_of(server), ssl=context
+        "127.0.0.1", server_port(server), ssl=context
     )
     writer.write(request)
     await writer.drain()
-    answer = await asyncio.wait_for(reader.read(), TIMEOUT_S)
+    response = await asyncio.wait_for(reader.read(), TIMEOUT_S)
     writer.close()
     await writer.wait_closed()
-    return answer
+    return response
 
 
 def get(path: str, *more: str, method: str = "GET", version: str = "1.1") -> bytes:
-    """A request after which the connection is closed."""
+    """Build a request with ``connection: close``."""
     lines = [f"{method} {path} HTTP/{version}", "host: test", *more]
     return "\r\n".join([*lines, "connection: close", "", ""]).encode()

@@ -1,5 +1,4 @@
-"""The kinds of event loops that members run on, by name, as ``asyncio.Runner`` wants
-them."""
+"""Loop factories for ``asyncio.Runner``, one per supported event loop."""
 
 from __future__ import annotations
 

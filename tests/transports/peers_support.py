@@ -1,4 +1,4 @@
-"""What the tests of members share: a cluster in this process, and TLS of members."""
+"""Helpers for peer tests: in-process clusters and peer TLS."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from revstore_conformance.transport.members import Cluster
 
 
 class Loopback:
-    """The harness of the conformance suite, for its members that take notes."""
+    """Minimal harness for reusing the conformance suite's recording members."""
 
     def __init__(self, url: str, transport: type[PeerTransport]) -> None:
         self._url = url
@@ -29,21 +29,21 @@ class Loopback:
 
 
 def members(transport: type[PeerTransport], url: str) -> Cluster:
-    """Members that listen at this URL."""
+    """Return a cluster whose members listen on this URL."""
     return Cluster(Loopback(url, transport))
 
 
 def member_certificates(folder: Path) -> Authority:
-    """A CA with a certificate for this host, one for another, and one by name only."""
-    found = Authority(folder)
-    found.sign("here", "member", "IP:127.0.0.1,DNS:localhost")
-    found.sign("elsewhere", "stranger", "IP:192.0.2.1")
-    found.sign("named", "member-by-name")
-    return found
+    """Create a CA and certificates for this host, another host and no host."""
+    authority = Authority(folder)
+    authority.sign("here", "member", "IP:127.0.0.1,DNS:localhost")
+    authority.sign("elsewhere", "stranger", "IP:192.0.2.1")
+    authority.sign("named", "member-by-name")
+    return authority
 
 
-def tls_of(authority: Authority, name: str, *allowed: str, **changes: Any) -> PeerTls:
-    """TLS of a member with a certificate; ``allowed`` are common names."""
+def peer_tls(authority: Authority, name: str, *allowed: str, **changes: Any) -> PeerTls:
+    """Return peer TLS settings; ``allowed`` lists the allowed common names."""
     settings = {
         "cert_file": authority.path(f"{name}.crt"),
         "key_file": authority.path(f"{name}.key"),

@@ -1,4 +1,4 @@
-"""Servers of every transport, and certificates, for their tests."""
+"""Helpers for starting servers on any transport."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ ECHO = unary("/t.S/Echo", lambda call, message: call.reply(message))
 
 
 def run(test: Coroutine[Any, Any, None]) -> None:
-    """Run a test's coroutine with a bound on its time."""
+    """Run a test coroutine with a timeout."""
     asyncio.run(asyncio.wait_for(test, 3 * TIMEOUT_S))
 
 
-class Maker:
-    """Makes servers of one transport, and channels to them."""
+class ServerFactory:
+    """Creates servers and channels for one transport."""
 
     def __init__(
         self,
@@ -45,24 +45,24 @@ class Maker:
 
     @property
     def local(self) -> str:
-        """Any port of this host."""
+        """A loopback URL with an ephemeral port."""
         return f"{self.scheme}://127.0.0.1:0"
 
     @asynccontextmanager
     async def serving(
         self, *methods: Method, **options: Any
     ) -> AsyncIterator[ClientServer]:
-        """A server of these methods."""
-        chosen = {"urls": [self.local], **options}
+        """Serve the given methods."""
+        merged = {"urls": [self.local], **options}
         table = table_of(*(methods or (ECHO,)))
-        server = await self._transport().serve_clients(table, ServeOptions(**chosen))
+        server = await self._transport().serve_clients(table, ServeOptions(**merged))
         try:
             yield server
         finally:
             await server.drain(0)
 
-    async def refusal(self, *urls: str, tls: TlsOptions | None = None) -> str:
-        """The message of the error that listening ends with."""
+    async def listen_error(self, *urls: str, tls: TlsOptions | None = None) -> str:
+        """Assert that listening fails, and return the error message."""
         with pytest.raises(ConfigError) as caught:
             async with self.serving(urls=urls, tls=tls):
                 pass
@@ -70,10 +70,10 @@ class Maker:
 
 
 def tls_options(folder: Path, **changes: Any) -> TlsOptions:
-    """TLS with these certificates."""
-    found: dict[str, Any] = {
+    """Return TLS options for the server certificate in ``folder``."""
+    settings: dict[str, Any] = {
         "cert_file": str(folder / "server.crt"),
         "key_file": str(folder / "server.key"),
         **changes,
     }
-    return TlsOptions(**found)
+    return TlsOptions(**settings)

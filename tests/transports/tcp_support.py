@@ -1,4 +1,4 @@
-"""What the tests of the transport "tcp" share: a server, a raw connection to it."""
+"""Helpers for testing the "tcp" transport: a server and raw connections."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 from typing import Any
 from urllib.parse import urlsplit
 
-from tests.transports.server_support import Maker
+from tests.transports.server_support import ServerFactory
 
 from revstore.interfaces.transport import (
     Method,
@@ -39,14 +39,16 @@ HELLO = MAGIC + frame(record(RecordType.HELLO, 0, write_hello(Hello(Role.CLIENT)
 
 @asynccontextmanager
 async def serving(*methods: Method, **options: Any) -> AsyncIterator[TcpServer]:
-    """A server of these methods."""
-    async with Maker(TcpTransport, "tcp").serving(*methods, **options) as server:
+    """Serve the given methods."""
+    async with ServerFactory(TcpTransport, "tcp").serving(
+        *methods, **options
+    ) as server:
         assert isinstance(server, TcpServer)
         yield server
 
 
-class Raw:
-    """A client that sends what it likes."""
+class RawConnection:
+    """A raw connection that can send arbitrary records."""
 
     def __init__(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
@@ -57,26 +59,26 @@ class Raw:
         self.records: list[Record] = []
 
     async def until(self, kind: RecordType) -> bytes:
-        """The payload of the next record of a type."""
+        """Return the payload of the next record of this type."""
         return (await self._next(kind))[3]
 
     async def stream_of(self, kind: RecordType) -> int:
-        """The stream of the next record of a type."""
+        """Return the stream id of the next record of this type."""
         return (await self._next(kind))[2]
 
     async def _next(self, kind: RecordType) -> Record:
         while True:
             while self.records:
-                found = self.records.pop(0)
-                if found[0] == kind:
-                    return found
+                received = self.records.pop(0)
+                if received[0] == kind:
+                    return received
             data = await asyncio.wait_for(self._reader.read(65536), TIMEOUT_S)
             assert data, f"the server closed before {kind.name}"
             for body in self._frames.feed(data):
                 self.records += records_of(body)
 
     async def closed(self) -> None:
-        """Wait until the server has closed the connection."""
+        """Wait until the other side closes the connection."""
         with contextlib.suppress(ConnectionError):
             while await asyncio.wait_for(self._reader.read(65536), TIMEOUT_S):
                 pass
@@ -87,13 +89,15 @@ class Raw:
 
 
 @asynccontextmanager
-async def raw(server: TcpServer, greeting: bytes = HELLO) -> AsyncIterator[Raw]:
-    """A connection without a client behind it."""
+async def raw(
+    server: TcpServer, greeting: bytes = HELLO
+) -> AsyncIterator[RawConnection]:
+    """Open a raw connection and send the greeting."""
     parts = urlsplit(server.addresses()[0])
     reader, writer = await asyncio.open_connection(parts.hostname, parts.port)
     writer.write(greeting)
     try:
-        yield Raw(reader, writer)
+        yield RawConnection(reader, writer)
     finally:
         writer.close()
         with contextlib.suppress(ConnectionError):

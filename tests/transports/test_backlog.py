@@ -1,4 +1,4 @@
-"""Answers that clients do not read: bytes are counted, on virtual time."""
+"""Memory accounting for unread responses, in virtual time."""
 
 from __future__ import annotations
 
@@ -6,7 +6,12 @@ import asyncio
 from collections.abc import Callable
 
 import pytest
-from tests.transports.virtual_server import ANSWER_BYTES, BYTES_MAX, HUGE_BYTES, Server
+from tests.transports.virtual_server import (
+    BYTES_MAX,
+    HUGE_BYTES,
+    RESPONSE_BYTES,
+    Server,
+)
 
 from revstore.interfaces.transport import Call, Stream, StreamHandler
 from revstore_conformance.transport.clients import bidi, failure_of, unary
@@ -23,27 +28,27 @@ from revstore_net.backlog import (
 pytestmark = pytest.mark.usefixtures("virtual_time")
 
 
-def _answer(size: int) -> Callable[[Call, bytes], None]:
+def _reply_with(size: int) -> Callable[[Call, bytes], None]:
     return lambda call, message: call.reply(bytes(size))
 
 
 METHODS = (
-    unary("/t.S/Large", _answer(ANSWER_BYTES)),
-    unary("/t.S/Small", _answer(SMALL_ANSWER_BYTES)),
-    unary("/t.S/Huge", _answer(HUGE_BYTES)),
+    unary("/t.S/Large", _reply_with(RESPONSE_BYTES)),
+    unary("/t.S/Small", _reply_with(SMALL_ANSWER_BYTES)),
+    unary("/t.S/Huge", _reply_with(HUGE_BYTES)),
 )
 
 
 @pytest.mark.parametrize("kind", ["grpc", "tcp"])
-async def test_answers_that_nobody_reads_share_a_bound(kind: str) -> None:
-    """Others get small answers at once, and large ones when the slow are gone."""
+async def test_unread_responses_share_a_limit(kind: str) -> None:
+    """Small responses still succeed; large ones do once stalled clients are dropped."""
     server = Server(kind, *METHODS)
     stuck = [await server.stuck("/t.S/Large") for _ in range(50)]
-    assert BYTES_MAX - 2 * ANSWER_BYTES < server.backlog.total <= BYTES_MAX
+    assert BYTES_MAX - 2 * RESPONSE_BYTES < server.backlog.total <= BYTES_MAX
     assert await server.call("/t.S/Small") == SMALL_ANSWER_BYTES
     assert await failure_of(server.call("/t.S/Large")) == TOO_SLOW
     await asyncio.sleep(STALL_S)
-    assert await server.call("/t.S/Large") == ANSWER_BYTES
+    assert await server.call("/t.S/Large") == RESPONSE_BYTES
     closed = [end.is_closing() for end in stuck]
     assert closed[0]
     assert not closed[-1]
@@ -51,8 +56,8 @@ async def test_answers_that_nobody_reads_share_a_bound(kind: str) -> None:
 
 
 @pytest.mark.parametrize("kind", ["grpc", "tcp"])
-async def test_an_answer_of_any_size_may_wait_alone(kind: str) -> None:
-    """It could never be given otherwise."""
+async def test_single_response_may_exceed_limit(kind: str) -> None:
+    """An empty backlog accepts any response, or a huge one could never be sent."""
     server = Server(kind, *METHODS)
     assert await server.call("/t.S/Huge") == HUGE_BYTES
     await server.stuck("/t.S/Huge")
@@ -64,8 +69,8 @@ async def test_an_answer_of_any_size_may_wait_alone(kind: str) -> None:
 
 
 @pytest.mark.parametrize("kind", ["grpc", "tcp"])
-async def test_watchers_that_read_nothing_are_disconnected(kind: str) -> None:
-    """One event for each of many streams must not fill the memory either."""
+async def test_stalled_watchers_are_disconnected(kind: str) -> None:
+    """Fanning one event out to many unread streams cannot exhaust memory."""
     streams: list[Stream] = []
 
     def watch(stream: Stream) -> StreamHandler:
@@ -76,7 +81,7 @@ async def test_watchers_that_read_nothing_are_disconnected(kind: str) -> None:
     ends = [await server.stuck("/t.S/Watch") for _ in range(100)]
     for stream in streams:
         assert stream.writable()
-        stream.send(bytes(ANSWER_BYTES))
+        stream.send(bytes(RESPONSE_BYTES))
         assert server.backlog.total <= 2 * BYTES_MAX
     closed = [end.is_closing() for end in ends]
     assert closed == sorted(closed, reverse=True)
@@ -84,18 +89,18 @@ async def test_watchers_that_read_nothing_are_disconnected(kind: str) -> None:
 
 
 class Client:
-    """A connection that may be disconnected."""
+    """A fake connection that records being aborted."""
 
     def __init__(self) -> None:
         self.aborted = False
 
     def abort(self) -> None:
-        """Note it."""
+        """Record the abort."""
         self.aborted = True
 
 
-def test_clients_that_read_stay() -> None:
-    """Taking any of what waits counts, whatever is asked for meanwhile."""
+def test_reading_clients_are_kept() -> None:
+    """Any read counts as progress, even if the backlog grows again."""
     now = 0.0
     backlog = Backlog(lambda: now, 1000)
     reader, idler = Client(), Client()
@@ -109,8 +114,8 @@ def test_clients_that_read_stay() -> None:
     assert backlog.has_room(500)
 
 
-def test_streams_in_a_crowd_have_a_floor() -> None:
-    """A stream may hold little when much waits elsewhere, and much when it does not."""
+def test_stream_limit_drops_to_floor_under_pressure() -> None:
+    """A stream may queue less when the total backlog is large."""
     backlog = Backlog(lambda: 0.0)
     assert backlog.is_writable(STREAM_QUEUE_BYTES_MAX - 1)
     assert not backlog.is_writable(STREAM_QUEUE_BYTES_MAX)

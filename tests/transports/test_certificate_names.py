@@ -1,4 +1,4 @@
-"""Names in certificates: whose they are, and which hosts they are for."""
+"""Matching certificate names against users and hosts."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ import pytest
 from revstore_net.certificates import common_name, not_allowed, not_from, valid_for
 
 
-def certificate(*alternative: str, names: tuple[str, ...] = ("member",)) -> Any:
-    """A certificate as the module ``ssl`` shows it; alternative names are KIND:NAME."""
+def certificate(*alt_names: str, names: tuple[str, ...] = ("member",)) -> Any:
+    """Build a certificate in ``ssl``'s format; alternative names are KIND:NAME."""
     return {
         "subject": tuple((("commonName", name),) for name in names),
-        "subjectAltName": tuple(tuple(each.split(":", 1)) for each in alternative),
+        "subjectAltName": tuple(tuple(entry.split(":", 1)) for entry in alt_names),
     }
 
 
@@ -35,19 +35,19 @@ def certificate(*alternative: str, names: tuple[str, ...] = ("member",)) -> Any:
     ],
 )
 def test_hosts(name: str, host: str, valid: bool) -> None:
-    """A host is compared with names of its kind; a wildcard stands for one label."""
+    """A host matches only SANs of its own type; a wildcard matches one label."""
     assert valid_for(certificate(name), host) is valid
 
 
-def test_the_last_common_name_counts() -> None:
-    """A certificate with two common names belongs to the user that etcd takes."""
+def test_last_common_name_wins() -> None:
+    """With two common names, the last one identifies the user, as in etcd."""
     assert common_name(certificate(names=("root", "ann"))) == "ann"
     assert common_name(certificate(names=())) == ""
     assert common_name(None) == ""
 
 
-def test_lists_do_not_mix() -> None:
-    """A common name is no host name, and the reverse."""
+def test_allow_lists_are_independent() -> None:
+    """Common names and host names are not interchangeable."""
     member = certificate("DNS:node.example")
     assert not not_allowed(member, (), ())
     assert not not_allowed(member, ("member",), ())
@@ -57,7 +57,7 @@ def test_lists_do_not_mix() -> None:
 
 
 def test_callers_without_alternative_names() -> None:
-    """A certificate that names no host may come from any."""
+    """A certificate without SANs is accepted from any address."""
     assert not not_from(certificate(), ["10.0.0.1"])
     assert not not_from(certificate("IP Address:10.0.0.1"), ["a", "10.0.0.1"])
     assert not_from(certificate("IP Address:10.0.0.1"), ["10.0.0.2"])

@@ -1,4 +1,4 @@
-"""Certificates are replaced while a server runs, and broken ones are not taken."""
+"""Certificates are reloaded at runtime, and broken ones are ignored."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 
 import pytest
 from tests.transports.certificates import Authority
-from tests.transports.server_support import Maker, tls_options
+from tests.transports.server_support import ServerFactory, tls_options
 
 from revstore.errors import ConfigError
 from revstore.interfaces.peers import PeerTls
@@ -21,7 +21,7 @@ from revstore_net.certificates import common_name
 from revstore_net.tls import FileContext, peer_contexts
 from revstore_tcp.transport import TcpTransport
 
-MAKERS = {
+FACTORIES = {
     "grpc": ("https://127.0.0.1:0", GrpcTransport),
     "grpcio": ("https://127.0.0.1:0", GrpcioTransport),
     "tcp": ("tcps://127.0.0.1:0", TcpTransport),
@@ -31,55 +31,57 @@ MAKERS = {
 @pytest.fixture
 def authority(tmp_path: Path) -> Authority:
     """A CA with two server certificates for this host, "server" and "other"."""
-    found = Authority(tmp_path)
+    ca = Authority(tmp_path)
     for name in ("server", "other"):
-        found.sign(name, name, "DNS:localhost,IP:127.0.0.1")
-    return found
+        ca.sign(name, name, "DNS:localhost,IP:127.0.0.1")
+    return ca
 
 
-def replace(authority: Authority, *endings: str) -> None:
-    """Put the other certificate, key or both where the server's are."""
-    for ending in endings:
-        Path(authority.path(f"other.{ending}")).replace(
-            authority.path(f"server.{ending}")
+def replace(authority: Authority, *suffixes: str) -> None:
+    """Overwrite the server's certificate, key or both with the "other" files."""
+    for suffix in suffixes:
+        Path(authority.path(f"other.{suffix}")).replace(
+            authority.path(f"server.{suffix}")
         )
 
 
-async def shown(url: str, authority: Authority) -> str:
-    """The common name that a listener shows to a new connection."""
+async def served_name(url: str, authority: Authority) -> str:
+    """Return the common name that a listener presents to a new connection."""
     context = ssl.create_default_context(cafile=authority.path("ca.crt"))
     context.set_alpn_protocols(["h2"])
-    place = urlsplit(url)
-    _, writer = await asyncio.open_connection(place.hostname, place.port, ssl=context)
+    parts = urlsplit(url)
+    _, writer = await asyncio.open_connection(parts.hostname, parts.port, ssl=context)
     certificate = writer.get_extra_info("peercert")
     writer.close()
-    with_names = common_name(certificate)
+    name = common_name(certificate)
     try:
         await writer.wait_closed()
     except (ConnectionError, ssl.SSLError):
-        pass  # The server does not have to say goodbye.
-    return with_names
+        pass  # The server may skip the TLS shutdown.
+    return name
 
 
-@pytest.mark.parametrize("name", MAKERS)
+@pytest.mark.parametrize("name", FACTORIES)
 async def test_new_connections_see_a_new_certificate(
     authority: Authority, name: str
 ) -> None:
-    """A certificate that is renewed on disk is shown from then on, without a restart;
-    half of a pair is not taken, and the one in use goes on."""
-    url, make = MAKERS[name]
+    """A renewed certificate is served without a restart.
+
+    The old one stays in use until both the certificate and the key are replaced.
+    """
+    url, make = FACTORIES[name]
     transport: Callable[[], Transport] = make
     tls = tls_options(authority.folder)
-    async with Maker(transport).serving(urls=[url], tls=tls) as server:
+    async with ServerFactory(transport).serving(urls=[url], tls=tls) as server:
         listening = server.addresses()[0]
-        assert await shown(listening, authority) == "server"
+        assert await served_name(listening, authority) == "server"
         replace(authority, "crt")
-        assert await shown(listening, authority) == "server"
+        assert await served_name(listening, authority) == "server"
         replace(authority, "key")
-        assert await shown(listening, authority) == "other"
+        assert await served_name(listening, authority) == "other"
 
 
-def test_members_take_new_certificates(authority: Authority) -> None:
+def test_peers_reload_certificates(authority: Authority) -> None:
     """Both ends of a connection between members re-read their files."""
     tls = PeerTls(
         authority.path("server.crt"),
@@ -102,10 +104,10 @@ def test_members_take_new_certificates(authority: Authority) -> None:
         assert context._files._stamp != before
 
 
-def test_a_missing_file_changes_nothing(
+def test_missing_file_keeps_old_certificate(
     authority: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Files that are away for a moment are no reason to stop, and are said once."""
+    """A temporarily missing file is tolerated and logged once."""
     caplog.set_level("INFO")
     context = FileContext(ssl.PROTOCOL_TLS_SERVER)
     with pytest.raises(ConfigError, match="cannot read the certificate file"):
@@ -114,8 +116,10 @@ def test_a_missing_file_changes_nothing(
     Path(authority.path("server.crt")).unlink()
     for _ in range(3):
         context.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_side=True)
-    said = [one for one in caplog.records if "stays in use" in one.getMessage()]
-    assert len(said) == 1
+    warnings = [
+        record for record in caplog.records if "stays in use" in record.getMessage()
+    ]
+    assert len(warnings) == 1
     replace(authority, "crt", "key")
     context.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_side=True)
     assert "reloaded the certificate" in caplog.text

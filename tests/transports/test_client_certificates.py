@@ -1,4 +1,4 @@
-"""Clients prove themselves by certificates: which are taken, and whose they are."""
+"""Client certificate authentication."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 import pytest
 from tests.transports.certificates import Authority
-from tests.transports.server_support import Maker, tls_options
+from tests.transports.server_support import ServerFactory, tls_options
 
 from revstore.errors import ApiError
 from revstore.interfaces.channel import ChannelOptions, ChannelTls
@@ -29,7 +29,7 @@ TRANSPORTS: dict[str, tuple[str, type[Transport]]] = {
     "tcp": ("tcps://127.0.0.1:0", TcpTransport),
 }
 LIMITED = ["grpc", "tcp"]
-"""Those whose TLS versions can be chosen."""
+"""Transports with configurable TLS versions."""
 
 GCM = "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384"
 
@@ -37,21 +37,17 @@ GCM = "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384"
 @pytest.fixture(scope="module")
 def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
     """A CA, a server, and clients with several names."""
-    found = Authority(tmp_path_factory.mktemp("certificates"))
-    found.sign("server", "server", "DNS:localhost,IP:127.0.0.1")
-    found.sign("ann", "ann", "DNS:ann.example")
-    found.sign("two", "root/CN=ann", "DNS:ann")
-    return found
+    ca = Authority(tmp_path_factory.mktemp("certificates"))
+    ca.sign("server", "server", "DNS:localhost,IP:127.0.0.1")
+    ca.sign("ann", "ann", "DNS:ann.example")
+    ca.sign("two", "root/CN=ann", "DNS:ann")
+    return ca
 
 
-async def name_seen(
+async def authenticated_user(
     kind: str, authority: Authority, client: str, **settings: Any
 ) -> str:
-    """The user that a service sees behind a certificate.
-
-    Raises:
-        ApiError: the client was refused.
-    """
+    """Return the user that the service sees; raise ``ApiError`` if rejected."""
     url, transport = TRANSPORTS[kind]
     ca = authority.path("ca.crt")
 
@@ -60,37 +56,40 @@ async def name_seen(
 
     tls = tls_options(authority.folder, trusted_ca_file=ca, **settings)
     method = unary("/t.S/Who", whoami)
-    async with Maker(transport).serving(method, urls=[url], tls=tls) as server:
-        own = authority.path(client) if client else ""
-        shown = ChannelTls(ca, own and f"{own}.crt", own and f"{own}.key")
-        options = ChannelOptions(tls=shown)
+    async with ServerFactory(transport).serving(method, urls=[url], tls=tls) as server:
+        stem = authority.path(client) if client else ""
+        client_tls = ChannelTls(ca, stem and f"{stem}.crt", stem and f"{stem}.key")
+        options = ChannelOptions(tls=client_tls)
         async with transport().open_channel(server.addresses()[0], options) as channel:
             return (await channel.unary("/t.S/Who", b"")).decode()
 
 
 @pytest.mark.parametrize("kind", TRANSPORTS)
-async def test_the_user_of_a_certificate(authority: Authority, kind: str) -> None:
-    """The common name is the user; of two the last, as in etcd. A client without a
-    certificate is refused where one is required."""
-    assert await name_seen(kind, authority, "ann") == "ann"
-    assert await name_seen(kind, authority, "two") == "ann"
-    error = await failure_of(name_seen(kind, authority, "", client_cert_auth=True))
+async def test_common_name_is_the_user(authority: Authority, kind: str) -> None:
+    """The last common name is the user, as in etcd.
+
+    With ``client_cert_auth``, a client without a certificate is rejected.
+    """
+    assert await authenticated_user(kind, authority, "ann") == "ann"
+    assert await authenticated_user(kind, authority, "two") == "ann"
+    error = await failure_of(
+        authenticated_user(kind, authority, "", client_cert_auth=True)
+    )
     assert error.code == 14
 
 
 @pytest.mark.parametrize("kind", TRANSPORTS)
 async def test_allowed_host_names(authority: Authority, kind: str) -> None:
-    """With a list of host names a certificate must be valid for one of them; its
-    common name does not help."""
+    """A certificate must match an allowed host name; its common name is ignored."""
     allowed = ("x.example", "ann.example")
-    found = await name_seen(kind, authority, "ann", allowed_hostnames=allowed)
-    assert found == "ann"
+    user = await authenticated_user(kind, authority, "ann", allowed_hostnames=allowed)
+    assert user == "ann"
     with pytest.raises(ApiError):
-        await name_seen(kind, authority, "ann", allowed_hostnames=("ann",))
+        await authenticated_user(kind, authority, "ann", allowed_hostnames=("ann",))
 
 
 def revoke(authority: Authority, path: Path, *clients: str, pem: bool = True) -> None:
-    """Write the authority's list of revoked certificates."""
+    """Write a CRL that revokes the given clients."""
     x509: Any = pytest.importorskip("cryptography.x509", reason="no cryptography")
     base = "cryptography.hazmat.primitives"
     serialization: Any = importlib.import_module(f"{base}.serialization")
@@ -119,20 +118,22 @@ def revoke(authority: Authority, path: Path, *clients: str, pem: bool = True) ->
 async def test_revoked_certificates(
     authority: Authority, tmp_path: Path, kind: str, pem: bool
 ) -> None:
-    """A revoked certificate is refused, others of the same authority are not."""
+    """A revoked certificate is rejected; others from the same CA are accepted."""
     crl = tmp_path / "list.crl"
     revoke(authority, crl, "two", pem=pem)
-    assert await name_seen(kind, authority, "ann", crl_file=str(crl)) == "ann"
+    assert await authenticated_user(kind, authority, "ann", crl_file=str(crl)) == "ann"
     with pytest.raises(ApiError):
-        await name_seen(kind, authority, "two", crl_file=str(crl))
+        await authenticated_user(kind, authority, "two", crl_file=str(crl))
 
 
-async def negotiated(url: str, authority: Authority, most: ssl.TLSVersion) -> str:
-    """Version and cipher that a listener agrees on with a client."""
+async def negotiated(
+    url: str, authority: Authority, version_max: ssl.TLSVersion
+) -> str:
+    """Return the negotiated TLS version and cipher."""
     context = ssl.create_default_context(cafile=authority.path("ca.crt"))
-    context.maximum_version = most
-    place = urlsplit(url)
-    _, writer = await asyncio.open_connection(place.hostname, place.port, ssl=context)
+    context.maximum_version = version_max
+    parts = urlsplit(url)
+    _, writer = await asyncio.open_connection(parts.hostname, parts.port, ssl=context)
     session = writer.get_extra_info("ssl_object")
     assert common_name(session.getpeercert()) == "server"
     writer.transport.abort()
@@ -141,24 +142,26 @@ async def negotiated(url: str, authority: Authority, most: ssl.TLSVersion) -> st
 
 @pytest.mark.parametrize("kind", LIMITED)
 async def test_versions_and_cipher_suites(authority: Authority, kind: str) -> None:
-    """A server keeps to the versions and to the cipher suites that it is given."""
+    """The server enforces the configured versions and cipher suites."""
     url, transport = TRANSPORTS[kind]
     v12, v13 = ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3
 
-    async def agreed(limits: TlsLimits, most: ssl.TLSVersion) -> str:
+    async def handshake(limits: TlsLimits, version_max: ssl.TLSVersion) -> str:
         tls = tls_options(authority.folder, limits=limits)
-        async with Maker(transport).serving(urls=[url], tls=tls) as server:
-            return await negotiated(server.addresses()[0], authority, most)
+        async with ServerFactory(transport).serving(urls=[url], tls=tls) as server:
+            return await negotiated(server.addresses()[0], authority, version_max)
 
-    assert (await agreed(TlsLimits(), v13)).startswith("TLSv1.3")
+    assert (await handshake(TlsLimits(), v13)).startswith("TLSv1.3")
     old = TlsLimits(max_version="TLS1.2", cipher_suites=(GCM,))
-    assert await agreed(old, v13) == "TLSv1.2 ECDHE-ECDSA-AES256-GCM-SHA384"
+    assert await handshake(old, v13) == "TLSv1.2 ECDHE-ECDSA-AES256-GCM-SHA384"
     with pytest.raises((ssl.SSLError, ConnectionError)):
-        await agreed(TlsLimits(min_version="TLS1.3"), v12)
+        await handshake(TlsLimits(min_version="TLS1.3"), v12)
 
 
 async def test_grpcio_cannot_limit_versions(authority: Authority) -> None:
-    """A limit that the library cannot keep is refused, not ignored."""
+    """A restriction that grpcio cannot enforce is an error, not silently ignored."""
     url, transport = TRANSPORTS["grpcio"]
     tls = tls_options(authority.folder, limits=TlsLimits(min_version="TLS1.3"))
-    assert "another transport" in await Maker(transport).refusal(url, tls=tls)
+    assert "another transport" in await ServerFactory(transport).listen_error(
+        url, tls=tls
+    )

@@ -1,6 +1,6 @@
-"""The transport contract between different ends: in a process, and across plugins.
+"""The transport contract, in process and across different plugins.
 
-Every plugin passes it with its own client in ``tests/conformance``.
+``tests/conformance`` tests each plugin against its own client.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from revstore_grpcio.transport import GrpcioTransport
 
 
 class Crossed:
-    """The server of one transport, called by the client of another."""
+    """Pairs one transport's server with another transport's client."""
 
     def __init__(self, server: type[Transport], client: type[Transport]) -> None:
         self.transport = server
@@ -68,7 +68,7 @@ class DirectClientStream(ChannelStream):
 
 
 class DirectClient(Channel):
-    """An in-process client with the shape of a remote one."""
+    """Adapts an in-process server to the ``Channel`` interface."""
 
     def __init__(self, server: InProcessServer) -> None:
         self._server = server
@@ -110,7 +110,7 @@ class DirectClient(Channel):
 
 
 class DirectHarness:
-    """No transport between."""
+    """Harness for the in-process transport."""
 
     def transport(self) -> Transport:
         return InProcessTransport()
@@ -137,8 +137,8 @@ async def test_contract(ends: str, check: Check) -> None:
     await check(HARNESSES[ends])
 
 
-def test_unanswered_call_has_no_result() -> None:
-    """Asking an in-process call for its result too early is an error of the caller."""
+def test_pending_call_has_no_result() -> None:
+    """``result`` raises until an in-process call has completed."""
     with pytest.raises(LookupError):
         DirectCall().result()
     call = DirectCall()

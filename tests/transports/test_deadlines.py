@@ -1,4 +1,4 @@
-"""Deadlines at the server, on virtual time: nothing leaves before a client gave up."""
+"""Server-side deadlines, in virtual time: the client always times out first."""
 
 from __future__ import annotations
 
@@ -52,64 +52,66 @@ async def _connect_tcp(table: ServiceTable) -> TcpClientLink:
 
 
 async def _open(kind: str, table: ServiceTable) -> list[asyncio.Future[bytes | None]]:
-    """Answers of a unary call and of a stream whose deadlines only the server knows."""
-    answers: list[Awaitable[bytes | None]] = []
+    """Start a unary call and a stream whose deadlines only the server enforces."""
+    responses: list[Awaitable[bytes | None]] = []
     if kind == "grpc":
         link = await _connect_grpc(table)
         for path, message in (("/t.S/Park", b""), ("/t.S/In", None)):
             number = link.start(path, message, {}, TIMEOUT_S)
             stream = link.streams[number] = GrpcClientStream(link, number)
-            answers.append(stream.receive())
+            responses.append(stream.receive())
     else:
         tcp = await _connect_tcp(table)
         timeout_ms = round(TIMEOUT_S * 1000)
         number = tcp.open("/t.S/Park", b"", timeout_ms, b"")
-        answer = tcp.unary[number] = asyncio.get_running_loop().create_future()
-        answers.append(answer)
+        response = tcp.unary[number] = asyncio.get_running_loop().create_future()
+        responses.append(response)
         number = tcp.open_bare("/t.S/In", b"", timeout_ms)
         other = tcp.streams[number] = TcpClientStream(tcp, number)
-        answers.append(other.receive())
-    return [asyncio.ensure_future(answer) for answer in answers]
+        responses.append(other.receive())
+    return [asyncio.ensure_future(response) for response in responses]
 
 
 @pytest.mark.parametrize("kind", ["grpc", "tcp"])
-async def test_a_call_outlives_its_deadline(kind: str) -> None:
-    """The server ends it seconds later, with a status that etcd's clients do not take
-    for their own deadline and after which they repeat no change."""
+async def test_call_expires_after_grace_period(kind: str) -> None:
+    """The server fails a call a few seconds after its deadline.
+
+    etcd clients neither mistake the status for their own deadline nor retry a write.
+    """
     parked: list[Call] = []
     cancelled: list[float] = []
 
-    class Noting(StreamHandler):
+    class Recorder(StreamHandler):
         def on_cancel(self) -> None:
             cancelled.append(asyncio.get_running_loop().time())
 
     loop = asyncio.get_running_loop()
     table = table_of(
         unary("/t.S/Park", lambda call, message: parked.append(call)),
-        bidi("/t.S/In", lambda stream: Noting()),
+        bidi("/t.S/In", lambda stream: Recorder()),
     )
-    begin = loop.time()
-    answers = await _open(kind, table)
+    start = loop.time()
+    responses = await _open(kind, table)
     await asyncio.sleep(TIMEOUT_S + deadlines.GRACE_S - 0.001)
-    assert not any(answer.done() for answer in answers)
+    assert not any(response.done() for response in responses)
     assert not parked[0].cancelled()
     assert not cancelled
-    found = await asyncio.gather(*answers, return_exceptions=True)
-    assert found == [ApiError(14, "etcdserver: request timed out")] * 2
+    results = await asyncio.gather(*responses, return_exceptions=True)
+    assert results == [ApiError(14, "etcdserver: request timed out")] * 2
     assert parked[0].cancelled()
-    assert cancelled[0] - begin == pytest.approx(TIMEOUT_S + deadlines.GRACE_S)
+    assert cancelled[0] - start == pytest.approx(TIMEOUT_S + deadlines.GRACE_S)
     parked[0].reply(b"too late")
 
 
 @pytest.mark.parametrize("kind", ["grpc", "tcp"])
-async def test_an_answer_after_the_deadline_is_sent(kind: str) -> None:
-    """A client that still waits gets what its service says."""
+async def test_late_response_is_sent(kind: str) -> None:
+    """A client that is still waiting after the deadline gets the response."""
     parked: list[Call] = []
     table = table_of(
         unary("/t.S/Park", lambda call, message: parked.append(call)),
         bidi("/t.S/In", lambda stream: StreamHandler()),
     )
-    answer, _ = await _open(kind, table)
+    response, _ = await _open(kind, table)
     await asyncio.sleep(TIMEOUT_S + 1.0)
     parked[0].reply(b"late")
-    assert await answer == b"late"
+    assert await response == b"late"

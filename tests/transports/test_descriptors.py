@@ -1,4 +1,4 @@
-"""Clients that use up the open files of a real server."""
+"""File descriptor exhaustion on a real server."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ PUT = "/etcdserverpb.KV/Put"
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("prlimit") is None, reason="no prlimit (util-linux)")
 @pytest.mark.parametrize("transport", ["grpc", "grpcio"])
-def test_idle_connections_leave_files_for_the_log(
+def test_idle_connections_leave_descriptors_for_wal(
     tmp_path: Path, transport: str
 ) -> None:
-    """The log opens its next files beside more connections than the limit allows."""
+    """The WAL can open new segments during a flood of connections."""
     with (
         start_server(
             "lmdb",

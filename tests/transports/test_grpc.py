@@ -1,4 +1,4 @@
-"""What is particular to the transport "grpc": its shell."""
+"""Tests specific to the "grpc" transport's I/O shell."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 from tests.support.virtual_loop import VirtualLoop
-from tests.transports.grpc_support import get, port_of
+from tests.transports.grpc_support import get, server_port
 from tests.transports.grpc_support import serving_grpc as serving
 from tests.transports.server_support import ECHO, run, tls_options
 
@@ -39,10 +39,10 @@ from revstore_http2.frames import ping, settings
 from revstore_http2.limits import Limits
 
 
-async def test_answers_of_one_turn_leave_in_one_write(
+async def test_responses_are_coalesced(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """What is answered in one turn of the loop is written at once."""
+    """Responses from one event loop iteration are sent in a single write."""
     parked: list[Call] = []
     links: list[ServerLink] = []
     original = ServerLink.on_made
@@ -64,7 +64,7 @@ async def test_answers_of_one_turn_leave_in_one_write(
         write = link.transport.write
 
         class Counting:
-            """The transport, counting writes."""
+            """Wraps the transport and counts writes."""
 
             def __getattr__(self, name: str) -> Any:
                 return getattr(transport, name)
@@ -74,7 +74,7 @@ async def test_answers_of_one_turn_leave_in_one_write(
                 write(data)
 
         transport = link.transport
-        link.transport = Counting()  # type: ignore[assignment]  # wraps one
+        link.transport = Counting()  # type: ignore[assignment]  # a proxy
         for call in parked:
             call.reply(b"done")
         assert await asyncio.gather(*calls) == [b"done"] * 100
@@ -82,13 +82,13 @@ async def test_answers_of_one_turn_leave_in_one_write(
 
 
 def test_ended_streams_leave_no_cycle() -> None:
-    """A handler is gone when its stream is, however that ended, without the collector.
+    """A handler is freed without the garbage collector, however its stream ends.
 
-    Handlers that know their streams, as nearly all do, lived until it ran.
+    Regression: nearly all handlers reference their stream, which formed a cycle.
     """
     handlers: list[weakref.ref[StreamHandler]] = []
 
-    class Knowing(StreamHandler):
+    class Handler(StreamHandler):
         def __init__(self, stream: Stream) -> None:
             self.stream = stream
             handlers.append(weakref.ref(self))
@@ -101,7 +101,7 @@ def test_ended_streams_leave_no_cycle() -> None:
 
     async def check() -> None:
         async with (
-            serving(bidi("/t.S/In", Knowing)) as server,
+            serving(bidi("/t.S/In", Handler)) as server,
             GrpcChannel(server.addresses()[0]) as channel,
         ):
             for ending in (b"finish", b"fail", b"cancel"):
@@ -121,8 +121,8 @@ def test_ended_streams_leave_no_cycle() -> None:
         gc.enable()
 
 
-async def test_a_client_that_never_reads_is_not_read_from() -> None:
-    """Answers that nobody reads stop the reading of requests, and nobody else's."""
+async def test_unread_responses_pause_reading() -> None:
+    """Unread responses apply backpressure to their own connection only."""
     served: list[int] = []
 
     def serve(call: Call, message: bytes) -> None:
@@ -151,7 +151,7 @@ async def test_a_client_that_never_reads_is_not_read_from() -> None:
         assert 0 < len(served) < 200
         assert await other.unary("/t.S/Echo", b"x") == b"x"
         transport.resume_reading()
-        assert {len(one) for one in await asyncio.gather(*calls)} == {500_000}
+        assert {len(response) for response in await asyncio.gather(*calls)} == {500_000}
 
 
 @pytest.mark.parametrize(
@@ -163,10 +163,10 @@ async def test_a_client_that_never_reads_is_not_read_from() -> None:
         b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" + bytes(100),
     ],
 )
-async def test_garbage_ends_its_own_connection(garbage: bytes) -> None:
-    """Bytes that are no protocol end the connection they came on and no other."""
+async def test_garbage_closes_only_its_connection(garbage: bytes) -> None:
+    """Invalid input does not affect other connections."""
     async with serving() as server, GrpcChannel(server.addresses()[0]) as channel:
-        reader, writer = await asyncio.open_connection("127.0.0.1", port_of(server))
+        reader, writer = await asyncio.open_connection("127.0.0.1", server_port(server))
         writer.write(garbage)
         writer.write_eof()
         await asyncio.wait_for(reader.read(), TIMEOUT_S)
@@ -175,15 +175,15 @@ async def test_garbage_ends_its_own_connection(garbage: bytes) -> None:
         assert await channel.unary("/t.S/Echo", b"x") == b"x"
 
 
-async def test_bounded_streams_make_calls_wait() -> None:
-    """With a bound on open calls a channel waits for its turn and loses none."""
+async def test_stream_limit_queues_calls() -> None:
+    """Calls over the concurrency limit are queued, and none is lost."""
     parked: list[Call] = []
     method = unary("/t.S/Park", lambda call, message: parked.append(call))
     async with (
         serving(method, concurrent_streams_max=2) as server,
         GrpcChannel(server.addresses()[0]) as channel,
     ):
-        # The bound is known once the server's settings are.
+        # The client learns the limit from the server's SETTINGS.
         first = asyncio.ensure_future(channel.unary("/t.S/Park", b""))
         await until(lambda: len(parked) == 1, "the first call")
         calls = [
@@ -191,7 +191,7 @@ async def test_bounded_streams_make_calls_wait() -> None:
         ]
         await until(lambda: len(parked) == 2, "the second call")
         for number in range(6):
-            await until(lambda at=number: len(parked) > at, "the next call")  # type: ignore[misc]  # a default binds
+            await until(lambda at=number: len(parked) > at, "the next call")  # type: ignore[misc]  # lambda default
             assert len(parked) <= number + 2
             parked[number].reply(b"%d" % number)
         assert await first == b"0"
@@ -199,11 +199,10 @@ async def test_bounded_streams_make_calls_wait() -> None:
 
 
 async def test_draining_with_idle_connections_is_quick() -> None:
-    """A connection without calls does not hold up the end, and its client sees that
-    what it calls later was not sent."""
+    """Idle connections do not delay draining; later calls raise ``NotSent``."""
     async with serving() as server, GrpcChannel(server.addresses()[0]) as channel:
         assert await channel.unary("/t.S/Echo", b"x") == b"x"
-        reader, writer = await asyncio.open_connection("127.0.0.1", port_of(server))
+        reader, writer = await asyncio.open_connection("127.0.0.1", server_port(server))
         loop = asyncio.get_running_loop()
         before = loop.time()
         await asyncio.wait_for(server.drain(TIMEOUT_S), TIMEOUT_S)
@@ -216,7 +215,7 @@ async def test_draining_with_idle_connections_is_quick() -> None:
 
 
 class Silent(asyncio.Transport):
-    """Takes everything, says nothing, and notes when it was closed."""
+    """A transport that discards writes and records when it is closed."""
 
     def __init__(self, link: Link) -> None:
         super().__init__()
@@ -229,20 +228,20 @@ class Silent(asyncio.Transport):
         """There is no buffer."""
 
     def write(self, data: object) -> None:
-        """Nobody reads it."""
+        """Discard the data."""
 
     def is_closing(self) -> bool:
-        """Closing is done at once."""
+        """Return False, since closing is immediate."""
         return False
 
     def close(self) -> None:
-        """The connection is gone."""
+        """Record the time and report the connection as lost."""
         self.closed_at = self._link.loop.time()
         self._link.connection_lost(None)
 
 
 def test_draining_does_not_wait_for_the_next_tick() -> None:
-    """A client that never answers the drain's ping is let go at the drain's own time."""
+    """A client that ignores the drain ping is dropped exactly at the drain timeout."""
 
     limits = Limits(drain_timeout_s=2.0, tick_interval_s=15.0)
     loop = VirtualLoop()
@@ -276,8 +275,8 @@ class Recorder(Silent):
         self.writes.append((self._link.loop.time(), bytes(data)))
 
 
-def test_pings_are_answered_together_after_a_delay() -> None:
-    """Several connections' pings are answered 50 ms after the first one."""
+def test_ping_acks_are_batched() -> None:
+    """Pings on several connections are acknowledged 50 ms after the first one."""
     loop = VirtualLoop()
     serving = Serving({}, limits_of(ServeOptions(urls=())), None, loop.time)
     links = [ServerLink(loop, serving) for _ in range(2)]
@@ -302,8 +301,8 @@ def test_pings_are_answered_together_after_a_delay() -> None:
     assert transports[1].writes == [(1.05, ping(b"ijklmnop", ack=True))]
 
 
-def test_a_channel_says_that_nobody_answered() -> None:
-    """A connection that was given up for silence gives that as its reason."""
+def test_keepalive_timeout_is_reported() -> None:
+    """A channel closed by a keepalive timeout gives that as the reason."""
     limits = Limits(keepalive_interval_s=30.0, settings_timeout_s=100.0)
     loop = VirtualLoop()
     link = ClientLink(loop, "http://x:1", "x:1", "http", limits)
@@ -323,7 +322,7 @@ def test_a_channel_says_that_nobody_answered() -> None:
 
 @pytest.mark.parametrize("offered", [["h2"], ["http/1.1"], ["h2", "http/1.1"], []])
 async def test_alpn(certificates: Path, offered: list[str]) -> None:
-    """TLS agrees on what the client offers, HTTP/2 first; both protocols are served."""
+    """ALPN picks an offered protocol, preferring HTTP/2; both are served."""
     tls = tls_options(certificates)
     routes = {"/hello": lambda call: call.text(200, "hello")}
     async with serving(urls=["https://127.0.0.1:0"], tls=tls, routes=routes) as server:
@@ -331,10 +330,10 @@ async def test_alpn(certificates: Path, offered: list[str]) -> None:
         if offered:
             context.set_alpn_protocols(offered)
         reader, writer = await asyncio.open_connection(
-            "127.0.0.1", port_of(server), ssl=context
+            "127.0.0.1", server_port(server), ssl=context
         )
-        agreed = writer.get_extra_info("ssl_object").selected_alpn_protocol()
-        assert agreed == (offered[0] if offered else None)
+        selected = writer.get_extra_info("ssl_object").selected_alpn_protocol()
+        assert selected == (offered[0] if offered else None)
         writer.write(get("/hello"))
         assert (await reader.read()).startswith(b"HTTP/1.1 200 ")
         writer.close()
@@ -342,10 +341,10 @@ async def test_alpn(certificates: Path, offered: list[str]) -> None:
 
 
 async def test_channel_over_tls(certificates: Path) -> None:
-    """A channel proves itself by its certificate and checks the server's."""
+    """A channel presents its certificate and verifies the server's."""
     names: list[str] = []
 
-    def note(call: Call, message: bytes) -> None:
+    def record_name(call: Call, message: bytes) -> None:
         names.append(call.metadata()[":client-common-name"])
         call.reply(message)
 
@@ -357,20 +356,22 @@ async def test_channel_over_tls(certificates: Path) -> None:
         authority,
         True,
     )
-    method = unary("/t.S/Note", note)
+    method = unary("/t.S/Note", record_name)
     async with serving(method, urls=["https://127.0.0.1:0"], tls=tls) as server:
         url = server.addresses()[0]
         trusting = ChannelOptions(tls=ChannelTls(authority, cert, key))
         async with open_channel(url, trusting) as channel:
             assert await channel.unary("/t.S/Note", b"x") == b"x"
-        blind = ChannelOptions(tls=ChannelTls("", cert, key, insecure_skip_verify=True))
-        async with open_channel(url, blind) as channel:
+        insecure = ChannelOptions(
+            tls=ChannelTls("", cert, key, insecure_skip_verify=True)
+        )
+        async with open_channel(url, insecure) as channel:
             assert await channel.unary("/t.S/Note", b"x") == b"x"
-        named = ChannelTls(authority, cert, key, server_name="other")
-        async with open_channel(url, ChannelOptions(tls=named)) as channel:
+        wrong_name = ChannelTls(authority, cert, key, server_name="other")
+        async with open_channel(url, ChannelOptions(tls=wrong_name)) as channel:
             with pytest.raises(NotSent, match="other"):
                 await channel.unary("/t.S/Note", b"x")
-        bare = ChannelOptions(tls=ChannelTls(trusted_ca_file=authority))
-        async with open_channel(url, bare) as channel:
+        anonymous = ChannelOptions(tls=ChannelTls(trusted_ca_file=authority))
+        async with open_channel(url, anonymous) as channel:
             assert (await failure_of(channel.unary("/t.S/Note", b"x"))).code == 14
         assert names == ["ann", "ann"]

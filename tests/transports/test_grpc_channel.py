@@ -1,4 +1,4 @@
-"""The client's side of the transport "grpc"."""
+"""The client side of the "grpc" transport."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from revstore_conformance.transport.clients import bidi, failure_of, unary, unti
 from revstore_grpc.client import GrpcChannel, open_channel
 
 
-async def test_cancelled_calls_tell_the_server() -> None:
-    """A call or stream that is given up is over at the server, too."""
+async def test_cancellation_reaches_server() -> None:
+    """Cancelling a call or stream also cancels it on the server."""
     parked: list[Call] = []
     streams: list[Stream] = []
 
@@ -51,8 +51,8 @@ async def test_cancelled_calls_tell_the_server() -> None:
 
 
 @pytest.mark.parametrize("metadata", [{"bad name": "x"}, {"name": "a\nb"}])
-async def test_metadata_that_cannot_be_sent(metadata: dict[str, str]) -> None:
-    """A call with such metadata fails by itself; the channel goes on."""
+async def test_invalid_metadata(metadata: dict[str, str]) -> None:
+    """Invalid metadata fails the call, and the channel stays usable."""
     async with serving() as server, GrpcChannel(server.addresses()[0]) as channel:
         error = await failure_of(channel.unary("/t.S/Echo", b"x", metadata))
         assert error.code == 13
@@ -60,7 +60,7 @@ async def test_metadata_that_cannot_be_sent(metadata: dict[str, str]) -> None:
 
 
 def test_bad_channel_urls() -> None:
-    """A URL that cannot be called is refused when the channel is made."""
+    """An invalid URL is rejected when the channel is created."""
     for url in ("tcp://127.0.0.1:1", "http://", "unix://"):
         with pytest.raises(ConfigError, match="URL"):
             open_channel(url, ChannelOptions())

@@ -1,4 +1,4 @@
-"""Plain HTTP on the port of the transport "grpc"."""
+"""Plain HTTP on the "grpc" transport's port."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import asyncio
 from typing import Any
 
 import pytest
-from tests.transports.grpc_support import exchange, get, port_of
+from tests.transports.grpc_support import exchange, get, server_port
 from tests.transports.grpc_support import serving_grpc as serving
 
 from revstore.api.http import HttpCall, HttpRoutes
@@ -20,60 +20,60 @@ CHUNKED = b"POST / HTTP/1.1\r\ntransfer-encoding: chunked\r\n"
 
 
 async def test_unknown_paths() -> None:
-    """A path that is not registered is 404, in etcd's words; HEAD gets no body."""
+    """An unregistered path returns etcd's 404 page; HEAD gets no body."""
     async with serving() as server:
-        answer = await exchange(server, get("/none"))
-        assert answer.startswith(b"HTTP/1.1 404 Not Found\r\n")
-        assert answer.endswith(b"404 page not found\n")
-        answer = await exchange(server, get("/none", method="HEAD"))
-        assert answer.endswith(b"\r\n\r\n")
-        assert b"content-length: 0" not in answer
+        response = await exchange(server, get("/none"))
+        assert response.startswith(b"HTTP/1.1 404 Not Found\r\n")
+        assert response.endswith(b"404 page not found\n")
+        response = await exchange(server, get("/none", method="HEAD"))
+        assert response.endswith(b"\r\n\r\n")
+        assert b"content-length: 0" not in response
 
 
 async def test_connections_without_plain_http() -> None:
-    """A server without routes ends a connection that speaks HTTP/1.1."""
+    """A server without routes closes HTTP/1.1 connections."""
     async with serving(http=None) as server:
         assert await exchange(server, get("/")) == b""
 
 
 async def test_registered_paths() -> None:
-    """A function answers its path, or all below it; one that raises is a 500."""
-    later: list[HttpCall] = []
+    """A handler serves an exact path or a prefix; an exception becomes a 500."""
+    parked: list[HttpCall] = []
 
-    def failing_payload(call: HttpCall) -> None:
+    def explode(call: HttpCall) -> None:
         raise ValueError("a bug")
 
     routes = {
         "/echo": lambda call: call.text(200, f"{call.method} {call.body.decode()}"),
         "/below/": lambda call: call.text(200, f"{call.path} {dict(call.query)}"),
-        "/explode": failing_payload,
-        "/later": later.append,
+        "/explode": explode,
+        "/later": parked.append,
     }
     async with serving(routes=routes) as server:
         request = get("/echo", "content-length: 2", method="POST") + b"hi"
         assert (await exchange(server, request)).endswith(b"\r\n\r\nPOST hi")
-        answer = await exchange(server, get("/below/a/b?x=1"))
-        assert answer.endswith(b"/below/a/b {'x': ['1']}")
-        answer = await exchange(server, get("/explode"))
-        assert answer.startswith(b"HTTP/1.1 500 ")
-        assert b"a bug" not in answer
+        response = await exchange(server, get("/below/a/b?x=1"))
+        assert response.endswith(b"/below/a/b {'x': ['1']}")
+        response = await exchange(server, get("/explode"))
+        assert response.startswith(b"HTTP/1.1 500 ")
+        assert b"a bug" not in response
         waiting = asyncio.create_task(exchange(server, get("/later")))
-        await until(lambda: bool(later), "the request")
-        later[0].text(200, "now")
-        later[0].text(200, "twice")
+        await until(lambda: bool(parked), "the request")
+        parked[0].text(200, "now")
+        parked[0].text(200, "twice")
         assert (await waiting).endswith(b"\r\n\r\nnow")
 
 
-async def test_requests_sent_ahead() -> None:
-    """Requests sent at once are answered in order, however the bytes are cut."""
+async def test_pipelined_requests() -> None:
+    """Pipelined requests are served in order, however the input is split."""
     routes = {"/": lambda call: call.text(200, call.path)}
     requests = b"GET /1 HTTP/1.1\r\n\r\nGET /2 HTTP/1.1\r\n\r\n" + get("/3")
     async with serving(routes=routes) as server:
         whole = await exchange(server, requests)
-        assert [whole.index(b"/%d" % one) for one in (1, 2, 3)] == sorted(
-            whole.index(b"/%d" % one) for one in (1, 2, 3)
+        assert [whole.index(b"/%d" % n) for n in (1, 2, 3)] == sorted(
+            whole.index(b"/%d" % n) for n in (1, 2, 3)
         )
-        reader, writer = await asyncio.open_connection("127.0.0.1", port_of(server))
+        reader, writer = await asyncio.open_connection("127.0.0.1", server_port(server))
         for byte in requests:
             writer.write(bytes((byte,)))
             await writer.drain()
@@ -83,22 +83,22 @@ async def test_requests_sent_ahead() -> None:
         await writer.wait_closed()
 
 
-async def test_a_server_that_stops_answers_first() -> None:
-    """An answer that is being made still reaches its client."""
-    later: list[HttpCall] = []
-    async with serving(routes={"/": later.append}) as server:
+async def test_drain_waits_for_response() -> None:
+    """A response that is pending when draining starts still reaches the client."""
+    parked: list[HttpCall] = []
+    async with serving(routes={"/": parked.append}) as server:
         request = b"GET / HTTP/1.1\r\n\r\n"
         waiting = asyncio.create_task(exchange(server, request))
-        await until(lambda: bool(later), "the request")
+        await until(lambda: bool(parked), "the request")
         stopping = asyncio.create_task(server.drain(TIMEOUT_S))
         await asyncio.sleep(0)
-        later[0].text(200, "done")
+        parked[0].text(200, "done")
         assert (await waiting).endswith(b"done")
         await stopping
 
 
-async def test_bodies_in_chunks() -> None:
-    """They are put together, however the bytes are cut; the next request follows."""
+async def test_chunked_bodies() -> None:
+    """Pipelined chunked bodies are reassembled, however the input is split."""
     routes = {"/": lambda call: call.text(200, f"<{call.body.decode()}>")}
     chunks = b"\r\n3\r\nabc\r\nA;x=y\r\n0123456789\r\n0\r\n"
     requests = CHUNKED + chunks + b"\r\n" + CHUNKED + chunks + b"trailer: x\r\n\r\n"
@@ -107,7 +107,7 @@ async def test_bodies_in_chunks() -> None:
         whole = await exchange(server, requests)
         assert whole.count(b"<abc0123456789>") == 2
         assert whole.endswith(b"<>")
-        reader, writer = await asyncio.open_connection("127.0.0.1", port_of(server))
+        reader, writer = await asyncio.open_connection("127.0.0.1", server_port(server))
         for byte in requests:
             writer.write(bytes((byte,)))
             await writer.drain()
@@ -144,19 +144,19 @@ async def test_bodies_in_chunks() -> None:
     ],
 )
 async def test_bad_requests(request_bytes: bytes, status: int) -> None:
-    """What is not understood is answered and ends the connection, and only that."""
+    """A malformed request gets an error and closes only its own connection."""
     async with serving() as server, GrpcChannel(server.addresses()[0]) as channel:
-        answer = await exchange(server, request_bytes)
-        assert answer.startswith(b"HTTP/1.1 %d " % status), answer
-        assert b"connection: close" in answer
+        response = await exchange(server, request_bytes)
+        assert response.startswith(b"HTTP/1.1 %d " % status), response
+        assert b"connection: close" in response
         assert await channel.unary("/t.S/Echo", b"x") == b"x"
 
 
-def test_a_silent_http_connection_is_closed() -> None:
-    """A connection without a request is closed when its time is up."""
+def test_idle_http_connection_is_closed() -> None:
+    """A connection without a complete request times out."""
 
     class Loop:
-        """Keeps the last timer."""
+        """Records the last timer."""
 
         def call_later(self, delay: float, function: Any) -> Any:
             self.due = function
@@ -166,7 +166,7 @@ def test_a_silent_http_connection_is_closed() -> None:
             self.due = None
 
     class Transport:
-        """Notes that it was closed."""
+        """Records that it was closed."""
 
         closed = False
 

@@ -1,5 +1,7 @@
-"""What is particular to members over gRPC: hostile callers and answerers, garbage at
-every depth, calls that end. What the contract says is in ``tests/conformance``."""
+"""gRPC peers: hostile callers and servers, invalid input and shutdown.
+
+The transport contract itself is tested in ``tests/conformance``.
+"""
 
 from __future__ import annotations
 
@@ -18,11 +20,11 @@ import pytest
 from tests.transports.grpc_peers_support import (
     FAKE,
     STRANGER,
-    answering,
+    assert_undisturbed,
     calling,
-    forever,
-    hello_of,
-    undisturbed,
+    fake_peer,
+    hang,
+    make_hello,
 )
 
 from revstore.errors import TransportError
@@ -51,25 +53,25 @@ SEED = 20261122
 
 
 async def test_garbage_on_the_port(cluster: Cluster) -> None:
-    """P-13: bytes that are no HTTP/2 end their connection and nothing else."""
-    source = random.Random(SEED)
+    """P-13: invalid HTTP/2 closes only its own connection."""
+    rng = random.Random(SEED)
     preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
     settings = b"\x00\x00\x00\x04\x00\x00\x00\x00\x00"
-    openings = (b"", b"PRI * HTTP/2.0\r\n", preface, preface + settings)
-    one, two = await cluster.pair()
-    await cluster.reach(one, two)
-    one.unreachable.clear()
-    parts = urlsplit(two.peers.addresses()[0])
-    for opening in openings:
+    prefixes = (b"", b"PRI * HTTP/2.0\r\n", preface, preface + settings)
+    m1, m2 = await cluster.pair()
+    await cluster.reach(m1, m2)
+    m1.unreachable.clear()
+    parts = urlsplit(m2.peers.addresses()[0])
+    for prefix in prefixes:
         for _ in range(10):
-            data = opening + source.randbytes(source.choice((30, 300, 20_000)))
+            data = prefix + rng.randbytes(rng.choice((30, 300, 20_000)))
             reader, writer = await asyncio.open_connection(parts.hostname, parts.port)
             writer.write(data)
             with contextlib.suppress(OSError):
                 writer.write_eof()
                 await asyncio.wait_for(reader.read(), TIMEOUT_S)
             writer.close()
-    await undisturbed(cluster)
+    await assert_undisturbed(cluster)
 
 
 @pytest.mark.parametrize(
@@ -80,63 +82,67 @@ async def test_garbage_on_the_port(cluster: Cluster) -> None:
         ((("revstore-protocol", "1"),), "revstore-lane is missing or no number"),
         ((("revstore-protocol", "1"), ("revstore-lane", "7")), "there is no lane 7"),
         (
-            (*hello_of(9, 2)[:2], *hello_of(9, 2)[3:]),
+            (*make_hello(9, 2)[:2], *make_hello(9, 2)[3:]),
             "revstore-sender is missing or no number",
         ),
         (
-            (*hello_of(9, 2)[:2], *hello_of(9, 2)[3:], ("revstore-sender", "-")),
+            (*make_hello(9, 2)[:2], *make_hello(9, 2)[3:], ("revstore-sender", "-")),
             "revstore-sender is missing or no number",
         ),
         (
-            (*hello_of(9, 2)[:2], *hello_of(9, 2)[3:], ("revstore-sender", "f" * 17)),
+            (
+                *make_hello(9, 2)[:2],
+                *make_hello(9, 2)[3:],
+                ("revstore-sender", "f" * 17),
+            ),
             "revstore-sender is missing or no number",
         ),
     ],
 )
-async def test_a_wrong_hello(cluster: Cluster, hello: Metadata, reason: str) -> None:
-    """A caller that does not say who it is gets nowhere, with a log line."""
-    one, two = await cluster.pair()
-    await cluster.reach(one, two)
-    one.unreachable.clear()
+async def test_invalid_hello(cluster: Cluster, hello: Metadata, reason: str) -> None:
+    """A caller that fails to identify itself is rejected and logged."""
+    m1, m2 = await cluster.pair()
+    await cluster.reach(m1, m2)
+    m1.unreachable.clear()
     with captured_logs() as lines:
-        async with calling(two, hello) as caller:
+        async with calling(m2, hello) as caller:
             code, details = await caller.end()
     assert code is grpc.StatusCode.INVALID_ARGUMENT
     assert reason in details
     assert was_logged(lines, "connection ended", reason)
-    await undisturbed(cluster)
+    await assert_undisturbed(cluster)
 
 
 @pytest.mark.parametrize(
     ("hello", "reason"),
     [
-        (hello_of(STRANGER, 2, cluster_id=0xBAD), "cluster id mismatch"),
-        (hello_of(STRANGER, 3), "member id mismatch"),
-        (hello_of(2, 2), "claims to be member 2"),
-        (hello_of(0, 2), "claims to be member 0"),
+        (make_hello(STRANGER, 2, cluster_id=0xBAD), "cluster id mismatch"),
+        (make_hello(STRANGER, 3), "member id mismatch"),
+        (make_hello(2, 2), "claims to be member 2"),
+        (make_hello(0, 2), "claims to be member 0"),
     ],
 )
 @pytest.mark.parametrize("path", ["/revstore.Peers/Lane", "/revstore.Peers/Stream"])
-async def test_a_wrong_member(
+async def test_wrong_identity(
     cluster: Cluster, hello: Metadata, reason: str, path: str
 ) -> None:
-    """P-07: lanes and streams are checked alike, and refused with a log line."""
-    one, two = await cluster.pair()
-    await cluster.reach(one, two)
-    one.unreachable.clear()
+    """P-07: both lanes and streams reject and log a wrong cluster or member id."""
+    m1, m2 = await cluster.pair()
+    await cluster.reach(m1, m2)
+    m1.unreachable.clear()
     with captured_logs() as lines:
-        async with calling(two, hello, path) as caller:
+        async with calling(m2, hello, path) as caller:
             code, details = await caller.end()
     assert code is grpc.StatusCode.FAILED_PRECONDITION
     assert reason in details
     assert was_logged(lines, "rejected a member", reason)
-    await undisturbed(cluster)
+    await assert_undisturbed(cluster)
 
 
-async def test_a_client_at_a_peer_url(cluster: Cluster) -> None:
+async def test_client_calls_peer_url(cluster: Cluster) -> None:
     """A client that calls a peer URL gets an error that says so."""
-    two = await cluster.start(2)
-    client = GrpcioClient(two.peers.addresses()[0])
+    m2 = await cluster.start(2)
+    client = GrpcioClient(m2.peers.addresses()[0])
     with pytest.raises(Exception, match="this is a peer URL"):
         await client.unary("/etcdserverpb.KV/Range", b"")
     await client.close()
@@ -159,141 +165,139 @@ BAD_LANE_FRAMES = [
 
 @pytest.mark.parametrize(("data", "reason"), BAD_LANE_FRAMES)
 async def test_garbage_on_a_lane(cluster: Cluster, data: bytes, reason: str) -> None:
-    """P-13: what is no frame ends the lane it came on, with a log line, and what came
-    before it counts."""
-    one, two = await cluster.pair()
-    await cluster.reach(one, two)
-    one.unreachable.clear()
+    """P-13: an invalid frame is logged and ends the lane; earlier messages arrive."""
+    m1, m2 = await cluster.pair()
+    await cluster.reach(m1, m2)
+    m1.unreachable.clear()
     with captured_logs() as lines:
-        async with calling(two, hello_of(STRANGER, 2)) as caller:
+        async with calling(m2, make_hello(STRANGER, 2)) as caller:
             await caller.send(Messages([b"good"]), data)
             code, details = await caller.end()
     assert code is grpc.StatusCode.INVALID_ARGUMENT
     assert reason in details
     assert was_logged(lines, "connection ended", reason)
-    assert (STRANGER, Lane.LOG, b"good") in two.messages
-    await undisturbed(cluster)
+    assert (STRANGER, Lane.LOG, b"good") in m2.messages
+    await assert_undisturbed(cluster)
 
 
-async def test_parts_that_do_not_fit(cluster: Cluster) -> None:
-    """A message between the parts of another, and parts of two messages, are refused."""
-    two = await cluster.start(2)
+async def test_mismatched_parts(cluster: Cluster) -> None:
+    """Parts cannot be interleaved with other messages or their parts."""
+    m2 = await cluster.start(2)
     for second, reason in (
         (Messages([b"x"]), "previous one was complete"),
         (Part(6, b"x"), "does not belong"),
     ):
-        async with calling(two, hello_of(STRANGER, 2)) as caller:
+        async with calling(m2, make_hello(STRANGER, 2)) as caller:
             await caller.send(Part(5, b"abc"), second)
             assert reason in (await caller.end())[1]
-    async with calling(two, hello_of(STRANGER, 2)) as caller:
+    async with calling(m2, make_hello(STRANGER, 2)) as caller:
         await caller.send(Part(5, b"abc"), Part(5, b"de"), Messages([b"x"]))
-        await cluster.until(lambda: len(two.messages) == 2, "both messages")
-    assert two.payloads(Lane.LOG) == [b"abcde", b"x"]
+        await cluster.until(lambda: len(m2.messages) == 2, "both messages")
+    assert m2.payloads(Lane.LOG) == [b"abcde", b"x"]
 
 
 @pytest.mark.parametrize("size", [PEER_FRAME_BYTES_MAX + 1, 4 * PEER_FRAME_BYTES_MAX])
-async def test_a_frame_over_the_limit(cluster: Cluster, size: int) -> None:
+async def test_oversized_frame(cluster: Cluster, size: int) -> None:
     """A frame over the limit ends its call and disturbs no other connection."""
-    one, two = await cluster.pair()
-    await cluster.reach(one, two)
-    one.unreachable.clear()
-    async with calling(two, hello_of(STRANGER, 2)) as caller:
+    m1, m2 = await cluster.pair()
+    await cluster.reach(m1, m2)
+    m1.unreachable.clear()
+    async with calling(m2, make_hello(STRANGER, 2)) as caller:
         with contextlib.suppress(grpc.aio.AioRpcError):
             await caller.send(bytes(size))
         code, _ = await caller.end()
     assert code is grpc.StatusCode.RESOURCE_EXHAUSTED
-    await undisturbed(cluster)
+    await assert_undisturbed(cluster)
 
 
-async def test_probes_are_answered_by_the_newest(cluster: Cluster) -> None:
-    """A flood of probes is answered, and nothing piles up while nobody reads."""
-    two = await cluster.start(2)
-    async with calling(two, hello_of(STRANGER, 2)) as caller:
+async def test_probe_flood(cluster: Cluster) -> None:
+    """The latest probe gets a response, and unread responses do not pile up."""
+    m2 = await cluster.start(2)
+    async with calling(m2, make_hello(STRANGER, 2)) as caller:
         for number in range(2000):
             await caller.send(Ping(number))
         while (await caller.next(read_pong)).number != 1999:
             pass
 
 
-async def test_a_newer_lane_ends_the_older(cluster: Cluster) -> None:
-    """P-01: a lane that a member opens again ends its older one; of other members and
-    lanes none."""
-    two = await cluster.start(2)
+async def test_reopened_lane_replaces_old_one(cluster: Cluster) -> None:
+    """P-01: reopening a lane closes its previous call and no other."""
+    m2 = await cluster.start(2)
     async with (
-        calling(two, hello_of(STRANGER, 2)) as older,
-        calling(two, hello_of(STRANGER, 2, Lane.CONTROL)) as other,
+        calling(m2, make_hello(STRANGER, 2)) as older,
+        calling(m2, make_hello(STRANGER, 2, Lane.CONTROL)) as other,
     ):
         await older.send(Messages([b"old"]))
         await other.send(Messages([b"other"]))
-        await cluster.until(lambda: len(two.messages) == 2, "both")
-        async with calling(two, hello_of(STRANGER, 2)) as newer:
+        await cluster.until(lambda: len(m2.messages) == 2, "both")
+        async with calling(m2, make_hello(STRANGER, 2)) as newer:
             await newer.send(Messages([b"new"]))
             assert "newer connection" in (await older.end())[1]
             await other.send(Messages([b"still"]))
             await newer.send(Messages([b"too"]))
-            await cluster.until(lambda: len(two.messages) == 5, "the others")
-    assert two.payloads(Lane.LOG) == [b"old", b"new", b"too"]
+            await cluster.until(lambda: len(m2.messages) == 5, "the others")
+    assert m2.payloads(Lane.LOG) == [b"old", b"new", b"too"]
 
 
-async def test_a_lane_that_is_half_closed(cluster: Cluster) -> None:
-    """A caller that says it will say no more is let go soon."""
-    two = await cluster.start(2)
-    async with calling(two, hello_of(STRANGER, 2)) as caller:
+async def test_half_closed_lane(cluster: Cluster) -> None:
+    """A lane ends promptly once the caller half-closes it."""
+    m2 = await cluster.start(2)
+    async with calling(m2, make_hello(STRANGER, 2)) as caller:
         await caller.send(Messages([b"last"]))
         await caller.call.done_writing()
         assert "no more" in (await caller.end())[1]
-    assert two.payloads(Lane.LOG) == [b"last"]
+    assert m2.payloads(Lane.LOG) == [b"last"]
 
 
-async def test_each_lane_has_its_connection(cluster: Cluster) -> None:
-    """P-05: the lanes of a member come over connections of their own."""
-    one = await cluster.start(1)
+async def test_one_connection_per_lane(cluster: Cluster) -> None:
+    """P-05: each lane uses its own connection."""
+    m1 = await cluster.start(1)
     peers: dict[str, str] = {}
 
-    async def note(context: Any) -> None:
-        found = dict(context.invocation_metadata())
-        peers[found["revstore-lane"]] = context.peer()
-        await forever(context)
+    async def record(context: Any) -> None:
+        metadata = dict(context.invocation_metadata())
+        peers[metadata["revstore-lane"]] = context.peer()
+        await hang(context)
 
-    async with answering(note) as urls:
-        one.peers.set_peer(FAKE, urls)
-        one.peers.send(FAKE, Lane.BULK, b"x")
+    async with fake_peer(record) as urls:
+        m1.peers.set_peer(FAKE, urls)
+        m1.peers.send(FAKE, Lane.BULK, b"x")
         await cluster.until(lambda: len(peers) == 3, "three lanes")
         assert len(set(peers.values())) == 3
-        await one.peers.close()
+        await m1.peers.close()
 
 
-async def test_a_member_that_answers_no_probe(cluster: Cluster) -> None:
-    """A connection without an answer to its probe is given up and made again."""
+async def test_probe_timeout(cluster: Cluster) -> None:
+    """A probe timeout closes the connection and triggers a reconnect."""
     calls: list[str] = []
 
     async def count(context: Any) -> None:
         calls.append(context.peer())
-        await forever(context)
+        await hang(context)
 
-    one = await cluster.start(1, probe_interval_s=0.01, probe_timeout_s=0.02)
-    async with answering(count) as urls:
+    m1 = await cluster.start(1, probe_interval_s=0.01, probe_timeout_s=0.02)
+    async with fake_peer(count) as urls:
         with captured_logs() as lines:
-            one.peers.set_peer(FAKE, urls)
+            m1.peers.set_peer(FAKE, urls)
             await cluster.logged(lines, "member cannot be reached", "no probe")
             await cluster.until(lambda: len(calls) > 4, "other attempts")
-        assert FAKE in one.unreachable
-        assert one.peers.stats(FAKE).round_trip_s is None
-        await one.peers.close()
+        assert FAKE in m1.unreachable
+        assert m1.peers.stats(FAKE).round_trip_s is None
+        await m1.peers.close()
 
 
-async def test_a_member_that_says_nothing(cluster: Cluster) -> None:
-    """An attempt to connect that gets no answer ends after its time."""
-    one = await cluster.start(1, connect_timeout_s=0.05)
-    # The kernel takes connections and nobody ever reads them.
+async def test_connect_timeout(cluster: Cluster) -> None:
+    """A connection attempt that gets no response times out."""
+    m1 = await cluster.start(1, connect_timeout_s=0.05)
+    # The kernel accepts connections, but nothing reads from them.
     with socket.create_server(("127.0.0.1", 0)) as listener:
         url = f"http://127.0.0.1:{listener.getsockname()[1]}"
         with captured_logs() as lines:
-            one.peers.set_peer(FAKE, [url])
+            m1.peers.set_peer(FAKE, [url])
             await cluster.logged(lines, "member cannot be reached", "no answer in time")
         with pytest.raises(TransportError, match="did not answer"):
             await cluster.transport.ask(url, b"?", None, 0.05)
-        await one.peers.close()
+        await m1.peers.close()
 
 
 @pytest.mark.parametrize(
@@ -304,75 +308,74 @@ async def test_a_member_that_says_nothing(cluster: Cluster) -> None:
         ((("other", "x"),), "revstore-cluster-id is missing"),
     ],
 )
-async def test_a_wrong_welcome(
+async def test_invalid_welcome(
     cluster: Cluster, welcome: Metadata, reason: str
 ) -> None:
-    """P-07: the caller checks who answers, too, and sends it nothing."""
+    """P-07: the caller verifies the peer's identity before sending anything."""
     frames: list[bytes] = []
 
-    async def note(context: Any) -> None:
+    async def record(context: Any) -> None:
         while (data := await context.read()) is not grpc.aio.EOF:
             frames.append(data)
 
-    one = await cluster.start(1)
-    async with answering(note, welcome) as urls:
+    m1 = await cluster.start(1)
+    async with fake_peer(record, welcome) as urls:
         with captured_logs() as lines:
-            one.peers.set_peer(FAKE, urls)
-            one.peers.send(FAKE, Lane.LOG, b"secret")
+            m1.peers.set_peer(FAKE, urls)
+            m1.peers.send(FAKE, Lane.LOG, b"secret")
             await cluster.logged(lines, "member cannot be reached", reason)
-        await one.peers.close()
+        await m1.peers.close()
     assert not frames
 
 
-async def test_garbage_from_the_answerer(cluster: Cluster) -> None:
-    """P-13: an answer that is no frame ends the connection, with a log line."""
+async def test_garbage_from_server(cluster: Cluster) -> None:
+    """P-13: an invalid response frame is logged and closes the connection."""
 
-    async def rave(context: Any) -> None:
+    async def send_garbage(context: Any) -> None:
         await context.write(b"\xc1garbage")
-        await forever(context)
+        await hang(context)
 
-    one = await cluster.start(1)
-    async with answering(rave) as urls:
+    m1 = await cluster.start(1)
+    async with fake_peer(send_garbage) as urls:
         with captured_logs() as lines:
-            one.peers.set_peer(FAKE, urls)
+            m1.peers.set_peer(FAKE, urls)
             await cluster.logged(lines, "connection ended", "invalid frame")
-        await one.peers.close()
+        await m1.peers.close()
 
 
-async def test_a_refused_member_waits_longest(cluster: Cluster) -> None:
-    """P-06: who was refused does not knock again until the longest pause is over."""
-    one = await cluster.start(1, retry_min_s=0.001, retry_max_s=5000.0)
-    two = await cluster.start(2)
-    two.rejection_reasons[1] = "not now"
-    one.peers.set_peer(2, two.peers.addresses())
-    await cluster.until(lambda: len(one.refused) == 2, "both lanes refused")
+async def test_rejection_uses_maximum_backoff(cluster: Cluster) -> None:
+    """P-06: a rejected member waits for the maximum back-off before retrying."""
+    m1 = await cluster.start(1, retry_min_s=0.001, retry_max_s=5000.0)
+    m2 = await cluster.start(2)
+    m2.rejection_reasons[1] = "not now"
+    m1.peers.set_peer(2, m2.peers.addresses())
+    await cluster.until(lambda: len(m1.refused) == 2, "both lanes rejected")
     await cluster.settle()
-    assert one.refused == [(2, "not now")] * 2
+    assert m1.refused == [(2, "not now")] * 2
 
 
 async def test_unix_sockets(cluster: Cluster, tmp_path: Path) -> None:
-    """Members of one machine may talk over unix sockets."""
-    one = await cluster.start(1, urls=[f"unix://{tmp_path}/one"])
-    two = await cluster.start(2, urls=[f"unix://{tmp_path}/two"])
+    """Members on the same host can use Unix sockets."""
+    m1 = await cluster.start(1, urls=[f"unix://{tmp_path}/one"])
+    m2 = await cluster.start(2, urls=[f"unix://{tmp_path}/two"])
     cluster.introduce()
-    await cluster.reach(one, two)
-    await cluster.reach(two, one)
+    await cluster.reach(m1, m2)
+    await cluster.reach(m2, m1)
 
 
-async def test_coming_and_going(cluster: Cluster) -> None:
-    """P-12: members that come, talk, stream and go, in the middle of everything, leave
-    no task and make the library complain about nothing."""
+async def test_member_churn(cluster: Cluster) -> None:
+    """P-12: closing members mid-traffic leaks no tasks and logs no warnings."""
     tasks = asyncio.all_tasks()
     for turn in range(8):
-        one, two = await cluster.pair()
+        m1, m2 = await cluster.pair()
         if turn % 2:
-            await cluster.reach(one, two)
-            writer = await one.peers.open_stream(2, b"")
+            await cluster.reach(m1, m2)
+            writer = await m1.peers.open_stream(2, b"")
             with contextlib.suppress(TransportError):
                 await asyncio.wait_for(writer.write(bytes(1_000_000)), TIMEOUT_S)
         for lane in Lane:
-            one.peers.send(2, lane, bytes(500_000))
-        first, second = (one, two) if turn % 4 < 2 else (two, one)
+            m1.peers.send(2, lane, bytes(500_000))
+        first, second = (m1, m2) if turn % 4 < 2 else (m2, m1)
         await asyncio.sleep(0.001 * turn)
         await first.peers.close()
         await second.peers.close()

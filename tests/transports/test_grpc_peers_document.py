@@ -1,4 +1,4 @@
-"""The page about members over gRPC says what the code does."""
+"""docs/design/grpc-peers.md matches the code."""
 
 from __future__ import annotations
 
@@ -29,17 +29,17 @@ FRAMES = (
 
 
 def rows(columns: int) -> list[list[str]]:
-    """The cells of all table rows with so many columns."""
-    found = [
+    """Return the cells of every table row with this number of columns."""
+    all_rows = [
         [cell.strip() for cell in line.strip("|").split("|")]
         for line in PAGE.read_text().splitlines()
         if line.startswith("|")
     ]
-    return [row for row in found if len(row) == columns]
+    return [row for row in all_rows if len(row) == columns]
 
 
 def test_frames() -> None:
-    """Every frame has its number and its count of elements in the table."""
+    """The table lists every frame's tag and fields."""
     table = {row[1]: row for row in rows(5) if row[0].isdigit()}
     assert list(table) == [frame.__name__ for frame in FRAMES]
     for frame in FRAMES:
@@ -50,7 +50,7 @@ def test_frames() -> None:
 
 
 def test_metadata() -> None:
-    """Every name of the metadata of a call is in the table, with its lanes."""
+    """The table lists every metadata key and lane."""
     table = {row[0].strip("`"): row[1] for row in rows(2) if row[0].startswith("`")}
     names = [name for name, _ in write_hello(Hello(1, 2, 3, Lane.LOG, 4))]
     assert list(table) == names
@@ -60,7 +60,7 @@ def test_metadata() -> None:
 
 
 def test_statuses() -> None:
-    """Every status in the table is one, and those that refuse say so."""
+    """Every documented status exists, and rejections are marked as such."""
     table = {row[0]: row[1] for row in rows(2) if row[0].isupper()}
     assert len(table) == 7
     for name, meaning in table.items():
@@ -81,7 +81,7 @@ def test_statuses() -> None:
     ],
 )
 def test_numbers(number: int) -> None:
-    """Every bound on the page is the one in use."""
+    """The documented limits match the code."""
     assert re.search(rf"\b{number}\b", PAGE.read_text()), number
 
 
@@ -89,5 +89,5 @@ def test_numbers(number: int) -> None:
     "path", [peer_wire.LANE_PATH, peer_wire.STREAM_PATH, peer_wire.ASK_PATH]
 )
 def test_paths(path: str) -> None:
-    """Every call has its path on the page."""
+    """Every RPC path is documented."""
     assert f"`{path}`" in PAGE.read_text()

@@ -1,11 +1,10 @@
-"""The frames between members over gRPC: every message comes out as it went in, and
-nothing else comes in."""
+"""gRPC peer frames: round trips and rejection of invalid input."""
 
 from __future__ import annotations
 
 import pytest
 from hypothesis import given, settings
-from hypothesis import strategies as some
+from hypothesis import strategies as st
 
 from revstore.interfaces.peers import Lane
 from revstore_grpc.lanes.limits import (
@@ -62,29 +61,31 @@ EDGES = [
 
 
 @settings(max_examples=60)
-@given(sizes=some.lists(some.sampled_from(EDGES) | some.integers(0, 2000), max_size=12))
-def test_messages_come_out_as_they_went_in(sizes: list[int]) -> None:
-    """Messages of all lengths leave in frames within the limit and arrive whole, once,
-    in order; the count of bytes that wait ends at zero."""
+@given(sizes=st.lists(st.sampled_from(EDGES) | st.integers(0, 2000), max_size=12))
+def test_message_round_trip(sizes: list[int]) -> None:
+    """Messages of any size arrive intact, exactly once and in order.
+
+    Frames stay within the size limit, and the queued byte count returns to zero.
+    """
     sent = [b"%07d" % number * (size // 7 + 1) for number, size in enumerate(sizes)]
     sent = [payload[:size] for payload, size in zip(sent, sizes, strict=True)]
     outbox, inbox = Outbox(), Inbox(3 * PEER_PIECE_BYTES)
     for payload in sent:
         outbox.add(payload)
     assert outbox.held_bytes == sum(sizes)
-    got: list[bytes] = []
+    received: list[bytes] = []
     while (data := outbox.next_frame()) is not None:
         assert len(data) <= PEER_FRAME_BYTES_MAX
         frame = read_lane(data)
         assert not isinstance(frame, Ping)
-        got += inbox.payloads(frame)
-    assert got == sent
+        received += inbox.payloads(frame)
+    assert received == sent
     assert inbox.idle
     assert (len(outbox), outbox.held_bytes) == (0, 0)
 
 
 def test_short_messages_share_a_frame() -> None:
-    """Frames close at their size and at their count of messages."""
+    """Messages are batched up to the frame's size and count limits."""
     outbox = Outbox()
     for _ in range(PEER_BATCH_MESSAGES_MAX + 1):
         outbox.add(b"")
@@ -94,8 +95,8 @@ def test_short_messages_share_a_frame() -> None:
     assert frames == [Messages([b""] * PEER_BATCH_MESSAGES_MAX), Messages([b""])]
 
 
-def test_what_was_dropped_is_gone() -> None:
-    """After a lane was cleared in the middle of a long message the next one is whole."""
+def test_clear_discards_partial_message() -> None:
+    """After clearing the outbox mid-message, the next message starts cleanly."""
     outbox = Outbox()
     outbox.add(bytes(3 * PEER_PIECE_BYTES))
     outbox.add(b"x")
@@ -109,9 +110,9 @@ def test_what_was_dropped_is_gone() -> None:
 
 
 @settings(max_examples=200)
-@given(data=some.binary(max_size=60), which=some.integers(0, len(READERS) - 1))
-def test_any_bytes_are_a_frame_or_refused(data: bytes, which: int) -> None:
-    """Bytes are a frame that may come there, or a ProtocolError; never anything else."""
+@given(data=st.binary(max_size=60), which=st.integers(0, len(READERS) - 1))
+def test_random_bytes(data: bytes, which: int) -> None:
+    """Random bytes either decode to an allowed frame or raise ProtocolError."""
     try:
         READERS[which](data)
     except ProtocolError:
@@ -120,15 +121,13 @@ def test_any_bytes_are_a_frame_or_refused(data: bytes, which: int) -> None:
 
 @settings(max_examples=200)
 @given(
-    frame=some.sampled_from(EVERY_FRAME),
-    at=some.integers(0, 30),
-    value=some.integers(0, 255),
-    which=some.integers(0, len(READERS) - 1),
+    frame=st.sampled_from(EVERY_FRAME),
+    at=st.integers(0, 30),
+    value=st.integers(0, 255),
+    which=st.integers(0, len(READERS) - 1),
 )
-def test_a_frame_with_a_wrong_byte(
-    frame: object, at: int, value: int, which: int
-) -> None:
-    """A frame with any byte changed is read as another one or refused."""
+def test_corrupted_frame(frame: object, at: int, value: int, which: int) -> None:
+    """A frame with one byte changed either decodes or raises ProtocolError."""
     data = bytearray(encode(frame))
     data[at % len(data)] = value
     try:
@@ -137,15 +136,15 @@ def test_a_frame_with_a_wrong_byte(
         pass
 
 
-def test_each_frame_has_its_place() -> None:
-    """Each frame is read where it belongs and refused everywhere else."""
-    places = {
+def test_readers_reject_unexpected_frames() -> None:
+    """Each reader accepts only its own frame types."""
+    allowed = {
         read_lane: (Messages, Part, Ping),
         read_pong: (Pong,),
         read_chunk: (Messages, Part, Open, Finish),
         read_answer: (Credit, Accepted, Refused),
     }
-    for read, kinds in places.items():
+    for read, kinds in allowed.items():
         for frame in EVERY_FRAME:
             if isinstance(frame, kinds):
                 assert read(encode(frame)) == frame
@@ -155,15 +154,15 @@ def test_each_frame_has_its_place() -> None:
 
 
 @given(
-    some.builds(
+    st.builds(
         Hello,
-        cluster_id=some.integers(0, 2**64 - 1),
-        sender=some.integers(0, 2**64 - 1),
-        to=some.integers(0, 2**64 - 1),
-        lane=some.sampled_from(Lane),
-        link=some.integers(0, 2**64 - 1),
+        cluster_id=st.integers(0, 2**64 - 1),
+        sender=st.integers(0, 2**64 - 1),
+        to=st.integers(0, 2**64 - 1),
+        lane=st.sampled_from(Lane),
+        link=st.integers(0, 2**64 - 1),
     )
 )
 def test_hello(hello: Hello) -> None:
-    """Who calls whom is read as it was written."""
+    """``Hello`` survives a round trip."""
     assert read_hello(write_hello(hello)) == hello

@@ -1,4 +1,4 @@
-"""What is particular to the transport "grpcio"."""
+"""Tests specific to the "grpcio" transport."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ def test_ipv6_addresses() -> None:
     assert address.bound_url(5) == "http://[::1]:5"
 
 
-def test_options_reach_the_library() -> None:
-    """Limits and keepalive rules are given to the library in its units."""
+def test_options_are_passed_to_grpcio() -> None:
+    """Limits and keepalive settings are converted to grpcio's units."""
     options = dict(
         _channel_options(
             ServeOptions(
@@ -54,9 +54,11 @@ def test_missing_driver_names_the_extra(monkeypatch: pytest.MonkeyPatch) -> None
         make(NoOptions())
 
 
-def test_a_connection_that_breaks_is_no_internal_error() -> None:
-    """grpcio's "Internal error from Core" is its own word for a broken connection; a
-    client that took it for the server's would not try another member."""
+def test_broken_connection_is_unavailable() -> None:
+    """grpcio's "Internal error from Core" means that the connection broke.
+
+    A client that mistook it for a server error would not try another member.
+    """
     from grpc.aio import AioRpcError, Metadata
 
     error = AioRpcError(

@@ -1,4 +1,4 @@
-"""Who is taken for a member, beside etcd 3.7."""
+"""Peer certificate checks, compared with etcd 3.7."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from tests.support.etcd import NO_TOOLS, free_ports, start_etcd, tool
 from tests.transports.certificates import Authority
-from tests.transports.peers_support import members, tls_of
+from tests.transports.peers_support import members, peer_tls
 
 from revstore.errors import TransportError
 from revstore.interfaces.peers import PeerTransport
@@ -33,7 +33,7 @@ CALLERS = {
     "nowhere": ("member", "DNS:far.invalid"),
     "plain": ("member", ""),
 }
-"""Common names and alternative names of the certificates that callers show."""
+"""Common name and SANs of each caller's certificate."""
 
 RULES: dict[str, tuple[dict[str, str], dict[str, Any]]] = {
     "trusted CA": ({}, {}),
@@ -50,23 +50,23 @@ RULES: dict[str, tuple[dict[str, str], dict[str, Any]]] = {
         {"skip_client_san_verification": True},
     ),
 }
-"""The flags of etcd, and what they mean for a transport."""
+"""etcd flags and the equivalent transport settings."""
 
 
 @pytest.fixture(scope="module")
 def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
     """A CA and the certificates of all callers."""
-    found = Authority(tmp_path_factory.mktemp("certificates"))
+    ca = Authority(tmp_path_factory.mktemp("certificates"))
     for name, (subject, alternative) in CALLERS.items():
-        found.sign(name, subject, alternative)
-    found.sign("server", "member", "IP:127.0.0.1,DNS:member,DNS:a.example")
-    return found
+        ca.sign(name, subject, alternative)
+    ca.sign("server", "member", "IP:127.0.0.1,DNS:member,DNS:a.example")
+    return ca
 
 
 def accepted_by_etcd(
     authority: Authority, folder: Path, flags: dict[str, str]
 ) -> Iterator[str]:
-    """The callers that get an answer at the peer port."""
+    """Yield the callers that etcd accepts on its peer port."""
     binary = tool("etcd")
     if binary is None:
         pytest.skip(NO_TOOLS)
@@ -100,10 +100,10 @@ def accepted_by_etcd(
 
 
 @pytest.mark.parametrize("rule", RULES)
-async def test_members_beside_etcd(
+async def test_same_peers_accepted_as_etcd(
     authority: Authority, tmp_path: Path, rule: str
 ) -> None:
-    """Each rule lets in the same callers as etcd, on each transport."""
+    """Under each rule, every transport accepts the same callers as etcd."""
     flags, settings = RULES[rule]
     expected = [*accepted_by_etcd(authority, tmp_path, flags)]
     assert expected
@@ -114,11 +114,11 @@ async def test_members_beside_etcd(
     }
     for scheme, transport in transports.items():
         async with members(transport, f"{scheme}://127.0.0.1:0") as cluster:
-            one = await cluster.start(1, tls=tls_of(authority, "server", **settings))
-            url, found = one.peers.addresses()[0], []
+            m1 = await cluster.start(1, tls=peer_tls(authority, "server", **settings))
+            url, accepted = m1.peers.addresses()[0], []
             for name in CALLERS:
                 with contextlib.suppress(TransportError):
-                    tls = tls_of(authority, name)
+                    tls = peer_tls(authority, name)
                     await cluster.transport.ask(url, b"?", tls, TIMEOUT_S)
-                    found.append(name)
-            assert found == expected
+                    accepted.append(name)
+            assert accepted == expected

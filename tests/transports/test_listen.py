@@ -1,4 +1,4 @@
-"""Listening sockets: what happens to connections while they are closed."""
+"""Listening sockets: shutdown and the file descriptor reserve."""
 
 from __future__ import annotations
 
@@ -18,24 +18,27 @@ ANY_PORT = Address("tcp://127.0.0.1:0", "tcp", "127.0.0.1", 0)
 
 
 class ClosesItsListener(asyncio.Protocol):
-    """The listener is closed at the very moment that the connection stands."""
+    """Closes the listener as soon as the connection is established."""
 
     def __init__(self, listener: Listener) -> None:
         self._listener = listener
-        self.made = asyncio.get_running_loop().create_future()
+        self.connected = asyncio.get_running_loop().create_future()
         self.lost = asyncio.get_running_loop().create_future()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._listener.close()
-        self.made.set_result(cast(asyncio.Transport, transport))
+        self.connected.set_result(cast(asyncio.Transport, transport))
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.lost.set_result(None)
 
 
 @pytest.mark.parametrize("loop", LOOPS)
-def test_a_connection_that_stands_hears_of_its_end(loop: str) -> None:
-    """It was cancelled with the listener, and servers waited seconds for its end."""
+def test_connection_lost_fires_after_listener_closes(loop: str) -> None:
+    """An established connection outlives its listener.
+
+    Regression: it was cancelled too, and servers waited seconds for it to close.
+    """
 
     async def check() -> None:
         listener = Listener()
@@ -43,7 +46,7 @@ def test_a_connection_that_stands_hears_of_its_end(loop: str) -> None:
         await listener.open([ANY_PORT], lambda: protocol, None)
         port = int(listener.urls[0].rpartition(":")[2])
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
-        transport = await protocol.made
+        transport = await protocol.connected
         await listener.settle()
         transport.close()
         await asyncio.wait_for(protocol.lost, 10)
@@ -54,10 +57,10 @@ def test_a_connection_that_stands_hears_of_its_end(loop: str) -> None:
         runner.run(check())
 
 
-def test_connections_beyond_the_reserve_are_refused(
+def test_connections_cannot_use_reserved_descriptors(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """They are closed at once; there is room again when others have gone."""
+    """Excess connections are closed immediately until others disconnect."""
 
     async def greeted(port: int) -> asyncio.StreamWriter | None:
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
@@ -90,13 +93,13 @@ def test_connections_beyond_the_reserve_are_refused(
         last.close()
         listener.close()
 
-    # Fill the gaps that other tests have left: the numbers up to the ceiling are free.
+    # Fill gaps left by other tests, so the free descriptors are contiguous.
     highest = max(map(int, os.listdir("/dev/fd")))
     fillers = [os.open(os.devnull, os.O_RDONLY)]
     while fillers[-1] <= highest:
         fillers.append(os.open(os.devnull, os.O_RDONLY))
-    # Each connection takes two descriptors, for both of its ends are here; so this must
-    # be an even number above the next free one.
+    # Both ends of each connection are in this process, so leave an even number of
+    # descriptors free.
     ceiling = fillers[-1] + 1 + 20
     monkeypatch.setattr(descriptors, "ceiling", lambda reserved: ceiling)
     try:
@@ -106,8 +109,8 @@ def test_connections_beyond_the_reserve_are_refused(
             os.close(filler)
 
 
-def test_the_reserve_of_small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    """At most half of the limit is kept for storage; members get more than clients."""
+def test_reserve_with_low_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Storage reserves at most half of the limit; peers get more than clients."""
     monkeypatch.setattr(descriptors, "_limit", lambda: 256)
     assert descriptors.ceiling() == 128
     monkeypatch.setattr(descriptors, "_limit", lambda: 1024)

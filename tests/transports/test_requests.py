@@ -1,4 +1,4 @@
-"""Requests that fill a server: bytes are counted, on virtual time."""
+"""Memory accounting for in-flight requests, in virtual time."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ PART_BYTES = 200_000
 
 
 @pytest.mark.parametrize("kind", ["grpc", "tcp"])
-async def test_a_connection_with_many_open_requests_is_not_read(kind: str) -> None:
-    """Its client waits, nothing is refused, and other connections go on."""
+async def test_too_many_open_requests_pause_reading(kind: str) -> None:
+    """The client is throttled, not rejected, and other connections are unaffected."""
     parked: list[Call] = []
     server = Server(
         kind,
@@ -47,11 +47,11 @@ async def test_a_connection_with_many_open_requests_is_not_read(kind: str) -> No
     assert total.count == len(parked) * REQUEST_BYTES
     assert CONNECTION_BYTES_MAX < total.count < 1.5 * CONNECTION_BYTES_MAX
     assert await server.call("/t.S/Echo") == 0
-    answered = 0
-    while answered < len(calls):
-        for call in parked[answered:]:
+    completed = 0
+    while completed < len(calls):
+        for call in parked[completed:]:
             call.reply(b"")
-            answered += 1
+            completed += 1
         await asyncio.sleep(0.001)
     assert await asyncio.gather(*calls) == [b""] * len(calls)
     assert total.count == 0
@@ -64,30 +64,30 @@ async def _call(server: Server, client: Any, body: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("kind", ["grpc", "tcp"])
-async def test_requests_that_are_never_finished_share_a_bound(kind: str) -> None:
-    """Clients that stop in the middle are disconnected when others need the memory."""
+async def test_partial_requests_share_a_limit(kind: str) -> None:
+    """Clients that stall mid-request are disconnected under memory pressure."""
     server = Server(kind, unary("/t.S/Park", lambda call, message: None))
     clients = []
     for _ in range(100):
         client = server.connect()
         await asyncio.sleep(0.001)
-        _begin(server, client)
+        _send_partial(server, client)
         await asyncio.sleep(0.001)
         assert server.unfinished.total <= 2 * BYTES_MAX
         clients.append(client)
     assert not clients[-1].closing
     await asyncio.sleep(STALL_S)
-    _begin(server, server.connect())
+    _send_partial(server, server.connect())
     await asyncio.sleep(0.001)
     assert server.unfinished.total <= BYTES_MAX
 
 
-def _begin(server: Server, client: Any) -> None:
-    """Send a part of a large request."""
+def _send_partial(server: Server, client: Any) -> None:
+    """Send part of a large request."""
     body = bytes(PART_BYTES + 1000)
     if server.kind == "grpc":
         number = client.connection.call("/t.S/Park", None)
-        # A prefix that announces more than follows.
+        # The length prefix announces more bytes than are sent.
         client.connection._sender.enqueue(
             client.connection._streams.find(number),
             (len(body).to_bytes(5, "big"), body[:PART_BYTES]),
@@ -101,8 +101,8 @@ def _begin(server: Server, client: Any) -> None:
         client.add(part)
 
 
-def test_connections_with_little_are_read_in_any_case() -> None:
-    """Beyond the bound of all only those with much are not."""
+def test_light_connections_are_never_paused() -> None:
+    """At the global limit, only connections above the floor are paused."""
     total = RequestTotal()
     total.count = REQUESTS_BYTES_MAX
     few, many = OpenRequests(total), OpenRequests(total)

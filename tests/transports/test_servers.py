@@ -1,4 +1,4 @@
-"""What every transport owes as a server: addresses, certificates, its end."""
+"""Server behavior common to all transports: addresses, TLS, limits and shutdown."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.transports.server_support import ECHO, Maker, tls_options
+from tests.transports.server_support import ECHO, ServerFactory, tls_options
 
 from revstore.errors import ApiError
 from revstore.interfaces.transport import Stream, StreamHandler
@@ -24,51 +24,51 @@ from revstore_grpcio.transport import GrpcioTransport
 from revstore_tcp.client import TcpChannel
 from revstore_tcp.transport import TcpTransport
 
-MAKERS = {
-    "grpc": Maker(GrpcTransport),
-    "grpcio": Maker(GrpcioTransport),
-    "tcp": Maker(TcpTransport, "tcp", TcpChannel),
+FACTORIES = {
+    "grpc": ServerFactory(GrpcTransport),
+    "grpcio": ServerFactory(GrpcioTransport),
+    "tcp": ServerFactory(TcpTransport, "tcp", TcpChannel),
 }
 
 
-@pytest.fixture(params=MAKERS)
-def maker(request: pytest.FixtureRequest) -> Maker:
-    """Servers of each transport in turn."""
-    return MAKERS[request.param]
+@pytest.fixture(params=FACTORIES)
+def factory(request: pytest.FixtureRequest) -> ServerFactory:
+    """Return a server factory for each transport."""
+    return FACTORIES[request.param]
 
 
-async def test_addresses_have_the_real_port(maker: Maker) -> None:
-    """Port 0 picks a port, and several URLs are all served, in etcd's spelling too."""
-    async with maker.serving(urls=[maker.local, "http://localhost:0"]) as server:
+async def test_addresses_have_the_real_port(factory: ServerFactory) -> None:
+    """Port 0 picks a free port, and every URL is served, including etcd-style ones."""
+    async with factory.serving(urls=[factory.local, "http://localhost:0"]) as server:
         first, second = server.addresses()
         assert first != second
-        assert first.startswith(f"{maker.scheme}://127.0.0.1:")
+        assert first.startswith(f"{factory.scheme}://127.0.0.1:")
         assert not first.endswith(":0")
         assert second.startswith("http://localhost:")
         for url in (first, second):
-            async with maker.channel(url) as client:
+            async with factory.channel(url) as client:
                 assert await client.unary("/t.S/Echo", b"x") == b"x"
 
 
-async def test_unix_socket(maker: Maker, tmp_path: Path) -> None:
-    """A unix socket serves; one that is in use is refused, a left-over one is not."""
+async def test_unix_socket(factory: ServerFactory, tmp_path: Path) -> None:
+    """A Unix socket that is in use is rejected; a stale one is replaced."""
     url = f"unix://{tmp_path}/socket"
-    async with maker.serving(urls=[url]) as server, maker.channel(url) as client:
+    async with factory.serving(urls=[url]) as server, factory.channel(url) as client:
         assert list(server.addresses()) == [url]
         assert await client.unary("/t.S/Echo", b"x") == b"x"
-        assert "another server" in await maker.refusal(url)
+        assert "another server" in await factory.listen_error(url)
     assert not (tmp_path / "socket").exists()
-    with socket.socket(socket.AF_UNIX) as left_over:
-        left_over.bind(f"{tmp_path}/left")
-    async with maker.serving(urls=[f"unix://{tmp_path}/left"]):
+    with socket.socket(socket.AF_UNIX) as stale:
+        stale.bind(f"{tmp_path}/left")
+    async with factory.serving(urls=[f"unix://{tmp_path}/left"]):
         pass
 
 
-async def test_port_in_use(maker: Maker) -> None:
-    """A taken port is an error that names the address; nothing is shared in silence."""
-    async with maker.serving() as server:
+async def test_port_in_use(factory: ServerFactory) -> None:
+    """A port in use is never shared; the error includes the address."""
+    async with factory.serving() as server:
         url = server.addresses()[0]
-        assert url in await maker.refusal(url)
+        assert url in await factory.listen_error(url)
 
 
 @pytest.mark.parametrize(
@@ -88,21 +88,21 @@ async def test_port_in_use(maker: Maker) -> None:
         ("https://127.0.0.1:0", "certificate"),
     ],
 )
-async def test_bad_urls(maker: Maker, url: str, reason: str) -> None:
-    """A URL that cannot be listened on is refused with the reason and the URL."""
-    url = url.format(maker.scheme)
-    message = await maker.refusal(url)
+async def test_bad_urls(factory: ServerFactory, url: str, reason: str) -> None:
+    """The error for an invalid listen URL includes the URL and the reason."""
+    url = url.format(factory.scheme)
+    message = await factory.listen_error(url)
     assert reason in message
     assert url in message
 
 
-async def test_no_urls(maker: Maker) -> None:
-    """A server without any URL is refused."""
-    assert "at least one" in await maker.refusal()
+async def test_no_urls(factory: ServerFactory) -> None:
+    """A server needs at least one URL."""
+    assert "at least one" in await factory.listen_error()
 
 
-async def test_drained_streams_get_etcds_error(maker: Maker) -> None:
-    """A stream that the server ends tells the client that the server stopped."""
+async def test_drained_streams_get_etcds_error(factory: ServerFactory) -> None:
+    """Draining fails open streams with "server stopped"."""
 
     opened: list[Stream] = []
 
@@ -111,8 +111,8 @@ async def test_drained_streams_get_etcds_error(maker: Maker) -> None:
         return StreamHandler()
 
     async with (
-        maker.serving(bidi("/t.S/In", open_stream)) as server,
-        maker.channel(server.addresses()[0]) as client,
+        factory.serving(bidi("/t.S/In", open_stream)) as server,
+        factory.channel(server.addresses()[0]) as client,
     ):
         stream = await client.bidi_stream("/t.S/In")
         await stream.send(b"x")
@@ -134,24 +134,24 @@ async def test_drained_streams_get_etcds_error(maker: Maker) -> None:
     ],
 )
 async def test_bad_certificates(
-    maker: Maker, certificates: Path, changes: dict[str, Any], reason: str
+    factory: ServerFactory, certificates: Path, changes: dict[str, Any], reason: str
 ) -> None:
-    """Files that cannot be used are named before anything listens."""
+    """Unusable files are reported before the listener opens."""
     paths = {
         name: str(certificates / value) if isinstance(value, str) else value
         for name, value in changes.items()
     }
-    message = await maker.refusal(
-        f"{maker.scheme}s://127.0.0.1:0", tls=tls_options(certificates, **paths)
+    message = await factory.listen_error(
+        f"{factory.scheme}s://127.0.0.1:0", tls=tls_options(certificates, **paths)
     )
     assert reason in message
 
 
-async def test_requests_over_the_limit(maker: Maker) -> None:
-    """A message of the limit passes; a larger one is refused in gRPC's own words."""
+async def test_requests_over_the_limit(factory: ServerFactory) -> None:
+    """A message at the limit is accepted; a larger one gets gRPC's standard error."""
     async with (
-        maker.serving(request_bytes_max=1000) as server,
-        maker.channel(server.addresses()[0]) as client,
+        factory.serving(request_bytes_max=1000) as server,
+        factory.channel(server.addresses()[0]) as client,
     ):
         assert len(await client.unary("/t.S/Echo", bytes(1000))) == 1000
         error = await failure_of(client.unary("/t.S/Echo", bytes(1001)))
@@ -164,21 +164,23 @@ async def test_requests_over_the_limit(maker: Maker) -> None:
 
 
 @pytest.mark.parametrize("size", [11, 1_000_000])
-async def test_stream_messages_over_the_limit(maker: Maker, size: int) -> None:
-    """A message over the limit ends its stream, and the handler is told."""
+async def test_stream_messages_over_the_limit(
+    factory: ServerFactory, size: int
+) -> None:
+    """An oversized message ends its stream and cancels the handler."""
     events: list[str] = []
 
-    class Noting(StreamHandler):
+    class Recorder(StreamHandler):
         def on_message(self, message: bytes) -> None:
             events.append(f"message {len(message)}")
 
         def on_cancel(self) -> None:
             events.append("cancel")
 
-    method = bidi("/t.S/In", lambda _: Noting())
+    method = bidi("/t.S/In", lambda _: Recorder())
     async with (
-        maker.serving(method, request_bytes_max=10) as server,
-        maker.channel(server.addresses()[0]) as client,
+        factory.serving(method, request_bytes_max=10) as server,
+        factory.channel(server.addresses()[0]) as client,
     ):
         stream = await client.bidi_stream("/t.S/In")
         await stream.send(bytes(10))
@@ -190,7 +192,7 @@ async def test_stream_messages_over_the_limit(maker: Maker, size: int) -> None:
 
 
 async def settled(seen: list[int]) -> int:
-    """The length of a list once it has stopped growing."""
+    """Wait until the list stops growing and return its length."""
     quiet, before = 0, -1
     while quiet < 50:
         quiet = quiet + 1 if len(seen) == before else 0
@@ -199,12 +201,11 @@ async def settled(seen: list[int]) -> int:
     return before
 
 
-async def test_a_client_that_never_reads_is_not_read_from(maker: Maker) -> None:
-    """A client that only sends is held back once its answers fill the queue, and
-    nothing is lost."""
+async def test_unread_responses_pause_reading(factory: ServerFactory) -> None:
+    """A client that only sends is throttled when its queue fills; nothing is lost."""
     seen: list[int] = []
 
-    class Loud(StreamHandler):
+    class Amplify(StreamHandler):
         def __init__(self, stream: Stream) -> None:
             self.stream = stream
 
@@ -213,10 +214,10 @@ async def test_a_client_that_never_reads_is_not_read_from(maker: Maker) -> None:
             self.stream.send(bytes(200_000))
 
     async with (
-        maker.serving(bidi("/t.S/Loud", Loud)) as server,
-        maker.channel(server.addresses()[0]) as client,
+        factory.serving(bidi("/t.S/Amplify", Amplify)) as server,
+        factory.channel(server.addresses()[0]) as client,
     ):
-        stream = await client.bidi_stream("/t.S/Loud")
+        stream = await client.bidi_stream("/t.S/Amplify")
 
         async def send_all() -> None:
             for _ in range(200):
@@ -230,9 +231,8 @@ async def test_a_client_that_never_reads_is_not_read_from(maker: Maker) -> None:
         assert len(seen) == 200
 
 
-async def test_a_stalled_stream_blocks_no_other(maker: Maker) -> None:
-    """While one stream's client does not read, another stream and unary calls of the
-    same connection go on; the stalled one then gets all."""
+async def test_stalled_stream_does_not_block_others(factory: ServerFactory) -> None:
+    """Other calls on the connection proceed, and the stalled stream loses nothing."""
     sent: list[int] = []
 
     class Flood(StreamHandler):
@@ -254,10 +254,10 @@ async def test_a_stalled_stream_blocks_no_other(maker: Maker) -> None:
             self.on_message = stream.send  # type: ignore[method-assign] # echoes
 
     async with (
-        maker.serving(
+        factory.serving(
             bidi("/t.S/Flood", Flood), bidi("/t.S/Talk", Talk), ECHO
         ) as server,
-        maker.channel(server.addresses()[0]) as client,
+        factory.channel(server.addresses()[0]) as client,
     ):
         stalled = await client.bidi_stream("/t.S/Flood")
         await stalled.send(b"begin")

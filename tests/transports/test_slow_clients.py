@@ -1,4 +1,4 @@
-"""Clients that ask for much and read nothing, over real sockets, plain and with TLS."""
+"""Clients that never read large responses, over real sockets with and without TLS."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import hpack
 import pytest
 from tests.http2.wire import (
     END,
-    HEADERS_DONE,
+    END_HEADERS,
     call_fields,
     data,
     frame,
@@ -20,7 +20,7 @@ from tests.http2.wire import (
     settings,
     window,
 )
-from tests.transports.server_support import Maker, tls_options
+from tests.transports.server_support import ServerFactory, tls_options
 from tests.transports.tcp_support import HELLO
 
 from revstore.interfaces.channel import ChannelOptions, ChannelTls
@@ -34,26 +34,26 @@ from revstore_tcp import framing, messages
 from revstore_tcp import server as tcp_server
 from revstore_tcp.transport import TcpTransport
 
-ANSWER_BYTES = 20_000_000
-"""More than the buffers of the system take."""
-BYTES_MAX = 3 * ANSWER_BYTES
+RESPONSE_BYTES = 20_000_000
+"""Larger than the kernel's socket buffers."""
+BYTES_MAX = 3 * RESPONSE_BYTES
 CLIENTS = 10
 
-HTTP2_QUESTION = b"".join(
+HTTP2_REQUEST = b"".join(
     (
         PREFACE,
         settings((Setting.INITIAL_WINDOW_SIZE, WINDOW_MAX)),
         window(0, WINDOW_MAX - WINDOW_START),
         frame(
             FrameType.HEADERS,
-            HEADERS_DONE,
+            END_HEADERS,
             1,
             hpack.Encoder().encode(call_fields("/t.S/Get")),
         ),
         data(1, message(b"large"), END),
     )
 )
-TCP_QUESTION = HELLO + framing.frame(
+TCP_REQUEST = HELLO + framing.frame(
     framing.record(
         framing.RecordType.OPEN,
         1,
@@ -62,56 +62,56 @@ TCP_QUESTION = HELLO + framing.frame(
     )
 )
 KINDS = {
-    "grpc": (GrpcTransport, grpc_server, "http", "https", HTTP2_QUESTION),
-    "tcp": (TcpTransport, tcp_server, "tcp", "tcps", TCP_QUESTION),
+    "grpc": (GrpcTransport, grpc_server, "http", "https", HTTP2_REQUEST),
+    "tcp": (TcpTransport, tcp_server, "tcp", "tcps", TCP_REQUEST),
 }
 
 
-@pytest.mark.parametrize("secret", [False, True], ids=["plain", "tls"])
+@pytest.mark.parametrize("use_tls", [False, True], ids=["plain", "tls"])
 @pytest.mark.parametrize("kind", KINDS)
-async def test_answers_that_nobody_reads(
-    monkeypatch: pytest.MonkeyPatch, certificates: Path, kind: str, secret: bool
+async def test_unread_responses(
+    monkeypatch: pytest.MonkeyPatch, certificates: Path, kind: str, use_tls: bool
 ) -> None:
-    """What waits is bounded, another client is served, and it goes with the clients."""
-    transport, server_module, plain, over_tls, question = KINDS[kind]
+    """The backlog is bounded and freed on disconnect; other clients are served."""
+    transport, server_module, plain, over_tls, request = KINDS[kind]
     backlogs: list[Backlog] = []
-    asked: list[bytes] = []
+    requests: list[bytes] = []
 
-    def make(time: Callable[[], float], **more: Any) -> Backlog:
+    def make_backlog(time: Callable[[], float], **more: Any) -> Backlog:
         backlogs.append(Backlog(time, BYTES_MAX, **more))
         return backlogs[-1]
 
-    def answer(call: Call, message: bytes) -> None:
-        asked.append(message)
-        call.reply(bytes(ANSWER_BYTES if message == b"large" else 10))
+    def respond(call: Call, message: bytes) -> None:
+        requests.append(message)
+        call.reply(bytes(RESPONSE_BYTES if message == b"large" else 10))
 
-    monkeypatch.setattr(server_module, "Backlog", make)
+    monkeypatch.setattr(server_module, "Backlog", make_backlog)
     context = None
-    if secret:
+    if use_tls:
         context = ssl.create_default_context(cafile=str(certificates / "ca.crt"))
         context.set_alpn_protocols(["h2"])
-    url = f"{over_tls if secret else plain}://127.0.0.1:0"
-    tls = tls_options(certificates) if secret else None
-    maker = Maker(transport)
-    method = unary("/t.S/Get", answer)
-    async with maker.serving(method, urls=[url], tls=tls) as server:
+    url = f"{over_tls if use_tls else plain}://127.0.0.1:0"
+    tls = tls_options(certificates) if use_tls else None
+    factory = ServerFactory(transport)
+    method = unary("/t.S/Get", respond)
+    async with factory.serving(method, urls=[url], tls=tls) as server:
         backlog = backlogs[0]
         address = server.addresses()[0]
         port = int(address.rpartition(":")[2])
         idle = []
         for _ in range(CLIENTS):
-            # A reader with a small limit stops its socket soon.
+            # A small limit makes the reader pause its socket early.
             _, writer = await asyncio.open_connection(
                 "127.0.0.1", port, ssl=context, limit=1000
             )
-            writer.write(question)
+            writer.write(request)
             idle.append(writer)
-        await until(lambda: len(asked) == CLIENTS, "all questions")
-        assert ANSWER_BYTES // 2 < backlog.total <= BYTES_MAX
+        await until(lambda: len(requests) == CLIENTS, "all requests")
+        assert RESPONSE_BYTES // 2 < backlog.total <= BYTES_MAX
         trusted = ChannelTls(trusted_ca_file=str(certificates / "ca.crt"))
-        options = ChannelOptions(tls=trusted if secret else None)
+        options = ChannelOptions(tls=trusted if use_tls else None)
         async with transport().open_channel(address, options) as channel:
             assert await channel.unary("/t.S/Get", b"small") == bytes(10)
         for writer in idle:
             writer.transport.abort()
-        await until(lambda: backlog.total == 0, "the end of the clients")
+        await until(lambda: backlog.total == 0, "an empty backlog")

@@ -1,4 +1,4 @@
-"""The transport "tcp" for clients: sizes, flow control, deadlines, hostile clients."""
+"""The "tcp" client protocol: sizes, flow control, deadlines and hostile clients."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 from hypothesis import given, settings
-from hypothesis import strategies as some
+from hypothesis import strategies as st
 from tests.transports.server_support import ECHO, run
 from tests.transports.tcp_support import HELLO, raw, serving
 
@@ -43,8 +43,8 @@ from revstore_tcp.messages import (
 )
 
 
-async def test_long_answers_and_requests_are_whole() -> None:
-    """Messages of many records come out whole, beside one another."""
+async def test_large_messages_round_trip() -> None:
+    """Concurrent messages that span many records arrive intact."""
     sizes = [65_520, 65_536, 1_000_000, 3, 1_999_999]
     async with serving() as server, TcpChannel(server.addresses()[0]) as client:
         bodies = [bytes([number]) * size for number, size in enumerate(sizes)]
@@ -52,8 +52,8 @@ async def test_long_answers_and_requests_are_whole() -> None:
         assert await asyncio.gather(*calls) == bodies
 
 
-async def test_an_answer_over_the_clients_limit() -> None:
-    """A client with a limit of its own refuses a longer answer and stays usable."""
+async def test_response_over_client_limit() -> None:
+    """The client rejects an oversized response and stays usable."""
     async with (
         serving() as server,
         TcpChannel(server.addresses()[0], answer_bytes_max=100_000) as client,
@@ -63,18 +63,20 @@ async def test_an_answer_over_the_clients_limit() -> None:
         assert await client.unary("/t.S/Echo", b"x") == b"x"
 
 
-async def test_client_that_takes_no_answers_is_not_read() -> None:
-    """A client that never reads its socket stops being served before its answers fill
-    the memory, others do not notice, and it gets all of them when it reads."""
+async def test_unread_responses_pause_reading() -> None:
+    """A client that never reads is paused before its responses exhaust memory.
+
+    Other clients are unaffected, and no response is lost.
+    """
     served: list[int] = []
 
-    def answer(call: Call, message: bytes) -> None:
+    def respond(call: Call, message: bytes) -> None:
         served.append(1)
         call.reply(bytes(100_000))
 
     count = 2000
     async with (
-        serving(unary("/t.S/Big", answer), ECHO) as server,
+        serving(unary("/t.S/Big", respond), ECHO) as server,
         raw(server) as client,
         TcpChannel(server.addresses()[0]) as other,
     ):
@@ -100,8 +102,7 @@ async def test_client_that_takes_no_answers_is_not_read() -> None:
 
 
 async def test_credit_is_enforced() -> None:
-    """A client that sends on a stream without credit loses its connection, and nobody
-    else's."""
+    """Sending without credit closes only the offending connection."""
 
     class Hold(StreamHandler):
         def __init__(self, stream: Stream) -> None:
@@ -116,7 +117,7 @@ async def test_credit_is_enforced() -> None:
         assert await other.unary("/t.S/Echo", b"x") == b"x"
         head = write_open(b"/t.S/Hold", b"", 0, b"")
         client.send(record(RecordType.OPEN, 1, head))
-        # The second answer waits for credit, so the messages stay in the inbox.
+        # The second response waits for credit, so the messages stay in the inbox.
         for _ in range(2 + STREAM_WINDOW // 60_000):
             client.send(record(RecordType.MESSAGE, 1, bytes(60_000)))
         code, reason = read_goaway(await client.until(RecordType.GOAWAY))
@@ -125,8 +126,8 @@ async def test_credit_is_enforced() -> None:
         assert await other.unary("/t.S/Echo", b"y") == b"y"
 
 
-async def test_a_server_keeps_to_the_clients_credit() -> None:
-    """A stream sends no further than its credit, and goes on when more is granted."""
+async def test_server_respects_client_credit() -> None:
+    """A stream stops when its credit runs out and resumes when more is granted."""
 
     class Flood(StreamHandler):
         def __init__(self, stream: Stream) -> None:
@@ -163,9 +164,8 @@ async def test_a_server_keeps_to_the_clients_credit() -> None:
         assert read_end(await client.until(RecordType.END)) == b""
 
 
-async def test_long_answers_take_turns() -> None:
-    """The parts of two long answers leave in turn, so that neither waits for the
-    other's whole length."""
+async def test_large_responses_are_interleaved() -> None:
+    """Two large responses are sent round-robin, so neither blocks the other."""
     calls: list[Call] = []
     method = unary("/t.S/Park", lambda call, message: calls.append(call))
     async with serving(method) as server, raw(server) as client:
@@ -182,8 +182,7 @@ async def test_long_answers_take_turns() -> None:
 
 
 async def test_deadline_cancels_the_call() -> None:
-    """When the client's deadline passes the service can see it, and its late answer is
-    dropped."""
+    """An expired call is cancelled on the server, and a late response is dropped."""
     calls: list[Call] = []
     method = unary("/t.S/Park", lambda call, message: calls.append(call))
     async with (
@@ -197,30 +196,29 @@ async def test_deadline_cancels_the_call() -> None:
         assert await client.unary("/t.S/Echo", b"x", timeout_s=10) == b"x"
 
 
-async def test_more_calls_than_the_server_takes_wait_for_their_turn() -> None:
-    """With a bound on calls the client's own queue holds the rest; a client that does
-    not keep it is refused."""
+async def test_call_limit() -> None:
+    """The client queues calls over the limit; the server rejects any excess."""
     calls: list[Call] = []
     method = unary("/t.S/Park", lambda call, message: calls.append(call))
     async with (
         serving(method, concurrent_streams_max=3) as server,
         TcpChannel(server.addresses()[0]) as client,
-        raw(server) as rude,
+        raw(server) as raw_client,
     ):
         tasks = [
             asyncio.ensure_future(client.unary("/t.S/Park", b"")) for _ in range(7)
         ]
-        for answered in range(7):
-            await until(lambda a=answered: len(calls) > a, "a call")  # type: ignore[misc] # mypy cannot infer a lambda's default
-            assert len(calls) - answered <= 3
-            calls[answered].reply(b"")
+        for completed in range(7):
+            await until(lambda a=completed: len(calls) > a, "a call")  # type: ignore[misc] # mypy cannot infer a lambda's default
+            assert len(calls) - completed <= 3
+            calls[completed].reply(b"")
         await asyncio.gather(*tasks)
         for number in range(1, 5):
             payload = write_open(b"/t.S/Park", b"", 0, b"")
-            rude.send(record(RecordType.OPEN, number, payload, 2))
-        found = read_end(await rude.until(RecordType.END))
-        assert isinstance(found, ApiError)
-        assert found.code == 8
+            raw_client.send(record(RecordType.OPEN, number, payload, 2))
+        error = read_end(await raw_client.until(RecordType.END))
+        assert isinstance(error, ApiError)
+        assert error.code == 8
 
 
 @pytest.mark.parametrize(
@@ -242,9 +240,8 @@ async def test_more_calls_than_the_server_takes_wait_for_their_turn() -> None:
         HELLO + frame(record(RecordType.OPEN, 1, b"\0\0", 1)),
     ],
 )
-async def test_what_is_not_the_protocol_ends_one_connection(data: bytes) -> None:
-    """Whatever else than the protocol comes: a GOAWAY with the reason, the end of that
-    connection, and nothing for others."""
+async def test_protocol_error_closes_only_its_connection(data: bytes) -> None:
+    """Invalid input gets a GOAWAY with a reason; other connections are unaffected."""
     async with serving() as server, TcpChannel(server.addresses()[0]) as other:
         assert await other.unary("/t.S/Echo", b"x") == b"x"
         async with raw(server, data) as client:
@@ -256,10 +253,9 @@ async def test_what_is_not_the_protocol_ends_one_connection(data: bytes) -> None
 
 
 @settings(max_examples=25, deadline=None)
-@given(some.lists(some.binary(max_size=80), min_size=1, max_size=5))
+@given(st.lists(st.binary(max_size=80), min_size=1, max_size=5))
 def test_garbage_never_disturbs_others(pieces: list[bytes]) -> None:
-    """Random bytes, bare or in good frames, leave the server serving and without
-    anything of that connection left."""
+    """Random bytes, framed or not, neither break the server nor leak connections."""
 
     async def check() -> None:
         async with serving() as server, TcpChannel(server.addresses()[0]) as other:
@@ -272,32 +268,32 @@ def test_garbage_never_disturbs_others(pieces: list[bytes]) -> None:
                     await client.closed()
             assert await other.unary("/t.S/Echo", b"x") == b"x"
             links = server._serving.links
-            await until(lambda: len(links) == 1, "the connections' ends")
+            await until(lambda: len(links) == 1, "the disconnects")
 
     run(check())
 
 
-async def test_a_call_without_a_message() -> None:
-    """A unary call or a stream of answers without its message is refused by itself."""
+async def test_call_without_message() -> None:
+    """A unary or server-streaming call without a message fails individually."""
     method = server_stream("/t.S/Out", lambda stream: StreamHandler())
     async with serving(ECHO, method) as server, raw(server) as client:
         for number, path in enumerate((b"/t.S/Echo", b"/t.S/Out"), 1):
             client.send(record(RecordType.OPEN, number, write_open(path, b"", 0, b"")))
-            found = read_end(await client.until(RecordType.END))
-            assert isinstance(found, ApiError)
-            assert found.code == 13
+            error = read_end(await client.until(RecordType.END))
+            assert isinstance(error, ApiError)
+            assert error.code == 13
 
 
-async def test_names_of_the_transport_cannot_be_sent() -> None:
-    """A client cannot pass itself off as the holder of a certificate."""
+async def test_reserved_metadata_is_dropped() -> None:
+    """A client cannot spoof a certificate identity through metadata."""
     seen: list[dict[str, str]] = []
 
-    def note(call: Call, message: bytes) -> None:
+    def record_metadata(call: Call, message: bytes) -> None:
         seen.append(dict(call.metadata()))
         call.reply(b"")
 
     async with (
-        serving(unary("/t.S/Note", note)) as server,
+        serving(unary("/t.S/Note", record_metadata)) as server,
         TcpChannel(server.addresses()[0]) as client,
     ):
         await client.unary("/t.S/Note", b"", {CLIENT_NAME_KEY: "root", "Other": "1"})
@@ -305,7 +301,7 @@ async def test_names_of_the_transport_cannot_be_sent() -> None:
 
 
 async def test_metadata_over_the_limit() -> None:
-    """Metadata over the limit fails the call at the client, with the limit's name."""
+    """Oversized metadata fails on the client, with an error that names the limit."""
     async with serving() as server, TcpChannel(server.addresses()[0]) as client:
         error = await failure_of(client.unary("/t.S/Echo", b"", {"a": "b" * 40_000}))
         assert error.code == 8

@@ -1,4 +1,4 @@
-"""The transport "tcp" for clients: addresses, TLS, keepalive, draining."""
+"""Client connections over "tcp": addresses, TLS, keepalive and draining."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import asyncio
 import ssl
 from pathlib import Path
 
-from tests.transports.server_support import Maker, tls_options
+from tests.transports.server_support import ServerFactory, tls_options
 from tests.transports.tcp_support import raw, serving
 
 from revstore.errors import ApiError
@@ -19,16 +19,16 @@ from revstore_tcp.messages import GoAway, read_end, read_goaway, write_open
 from revstore_tcp.transport import TcpTransport
 
 
-async def test_a_unix_socket_in_no_folder() -> None:
-    """A socket whose folder is not there is refused with the reason and the URL."""
+async def test_unix_socket_in_missing_directory() -> None:
+    """The error for a missing directory includes the URL and the reason."""
     url = "unix:///no/such/folder/socket"
-    message = await Maker(TcpTransport, "tcp").refusal(url)
+    message = await ServerFactory(TcpTransport, "tcp").listen_error(url)
     assert "No such file" in message
     assert url in message
 
 
-async def test_nobody_there() -> None:
-    """A call to an address where nobody listens is UNAVAILABLE and names it."""
+async def test_connection_refused() -> None:
+    """Calling a closed port fails with UNAVAILABLE and reports the URL."""
     async with serving() as server:
         url = server.addresses()[0]
     async with TcpChannel(url) as client:
@@ -37,9 +37,8 @@ async def test_nobody_there() -> None:
         assert url in error.message
 
 
-async def test_drain_lets_a_running_call_end() -> None:
-    """A call that runs when draining begins is answered within the grace; a new one on
-    the same connection is refused."""
+async def test_drain_lets_running_call_finish() -> None:
+    """Running calls finish within the grace period; new ones are rejected."""
     calls: list[Call] = []
     method = unary("/t.S/Park", lambda call, message: calls.append(call))
     async with (
@@ -48,21 +47,21 @@ async def test_drain_lets_a_running_call_end() -> None:
         raw(server) as other,
     ):
         await other.until(RecordType.WELCOME)
-        answer = asyncio.create_task(client.unary("/t.S/Park", b""))
+        response = asyncio.create_task(client.unary("/t.S/Park", b""))
         await until(lambda: bool(calls), "the call")
         draining = asyncio.create_task(server.drain(TIMEOUT_S))
         code, text = read_goaway(await other.until(RecordType.GOAWAY))
         assert (code, text) == (GoAway.DRAIN, "etcdserver: server stopped")
         other.send(record(RecordType.OPEN, 1, write_open(b"/t.S/Park", b"", 0, b""), 2))
-        found = read_end(await other.until(RecordType.END))
-        assert found == ApiError(14, "etcdserver: server stopped")
+        error = read_end(await other.until(RecordType.END))
+        assert error == ApiError(14, "etcdserver: server stopped")
         calls[0].reply(bytes(3_000_000))
-        assert len(await answer) == 3_000_000
+        assert len(await response) == 3_000_000
         await draining
 
 
 async def test_pings() -> None:
-    """A ping is answered with its payload; too many end the connection, as in gRPC."""
+    """Pings are echoed; too many close the connection, as in gRPC."""
     async with serving(keepalive_min_time_s=1000.0) as server, raw(server) as client:
         client.send(record(RecordType.PING, 0, b"12345678"))
         assert await client.until(RecordType.PONG) == b"12345678"
@@ -73,9 +72,8 @@ async def test_pings() -> None:
         await client.closed()
 
 
-async def test_a_client_that_answers_no_ping_is_let_go() -> None:
-    """A silent client is asked, and let go when it says nothing; one that answers is
-    kept."""
+async def test_server_keepalive() -> None:
+    """The server pings idle clients and drops only those that do not respond."""
     quick = {"keepalive_interval_s": 0.02, "keepalive_timeout_s": 0.5}
     async with (
         serving(**quick) as server,
@@ -89,8 +87,8 @@ async def test_a_client_that_answers_no_ping_is_let_go() -> None:
         assert await alive.unary("/t.S/Echo", b"x") == b"x"
 
 
-async def test_a_server_that_answers_no_ping_is_let_go() -> None:
-    """With keepalive a client notices a server that says nothing any more."""
+async def test_client_keepalive() -> None:
+    """Keepalive lets a client detect an unresponsive server."""
     method = unary("/t.S/Park", lambda call, message: None)
     async with (
         serving(method) as server,
@@ -110,8 +108,7 @@ async def test_a_server_that_answers_no_ping_is_let_go() -> None:
 
 
 async def test_tls(certificates: Path) -> None:
-    """A client that trusts the CA is served over TLS, long messages too; one that does
-    not is UNAVAILABLE."""
+    """Large messages work over TLS; an untrusted server is UNAVAILABLE."""
     async with serving(
         urls=["tcps://127.0.0.1:0"], tls=tls_options(certificates)
     ) as server:

@@ -1,4 +1,4 @@
-"""The page about the framing says what the code does, byte for byte."""
+"""docs/design/tcp-framing.md matches the code, byte for byte."""
 
 from __future__ import annotations
 
@@ -41,25 +41,25 @@ PAGE = Path(__file__).resolve().parents[2] / "docs" / "design" / "tcp-framing.md
 
 
 def text() -> str:
-    """The page."""
+    """Return the text of the page."""
     return PAGE.read_text()
 
 
 def example(name: str) -> bytes:
-    """The bytes of an example."""
-    found = re.search(rf"```hex {name}\n(.*?)```", text(), re.DOTALL)
-    assert found is not None, name
-    lines = found[1].splitlines()
+    """Parse the named hex dump."""
+    match = re.search(rf"```hex {name}\n(.*?)```", text(), re.DOTALL)
+    assert match is not None, name
+    lines = match[1].splitlines()
     for number, line in enumerate(lines):
         assert int(line[:4], 16) == 16 * number, line
     return bytes.fromhex("".join(line[6:] for line in lines))
 
 
-def put_answer() -> bytes:
+def put_response() -> bytes:
     """A PutResponse at revision 2."""
-    answer = rpc_pb2.PutResponse()
-    answer.header.revision = 2
-    return answer.SerializeToString()
+    response = rpc_pb2.PutResponse()
+    response.header.revision = 2
+    return response.SerializeToString()
 
 
 PUT = rpc_pb2.PutRequest(key=b"foo", value=b"bar").SerializeToString()
@@ -84,45 +84,45 @@ OPENING = write_open(b"/etcdserverpb.KV/Put", write_metadata({"token": "t"}), 50
                 )
             ),
         ),
-        ("end", frame(record(RecordType.END, 1, REPLY_OK + put_answer()))),
+        ("end", frame(record(RecordType.END, 1, REPLY_OK + put_response()))),
         ("error", frame(record(RecordType.END, 3, write_end(EMPTY_KEY)))),
     ],
 )
-def test_examples_are_what_the_code_writes(name: str, expected: bytes) -> None:
-    """Each dump of the page is, byte for byte, what the code writes."""
+def test_examples_match_encoder(name: str, expected: bytes) -> None:
+    """Each hex dump is exactly what the encoder produces."""
     assert example(name) == expected
 
 
-def test_examples_are_what_the_code_reads() -> None:
-    """The server's side of the example reads as the page says."""
+def test_examples_decode() -> None:
+    """The server's side of the example decodes as documented."""
     reader = FrameReader()
     bodies = reader.feed(example("welcome") + example("end") + example("error"))
     (_, end, error) = (records_of(body)[0] for body in bodies)
     assert (end[0], end[2]) == (RecordType.END, 1)
-    answer = read_end(end[3])
-    assert isinstance(answer, bytes)
-    assert rpc_pb2.PutResponse.FromString(answer).header.revision == 2
+    response = read_end(end[3])
+    assert isinstance(response, bytes)
+    assert rpc_pb2.PutResponse.FromString(response).header.revision == 2
     assert read_end(error[3]) == EMPTY_KEY
 
 
 @pytest.mark.parametrize("kind", [RecordType, Flag, GoAway, Lane])
-def test_tables_have_every_number(kind: type[IntEnum]) -> None:
-    """Each table lists the numbers and names of the code, all of them and no other."""
+def test_tables_match_enums(kind: type[IntEnum]) -> None:
+    """The tables list exactly the enum values in the code."""
     rows = re.findall(r"^\| (\d+) \| ([A-Z]+) \|", text(), re.MULTILINE)
-    members = {(str(int(one)), one.name) for one in kind}
+    members = {(str(int(member)), member.name) for member in kind}
     assert members <= set(rows)
     known = {
-        (str(int(one)), one.name)
-        for each in (RecordType, Flag, GoAway, Lane)
-        for one in each
+        (str(int(member)), member.name)
+        for enum in (RecordType, Flag, GoAway, Lane)
+        for member in enum
     }
     assert set(rows) == known
 
 
-def test_numbers_of_the_page() -> None:
-    """The limits that the page states are those of the code."""
+def test_documented_limits() -> None:
+    """The documented limits match the code."""
     page = text()
-    for number, what in (
+    for number, template in (
         (limits.FRAME_BODY_MAX, "of the body, 1 to {}"),
         (limits.RECORD_PAYLOAD_MAX, "of the payload, 0 to {}"),
         (limits.FRAME_BODY_TARGET, "closes it at {} bytes"),
@@ -134,13 +134,13 @@ def test_numbers_of_the_page() -> None:
         (limits.OUTPUT_BYTES_MAX // 1024**2, "when {} MiB of its responses"),
         (limits.PARTIAL_REQUESTS_MAX, "at most {} requests of the largest size"),
     ):
-        assert what.format(number) in page
+        assert template.format(number) in page
     assert limits.PING_STRIKES_MAX == 2, "the page says: at the third"
     assert MAGIC.hex(" ") in page
 
 
-def test_texts_of_the_page() -> None:
-    """The texts that the transport answers by itself are those of the page."""
+def test_documented_errors() -> None:
+    """The transport's own error messages match the page."""
     page = text()
     for error in (deadlines.EXPIRED, _NO_MESSAGE):
         assert f"| {error.code} | `{error.message}` |" in page

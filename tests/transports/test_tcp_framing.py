@@ -1,10 +1,10 @@
-"""The framing of the transport "tcp", without any I/O: cuts, garbage, limits."""
+"""Sans-I/O framing for the "tcp" transport: split input, garbage and limits."""
 
 from __future__ import annotations
 
 import pytest
 from hypothesis import given, settings
-from hypothesis import strategies as some
+from hypothesis import strategies as st
 
 from revstore.errors import ApiError
 from revstore_tcp.framing import (
@@ -49,18 +49,18 @@ from revstore_tcp.messages import (
     write_welcome,
 )
 
-RECORDS = some.lists(
-    some.tuples(
-        some.sampled_from(sorted(RecordType)),
-        some.integers(0, 2**32 - 1),
-        some.binary(max_size=200),
+RECORDS = st.lists(
+    st.tuples(
+        st.sampled_from(sorted(RecordType)),
+        st.integers(0, 2**32 - 1),
+        st.binary(max_size=200),
     ),
     max_size=6,
 )
 
 
 def framed(records: list[tuple[RecordType, int, bytes]]) -> bytes:
-    """Frames of these records."""
+    """Encode records into frames."""
     writer = FrameWriter()
     for kind, stream, payload in records:
         writer.add(record(kind, stream, payload))
@@ -68,16 +68,16 @@ def framed(records: list[tuple[RecordType, int, bytes]]) -> bytes:
 
 
 def read(reader: FrameReader, data: bytes) -> list[Record]:
-    """The records that are complete with these bytes."""
-    return [one for body in reader.feed(data) for one in records_of(body)]
+    """Feed bytes to the reader and return the completed records."""
+    return [item for body in reader.feed(data) for item in records_of(body)]
 
 
 @settings(max_examples=100)
-@given(some.lists(RECORDS, max_size=4), some.data())
-def test_pieces_of_any_size_give_the_same_records(
-    batches: list[list[tuple[RecordType, int, bytes]]], data: some.DataObject
+@given(st.lists(RECORDS, max_size=4), st.data())
+def test_random_splits(
+    batches: list[list[tuple[RecordType, int, bytes]]], data: st.DataObject
 ) -> None:
-    """However the bytes are cut on their way, the same records come out."""
+    """The same records are decoded however the input is split."""
     whole = MAGIC + b"".join(framed(batch) for batch in batches)
     expected = [
         (kind, 0, stream, payload)
@@ -85,18 +85,17 @@ def test_pieces_of_any_size_give_the_same_records(
         for kind, stream, payload in batch
     ]
     reader = FrameReader(greeting=True)
-    found: list[Record] = []
+    decoded: list[Record] = []
     at = 0
     while at < len(whole):
-        size = data.draw(some.integers(1, len(whole) - at))
-        found += read(reader, whole[at : at + size])
+        size = data.draw(st.integers(1, len(whole) - at))
+        decoded += read(reader, whole[at : at + size])
         at += size
-    assert found == expected
+    assert decoded == expected
 
 
-def test_a_cut_at_every_position() -> None:
-    """Cut at any single position, a stream of frames gives all its records, and before
-    the cut none that is not complete."""
+def test_split_at_every_position() -> None:
+    """A split never loses a record or yields an incomplete one."""
     whole = MAGIC + b"".join(
         framed([(RecordType.MESSAGE, number, bytes([number]) * number)])
         for number in range(6)
@@ -111,41 +110,40 @@ def test_a_cut_at_every_position() -> None:
 
 
 def test_byte_by_byte() -> None:
-    """Single bytes give the same records as one piece."""
+    """Feeding one byte at a time yields the same records."""
     whole = framed([(RecordType.OPEN, 1, b"abc"), (RecordType.PING, 0, b"")])
     reader = FrameReader()
-    found = [one for byte in whole for one in read(reader, bytes([byte]))]
-    assert found == read(FrameReader(), whole)
+    decoded = [item for byte in whole for item in read(reader, bytes([byte]))]
+    assert decoded == read(FrameReader(), whole)
 
 
 @settings(max_examples=150)
-@given(some.data())
-def test_a_flipped_bit_is_never_taken(data: some.DataObject) -> None:
-    """One wrong bit anywhere loses the frame or the connection; it never gives other
-    records."""
+@given(st.data())
+def test_bit_flip_is_detected(data: st.DataObject) -> None:
+    """A flipped bit loses the frame or the connection, but never alters a record."""
     batches: list[list[tuple[RecordType, int, bytes]]] = [
         [(RecordType.MESSAGE, 1, b"first"), (RecordType.MESSAGE, 2, b"second")],
         [(RecordType.END, 1, b"third")],
     ]
     whole = b"".join(framed(batch) for batch in batches)
     expected = read(FrameReader(), whole)
-    position = data.draw(some.integers(0, len(whole) * 8 - 1))
+    position = data.draw(st.integers(0, len(whole) * 8 - 1))
     broken = bytearray(whole)
     broken[position // 8] ^= 1 << position % 8
     reader = FrameReader()
     try:
-        found = read(reader, bytes(broken))
+        decoded = read(reader, bytes(broken))
     except ProtocolError:
         assert reader.failed
     else:
-        assert found == expected[: len(found)]
-        assert len(found) < len(expected)
+        assert decoded == expected[: len(decoded)]
+        assert len(decoded) < len(expected)
 
 
 @settings(max_examples=150)
-@given(some.binary(max_size=300))
-def test_garbage_raises_one_error_and_stays_failed(data: bytes) -> None:
-    """Bytes of no sender either wait for more or raise ProtocolError, for good."""
+@given(st.binary(max_size=300))
+def test_garbage_fails_reader_permanently(data: bytes) -> None:
+    """Random bytes are either buffered or raise ProtocolError, which is sticky."""
     reader = FrameReader()
     try:
         read(reader, data)
@@ -157,26 +155,25 @@ def test_garbage_raises_one_error_and_stays_failed(data: bytes) -> None:
 
 
 @settings(max_examples=100)
-@given(some.binary(max_size=200))
-def test_garbage_inside_a_good_frame(body: bytes) -> None:
-    """A frame with a right checksum and no records in it raises ProtocolError, or holds
-    records that fill it exactly."""
+@given(st.binary(max_size=200))
+def test_garbage_inside_valid_frame(body: bytes) -> None:
+    """A random body raises ProtocolError unless its records fill it exactly."""
     try:
-        found = records_of(body)
+        decoded = records_of(body)
     except ProtocolError:
         return
-    assert sum(10 + len(payload) for _, _, _, payload in found) == len(body)
+    assert sum(10 + len(payload) for _, _, _, payload in decoded) == len(body)
 
 
 @pytest.mark.parametrize("length", [0, FRAME_BODY_MAX + 1, 0xFFFF_FFFF])
 def test_frames_over_the_limit(length: int) -> None:
-    """A frame that announces nothing, or too much, is refused before it is held."""
+    """An empty or oversized frame is rejected before its body is buffered."""
     with pytest.raises(ProtocolError, match="over the limit"):
         FrameReader().feed(FRAME.pack(length, 0))
 
 
-def test_a_record_over_the_limit() -> None:
-    """A record longer than the limit is refused though its frame is not."""
+def test_oversized_record() -> None:
+    """An oversized record is rejected even if its frame is within the limit."""
     body = record(RecordType.MESSAGE, 1, bytes(RECORD_PAYLOAD_MAX + 1))
     assert len(body) <= FRAME_BODY_MAX
     with pytest.raises(ProtocolError, match="record of"):
@@ -191,14 +188,14 @@ def test_a_record_over_the_limit() -> None:
         (b"\x16\x03\x01\x02", "does not speak"),
     ],
 )
-def test_other_protocols_are_told_apart(greeting: bytes, reason: str) -> None:
-    """A caller of another version, or of another protocol, is told so."""
+def test_wrong_version_or_protocol(greeting: bytes, reason: str) -> None:
+    """The error distinguishes a wrong version from a wrong protocol."""
     with pytest.raises(ProtocolError, match=reason):
         FrameReader(greeting=True).feed(greeting)
 
 
-def test_frames_are_as_few_as_the_limits_allow() -> None:
-    """Small records share one frame; no frame is longer than a reader takes."""
+def test_records_are_batched() -> None:
+    """Small records share a frame, and no frame exceeds the reader's limit."""
     writer = FrameWriter()
     for number in range(100):
         writer.add(record(RecordType.MESSAGE, number, b"small"))
@@ -214,31 +211,29 @@ def test_frames_are_as_few_as_the_limits_allow() -> None:
     assert writer.size == 0
 
 
-SIZES = some.sampled_from(
+SIZES = st.sampled_from(
     [0, 1, 65_531, 65_532, 65_535, 65_536, 65_537, 131_068, 131_069, 200_000]
 )
 
 
 @settings(max_examples=30)
-@given(some.lists(SIZES, min_size=1, max_size=4), some.randoms(use_true_random=False))
-def test_long_payloads_are_cut_and_put_together(
-    sizes: list[int], random: object
-) -> None:
-    """A payload of any length comes out whole, also with others' parts between."""
+@given(st.lists(SIZES, min_size=1, max_size=4), st.randoms(use_true_random=False))
+def test_long_payloads_are_reassembled(sizes: list[int], random: object) -> None:
+    """A payload of any length is reassembled, even when interleaved with others."""
     pending = {
         stream: list(cut(RecordType.MESSAGE, stream, bytes([stream]) * size))
         for stream, size in enumerate(sizes, 1)
     }
     assembler = Assembler()
-    found: dict[int, bytes] = {}
+    payloads: dict[int, bytes] = {}
     while any(pending.values()):
-        stream = random.choice([one for one, parts in pending.items() if parts])  # type: ignore[attr-defined] # a Random
-        (one,) = records_of(pending[stream].pop(0))
-        whole = assembler.add(*one)
+        stream = random.choice([key for key, parts in pending.items() if parts])  # type: ignore[attr-defined] # a Random
+        (part,) = records_of(pending[stream].pop(0))
+        whole = assembler.add(*part)
         if whole is not None:
-            found[stream] = whole[3]
+            payloads[stream] = whole[3]
             assert not whole[1] & Flag.MORE
-    assert found == {
+    assert payloads == {
         stream: bytes([stream]) * size for stream, size in enumerate(sizes, 1)
     }
     assert assembler.bytes_held == 0
@@ -254,25 +249,23 @@ def test_long_payloads_are_cut_and_put_together(
         ([(4, 1, b"\0\0\0\5ab"), (4, 0, b"cd")], "shorter"),
     ],
 )
-def test_parts_that_do_not_fit(
-    parts: list[tuple[int, int, bytes]], reason: str
-) -> None:
-    """Parts that break what the first one announced are refused."""
+def test_mismatched_parts(parts: list[tuple[int, int, bytes]], reason: str) -> None:
+    """Parts that are inconsistent with the first part are rejected."""
     assembler = Assembler()
     *first, (kind, flags, payload) = parts
-    for one in first:
-        assert assembler.add(one[0], one[1], 7, one[2]) is None
+    for part in first:
+        assert assembler.add(part[0], part[1], 7, part[2]) is None
     with pytest.raises(ProtocolError, match=reason):
         assembler.add(kind, flags, 7, payload)
 
 
-def test_announced_lengths_are_what_is_counted() -> None:
-    """Held memory is counted as announced, so that a bound on it holds at once."""
+def test_announced_length_is_counted() -> None:
+    """The full length is counted at the first part, so limits apply up front."""
     assembler = Assembler()
     (first, *_) = cut(RecordType.MESSAGE, 3, bytes(500_000))
-    (one,) = records_of(first)
-    assert total_of(one[3]) == 500_000
-    assert assembler.add(*one) is None
+    (part,) = records_of(first)
+    assert total_of(part[3]) == 500_000
+    assert assembler.add(*part) is None
     assert assembler.holds(3)
     assert assembler.bytes_held == 500_000
     assembler.drop(3)
@@ -280,16 +273,13 @@ def test_announced_lengths_are_what_is_counted() -> None:
     assert assembler.bytes_held == 0
 
 
-TEXT = some.text(max_size=30)
+TEXT = st.text(max_size=30)
 
 
 @settings(max_examples=60)
-@given(
-    some.dictionaries(TEXT.map(str.lower), TEXT, max_size=4), some.binary(max_size=50)
-)
+@given(st.dictionaries(TEXT.map(str.lower), TEXT, max_size=4), st.binary(max_size=50))
 def test_open_round_trip(metadata: dict[str, str], message: bytes) -> None:
-    """Path, metadata, deadline and message come out as they went in; the transport's
-    own names cannot be sent."""
+    """OPEN survives a round trip, except for reserved metadata keys."""
     path = b"/etcdserverpb.KV/Put"
     payload = write_open(path, write_metadata(metadata), 1500, message)
     head = read_open(payload)
@@ -302,7 +292,7 @@ def test_open_round_trip(metadata: dict[str, str], message: bytes) -> None:
     assert read_metadata(head.metadata) == kept
 
 
-def test_metadata_that_is_not_text() -> None:
+def test_non_utf8_metadata() -> None:
     """Bytes that are not UTF-8 reach the service as surrogate escapes."""
     raw = b"\0\x12\0\2client-api-version\xff\xfe"
     assert read_metadata(raw) == {"client-api-version": "\udcff\udcfe"}
@@ -313,17 +303,16 @@ def test_metadata_that_is_not_text() -> None:
     ("code", "text"), [(0, ""), (8, "too large"), (2, ""), (14, "x" * 70_000)]
 )
 def test_end_round_trip(code: int, text: str) -> None:
-    """Status and text come out as they went in; a text over its limit is cut."""
+    """END survives a round trip; an oversized error message is truncated."""
     if code == 0:
         assert read_end(write_end(None) + b"answer") == b"answer"
         return
-    found = read_end(write_end(ApiError(code, text)))
-    assert found == ApiError(code, text[:60_000])
+    error = read_end(write_end(ApiError(code, text)))
+    assert error == ApiError(code, text[:60_000])
 
 
 def test_other_payloads_round_trip() -> None:
-    """Hello, welcome, credit and goaway come out as they went in, and take more bytes
-    behind what is known."""
+    """HELLO, WELCOME, CREDIT and GOAWAY round-trip; trailing bytes are ignored."""
     hello = Hello(Role.MEMBER, 2, 2**64 - 1, 3, 4)
     assert read_hello(write_hello(hello) + b"later") == hello
     welcome = Welcome(1, 2**63, 2_000_000, 9)
@@ -344,22 +333,22 @@ def test_other_payloads_round_trip() -> None:
         (read_metadata, write_metadata({"name": "value"})),
     ],
 )
-def test_payloads_cut_at_every_position(reader: object, payload: bytes) -> None:
-    """A payload that is cut off anywhere raises ProtocolError."""
+def test_truncated_payloads(reader: object, payload: bytes) -> None:
+    """A payload truncated at any position raises ProtocolError."""
     for size in range(1 if reader is read_metadata else 0, len(payload)):
         with pytest.raises(ProtocolError):
             reader(payload[:size])  # type: ignore[operator] # one of the read functions
     reader(payload)  # type: ignore[operator] # one of the read functions
 
 
-def test_a_head_over_the_limit() -> None:
-    """Path and metadata over their limit are refused."""
+def test_oversized_head() -> None:
+    """A path and metadata that together exceed the limit are rejected."""
     payload = write_open(b"p", b"m" * HEAD_BYTES_MAX, 0, b"")
     with pytest.raises(ProtocolError, match="over the limit"):
         read_open(payload)
 
 
-def test_an_unknown_role_is_refused() -> None:
-    """HELLO of a role that this version does not know is refused."""
+def test_unknown_role() -> None:
+    """A HELLO with an unknown role is rejected."""
     with pytest.raises(ProtocolError, match="role 9"):
         read_hello(b"\x09" + write_hello(Hello(Role.CLIENT))[1:])

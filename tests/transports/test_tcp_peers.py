@@ -1,5 +1,7 @@
-"""What is particular to members over TCP: hostile and silent members,
-sockets that nobody reads. What the contract says is in ``tests/conformance``."""
+"""TCP peers: hostile or unresponsive members, and full sockets.
+
+The transport contract itself is tested in ``tests/conformance``.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +15,7 @@ from urllib.parse import urlsplit
 
 import pytest
 from hypothesis import given, settings
-from hypothesis import strategies as some
+from hypothesis import strategies as st
 from tests.transports.peers_support import members
 
 from revstore.errors import ConfigError, TransportError
@@ -55,7 +57,7 @@ LOCAL = "tcp://127.0.0.1:0"
 
 @pytest.fixture
 def cluster() -> Cluster:
-    """Members over TCP."""
+    """Return a TCP cluster."""
     return members(TcpTransport, LOCAL)
 
 
@@ -95,12 +97,12 @@ class Fake:
 
 
 class FakeMember:
-    """A listener that takes calls from a member and does what a test says."""
+    """A fake peer that accepts connections for the test to script."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self.calls: dict[int, Fake] = {}
-        """Newest connection of each lane."""
+        """The latest connection for each lane."""
         self.count = 0
         self.welcome = Welcome(CLUSTER, 2)
         self._server: asyncio.Server | None = None
@@ -108,21 +110,21 @@ class FakeMember:
 
     @property
     def urls(self) -> list[str]:
-        """Where it listens."""
+        """The listen URLs."""
         assert self._server is not None
         return [f"tcp://127.0.0.1:{self._server.sockets[0].getsockname()[1]}"]
 
     async def __aenter__(self) -> FakeMember:
-        # A small window of the kernel, so that an unread socket is full soon.
+        # Use a small buffer, so that an unread socket fills quickly.
         self._server = await asyncio.start_server(
-            self._take, "127.0.0.1", 0, limit=2**14
+            self._accept, "127.0.0.1", 0, limit=2**14
         )
         return self
 
     async def __aexit__(self, *_: object) -> None:
         assert self._server is not None
-        # asyncio loses a connection that it is accepting while a server is closed:
-        # whoever calls this one stops first.
+        # asyncio leaks a connection that is being accepted while the server closes, so
+        # stop the callers first.
         await self._cluster.close()
         await asyncio.sleep(0.01)
         self._server.close()
@@ -131,7 +133,7 @@ class FakeMember:
         await self._server.wait_closed()
         await asyncio.sleep(0.01)
 
-    async def _take(
+    async def _accept(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         self._writers.append(writer)
@@ -149,7 +151,7 @@ class FakeMember:
 async def calling(
     member: Member, lane: Lane = Lane.CONTROL, sender: int = 1
 ) -> AsyncIterator[Fake]:
-    """A raw connection to a member that has been welcomed."""
+    """Open a raw connection to a member and complete the handshake."""
     parts = urlsplit(member.peers.addresses()[0])
     reader, writer = await asyncio.open_connection(parts.hostname, parts.port)
     fake = Fake(reader, writer, called=False)
@@ -165,120 +167,119 @@ async def calling(
             await writer.wait_closed()
 
 
-async def test_sockets_that_nobody_reads_delay_no_heartbeat(cluster: Cluster) -> None:
-    """P-05 at the socket: with bulk and log sockets full to the brim because the other
-    side does not read them, heartbeats pass at once, and both lanes drop in the end."""
-    mebi = 1024 * 1024
-    limits = LaneLimits(4096, 16 * mebi)
+async def test_full_sockets_do_not_delay_heartbeats(cluster: Cluster) -> None:
+    """P-05: heartbeats get through while the bulk and log sockets are full.
+
+    Both full lanes eventually drop messages.
+    """
+    mib = 1024 * 1024
+    limits = LaneLimits(4096, 16 * mib)
     async with FakeMember(cluster) as fake:
-        one = await cluster.start(1, limits=(limits, limits, limits))
-        one.peers.set_peer(2, fake.urls)
-        assert one.peers.send(2, Lane.BULK, b"connect")
+        m1 = await cluster.start(1, limits=(limits, limits, limits))
+        m1.peers.set_peer(2, fake.urls)
+        assert m1.peers.send(2, Lane.BULK, b"connect")
         await cluster.until(lambda: len(fake.calls) == 3, "three lanes")
         for lane in (Lane.BULK, Lane.LOG):
             count = 0
-            while one.peers.send(2, lane, bytes(mebi)):
+            while m1.peers.send(2, lane, bytes(mib)):
                 count += 1
                 await asyncio.sleep(0)
                 assert count < 100, "the lane has no bound"
         for number in range(50):
-            assert one.peers.send(2, Lane.CONTROL, b"heartbeat %d" % number)
-            found = await fake.calls[Lane.CONTROL].next(RecordType.MESSAGE)
-            assert found == b"heartbeat %d" % number
-        await cluster.until(lambda: 2 in one.unreachable, "on_unreachable")
+            assert m1.peers.send(2, Lane.CONTROL, b"heartbeat %d" % number)
+            payload = await fake.calls[Lane.CONTROL].next(RecordType.MESSAGE)
+            assert payload == b"heartbeat %d" % number
+        await cluster.until(lambda: 2 in m1.unreachable, "on_unreachable")
 
 
-async def test_a_member_that_answers_no_probe_is_given_up(cluster: Cluster) -> None:
-    """A connection whose other side is silent is given up and made anew."""
+async def test_probe_timeout(cluster: Cluster) -> None:
+    """A probe timeout closes the connection and triggers a reconnect."""
     async with FakeMember(cluster) as fake:
-        one = await cluster.start(1, probe_interval_s=0.01, probe_timeout_s=0.05)
-        one.peers.set_peer(2, fake.urls)
+        m1 = await cluster.start(1, probe_interval_s=0.01, probe_timeout_s=0.05)
+        m1.peers.set_peer(2, fake.urls)
         await cluster.until(lambda: fake.count >= 4, "a second connection")
-        assert 2 in one.unreachable
-        assert one.peers.stats(2).send_failures >= 1
+        assert 2 in m1.unreachable
+        assert m1.peers.stats(2).send_failures >= 1
 
 
 async def test_probes_measure_the_round_trip(cluster: Cluster) -> None:
-    """The round trip time is that of the newest probe that was answered on the control
-    lane; another answer is none."""
+    """Only the PONG for the latest control lane probe sets the round-trip time."""
     async with FakeMember(cluster) as fake:
-        one = await cluster.start(1)
-        one.peers.set_peer(2, fake.urls)
+        m1 = await cluster.start(1)
+        m1.peers.set_peer(2, fake.urls)
         await cluster.until(lambda: len(fake.calls) == 2, "two lanes")
         probe = await fake.calls[Lane.LOG].next(RecordType.PING)
         fake.calls[Lane.LOG].send(record(RecordType.PONG, 0, probe))
         probe = await fake.calls[Lane.CONTROL].next(RecordType.PING)
         fake.calls[Lane.CONTROL].send(record(RecordType.PONG, 0, b"another"))
         await cluster.settle()
-        assert one.peers.stats(2).round_trip_s is None
+        assert m1.peers.stats(2).round_trip_s is None
         fake.calls[Lane.CONTROL].send(record(RecordType.PONG, 0, probe))
         await cluster.until(
-            lambda: one.peers.stats(2).round_trip_s is not None, "the figure"
+            lambda: m1.peers.stats(2).round_trip_s is not None, "the round-trip time"
         )
-        assert (one.peers.stats(2).round_trip_s or 0) > 0
+        assert (m1.peers.stats(2).round_trip_s or 0) > 0
 
 
 @pytest.mark.parametrize("welcome", [Welcome(0xBAD, 2), Welcome(CLUSTER, 3)])
-async def test_a_wrong_answer_is_not_trusted(
-    cluster: Cluster, welcome: Welcome
-) -> None:
-    """A member that welcomes under another cluster or member id gets no message."""
+async def test_invalid_welcome(cluster: Cluster, welcome: Welcome) -> None:
+    """A peer whose WELCOME has the wrong cluster or member id is sent nothing."""
     async with FakeMember(cluster) as fake:
         fake.welcome = welcome
-        one = await cluster.start(1)
+        m1 = await cluster.start(1)
         with captured_logs() as lines:
-            one.peers.set_peer(2, fake.urls)
+            m1.peers.set_peer(2, fake.urls)
             await cluster.until(lambda: fake.count >= 3, "a second attempt")
         assert was_logged(lines, "connection ended", "answered")
-        assert not one.peers.stats(2).connected
+        assert not m1.peers.stats(2).connected
 
 
-async def test_an_attempt_that_ends_in_an_unexpected_way(
+async def test_unexpected_dial_error(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """P-06: whatever an attempt raises, it is in the log and there is another."""
+    """P-06: any exception while connecting is logged, and the attempt is retried."""
     raised: list[int] = []
 
     async def broken(*_: object) -> None:
         raised.append(1)
-        raise RuntimeError("nobody expects this")
+        raise RuntimeError("unexpected")
 
-    one, two = await cluster.start(1), await cluster.start(2)
+    m1, m2 = await cluster.start(1), await cluster.start(2)
     with captured_logs() as lines, monkeypatch.context() as patch:
         patch.setattr("revstore_tcp.outbound.dial", broken)
-        one.peers.set_peer(2, two.peers.addresses())
+        m1.peers.set_peer(2, m2.peers.addresses())
         await cluster.until(lambda: len(raised) > 4, "another attempt")
     assert was_logged(lines, "unhandled exception in a peer connection", "")
-    two.peers.set_peer(1, one.peers.addresses())
-    await cluster.reach(one, two)
+    m2.peers.set_peer(1, m1.peers.addresses())
+    await cluster.reach(m1, m2)
 
 
-async def test_being_refused_slows_the_attempts_down(cluster: Cluster) -> None:
-    """After a refusal the pauses are the longest, and the node is told."""
+async def test_rejection_uses_maximum_backoff(cluster: Cluster) -> None:
+    """A rejection is reported to the member and triggers the maximum back-off."""
     async with FakeMember(cluster) as fake:
-        one = await cluster.start(1, retry_min_s=0.001, retry_max_s=1000.0)
-        one.peers.set_peer(2, fake.urls)
+        m1 = await cluster.start(1, retry_min_s=0.001, retry_max_s=1000.0)
+        m1.peers.set_peer(2, fake.urls)
         await cluster.until(lambda: len(fake.calls) == 2, "two lanes")
         for lane in (Lane.CONTROL, Lane.LOG):
             goaway = write_goaway(GoAway.REFUSED, "you were removed")
             fake.calls[lane].send(record(RecordType.GOAWAY, 0, goaway))
-        await cluster.until(lambda: len(one.refused) == 2, "two refusals")
-        assert set(one.refused) == {(2, "you were removed")}
+        await cluster.until(lambda: len(m1.refused) == 2, "two rejections")
+        assert set(m1.refused) == {(2, "you were removed")}
         await cluster.settle()
         assert fake.count == 2
 
 
-async def test_a_newer_connection_ends_the_older(cluster: Cluster) -> None:
-    """Two connections of one sender and lane would mix the order: the newer one stays."""
-    two = await cluster.start(2)
-    async with calling(two) as first, calling(two) as second:
+async def test_new_connection_replaces_old_one(cluster: Cluster) -> None:
+    """Only the newest connection per sender and lane is kept, to preserve order."""
+    m2 = await cluster.start(2)
+    async with calling(m2) as first, calling(m2) as second:
         await first.closed()
         second.send(record(RecordType.MESSAGE, 0, b"x"))
-        await cluster.until(lambda: len(two.messages) == 1, "the message")
-        async with calling(two, Lane.LOG) as third:
+        await cluster.until(lambda: len(m2.messages) == 1, "the message")
+        async with calling(m2, Lane.LOG) as third:
             third.send(record(RecordType.MESSAGE, 0, b"y"))
             second.send(record(RecordType.MESSAGE, 0, b"z"))
-            await cluster.until(lambda: len(two.messages) == 3, "both lanes")
+            await cluster.until(lambda: len(m2.messages) == 3, "both lanes")
 
 
 @pytest.mark.parametrize(
@@ -292,20 +293,20 @@ async def test_a_newer_connection_ends_the_older(cluster: Cluster) -> None:
         (Hello(Role.MEMBER, 0, CLUSTER, 0, 2), GoAway.MEMBER, "claims to be"),
     ],
 )
-async def test_wrong_greetings(
+async def test_invalid_hello(
     cluster: Cluster, hello: Hello, code: GoAway, reason: str
 ) -> None:
-    """A greeting that does not fit is answered with a code and the reason."""
-    two = await cluster.start(2)
-    parts = urlsplit(two.peers.addresses()[0])
+    """An invalid HELLO gets a GOAWAY with a code and a reason."""
+    m2 = await cluster.start(2)
+    parts = urlsplit(m2.peers.addresses()[0])
     reader, writer = await asyncio.open_connection(parts.hostname, parts.port)
     fake = Fake(reader, writer, called=False)
     writer.write(MAGIC)
     with captured_logs() as lines:
         fake.send(record(RecordType.HELLO, 0, write_hello(hello)))
-        found = read_goaway(await fake.next(RecordType.GOAWAY))
-    assert found[0] == code
-    assert reason in found[1]
+        goaway = read_goaway(await fake.next(RecordType.GOAWAY))
+    assert goaway[0] == code
+    assert reason in goaway[1]
     assert was_logged(lines, "rejected a member", reason)
     await fake.closed()
     writer.close()
@@ -320,35 +321,32 @@ HOSTILE = [
 ]
 
 
-@pytest.mark.parametrize(("lane", "one"), HOSTILE)
-async def test_rules_broken_by_a_member(
-    cluster: Cluster, lane: Lane, one: bytes
-) -> None:
-    """What a member may not send ends its connection, and another member's stay."""
-    two = await cluster.start(2)
-    async with calling(two, Lane.CONTROL, sender=9) as other:
-        async with calling(two, lane) as fake:
+@pytest.mark.parametrize(("lane", "data"), HOSTILE)
+async def test_protocol_violations(cluster: Cluster, lane: Lane, data: bytes) -> None:
+    """A protocol violation closes only the offending member's connection."""
+    m2 = await cluster.start(2)
+    async with calling(m2, Lane.CONTROL, sender=9) as other:
+        async with calling(m2, lane) as fake:
             with captured_logs() as lines:
-                fake.send(one)
+                fake.send(data)
                 code, _ = read_goaway(await fake.next(RecordType.GOAWAY))
             assert code == GoAway.PROTOCOL
             assert was_logged(lines, "connection ended", "")
             await fake.closed()
         other.send(record(RecordType.MESSAGE, 0, b"still here"))
-        await cluster.until(lambda: len(two.messages) == 1, "the other member")
+        await cluster.until(lambda: len(m2.messages) == 1, "the other member")
 
 
 @settings(max_examples=20, deadline=None)
-@given(some.sampled_from(Lane), some.lists(some.binary(max_size=60), max_size=4))
+@given(st.sampled_from(Lane), st.lists(st.binary(max_size=60), max_size=4))
 def test_garbage_from_a_member(lane: Lane, pieces: list[bytes]) -> None:
-    """Random bytes in good frames, and bare, from a member that was let in: others are
-    still served."""
+    """Random bytes from an accepted peer, framed or not, do not affect others."""
 
     async def check() -> None:
         async with members(TcpTransport, LOCAL) as cluster:
-            two = await cluster.start(2)
-            async with calling(two, Lane.CONTROL, sender=9) as other:
-                async with calling(two, lane) as fake:
+            m2 = await cluster.start(2)
+            async with calling(m2, Lane.CONTROL, sender=9) as other:
+                async with calling(m2, lane) as fake:
                     for piece in pieces:
                         if piece:
                             fake.send(piece)
@@ -357,31 +355,30 @@ def test_garbage_from_a_member(lane: Lane, pieces: list[bytes]) -> None:
                     await fake.closed()
                 message = (9, Lane.CONTROL, b"still here")
                 other.send(record(RecordType.MESSAGE, 0, message[2]))
-                await cluster.until(lambda: message in two.messages, "the other")
+                await cluster.until(lambda: message in m2.messages, "the other")
 
     asyncio.run(check())
 
 
-async def test_a_chunk_without_credit(cluster: Cluster) -> None:
-    """A member that sends more than a stream's window loses its connection, and the
-    reader hears that the stream broke."""
-    two = await cluster.start(2, stream_window_bytes=STREAM_WINDOW)
-    async with calling(two, Lane.BULK) as fake:
+async def test_chunk_without_credit(cluster: Cluster) -> None:
+    """Exceeding the stream window closes the connection and fails the reader."""
+    m2 = await cluster.start(2, stream_window_bytes=STREAM_WINDOW)
+    async with calling(m2, Lane.BULK) as fake:
         fake.send(record(RecordType.OPEN, 1, write_open(b"", b"", 0, b"meta")))
         for _ in range(2 + STREAM_WINDOW // 60_000):
             fake.send(record(RecordType.MESSAGE, 1, bytes(60_000)))
         _, reason = read_goaway(await fake.next(RecordType.GOAWAY))
         assert "without credit" in reason
-    (stream,) = two.streams
+    (stream,) = m2.streams
     await cluster.settle()
     with pytest.raises(TransportError, match="connection lost"):
         [chunk async for chunk in stream.chunks()]
 
 
-async def test_a_chunk_whose_last_part_comes_behind_the_end(cluster: Cluster) -> None:
-    """P-10: nothing is added to a stream once its sum has fitted."""
-    two = await cluster.start(2)
-    async with calling(two, Lane.BULK) as fake:
+async def test_chunk_part_after_finish(cluster: Cluster) -> None:
+    """P-10: no data can be added to a stream after its checksum is verified."""
+    m2 = await cluster.start(2)
+    async with calling(m2, Lane.BULK) as fake:
         fake.send(
             record(RecordType.OPEN, 1, write_open(b"", b"", 0, b"meta")),
             record(RecordType.MESSAGE, 1, (5).to_bytes(4, "big") + b"ch", 1),
@@ -392,46 +389,45 @@ async def test_a_chunk_whose_last_part_comes_behind_the_end(cluster: Cluster) ->
         assert "behind the end" in reason
 
 
-async def test_a_stream_with_a_wrong_sum(cluster: Cluster) -> None:
-    """P-10: a stream whose sum does not fit what arrived fails on both ends."""
-    two = await cluster.start(2)
-    async with calling(two, Lane.BULK) as fake:
+async def test_checksum_mismatch(cluster: Cluster) -> None:
+    """P-10: a checksum mismatch fails the stream on both ends."""
+    m2 = await cluster.start(2)
+    async with calling(m2, Lane.BULK) as fake:
         fake.send(
             record(RecordType.OPEN, 1, write_open(b"", b"", 0, b"meta")),
             record(RecordType.MESSAGE, 1, b"chunk"),
             record(RecordType.FINISH, 1, b"\0\0\0\1" + (5).to_bytes(8, "big")),
         )
-        found = read_end(await fake.next(RecordType.END))
-        assert "not what was written" in str(found)
-        (stream,) = two.streams
+        error = read_end(await fake.next(RecordType.END))
+        assert "not what was written" in str(error)
+        (stream,) = m2.streams
         with pytest.raises(TransportError, match="not what was written"):
             [chunk async for chunk in stream.chunks()]
 
 
 async def test_too_many_streams(cluster: Cluster) -> None:
-    """Streams of one member are bounded; one over the bound is refused by itself."""
-    one, two = await cluster.pair()
-    await cluster.reach(one, two)
-    writers = [await one.peers.open_stream(2, b"") for _ in range(PEER_STREAMS_MAX + 1)]
+    """Only the stream that exceeds the per-member limit is rejected."""
+    m1, m2 = await cluster.pair()
+    await cluster.reach(m1, m2)
+    writers = [await m1.peers.open_stream(2, b"") for _ in range(PEER_STREAMS_MAX + 1)]
     with pytest.raises(TransportError, match="streams at once"):
         await asyncio.wait_for(writers[-1].finish(), TIMEOUT_S)
-    assert len(two.streams) == PEER_STREAMS_MAX
+    assert len(m2.streams) == PEER_STREAMS_MAX
     for writer in writers:
         writer.abort()
 
 
 async def test_unix_sockets(cluster: Cluster, tmp_path: Path) -> None:
-    """Members of one machine may talk over unix sockets."""
-    one = await cluster.start(1, urls=[f"unix://{tmp_path}/one"])
-    two = await cluster.start(2, urls=[f"unix://{tmp_path}/two"])
+    """Members on the same host can use Unix sockets."""
+    m1 = await cluster.start(1, urls=[f"unix://{tmp_path}/one"])
+    m2 = await cluster.start(2, urls=[f"unix://{tmp_path}/two"])
     cluster.introduce()
-    await cluster.reach(one, two)
-    await cluster.reach(two, one)
+    await cluster.reach(m1, m2)
+    await cluster.reach(m2, m1)
 
 
 async def test_bad_options(cluster: Cluster) -> None:
-    """No URL, TLS without certificates, and a TLS peer without them are refused before
-    anything runs, with what to do."""
+    """Missing URLs or certificates are rejected up front with a helpful error."""
 
     def options(*urls: str) -> PeerOptions:
         return PeerOptions(CLUSTER, 1, urls, Random(1))
@@ -439,7 +435,7 @@ async def test_bad_options(cluster: Cluster) -> None:
     for urls, reason in (((), "at least one"), (("tcps://127.0.0.1:0",), "tcps://")):
         with pytest.raises(ConfigError, match=reason):
             await TcpTransport().join(options(*urls), Member(1))
-    one = await cluster.start(1)
+    m1 = await cluster.start(1)
     with pytest.raises(ConfigError, match="requires TLS"):
-        one.peers.set_peer(2, ["tcps://127.0.0.1:1"])
-    assert one.peers.send(2, Lane.CONTROL, b"x") is False
+        m1.peers.set_peer(2, ["tcps://127.0.0.1:1"])
+    assert m1.peers.send(2, Lane.CONTROL, b"x") is False

@@ -1,4 +1,4 @@
-"""Both ends of a connection in one loop on virtual time, without a socket."""
+"""In-memory connections for tests that run in virtual time."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 
 
 class Pipe(asyncio.Transport):
-    """One end: what is written reaches the other end's protocol in the next turn."""
+    """One end of a connection; writes are delivered in the next loop iteration."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, to: asyncio.Protocol) -> None:
         super().__init__()
@@ -16,9 +16,9 @@ class Pipe(asyncio.Transport):
         """Bytes that this end has sent."""
         self.other: Pipe | None = None
         self.reading = True
-        """Whether this end takes what the other sends."""
+        """False while reading is paused."""
         self._sent: deque[bytes] = deque()
-        """What is on its way to the other end."""
+        """Data in flight to the other end."""
         self._loop = loop
         self._to = to
         self._closed = False
@@ -29,11 +29,11 @@ class Pipe(asyncio.Transport):
         """There is no buffer."""
 
     def get_write_buffer_size(self) -> int:
-        """Nothing waits."""
+        """Return 0, since there is no buffer."""
         return 0
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """Nothing is known."""
+        """Return the default."""
         return default
 
     def write(self, data: Any) -> None:
@@ -47,18 +47,18 @@ class Pipe(asyncio.Transport):
             self._to.data_received(self._sent.popleft())
 
     def pause_reading(self) -> None:
-        """Take nothing more from the other end."""
+        """Stop receiving from the other end."""
         self.reading = False
 
     def resume_reading(self) -> None:
-        """Take what was sent meanwhile."""
+        """Deliver the data that was sent while paused."""
         self.reading = True
         assert self.other is not None
         for _ in self.other._sent:
             self._loop.call_soon(self.other._deliver)
 
     def is_closing(self) -> bool:
-        """Whether this end was closed."""
+        """Return True if this end is closed."""
         return self._closed
 
     def close(self) -> None:
@@ -73,7 +73,7 @@ class Pipe(asyncio.Transport):
 def join(
     loop: asyncio.AbstractEventLoop, client: asyncio.Protocol, server: asyncio.Protocol
 ) -> tuple[Pipe, Pipe]:
-    """Connect a client and a server; the ends that each of them writes to."""
+    """Connect a client and a server, and return their transports."""
     ends = Pipe(loop, server), Pipe(loop, client)
     ends[0].other, ends[1].other = ends[1], ends[0]
     server.connection_made(ends[1])
@@ -97,21 +97,21 @@ class Stuck(Pipe):
     def set_write_buffer_limits(
         self, high: int | None = None, low: int | None = None
     ) -> None:
-        """The server is told to pause beyond this."""
+        """Set the high-water mark at which the server is paused."""
         self._high = high or 0
 
     def get_write_buffer_size(self) -> int:
-        """All that was written waits."""
+        """Return the total written, since nothing is ever read."""
         return self.written
 
     def write(self, data: Any) -> None:
-        """Keep it."""
+        """Count the data as buffered."""
         before, self.written = self.written, self.written + len(data)
         if before <= self._high < self.written:
             self._server.pause_writing()
 
     def abort(self) -> None:
-        """The server gives the client up."""
+        """Disconnect the client."""
         if not self._closed:
             self._closed = True
             self._loop.call_soon(self._server.connection_lost, None)
@@ -120,7 +120,7 @@ class Stuck(Pipe):
 def join_stuck(
     loop: asyncio.AbstractEventLoop, client: asyncio.Protocol, server: asyncio.Protocol
 ) -> Stuck:
-    """Connect a client whose requests arrive and that never reads an answer."""
+    """Connect a client that sends requests but never reads."""
     stuck = Stuck(loop, client, server)
     server.connection_made(stuck)
     client.connection_made(Pipe(loop, server))

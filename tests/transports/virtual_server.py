@@ -1,4 +1,4 @@
-"""A server's connections without sockets, on virtual time, and calls at them."""
+"""A server without sockets, for tests that run in virtual time."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from revstore_tcp.client import ClientLink as TcpClientLink
 
 OPTIONS = ServeOptions(urls=())
 BYTES_MAX = 4_000_000
-ANSWER_BYTES = 600_000
+RESPONSE_BYTES = 600_000
 HUGE_BYTES = 6_000_000
 
 
@@ -26,7 +26,7 @@ LIMITS = Limits(message_bytes_max=HUGE_BYTES)
 
 
 class Server:
-    """A server's connections without sockets, and calls at them."""
+    """A "grpc" or "tcp" server with in-memory client connections."""
 
     def __init__(self, kind: str, *methods: Any) -> None:
         self.kind = kind
@@ -42,7 +42,7 @@ class Server:
         self.unfinished = self.serving.unfinished = Backlog(time, BYTES_MAX)
 
     def connect(self) -> Any:
-        """A client's connection that reads and writes."""
+        """Connect a well-behaved client."""
         client, server = self._ends()
         join(self.loop, client, server)
         return client
@@ -63,7 +63,7 @@ class Server:
         return end
 
     async def call(self, path: str) -> int:
-        """Length of the answer on a connection of its own. Raises: ApiError."""
+        """Call on a new connection; return the response size or raise ``ApiError``."""
         client = self.connect()
         if self.kind == "grpc":
             return len(await client.call(path, b""))
@@ -73,5 +73,5 @@ class Server:
         if self.kind == "grpc":
             return client.start(path, message, {})
         number = client.open(path, b"", 0, message)
-        answer = client.unary[number] = self.loop.create_future()
-        return answer
+        response = client.unary[number] = self.loop.create_future()
+        return response
