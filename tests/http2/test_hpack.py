@@ -259,7 +259,7 @@ def test_resize_invalidates_cache() -> None:
     """A cached block becomes invalid once its table entry is evicted."""
     encoder, decoder = Encoder(), Decoder()
     decoder.decode(encoder.encode([(b"a", b"1")]))
-    decoder.decode(b"\xbe")
+    assert decoder.decode(b"\xbe").pairs() == [(b"a", b"1")]
     decoder.decode(b"\x20")
     with pytest.raises(HpackError):
         decoder.decode(b"\xbe")
@@ -412,13 +412,3 @@ def test_shrink_then_grow_sends_two_size_updates() -> None:
     block = encoder.encode(REQUEST)
     assert block.startswith(b"\x20\x3f\xe1\x1f")
     assert reference_pairs(decoder.decode(block, raw=True)) == REQUEST
-
-
-def test_a_remembered_block_does_not_outlive_its_entries() -> None:
-    """A block that named an entry is an error once the table was made too small."""
-    decoder = Decoder()
-    decoder.decode(b"\x40\x01a\x01b")
-    assert decoder.decode(b"\xbe").pairs() == [(b"a", b"b")]
-    decoder.decode(b"\x20")
-    with pytest.raises(HpackError):
-        decoder.decode(b"\xbe")

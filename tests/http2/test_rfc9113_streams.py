@@ -218,14 +218,14 @@ def test_5_1_1_stream_ids(wire: ServerWire) -> None:
 def test_5_1_2_concurrent_streams() -> None:
     """5.1.2: excess streams get REFUSED_STREAM until another stream closes."""
     wire = ServerWire(Limits(streams_max=2, tell_streams_max=True))
-    first, second = wire.start(STREAM), wire.start(UNARY)
+    first = wire.start(STREAM)
+    wire.start(UNARY)
     stream_id, sent = wire.call(UNARY)
     events = wire.must_reset(stream_id, ErrorCode.REFUSED_STREAM, sent)
     assert [type(event) for event in events] == [StreamRefused]
     wire.feed(rst(first))
     stream_id, sent = wire.call(UNARY)
     assert isinstance(wire.feed(sent)[0], Request)
-    assert second
 
 
 def test_5_1_2_stream_limit_is_advertised() -> None:

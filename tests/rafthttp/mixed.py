@@ -4,9 +4,19 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
+from tests.clients.etcdctl import ETCDCTL, NO_ETCDCTL
 from tests.support.cluster import Cluster, MemberProcess, free_host
-from tests.support.etcd import READY, tool
+from tests.support.etcd import NO_TOOLS, READY, tool
 from tests.support.process import READY_S, wait_for
+
+NEEDS_ETCD = [
+    pytest.mark.slow,
+    pytest.mark.etcd,
+    pytest.mark.skipif(tool("etcd") is None, reason=NO_TOOLS),
+    pytest.mark.skipif(ETCDCTL is None, reason=NO_ETCDCTL),
+]
 
 ETCD = "etcd"
 """Pseudo-backend that makes the member an etcd server."""
@@ -115,20 +125,3 @@ class MixedCluster(Cluster):
         """Transfer leadership to a member."""
         if self.leader() is not member:
             self.ctl("move-leader", self.id_of(member), on=self.leader())
-
-    def hashes(self) -> set[str]:
-        """What the members answer to HashKV at the newest revision; one if they agree."""
-        revisions = {
-            int(
-                self.ctl("endpoint", "status", "-w", "fields", on=member)
-                .split('"Revision" : ')[1]
-                .split()[0]
-            )
-            for member in self.members.values()
-        }
-        return {
-            self.ctl("endpoint", "hashkv", f"--rev={min(revisions)}", on=member).split(
-                ", "
-            )[1]
-            for member in self.members.values()
-        }

@@ -5,20 +5,11 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-import pytest
-
-from tests.clients.etcdctl import ETCDCTL, NO_ETCDCTL
 from tests.faults.load import Load
 from tests.faults.verdict import judge
-from tests.rafthttp.mixed import ETCD, MixedCluster
-from tests.support.etcd import NO_TOOLS, tool
+from tests.rafthttp.mixed import ETCD, NEEDS_ETCD, MixedCluster
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.etcd,
-    pytest.mark.skipif(tool("etcd") is None, reason=NO_TOOLS),
-    pytest.mark.skipif(ETCDCTL is None, reason=NO_ETCDCTL),
-]
+pytestmark = NEEDS_ETCD
 
 ETCD_STOPPED = "raft: stopped"
 """etcd's error (code UNKNOWN) for requests in flight when the member is removed."""

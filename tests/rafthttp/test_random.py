@@ -7,24 +7,16 @@ from random import Random
 from typing import Any
 
 import grpc
-import pytest
 
 from revstore.proto import rpc_pb2
 from tests.backup.content import Api, facts
-from tests.clients.etcdctl import ETCDCTL, NO_ETCDCTL
 from tests.differential.generate import Generator
 from tests.differential.harness import chosen_seed
 from tests.differential.ops import UNARY, Unary
-from tests.rafthttp.mixed import ETCD, MixedCluster
-from tests.support.etcd import NO_TOOLS, tool
+from tests.rafthttp.mixed import ETCD, NEEDS_ETCD, MixedCluster
 from tests.support.process import wait_for
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.etcd,
-    pytest.mark.skipif(tool("etcd") is None, reason=NO_TOOLS),
-    pytest.mark.skipif(ETCDCTL is None, reason=NO_ETCDCTL),
-]
+pytestmark = NEEDS_ETCD
 
 WRITES = {"Put", "DeleteRange", "Txn", "Compact", "LeaseGrant", "LeaseRevoke", "Alarm"}
 OPS, OPS_LONG = 800, 10_000

@@ -4,21 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
-
 from revstore.proto import rpc_pb2 as r
 from tests.backup.content import Api, fill
-from tests.clients.etcdctl import ETCDCTL, NO_ETCDCTL
-from tests.rafthttp.mixed import ETCD, MixedCluster
-from tests.support.etcd import NO_TOOLS, tool
+from tests.rafthttp.mixed import ETCD, NEEDS_ETCD, MixedCluster
 from tests.support.process import wait_for
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.etcd,
-    pytest.mark.skipif(tool("etcd") is None, reason=NO_TOOLS),
-    pytest.mark.skipif(ETCDCTL is None, reason=NO_ETCDCTL),
-]
+pytestmark = NEEDS_ETCD
 
 CHECKED = "finished peer corruption check"
 

@@ -8,7 +8,7 @@ from typing import Any
 from tests.transports.certificates import Authority
 
 from revstore.interfaces.peers import PeerTls, PeerTransport
-from revstore_conformance.transport.members import Cluster
+from revstore_conformance.transport.members import Cluster, Member
 
 
 class Loopback:
@@ -33,12 +33,19 @@ def members(transport: type[PeerTransport], url: str) -> Cluster:
     return Cluster(Loopback(url, transport))
 
 
+async def connected_pair(cluster: Cluster, **options: Any) -> tuple[Member, Member]:
+    """Start and connect two members, discarding any failures during startup."""
+    m1, m2 = await cluster.pair(**options)
+    await cluster.reach(m1, m2)
+    m1.unreachable.clear()
+    return m1, m2
+
+
 def member_certificates(folder: Path) -> Authority:
-    """Create a CA and certificates for this host, another host and no host."""
+    """Create a CA and certificates for this host and for another host."""
     authority = Authority(folder)
     authority.sign("here", "member", "IP:127.0.0.1,DNS:localhost")
     authority.sign("elsewhere", "stranger", "IP:192.0.2.1")
-    authority.sign("named", "member-by-name")
     return authority
 
 

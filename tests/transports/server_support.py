@@ -77,3 +77,13 @@ def tls_options(folder: Path, **changes: Any) -> TlsOptions:
         **changes,
     }
     return TlsOptions(**settings)
+
+
+async def settled(seen: list[int]) -> int:
+    """Wait until the list stops growing and return its length."""
+    quiet, before = 0, -1
+    while quiet < 50:
+        quiet = quiet + 1 if len(seen) == before else 0
+        before = len(seen)
+        await asyncio.sleep(0.001)
+    return before

@@ -11,12 +11,8 @@ from urllib.parse import urlsplit
 
 from tests.transports.server_support import ServerFactory
 
-from revstore.interfaces.transport import (
-    Method,
-)
-from revstore_conformance.transport.clients import (
-    TIMEOUT_S,
-)
+from revstore.interfaces.transport import Method
+from revstore_conformance.transport.clients import TIMEOUT_S
 from revstore_tcp.framing import (
     MAGIC,
     FrameReader,
@@ -26,11 +22,7 @@ from revstore_tcp.framing import (
     record,
     records_of,
 )
-from revstore_tcp.messages import (
-    Hello,
-    Role,
-    write_hello,
-)
+from revstore_tcp.messages import Hello, Role, write_hello
 from revstore_tcp.transport import TcpServer, TcpTransport
 
 LOCAL = "tcp://127.0.0.1:0"
@@ -51,11 +43,14 @@ class RawConnection:
     """A raw connection that can send arbitrary records."""
 
     def __init__(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+        self,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+        greeting: bool = False,
     ) -> None:
         self._reader = reader
         self.writer = writer
-        self._frames = FrameReader()
+        self._frames = FrameReader(greeting=greeting)
         self.records: list[Record] = []
 
     async def until(self, kind: RecordType) -> bytes:
@@ -73,7 +68,7 @@ class RawConnection:
                 if received[0] == kind:
                     return received
             data = await asyncio.wait_for(self._reader.read(65536), TIMEOUT_S)
-            assert data, f"the server closed before {kind.name}"
+            assert data, f"closed before {kind.name}"
             for body in self._frames.feed(data):
                 self.records += records_of(body)
 

@@ -6,6 +6,7 @@ import asyncio
 import gc
 import ssl
 import weakref
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +14,7 @@ import pytest
 from tests.support.virtual_loop import VirtualLoop
 from tests.transports.grpc_support import get, server_port
 from tests.transports.grpc_support import serving_grpc as serving
-from tests.transports.server_support import ECHO, run, tls_options
+from tests.transports.server_support import ECHO, run, settled, tls_options
 
 from revstore.errors import ApiError
 from revstore.interfaces.channel import ChannelOptions, ChannelTls, NotSent
@@ -143,12 +144,7 @@ async def test_unread_responses_pause_reading() -> None:
             asyncio.ensure_future(greedy.unary("/t.S/Large", bytes(100_000)))
             for _ in range(200)
         ]
-        quiet, before = 0, -1
-        while quiet < 50:
-            quiet = quiet + 1 if len(served) == before else 0
-            before = len(served)
-            await asyncio.sleep(0.001)
-        assert 0 < len(served) < 200
+        assert 0 < await settled(served) < 200
         assert await other.unary("/t.S/Echo", b"x") == b"x"
         transport.resume_reading()
         assert {len(response) for response in await asyncio.gather(*calls)} == {500_000}
@@ -256,10 +252,8 @@ def test_draining_does_not_wait_for_the_next_tick() -> None:
         async with asyncio.timeout(100.0):
             await link.drained
 
-    try:
+    with closing(loop):
         loop.run_until_complete(check())
-    finally:
-        loop.close()
     assert transport.closed_at == 3.0
 
 
@@ -293,10 +287,8 @@ def test_ping_acks_are_batched() -> None:
         links[1].data_received(ping(b"ijklmnop", ack=False))
         await asyncio.sleep(1.0)
 
-    try:
+    with closing(loop):
         loop.run_until_complete(check())
-    finally:
-        loop.close()
     assert transports[0].writes == [(1.05, ping(b"abcdefgh", ack=True))]
     assert transports[1].writes == [(1.05, ping(b"ijklmnop", ack=True))]
 
@@ -313,10 +305,8 @@ def test_keepalive_timeout_is_reported() -> None:
         async with asyncio.timeout(100.0):
             await link.closed
 
-    try:
+    with closing(loop):
         loop.run_until_complete(check())
-    finally:
-        loop.close()
     assert "no answer to a keepalive ping" in link.reason
 
 

@@ -15,8 +15,22 @@ from revstore_conformance.transport.clients import TIMEOUT_S, until
 from revstore_grpc.client import GrpcChannel
 from revstore_grpc.http1 import Http1
 from revstore_grpc.limits import HTTP_HEAD_BYTES_MAX, JSON_GROWTH
+from revstore_grpc.transport import GrpcServer
 
 CHUNKED = b"POST / HTTP/1.1\r\ntransfer-encoding: chunked\r\n"
+
+
+async def exchange_bytewise(server: GrpcServer, request: bytes) -> bytes:
+    """Like ``exchange``, but send one byte at a time."""
+    reader, writer = await asyncio.open_connection("127.0.0.1", server_port(server))
+    for byte in request:
+        writer.write(bytes((byte,)))
+        await writer.drain()
+        await asyncio.sleep(0)
+    response = await asyncio.wait_for(reader.read(), TIMEOUT_S)
+    writer.close()
+    await writer.wait_closed()
+    return response
 
 
 async def test_unknown_paths() -> None:
@@ -73,14 +87,7 @@ async def test_pipelined_requests() -> None:
         assert [whole.index(b"/%d" % n) for n in (1, 2, 3)] == sorted(
             whole.index(b"/%d" % n) for n in (1, 2, 3)
         )
-        reader, writer = await asyncio.open_connection("127.0.0.1", server_port(server))
-        for byte in requests:
-            writer.write(bytes((byte,)))
-            await writer.drain()
-            await asyncio.sleep(0)
-        assert await asyncio.wait_for(reader.read(), TIMEOUT_S) == whole
-        writer.close()
-        await writer.wait_closed()
+        assert await exchange_bytewise(server, requests) == whole
 
 
 async def test_drain_waits_for_response() -> None:
@@ -107,14 +114,7 @@ async def test_chunked_bodies() -> None:
         whole = await exchange(server, requests)
         assert whole.count(b"<abc0123456789>") == 2
         assert whole.endswith(b"<>")
-        reader, writer = await asyncio.open_connection("127.0.0.1", server_port(server))
-        for byte in requests:
-            writer.write(bytes((byte,)))
-            await writer.drain()
-            await asyncio.sleep(0)
-        assert await asyncio.wait_for(reader.read(), TIMEOUT_S) == whole
-        writer.close()
-        await writer.wait_closed()
+        assert await exchange_bytewise(server, requests) == whole
 
 
 @pytest.mark.parametrize(

@@ -26,6 +26,7 @@ from tests.transports.grpc_peers_support import (
     hang,
     make_hello,
 )
+from tests.transports.peers_support import connected_pair
 
 from revstore.errors import TransportError
 from revstore.interfaces.peers import Lane
@@ -58,9 +59,7 @@ async def test_garbage_on_the_port(cluster: Cluster) -> None:
     preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
     settings = b"\x00\x00\x00\x04\x00\x00\x00\x00\x00"
     prefixes = (b"", b"PRI * HTTP/2.0\r\n", preface, preface + settings)
-    m1, m2 = await cluster.pair()
-    await cluster.reach(m1, m2)
-    m1.unreachable.clear()
+    _, m2 = await connected_pair(cluster)
     parts = urlsplit(m2.peers.addresses()[0])
     for prefix in prefixes:
         for _ in range(10):
@@ -101,9 +100,7 @@ async def test_garbage_on_the_port(cluster: Cluster) -> None:
 )
 async def test_invalid_hello(cluster: Cluster, hello: Metadata, reason: str) -> None:
     """A caller that fails to identify itself is rejected and logged."""
-    m1, m2 = await cluster.pair()
-    await cluster.reach(m1, m2)
-    m1.unreachable.clear()
+    _, m2 = await connected_pair(cluster)
     with captured_logs() as lines:
         async with calling(m2, hello) as caller:
             code, details = await caller.end()
@@ -127,9 +124,7 @@ async def test_wrong_identity(
     cluster: Cluster, hello: Metadata, reason: str, path: str
 ) -> None:
     """P-07: both lanes and streams reject and log a wrong cluster or member id."""
-    m1, m2 = await cluster.pair()
-    await cluster.reach(m1, m2)
-    m1.unreachable.clear()
+    _, m2 = await connected_pair(cluster)
     with captured_logs() as lines:
         async with calling(m2, hello, path) as caller:
             code, details = await caller.end()
@@ -166,9 +161,7 @@ BAD_LANE_FRAMES = [
 @pytest.mark.parametrize(("data", "reason"), BAD_LANE_FRAMES)
 async def test_garbage_on_a_lane(cluster: Cluster, data: bytes, reason: str) -> None:
     """P-13: an invalid frame is logged and ends the lane; earlier messages arrive."""
-    m1, m2 = await cluster.pair()
-    await cluster.reach(m1, m2)
-    m1.unreachable.clear()
+    _, m2 = await connected_pair(cluster)
     with captured_logs() as lines:
         async with calling(m2, make_hello(STRANGER, 2)) as caller:
             await caller.send(Messages([b"good"]), data)
@@ -199,9 +192,7 @@ async def test_mismatched_parts(cluster: Cluster) -> None:
 @pytest.mark.parametrize("size", [PEER_FRAME_BYTES_MAX + 1, 4 * PEER_FRAME_BYTES_MAX])
 async def test_oversized_frame(cluster: Cluster, size: int) -> None:
     """A frame over the limit ends its call and disturbs no other connection."""
-    m1, m2 = await cluster.pair()
-    await cluster.reach(m1, m2)
-    m1.unreachable.clear()
+    _, m2 = await connected_pair(cluster)
     async with calling(m2, make_hello(STRANGER, 2)) as caller:
         with contextlib.suppress(grpc.aio.AioRpcError):
             await caller.send(bytes(size))

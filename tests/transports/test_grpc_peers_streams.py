@@ -17,6 +17,7 @@ from tests.transports.grpc_peers_support import (
     make_hello,
     streaming,
 )
+from tests.transports.peers_support import connected_pair
 
 from revstore.errors import TransportError
 from revstore.interfaces.peers import Lane
@@ -81,9 +82,7 @@ async def test_garbage_on_a_stream(
     cluster: Cluster, frames: list[Any], reason: str
 ) -> None:
     """P-13: a protocol violation is logged and ends the stream."""
-    m1, m2 = await cluster.pair()
-    await cluster.reach(m1, m2)
-    m1.unreachable.clear()
+    _, m2 = await connected_pair(cluster)
     with captured_logs() as lines:
         async with streaming(m2, STRANGER) as caller:
             await caller.send(*frames)

@@ -8,7 +8,12 @@ from typing import Any
 
 import pytest
 from tests.transports.certificates import Authority
-from tests.transports.peers_support import member_certificates, members, peer_tls
+from tests.transports.peers_support import (
+    connected_pair,
+    member_certificates,
+    members,
+    peer_tls,
+)
 
 from revstore.errors import ConfigError, TransportError
 from revstore.interfaces.peers import PeerTransport
@@ -95,9 +100,7 @@ LISTS: dict[str, tuple[dict[str, Any], str]] = {
 
 
 @pytest.mark.parametrize("kind", LISTS)
-async def test_allowed_names(
-    cluster: Cluster, transport: type[PeerTransport], authority: Authority, kind: str
-) -> None:
+async def test_allowed_names(cluster: Cluster, authority: Authority, kind: str) -> None:
     """Unlisted names are rejected in both directions, even from a valid address."""
     lists, reason = LISTS[kind]
     m1, m2 = await cluster.pair(tls=peer_tls(authority, "here", **lists))
@@ -115,7 +118,7 @@ async def test_allowed_names(
 
 
 async def test_certificate_for_another_address(
-    cluster: Cluster, transport: type[PeerTransport], authority: Authority
+    cluster: Cluster, authority: Authority
 ) -> None:
     """A certificate must match the member's address, unless SAN checks are off."""
     m1 = await cluster.start(1, tls=peer_tls(authority, "here"))
@@ -135,17 +138,12 @@ async def test_certificate_for_another_address(
 
 
 async def test_untrusted_caller(
-    cluster: Cluster,
-    transport: type[PeerTransport],
-    authority: Authority,
-    tmp_path: Path,
+    cluster: Cluster, authority: Authority, tmp_path: Path
 ) -> None:
     """A caller from an untrusted CA is rejected and logged; others are unaffected."""
     foreign = Authority(tmp_path)
     foreign.sign("here", "member", "IP:127.0.0.1")
-    m1, m2 = await cluster.pair(tls=peer_tls(authority, "here"))
-    await cluster.reach(m1, m2)
-    m1.unreachable.clear()
+    m1, m2 = await connected_pair(cluster, tls=peer_tls(authority, "here"))
     tls = peer_tls(foreign, "here", trusted_ca_file=authority.path("ca.crt"))
     stranger = await cluster.start(3, tls=tls)
     with captured_logs() as lines:
@@ -158,10 +156,7 @@ async def test_untrusted_caller(
 
 
 async def test_untrusted_server(
-    cluster: Cluster,
-    transport: type[PeerTransport],
-    authority: Authority,
-    tmp_path: Path,
+    cluster: Cluster, authority: Authority, tmp_path: Path
 ) -> None:
     """A peer from an untrusted CA is sent nothing, with or without an allow list."""
     foreign = Authority(tmp_path)
@@ -175,9 +170,7 @@ async def test_untrusted_server(
     assert not stranger.messages
 
 
-async def test_plaintext_caller(
-    cluster: Cluster, transport: type[PeerTransport], authority: Authority
-) -> None:
+async def test_plaintext_caller(cluster: Cluster, authority: Authority) -> None:
     """A plaintext caller cannot connect to a TLS listener."""
     m1 = await cluster.start(1, tls=peer_tls(authority, "here"))
     plain = await cluster.start(2, urls=["http://127.0.0.1:0"])
@@ -190,9 +183,7 @@ async def test_plaintext_caller(
 
 
 @supports_any_query
-async def test_unknown_caller(
-    cluster: Cluster, transport: type[PeerTransport], authority: Authority
-) -> None:
+async def test_unknown_caller(cluster: Cluster, authority: Authority) -> None:
     """An unknown peer may connect and query if its certificate matches its address."""
     tls = peer_tls(authority, "here")
     m1 = await cluster.start(1, tls=tls)
@@ -204,9 +195,7 @@ async def test_unknown_caller(
 
 
 @supports_any_query
-async def test_queries_over_tls(
-    cluster: Cluster, transport: type[PeerTransport], authority: Authority
-) -> None:
+async def test_queries_over_tls(cluster: Cluster, authority: Authority) -> None:
     """P-15: a query succeeds only if each side accepts the other's certificate."""
     member = peer_tls(authority, "here", "member")
     m1 = await cluster.start(1, tls=member)
@@ -226,7 +215,7 @@ async def test_queries_over_tls(
 
 @supports_any_query
 async def test_query_with_dns_only_certificate(
-    cluster: Cluster, transport: type[PeerTransport], authority: Authority
+    cluster: Cluster, authority: Authority
 ) -> None:
     """A DNS-only certificate is accepted once its host is in the member list."""
     authority.sign("byname", "x", "DNS:*.cluster.example")
@@ -240,9 +229,7 @@ async def test_query_with_dns_only_certificate(
     assert await ask(url, b"who?", newcomer, TIMEOUT_S) == b"1 heard who?"
 
 
-async def test_without_a_trusted_ca(
-    cluster: Cluster, transport: type[PeerTransport], authority: Authority
-) -> None:
+async def test_without_a_trusted_ca(cluster: Cluster, authority: Authority) -> None:
     """Members can encrypt their traffic with self-signed certificates."""
     self_signed = peer_tls(authority, "elsewhere", trusted_ca_file="", self_signed=True)
     m1, m2 = await cluster.pair(tls=self_signed)
@@ -250,9 +237,7 @@ async def test_without_a_trusted_ca(
     await cluster.reach(m2, m1)
 
 
-async def test_bad_certificates(
-    cluster: Cluster, transport: type[PeerTransport], authority: Authority
-) -> None:
+async def test_bad_certificates(cluster: Cluster, authority: Authority) -> None:
     """Unusable files are reported before the listener opens."""
     for changes, reason in (
         ({"cert_file": "none.crt"}, "none.crt"),

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.transports.server_support import ECHO, ServerFactory, tls_options
+from tests.transports.server_support import ECHO, ServerFactory, settled, tls_options
 
 from revstore.errors import ApiError
 from revstore.interfaces.transport import Stream, StreamHandler
@@ -189,16 +189,6 @@ async def test_stream_messages_over_the_limit(
         assert error.code == 8
         assert f"larger than max ({size} vs. " in error.message
     assert events == ["message 10", "cancel"]
-
-
-async def settled(seen: list[int]) -> int:
-    """Wait until the list stops growing and return its length."""
-    quiet, before = 0, -1
-    while quiet < 50:
-        quiet = quiet + 1 if len(seen) == before else 0
-        before = len(seen)
-        await asyncio.sleep(0.001)
-    return before
 
 
 async def test_unread_responses_pause_reading(factory: ServerFactory) -> None:

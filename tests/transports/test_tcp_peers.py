@@ -17,6 +17,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.transports.peers_support import members
+from tests.transports.tcp_support import LOCAL, RawConnection
 
 from revstore.errors import ConfigError, TransportError
 from revstore.interfaces.peers import Lane, LaneLimits, PeerOptions
@@ -29,11 +30,8 @@ from revstore_conformance.transport.members import (
 )
 from revstore_tcp.framing import (
     MAGIC,
-    FrameReader,
     RecordType,
-    frame,
     record,
-    records_of,
 )
 from revstore_tcp.limits import PEER_STREAMS_MAX, STREAM_WINDOW
 from revstore_tcp.messages import (
@@ -52,7 +50,6 @@ from revstore_tcp.messages import (
 from revstore_tcp.transport import TcpTransport
 
 CLUSTER = 0xC1
-LOCAL = "tcp://127.0.0.1:0"
 
 
 @pytest.fixture
@@ -61,47 +58,12 @@ def cluster() -> Cluster:
     return members(TcpTransport, LOCAL)
 
 
-class Fake:
-    """One raw connection from or to a member."""
-
-    def __init__(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, called: bool
-    ) -> None:
-        self.reader = reader
-        self.writer = writer
-        self.hello = Hello(Role.MEMBER)
-        self._frames = FrameReader(greeting=called)
-        self._records: list[tuple[int, int, int, bytes]] = []
-
-    def send(self, *records: bytes) -> None:
-        """Send records in one frame."""
-        self.writer.write(frame(b"".join(records)))
-
-    async def next(self, kind: RecordType) -> bytes:
-        """The payload of the next record of a type."""
-        while True:
-            while self._records:
-                found, _, _, payload = self._records.pop(0)
-                if found == kind:
-                    return payload
-            data = await asyncio.wait_for(self.reader.read(65536), TIMEOUT_S)
-            assert data, f"closed before {kind.name}"
-            for body in self._frames.feed(data):
-                self._records += records_of(body)
-
-    async def closed(self) -> None:
-        """Wait until the other side has closed the connection."""
-        with contextlib.suppress(ConnectionError):
-            while await asyncio.wait_for(self.reader.read(65536), TIMEOUT_S):
-                pass
-
-
 class FakeMember:
     """A fake peer that accepts connections for the test to script."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self.calls: dict[int, Fake] = {}
+        self.calls: dict[int, RawConnection] = {}
         """The latest connection for each lane."""
         self.count = 0
         self.welcome = Welcome(CLUSTER, 2)
@@ -137,29 +99,29 @@ class FakeMember:
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         self._writers.append(writer)
-        fake = Fake(reader, writer, called=True)
+        fake = RawConnection(reader, writer, greeting=True)
         try:
-            fake.hello = read_hello(await fake.next(RecordType.HELLO))
+            hello = read_hello(await fake.until(RecordType.HELLO))
         except (AssertionError, ConnectionError):
             return
         fake.send(record(RecordType.WELCOME, 0, write_welcome(self.welcome)))
-        self.calls[fake.hello.lane] = fake
+        self.calls[hello.lane] = fake
         self.count += 1
 
 
 @asynccontextmanager
 async def calling(
     member: Member, lane: Lane = Lane.CONTROL, sender: int = 1
-) -> AsyncIterator[Fake]:
+) -> AsyncIterator[RawConnection]:
     """Open a raw connection to a member and complete the handshake."""
     parts = urlsplit(member.peers.addresses()[0])
     reader, writer = await asyncio.open_connection(parts.hostname, parts.port)
-    fake = Fake(reader, writer, called=False)
+    fake = RawConnection(reader, writer)
     hello = Hello(Role.MEMBER, lane, CLUSTER, sender, member.member)
     writer.write(MAGIC)
     fake.send(record(RecordType.HELLO, 0, write_hello(hello)))
     try:
-        await fake.next(RecordType.WELCOME)
+        await fake.until(RecordType.WELCOME)
         yield fake
     finally:
         writer.close()
@@ -187,7 +149,7 @@ async def test_full_sockets_do_not_delay_heartbeats(cluster: Cluster) -> None:
                 assert count < 100, "the lane has no bound"
         for number in range(50):
             assert m1.peers.send(2, Lane.CONTROL, b"heartbeat %d" % number)
-            payload = await fake.calls[Lane.CONTROL].next(RecordType.MESSAGE)
+            payload = await fake.calls[Lane.CONTROL].until(RecordType.MESSAGE)
             assert payload == b"heartbeat %d" % number
         await cluster.until(lambda: 2 in m1.unreachable, "on_unreachable")
 
@@ -208,9 +170,9 @@ async def test_probes_measure_the_round_trip(cluster: Cluster) -> None:
         m1 = await cluster.start(1)
         m1.peers.set_peer(2, fake.urls)
         await cluster.until(lambda: len(fake.calls) == 2, "two lanes")
-        probe = await fake.calls[Lane.LOG].next(RecordType.PING)
+        probe = await fake.calls[Lane.LOG].until(RecordType.PING)
         fake.calls[Lane.LOG].send(record(RecordType.PONG, 0, probe))
-        probe = await fake.calls[Lane.CONTROL].next(RecordType.PING)
+        probe = await fake.calls[Lane.CONTROL].until(RecordType.PING)
         fake.calls[Lane.CONTROL].send(record(RecordType.PONG, 0, b"another"))
         await cluster.settle()
         assert m1.peers.stats(2).round_trip_s is None
@@ -300,11 +262,11 @@ async def test_invalid_hello(
     m2 = await cluster.start(2)
     parts = urlsplit(m2.peers.addresses()[0])
     reader, writer = await asyncio.open_connection(parts.hostname, parts.port)
-    fake = Fake(reader, writer, called=False)
+    fake = RawConnection(reader, writer)
     writer.write(MAGIC)
     with captured_logs() as lines:
         fake.send(record(RecordType.HELLO, 0, write_hello(hello)))
-        goaway = read_goaway(await fake.next(RecordType.GOAWAY))
+        goaway = read_goaway(await fake.until(RecordType.GOAWAY))
     assert goaway[0] == code
     assert reason in goaway[1]
     assert was_logged(lines, "rejected a member", reason)
@@ -329,7 +291,7 @@ async def test_protocol_violations(cluster: Cluster, lane: Lane, data: bytes) ->
         async with calling(m2, lane) as fake:
             with captured_logs() as lines:
                 fake.send(data)
-                code, _ = read_goaway(await fake.next(RecordType.GOAWAY))
+                code, _ = read_goaway(await fake.until(RecordType.GOAWAY))
             assert code == GoAway.PROTOCOL
             assert was_logged(lines, "connection ended", "")
             await fake.closed()
@@ -367,7 +329,7 @@ async def test_chunk_without_credit(cluster: Cluster) -> None:
         fake.send(record(RecordType.OPEN, 1, write_open(b"", b"", 0, b"meta")))
         for _ in range(2 + STREAM_WINDOW // 60_000):
             fake.send(record(RecordType.MESSAGE, 1, bytes(60_000)))
-        _, reason = read_goaway(await fake.next(RecordType.GOAWAY))
+        _, reason = read_goaway(await fake.until(RecordType.GOAWAY))
         assert "without credit" in reason
     (stream,) = m2.streams
     await cluster.settle()
@@ -385,7 +347,7 @@ async def test_chunk_part_after_finish(cluster: Cluster) -> None:
             record(RecordType.FINISH, 1, bytes(12)),
             record(RecordType.MESSAGE, 1, b"unk"),
         )
-        _, reason = read_goaway(await fake.next(RecordType.GOAWAY))
+        _, reason = read_goaway(await fake.until(RecordType.GOAWAY))
         assert "behind the end" in reason
 
 
@@ -398,7 +360,7 @@ async def test_checksum_mismatch(cluster: Cluster) -> None:
             record(RecordType.MESSAGE, 1, b"chunk"),
             record(RecordType.FINISH, 1, b"\0\0\0\1" + (5).to_bytes(8, "big")),
         )
-        error = read_end(await fake.next(RecordType.END))
+        error = read_end(await fake.until(RecordType.END))
         assert "not what was written" in str(error)
         (stream,) = m2.streams
         with pytest.raises(TransportError, match="not what was written"):
