@@ -261,8 +261,8 @@ def test_reset_before_complete_message(wire: ServerWire) -> None:
 @pytest.mark.parametrize(
     ("content", "text"),
     [
-        (b"", "no message in a call that takes one"),
-        (message(b"a") * 2, "more than one message in a call that takes one"),
+        (b"", "no message in a single-message call"),
+        (message(b"a") * 2, "more than one message in a single-message call"),
         (message(b"abc")[:-1], "unexpected EOF"),
         (b"\0\0\0", "unexpected EOF"),
         (

@@ -307,7 +307,7 @@ def test_keepalive_timeout_is_reported() -> None:
 
     with closing(loop):
         loop.run_until_complete(check())
-    assert "no answer to a keepalive ping" in link.reason
+    assert "keepalive ping timed out" in link.reason
 
 
 @pytest.mark.parametrize("offered", [["h2"], ["http/1.1"], ["h2", "http/1.1"], []])

@@ -78,15 +78,15 @@ async def test_garbage_on_the_port(cluster: Cluster) -> None:
     [
         ((), "does not speak protocol 1"),
         ((("revstore-protocol", "2"),), "does not speak protocol 1"),
-        ((("revstore-protocol", "1"),), "revstore-lane is missing or no number"),
+        ((("revstore-protocol", "1"),), "revstore-lane is missing or not a number"),
         ((("revstore-protocol", "1"), ("revstore-lane", "7")), "there is no lane 7"),
         (
             (*make_hello(9, 2)[:2], *make_hello(9, 2)[3:]),
-            "revstore-sender is missing or no number",
+            "revstore-sender is missing or not a number",
         ),
         (
             (*make_hello(9, 2)[:2], *make_hello(9, 2)[3:], ("revstore-sender", "-")),
-            "revstore-sender is missing or no number",
+            "revstore-sender is missing or not a number",
         ),
         (
             (
@@ -94,7 +94,7 @@ async def test_garbage_on_the_port(cluster: Cluster) -> None:
                 *make_hello(9, 2)[3:],
                 ("revstore-sender", "f" * 17),
             ),
-            "revstore-sender is missing or no number",
+            "revstore-sender is missing or not a number",
         ),
     ],
 )
@@ -236,7 +236,7 @@ async def test_half_closed_lane(cluster: Cluster) -> None:
     async with calling(m2, make_hello(STRANGER, 2)) as caller:
         await caller.send(Messages([b"last"]))
         await caller.call.done_writing()
-        assert "no more" in (await caller.end())[1]
+        assert "half-closed" in (await caller.end())[1]
     assert m2.payloads(Lane.LOG) == [b"last"]
 
 

@@ -74,7 +74,7 @@ async def test_long_chunk_without_credit(cluster: Cluster) -> None:
         ([Open(b""), Open(b"")], "opened twice"),
         ([Open(b""), Ping(1)], "invalid frame"),
         ([Open(b""), Part(5, b"x"), Finish(0, 0)], "before all parts"),
-        ([Open(b""), Finish(0, 0), Messages([b"x"])], "behind the end"),
+        ([Open(b""), Finish(0, 0), Messages([b"x"])], "after the end"),
         ([Open(bytes(PEER_META_BYTES_MAX + 1))], "too many"),
     ],
 )

@@ -104,7 +104,7 @@ async def test_client_keepalive() -> None:
             link.transport.pause_reading()
         error = await failure_of(task)
         assert error.code == 14
-        assert "answers no ping" in error.message
+        assert "does not respond to pings" in error.message
 
 
 async def test_tls(certificates: Path) -> None:

@@ -348,7 +348,7 @@ async def test_chunk_part_after_finish(cluster: Cluster) -> None:
             record(RecordType.MESSAGE, 1, b"unk"),
         )
         _, reason = read_goaway(await fake.until(RecordType.GOAWAY))
-        assert "behind the end" in reason
+        assert "after the end" in reason
 
 
 async def test_checksum_mismatch(cluster: Cluster) -> None:

@@ -35,7 +35,7 @@ NUMBER = Struct(">Q")
 HEARTBEAT, ENTRIES, MESSAGE = range(3)
 
 IDLE_MESSAGE = b"\x08" + varint(MessageType.HEARTBEAT)
-"""A message without sender and addressee: the heartbeat of the stream "message"."""
+"""The "message" stream's heartbeat: a message with no sender or recipient."""
 
 
 class FramingError(TransportError):
@@ -43,7 +43,7 @@ class FramingError(TransportError):
 
 
 class MessageStream:
-    """Encoder and decoder of the stream "message"."""
+    """Codec for the "message" stream."""
 
     path = "/raft/stream/message/"
     heartbeat = NUMBER.pack(len(IDLE_MESSAGE)) + IDLE_MESSAGE
@@ -63,24 +63,24 @@ class MessageStream:
         return NUMBER.pack(len(payload)) + payload
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Return the messages that are complete now.
+        """Consume bytes and return any completed messages.
 
         Raises:
             FramingError: the sender violated the protocol.
         """
         self._buffer += data
-        found: list[bytes] = []
+        messages: list[bytes] = []
         position = 0
         while len(self._buffer) - position >= self._missing:
             end = position + self._missing
             step = self._steps.send(bytes(self._buffer[position:end]))
             position = end
             while isinstance(step, bytes):
-                found.append(step)
+                messages.append(step)
                 step = next(self._steps)
             self._missing = step
         del self._buffer[:position]
-        return found
+        return messages
 
     def _read(self) -> _Part[None]:
         """Decode the stream; yields the number of bytes needed next, or a message."""
@@ -90,8 +90,8 @@ class MessageStream:
                 yield payload
 
     def _number(self) -> _Part[int]:
-        found: int = NUMBER.unpack((yield NUMBER.size))[0]
-        return found
+        value: int = NUMBER.unpack((yield NUMBER.size))[0]
+        return value
 
     def _block(self) -> _Part[bytes]:
         size = yield from self._number()
@@ -101,13 +101,13 @@ class MessageStream:
 
 
 class AppendStream(MessageStream):
-    """Encoder and decoder of the stream "msgappv2"."""
+    """Codec for the "msgappv2" stream."""
 
     path = "/raft/stream/msgapp/"
     heartbeat = bytes((HEARTBEAT,))
 
     _last = b""
-    """The last message of type 2, until its position in the log is computed."""
+    """The last type 2 message, kept until its log position is needed."""
     _term = _index = 0
     """Position after which the next message of type 1 starts."""
 
@@ -128,8 +128,8 @@ class AppendStream(MessageStream):
                 raise FramingError(f"a message of type {kind} is unknown")
 
     def _entries(self) -> _Part[bytes]:
-        """Convert a message of type 1 to the raftpb.Message that it stands for."""
-        self._find_place()
+        """Expand a type 1 message into the equivalent raftpb.Message."""
+        self._update_position()
         count = yield from self._number()
         parts = [
             b"\x08" + varint(MessageType.APP),
@@ -148,7 +148,7 @@ class AppendStream(MessageStream):
         parts.append(b"\x40" + varint((yield from self._number())))
         return b"".join(parts)
 
-    def _find_place(self) -> None:
+    def _update_position(self) -> None:
         if not self._last:
             return
         try:

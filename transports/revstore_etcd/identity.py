@@ -37,7 +37,7 @@ def read_id(text: str) -> int:
 def reason_of(
     status: int, text: str, headers: Mapping[str, str], options: PeerOptions
 ) -> str:
-    """Return why another member rejected a request of this one."""
+    """Return the reason a peer rejected our request."""
     text = text.strip()
     if status == 410 and text == "removed member":
         return REMOVED

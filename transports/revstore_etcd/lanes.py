@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 _log = logs.get(__name__)
 
 HEARTBEATS = 3
-"""Heartbeats sent during the time after which the reader times out."""
+"""Number of heartbeats per read timeout."""
 WRITE_BYTES = 256 * 1024
 """Approximate number of bytes written at a time."""
 PROBE_PATH = "/raft/probing"
@@ -61,7 +61,7 @@ class StreamLane:
         self._reading = False
         self._pause: asyncio.Future[None] | None = None
         self._failing = False
-        """True if the failure of the reader was already logged."""
+        """True if the read failure has already been logged."""
 
     @property
     def is_open(self) -> bool:
@@ -123,7 +123,7 @@ class StreamLane:
         try:
             while self._writer is response:
                 if self._waiting:
-                    await response.write(self._take())
+                    await response.write(self._next_batch())
                     continue
                 self._wake = wake = loop.create_future()
                 beat = loop.call_later(pause_s, self._notify)
@@ -146,7 +146,7 @@ class StreamLane:
         if self._wake is not None and not self._wake.done():
             self._wake.set_result(None)
 
-    def _take(self) -> bytes:
+    def _next_batch(self) -> bytes:
         """Return the next messages, encoded for the stream."""
         parts: list[bytes] = []
         size = 0
@@ -160,11 +160,11 @@ class StreamLane:
     # ----- receiving
 
     async def _read(self) -> None:
-        """Request the member's messages; repeat when the response ends."""
+        """Stream the member's messages, reconnecting when the response ends."""
         while True:
             for address in self._peer.addresses:
                 error = await self._read_from(address.url)
-            self._note_failure(error)
+            self._log_failure(error)
             self._pause = self._peer.owner.loop.create_future()
             await asyncio.wait([self._pause], timeout=self._backoff.next_s())
 
@@ -182,7 +182,7 @@ class StreamLane:
                 ),
             ) as response:
                 if response.status != 200:
-                    return await self._refused(response)
+                    return await self._handle_error_response(response)
                 self._begin()
                 async for data in response.content.iter_any():
                     for payload in stream.feed(data):
@@ -203,7 +203,7 @@ class StreamLane:
             self._failing = False
             _log.info("reconnected to member", member=f"{self._peer.member:x}")
 
-    async def _refused(self, response: ClientResponse) -> Exception:
+    async def _handle_error_response(self, response: ClientResponse) -> Exception:
         """Handle an error response."""
         owner, member = self._peer.owner, self._peer.member
         reason = identity.reason_of(
@@ -214,7 +214,7 @@ class StreamLane:
             owner.refused(member, reason)
         return TransportError(f"HTTP status {response.status}: {reason}")
 
-    def _note_failure(self, error: Exception) -> None:
+    def _log_failure(self, error: Exception) -> None:
         self._peer.send_failures += 1
         self._peer.owner.unreachable(self._peer.member)
         if not self._failing:
@@ -229,7 +229,7 @@ class StreamLane:
 
 
 class Posts:
-    """Sends messages by POST requests, one after the other."""
+    """Sends messages as sequential POST requests."""
 
     def __init__(self, peer: EtcdPeer) -> None:
         options = peer.owner.options
@@ -242,7 +242,7 @@ class Posts:
         self._pause_until = 0.0
 
     def hint(self) -> None:
-        """Retry now: the member has contacted this one."""
+        """Retry now: the peer has contacted us."""
         self._pause_until = 0.0
         self._backoff.reset()
 

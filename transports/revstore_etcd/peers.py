@@ -43,7 +43,7 @@ def client_session(context: FileContext | None, tls: PeerTls | None) -> ClientSe
 
 
 class EtcdPeer(KnownPeer):
-    """State of another member."""
+    """Per-peer state."""
 
     owner: MemberLinks
 
@@ -76,7 +76,7 @@ class MemberLinks(MemberPeers, EtcdPeers):
         self._prober = self.loop.create_task(self._probe())
 
     async def listen(self) -> None:
-        """Accept requests of other members. Raises: ConfigError."""
+        """Accept peer requests. Raises: ConfigError."""
         try:
             addresses = peer_addresses(self.options, parse_address)
             await self._listener.open(addresses, self.server.protocol, self._answering)
@@ -149,8 +149,7 @@ class MemberLinks(MemberPeers, EtcdPeers):
             except (OSError, ClientError, TimeoutError) as exc:
                 error = exc
                 if not isinstance(body, bytes):
-                    # A part of the body was already sent, so the request cannot be
-                    # repeated.
+                    # Part of the body has been sent, so the request cannot be retried.
                     break
         raise TransportError(f"member {member:x} cannot be reached: {error}") from error
 

@@ -33,21 +33,21 @@ if TYPE_CHECKING:
 _log = logs.get(__name__)
 
 REQUEST_BYTES_MAX = 64 * 1024
-"""Maximum length of requests that are not Raft's."""
+"""Maximum size of a non-Raft request."""
 CLOSE_S = 1.0
 
 STREAMS = {MessageStream.path: Lane.CONTROL, AppendStream.path: Lane.LOG}
 SENDER_UNKNOWN = "error sender not found"
 
 
-class _Refusal(Exception):  # noqa: N818 - it is a response
+class _Rejection(Exception):  # noqa: N818 - it is a response
     def __init__(self, status: int, text: str) -> None:
         super().__init__(text)
         self.status = status
 
 
 class PeerServer:
-    """Responds to the requests of other members."""
+    """Handles peer requests."""
 
     def __init__(self, owner: MemberLinks, handler: PeerHandler) -> None:
         self._owner = owner
@@ -56,7 +56,7 @@ class PeerServer:
         self.protocol = Server(
             self._respond, handler_cancellation=True, access_log=None
         )
-        """Creates the protocol object of each connection."""
+        """Protocol factory for new connections."""
 
     async def close(self) -> None:
         """End all requests."""
@@ -78,7 +78,7 @@ class PeerServer:
         }
         try:
             response = await self._route(request, headers)
-        except _Refusal as refusal:
+        except _Rejection as refusal:
             response = Response(status=refusal.status, text=f"{refusal}\n")
         if not response.prepared:
             response.headers.update(headers)
@@ -93,7 +93,7 @@ class PeerServer:
             return Response(text=json.dumps({"OK": True, "Now": now}))
         if not path.startswith("/raft"):
             self._check_certificate(request, 0)
-            return await self._answer(request)
+            return await self._call_handler(request)
         sender = self._sender(request)
         prefix, _, last = path.rpartition("/")
         lane = STREAMS.get(f"{prefix}/")
@@ -102,50 +102,50 @@ class PeerServer:
                 request, identity.read_id(last), lane, headers
             )
         if path == SNAPSHOT_PATH and request.method == "POST":
-            return await self._take_snapshot(request, sender)
+            return await self._receive_snapshot(request, sender)
         if path == "/raft" and request.method == "POST":
             body = await self._body(request, self._owner.options.message_bytes_max)
             self._owner.deliver(sender, Lane.CONTROL, body)
             return Response(status=204)
-        raise _Refusal(404, "404 page not found")
+        raise _Rejection(404, "404 page not found")
 
     # ----- identity of the sender
 
     def _sender(self, request: BaseRequest) -> int:
-        """Return the member that sends a Raft request. Raises: _Refusal."""
+        """Return the member that sends a Raft request. Raises: _Rejection."""
         owner = self._owner
         headers = request.headers
         sender = identity.read_id(headers.get(identity.SENDER, ""))
         if not identity.is_compatible(headers):
-            raise self._refusal(request, sender, 412, identity.INCOMPATIBLE)
+            raise self._rejection(request, sender, 412, identity.INCOMPATIBLE)
         cluster = identity.read_id(headers.get(identity.CLUSTER, ""))
-        own = owner.options.member_id
-        # Only requests for streams name their addressee.
-        to = identity.read_id(headers.get(identity.ADDRESSEE, f"{own:x}"))
+        local_id = owner.options.member_id
+        # Only stream requests specify a recipient.
+        to = identity.read_id(headers.get(identity.ADDRESSEE, f"{local_id:x}"))
         reason = owner.addressing_error(cluster, to, sender)
         if reason:
             wrong_cluster = cluster != owner.options.cluster_id
-            said = identity.OTHER_CLUSTER if wrong_cluster else reason
-            raise self._refusal(request, sender, 412, reason, said)
+            body = identity.OTHER_CLUSTER if wrong_cluster else reason
+            raise self._rejection(request, sender, 412, reason, body)
         self._check_certificate(request, sender)
         reason = owner.rejection_reason(sender)
         if reason:
             status = 410 if request.method == "GET" else 403
-            raise self._refusal(request, sender, status, reason)
+            raise self._rejection(request, sender, status, reason)
         urls = headers.get(identity.URLS, "")
         if urls and owner.peer(sender) is None:
             self._handler.on_introduced(sender, urls.split(","))
         owner.heard_of(sender)
         return sender
 
-    def _refusal(
+    def _rejection(
         self,
         request: BaseRequest,
         sender: int,
         status: int,
         reason: str,
-        said: str = "",
-    ) -> _Refusal:
+        body: str = "",
+    ) -> _Rejection:
         """Log why a member is rejected, and the response if that is different."""
         _log.warn(
             "rejected a member",
@@ -154,21 +154,21 @@ class PeerServer:
             path=request.path,
             reason=reason,
         )
-        return _Refusal(status, said or reason)
+        return _Rejection(status, body or reason)
 
     def _check_certificate(self, request: BaseRequest, sender: int) -> None:
-        """Raises: _Refusal."""
+        """Raises: _Rejection."""
         owner = self._owner
-        shown = request.get_extra_info("peercert")
+        certificate = request.get_extra_info("peercert")
         hosts = owner.hosts_of(sender) if sender else owner.known_hosts()
         if sender and not hosts:
             # The member is not known yet, so check its certificate against the URLs in
             # its request.
             urls = request.headers.get(identity.URLS, "").split(",")
             hosts = [urlsplit(url).hostname or "" for url in urls]
-        reason = misfit(owner.options.tls, shown, (*hosts, request.remote or ""))
+        reason = misfit(owner.options.tls, certificate, (*hosts, request.remote or ""))
         if reason:
-            raise self._refusal(request, sender, 403, reason)
+            raise self._rejection(request, sender, 403, reason)
 
     # ----- requests
 
@@ -177,15 +177,17 @@ class PeerServer:
     ) -> StreamResponse:
         peer = self._owner.peer(sender)
         if peer is None:
-            raise self._refusal(request, sender, 404, SENDER_UNKNOWN)
+            raise self._rejection(request, sender, 404, SENDER_UNKNOWN)
         response = StreamResponse(headers=headers)
         await response.prepare(request)
-        found = peer.lanes[lane]
-        assert isinstance(found, StreamLane)
-        await found.write_to(response)
+        target = peer.lanes[lane]
+        assert isinstance(target, StreamLane)
+        await target.write_to(response)
         return response
 
-    async def _take_snapshot(self, request: BaseRequest, sender: int) -> StreamResponse:
+    async def _receive_snapshot(
+        self, request: BaseRequest, sender: int
+    ) -> StreamResponse:
         owner = self._owner
         download = SnapshotDownload(owner.loop, sender, request.content)
         self._downloads.add(download)
@@ -194,18 +196,18 @@ class PeerServer:
             owner.opened(download)
             refusal = await asyncio.shield(download.refusal)
         except TransportError as exc:
-            raise _Refusal(400, f"{exc}") from exc
+            raise _Rejection(400, f"{exc}") from exc
         finally:
             self._downloads.discard(download)
             download.refuse(GONE)
         if refusal:
-            raise _Refusal(500, refusal)
+            raise _Rejection(500, refusal)
         return Response(status=204)
 
-    async def _answer(self, request: BaseRequest) -> StreamResponse:
-        """Let the handler respond to a request that is not Raft's."""
+    async def _call_handler(self, request: BaseRequest) -> StreamResponse:
+        """Pass a non-Raft request to the handler."""
         if self._handler.http is None:
-            raise _Refusal(404, "404 page not found")
+            raise _Rejection(404, "404 page not found")
         body = await self._body(request, REQUEST_BYTES_MAX)
         answered: asyncio.Future[Response] = self._owner.loop.create_future()
 
@@ -221,7 +223,7 @@ class PeerServer:
         return await answered
 
     async def _body(self, request: BaseRequest, bytes_max: int) -> bytes:
-        """Read the complete body. Raises: _Refusal."""
+        """Read the complete body. Raises: _Rejection."""
         parts: list[bytes] = []
         size = 0
         try:
@@ -229,7 +231,7 @@ class PeerServer:
                 parts.append(part)
                 size += len(part)
                 if size > bytes_max:
-                    raise _Refusal(413, "request body too large")
+                    raise _Rejection(413, "request body too large")
         except (OSError, ClientError) as exc:
-            raise _Refusal(400, "error reading body") from exc
+            raise _Rejection(400, "error reading body") from exc
         return b"".join(parts)

@@ -89,7 +89,7 @@ class SnapshotDownload(IncomingStream):
         self._read = False
         self._meta = b""
         self.refusal: asyncio.Future[str] = loop.create_future()
-        """Why the reader refuses the stream; empty if it accepts it."""
+        """The reader's rejection reason, or empty if it accepted the stream."""
 
     async def read_meta(self, bytes_max: int) -> None:
         """Read the message before the database. Raises: TransportError."""
@@ -99,7 +99,7 @@ class SnapshotDownload(IncomingStream):
                 raise TransportError(f"a message of {size} bytes is over the limit")
             self._meta = await self._content.readexactly(size)
         except asyncio.IncompleteReadError as exc:
-            raise TransportError("the request ends within its message") from exc
+            raise TransportError("the request's message is truncated") from exc
 
     @property
     def sender(self) -> int:
@@ -121,9 +121,7 @@ class SnapshotDownload(IncomingStream):
 
     def accept(self, answer: bytes = b"") -> None:
         if not self._read and not self.refusal.done():
-            raise UsageError(
-                "a stream is accepted after its chunks were read to the end"
-            )
+            raise UsageError("a stream must be read to the end before it is accepted")
         self._end("")
 
     def refuse(self, reason: str) -> None:

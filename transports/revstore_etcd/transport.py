@@ -1,4 +1,4 @@
-"""The transport "etcd"; it connects members, but does not serve clients."""
+"""The "etcd" transport; it connects members, but does not serve clients."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class EtcdTransport(PeerTransport):
     async def ask(
         self, url: str, question: bytes, tls: PeerTls | None, timeout_s: float
     ) -> bytes:
-        """Return the members, whatever the request is (E-04)."""
+        """Return the member list, regardless of the request (E-04)."""
         address = parse_address(url)
         async with asking(address, question, tls, timeout_s) as used:
             context = None if used is None else peer_contexts(used)[1]
@@ -70,10 +70,10 @@ def _member_list(body: bytes, cluster: str) -> bytes:
     answer = rpc_pb2.MemberListResponse()
     answer.header.cluster_id = identity.read_id(cluster)
     try:
-        found = msgspec.json.decode(body, type=list[_Member])
+        listed = msgspec.json.decode(body, type=list[_Member])
     except msgspec.MsgspecError as exc:
-        raise TransportError(f"the response is no list of members: {exc}") from exc
-    for member in found:
+        raise TransportError(f"the response is not a member list: {exc}") from exc
+    for member in listed:
         answer.members.add(
             ID=member.id,
             name=member.name,

@@ -1,1 +1,1 @@
-"""The transport "grpc": gRPC on asyncio, based on revstore_http2."""
+"""The "grpc" transport: gRPC on asyncio, based on revstore_http2."""

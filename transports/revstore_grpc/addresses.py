@@ -1,4 +1,4 @@
-"""The URLs of this transport."""
+"""URL parsing for this transport."""
 
 from __future__ import annotations
 

@@ -1,15 +1,15 @@
 """The call objects that services use.
 
-Rules of this file:
+Invariants:
 
 1. Everything runs on the connection's event loop (T-06), so there are no locks.
-2. A unary call that is answered immediately has no table entry and no timer.
+2. A unary call that completes immediately has no table entry and no timer.
 3. The HTTP/2 connection queues a stream's output, and holds its input while the output
    exceeds its limit. So a client that sends requests without reading the responses
-   cannot use up the memory.
+   cannot exhaust memory.
 4. The output of all streams of a server together is limited, too. Above that limit,
    only streams with little queued output may queue more. So many streams that are not
-   read neither fill the memory nor block the others.
+   read neither exhaust memory nor block the others.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ _NOBODY = StreamHandler()
 
 
 class UnaryCall(Call):
-    """A unary call; ``over`` is set when it was answered or cancelled."""
+    """A unary call; ``over`` is set once it completes or is cancelled."""
 
     __slots__ = ("_cancelled", "_head", "expires", "id", "link", "over", "size")
 
@@ -55,11 +55,9 @@ class UnaryCall(Call):
         self.id = stream_id
         self.over = False
         self.size = 0
-        """Length of the request, if it is counted."""
+        """Request size, if it counts toward the memory limit."""
         self.expires = inf
-        """When the server ends the call, in the time of the event loop. Only set if the
-        call is not answered immediately.
-        """
+        """Event loop time at which the call expires; unset if it completes at once."""
 
     def metadata(self) -> Mapping[str, str]:
         link = self.link
@@ -215,7 +213,7 @@ class GrpcStream(Stream):
             self.link.connection.hold(self.id)
 
     def room(self) -> None:
-        """Called when little output is queued again."""
+        """Called when the output queue has drained."""
         if self.over:
             return
         self._queued = self.link.connection.waiting(self.id)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 LINE_BYTES_MAX = 4096
-"""Maximum length of a line with a chunk size, and of the trailers."""
+"""Maximum length of a chunk-size line or of the trailers."""
 
 _SIZE = re.compile(rb"([0-9A-Fa-f]{1,8})[ \t]*(?:;.*)?")
 
@@ -42,10 +42,10 @@ class ChunkedBody:
         buffer += data
         position = 0
         while (end := buffer.find(b"\r\n", position, position + LINE_BYTES_MAX)) >= 0:
-            found = _SIZE.fullmatch(buffer[position:end])
-            if found is None:
+            match = _SIZE.fullmatch(buffer[position:end])
+            if match is None:
                 raise ChunkError
-            size = int(found[1], 16)
+            size = int(match[1], 16)
             if not size:
                 # Ignore the trailers, which end with an empty line.
                 close = buffer.find(b"\r\n\r\n", end, end + LINE_BYTES_MAX)

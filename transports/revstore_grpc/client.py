@@ -1,11 +1,11 @@
-"""Client of the transport "grpc": requests and responses as bytes, errors as ApiError.
+"""The "grpc" client: requests and responses as bytes, errors as ApiError.
 
-Rules of this file:
+Invariants:
 
 1. At most one connection of a channel accepts new calls. It is opened when a call needs
    it, and replaced by the first call after it broke or the server asked to leave. A
    call is never sent twice.
-2. A call that the server has certainly not processed (after its GOAWAY, or a refused
+2. A call that the server definitely did not process (after its GOAWAY, or a refused
    stream) fails as not sent. All other calls on a broken connection may or may not have
    been executed.
 3. The connection is always read. If the messages of a stream are not taken, only that
@@ -72,7 +72,7 @@ class ClientCall(Protocol):
     """A streaming call, as its connection sees it."""
 
     def head(self, pairs: Pairs) -> None:
-        """Handle the first headers, with the server's metadata."""
+        """Handle the initial headers, with the server's metadata."""
         ...
 
     def take(self, message: bytes) -> None:
@@ -117,7 +117,7 @@ class ClientLink(Link):
         return not self.closing and not self.leaving and not self.connection.over
 
     async def wait_for_room(self) -> None:
-        """Wait until another call can be made, or never again."""
+        """Wait until a call can be made or the connection becomes unusable."""
         while self.usable and not self.connection.can_call:
             if self._room is None or self._room.done():
                 self._room = self.loop.create_future()
@@ -172,7 +172,7 @@ class ClientLink(Link):
                 timer.cancel()
 
     def give_up(self, number: int) -> None:
-        """Cancel a call that its caller has given up."""
+        """Cancel an abandoned call."""
         self.connection.reset(number, ErrorCode.CANCEL)
         self.wake()
 
@@ -227,7 +227,7 @@ class ClientLink(Link):
                 self.leaving = True
                 self.reason = f"{self.url} goes away: {event.reason or event.code}"
                 self._make_room()
-                self._leave_if_idle()
+                self._close_if_idle()
             case ConnectionFailed():
                 self.reason = f"connection to {self.url} failed: {event.reason}"
                 self.note(event)
@@ -257,9 +257,9 @@ class ClientLink(Link):
             if stream is not None:
                 stream.end(error)
         if self.leaving:
-            self._leave_if_idle()
+            self._close_if_idle()
 
-    def _leave_if_idle(self) -> None:
+    def _close_if_idle(self) -> None:
         if not self.unary and not self.streams and not self.closing:
             self.connection.close()
             self.wake()
@@ -329,7 +329,7 @@ class GrpcClientStream(ChannelStream):
     # Called by the connection.
 
     def head(self, pairs: Pairs) -> None:
-        """Handle the first headers."""
+        """Handle the initial headers."""
 
     def take(self, message: bytes) -> None:
         """Handle a message."""
@@ -381,7 +381,7 @@ class GrpcChannel(LinkChannel[ClientLink]):
         await self._ready()
 
     async def close(self) -> None:
-        await self._connect_no_more()
+        await self._stop_connecting()
         links, self._links = self._links, set()
         for link in links:
             _end_calls(link)
@@ -502,6 +502,6 @@ def _end_calls(link: ClientLink) -> None:
 
 
 def wake(future: asyncio.Future[None] | None) -> None:
-    """Wake the task that waits for a future, if there is one."""
+    """Wake the task waiting on a future, if any."""
     if future is not None and not future.done():
         future.set_result(None)

@@ -1,6 +1,6 @@
 """HTTP/1.1 on a connection whose client uses it instead of HTTP/2.
 
-Rules of this file:
+Invariants:
 
 1. Requests are answered one at a time; pipelined ones are queued, within the limits.
 2. A request that cannot be parsed gets an error response, and the connection is closed.
@@ -20,7 +20,7 @@ from revstore_grpc.chunks import BodyTooLongError, ChunkedBody, ChunkError
 from revstore_grpc.limits import HTTP_BODY_BYTES_MAX, HTTP_HEAD_BYTES_MAX, HTTP_IDLE_S
 
 _HEAD_END = b"\r\n\r\n"
-_TOO_LONG = "the body of the request is too long\n"
+_TOO_LONG = "request body too large\n"
 
 _Request = tuple[str, str, dict[str, str], bytes]
 """Method, target, headers and body."""
@@ -32,7 +32,7 @@ def is_secure(transport: asyncio.BaseTransport | None) -> bool:
 
 
 class _RefusalError(Exception):
-    """The request gets an error response, and nothing more is read."""
+    """Causes an error response; no further input is read."""
 
     def __init__(self, status: int, text: str) -> None:
         super().__init__(text)
@@ -99,11 +99,11 @@ class Http1:
         return self._busy and not self._over
 
     def pause(self) -> None:
-        """Note that the socket is not writable."""
+        """Called when the socket is no longer writable."""
         self._paused = True
 
     def resume(self) -> None:
-        """Note that the socket is writable again."""
+        """Called when the socket is writable again."""
         self._paused = False
         self._pump()
 
@@ -121,7 +121,7 @@ class Http1:
     def _next(self) -> None:
         """Process the next request, if it is complete."""
         try:
-            request = self._take()
+            request = self._parse_request()
         except _RefusalError as refusal:
             self._last = True
             self._write(refusal.status, TEXT, refusal.text.encode())
@@ -136,15 +136,15 @@ class Http1:
         self._timer.cancel()
         method, target, headers, body = request
         self._give_up = self._handler.serve(
-            method, target, headers, body, self._answer, secure=self._secure
+            method, target, headers, body, self._respond, secure=self._secure
         )
 
-    def _take(self) -> _Request | None:
+    def _parse_request(self) -> _Request | None:
         if self._chunks is not None:
-            return self._take_chunks()
+            return self._parse_chunks()
         head, mark, rest = self._buffer.partition(_HEAD_END)
         if len(head) > HTTP_HEAD_BYTES_MAX:
-            raise _RefusalError(431, "the head of the request is too long\n")
+            raise _RefusalError(431, "request headers too large\n")
         if not mark:
             return None
         first, *lines = head.decode("latin-1").split("\r\n")
@@ -160,33 +160,33 @@ class Http1:
         self._chunked = words[2] != "HTTP/1.0"
         if "transfer-encoding" in headers:
             if headers["transfer-encoding"].lower() != "chunked" or not self._chunked:
-                raise _RefusalError(501, "the only transfer coding is chunked\n")
+                raise _RefusalError(501, "unsupported transfer-encoding\n")
             if "content-length" in headers:
-                raise _RefusalError(400, "a body in chunks has no length\n")
-            self._continues = not rest and _waits(headers)
+                raise _RefusalError(400, "chunked body with content-length\n")
+            self._continues = not rest and _expects_continue(headers)
             self._incoming = words[0], words[1], headers
             self._chunks, self._buffer = ChunkedBody(self._body_bytes_max), rest
-            return self._take_chunks()
+            return self._parse_chunks()
         length = headers.get("content-length", "0")
         if not (length.isascii() and length.isdigit()):
-            raise _RefusalError(400, "the length of the body is not a number\n")
+            raise _RefusalError(400, "invalid content-length\n")
         if len(length) > 10 or int(length) > self._body_bytes_max:
             raise _RefusalError(413, _TOO_LONG)
         if len(rest) < int(length):
             # Send "100 Continue" only once.
-            self._continues = not rest and _waits(headers)
+            self._continues = not rest and _expects_continue(headers)
             return None
         body, self._buffer = rest[: int(length)], rest[int(length) :]
         return words[0], words[1], headers, body
 
-    def _take_chunks(self) -> _Request | None:
+    def _parse_chunks(self) -> _Request | None:
         """Return the request with a chunked body, if it is complete."""
         assert self._chunks is not None
         data, self._buffer = self._buffer, b""
         try:
             rest = self._chunks.receive(data)
         except ChunkError:
-            raise _RefusalError(400, "the chunks of the body are malformed\n") from None
+            raise _RefusalError(400, "malformed chunked body\n") from None
         except BodyTooLongError:
             raise _RefusalError(413, _TOO_LONG) from None
         if rest is None:
@@ -194,14 +194,14 @@ class Http1:
         body, self._chunks, self._buffer = bytes(self._chunks.content), None, rest
         return *self._incoming, body
 
-    def _answer(
+    def _respond(
         self, status: int, headers: Mapping[str, str], body: bytes | HttpBody
     ) -> None:
         if isinstance(body, HttpBody):
             self._begin(status, headers, body)
         elif not self._over:
             self._write(status, headers, body)
-            self._answered()
+            self._finish_response()
 
     def _begin(self, status: int, headers: Mapping[str, str], body: HttpBody) -> None:
         """Send the headers of a response, then its body as it is generated."""
@@ -226,20 +226,20 @@ class Http1:
             self._body = None
             if self._chunked:
                 self._transport.write(b"0\r\n\r\n")
-            self._answered()
+            self._finish_response()
         elif piece:
             chunk = b"%x\r\n%b\r\n" % (len(piece), piece)
             self._transport.write(chunk if self._chunked else piece)
-            # Send one part per iteration of the loop, so that a long body does not
+            # Send one part per loop iteration, so that a long body does not
             # delay others.
             self._pumps_soon = True
-            self._loop.call_soon(self._pump_on)
+            self._loop.call_soon(self._resume_pump)
 
-    def _pump_on(self) -> None:
+    def _resume_pump(self) -> None:
         self._pumps_soon = False
         self._pump()
 
-    def _answered(self) -> None:
+    def _finish_response(self) -> None:
         """Continue with the next request, or close."""
         self._busy = False
         if self._last:
@@ -248,9 +248,9 @@ class Http1:
             self._timer.cancel()
             self._timer = self._loop.call_later(HTTP_IDLE_S, self._idle)
             # Continue in the next iteration, so that pipelined requests do not recurse.
-            self._loop.call_soon(self._go_on)
+            self._loop.call_soon(self._resume)
 
-    def _go_on(self) -> None:
+    def _resume(self) -> None:
         if not self._busy and not self._over:
             self._next()
 
@@ -275,21 +275,24 @@ class Http1:
             self._transport.close()
 
 
-def _waits(headers: Mapping[str, str]) -> bool:
+def _expects_continue(headers: Mapping[str, str]) -> bool:
     """Return True if the client waits for "100 Continue" before it sends the body."""
     return headers.get("expect", "").lower() == "100-continue"
 
 
 def _headers(lines: list[str]) -> dict[str, str]:
-    found: dict[str, str] = {}
+    headers: dict[str, str] = {}
     for line in lines:
         name, colon, value = line.partition(":")
         if not colon or not name or name != name.strip():
-            raise _RefusalError(400, "a header of the request is malformed\n")
+            raise _RefusalError(400, "malformed request header\n")
         name = name.lower()
-        if name == "content-length" and found.get(name, value.strip()) != value.strip():
-            raise _RefusalError(400, "the length of the body is given twice\n")
-        if name == "transfer-encoding" and name in found:
-            raise _RefusalError(400, "the transfer coding is given twice\n")
-        found.setdefault(name, value.strip())
-    return found
+        if (
+            name == "content-length"
+            and headers.get(name, value.strip()) != value.strip()
+        ):
+            raise _RefusalError(400, "duplicate content-length\n")
+        if name == "transfer-encoding" and name in headers:
+            raise _RefusalError(400, "duplicate transfer-encoding\n")
+        headers.setdefault(name, value.strip())
+    return headers

@@ -24,7 +24,7 @@ class Http2Answer:
         self._full = False
         """True if the client must read before more is sent."""
         self._pumps_soon = False
-        """True if the next part is sent in the next iteration of the loop."""
+        """True if the next part is sent in the next loop iteration."""
         self.give_up: GiveUp | None = None
         link.pages[stream_id] = self
 
@@ -76,12 +76,12 @@ class Http2Answer:
             self._full = waiting >= STREAM_QUEUE_BYTES_FLOOR
             if waiting < 0:
                 self.cancel()
-            # Send one part per iteration of the loop, so that a long body does not
+            # Send one part per loop iteration, so that a long body does not
             # delay others.
             self._pumps_soon = True
-            link.loop.call_soon(self._pump_on)
+            link.loop.call_soon(self._resume_pump)
         link.wake()
 
-    def _pump_on(self) -> None:
+    def _resume_pump(self) -> None:
         self._pumps_soon = False
         self._pump()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from revstore_net.backlog import STREAM_QUEUE_BYTES_FLOOR
 
 STREAM_QUEUE_BYTES_RESUME = STREAM_QUEUE_BYTES_FLOOR // 2
-"""A stream that was not writable is writable again below this."""
+"""Low-water mark at which a blocked stream becomes writable again."""
 
 UNFINISHED_BYTES_MAX = 16 * 1024 * 1024
 """Additional window for all large requests of a connection together. If it is used up,
@@ -13,10 +13,10 @@ further requests wait until another one is complete.
 """
 
 OUTPUT_BYTES_MAX = 4 * 1024 * 1024
-"""Maximum output queued for the socket before the client is not read any more."""
+"""Maximum output queued for a socket before reading is paused."""
 
 WRITE_HIGH_WATER = 256 * 1024
-"""Bytes in the socket's buffer above which no more output is written."""
+"""High-water mark for the socket's write buffer."""
 
 CLOSE_S = 1.0
 """Maximum time that closing waits for a connection to send its last bytes."""
@@ -25,7 +25,7 @@ DEADLINE_GRAIN_S = 0.01
 """Deadlines that are this close to each other are handled together."""
 
 PING_DELAY_S = 0.05
-"""Time after which pings are answered; see ``revstore_grpc.pings``."""
+"""Delay before pings are acknowledged; see ``revstore_grpc.pings``."""
 
 HTTP_HEAD_BYTES_MAX = 16 * 1024
 HTTP_BODY_BYTES_MAX = 1024 * 1024
@@ -45,7 +45,7 @@ INBOX_BYTES_MAX = 1024 * 1024
 """Maximum size of received messages in a client's stream before it is held."""
 
 MESSAGE_COST_BYTES = 256
-"""Size that each queued message counts in addition to its length."""
+"""Accounting overhead per queued message."""
 
 HEADER_BLOCK_BYTES_MAX = 2 * 1024 * 1024
 """Maximum length of a header block; a longer one closes the connection. Headers that

@@ -1,8 +1,8 @@
 """Drives an HTTP/2 connection on an asyncio transport, for clients and servers.
 
-Rules of this file:
+Invariants:
 
-1. All output of one iteration of the event loop is sent in one write.
+1. All output of one event loop iteration is sent in one write.
 2. Output is taken from the HTTP/2 connection only while the socket is writable. Data
    for a slow reader stays in the connection, within its limits.
 3. ``on_lost`` is called exactly once for each established connection.
@@ -27,15 +27,15 @@ _log = logs.get(__name__)
 
 
 class Link(asyncio.Protocol):
-    """Common part of client and server connections."""
+    """Base class for client and server connections."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, connection: Connection) -> None:
         self.loop = loop
         self.transport: asyncio.Transport | None = None
         self.awake = False
-        """True if ``flush`` is scheduled for this iteration of the loop."""
+        """True if ``flush`` is scheduled for this loop iteration."""
         self.closing = False
-        """True if nothing is read or written any more."""
+        """True once reading and writing have stopped."""
         self.is_behind = False
         """True if output was queued for the remote side at the last check."""
         self.closed: asyncio.Future[None] = loop.create_future()
@@ -94,7 +94,7 @@ class Link(asyncio.Protocol):
     # Output.
 
     def wake(self) -> None:
-        """Schedule ``flush`` for this iteration of the loop."""
+        """Schedule ``flush`` for this loop iteration."""
         if not self.awake:
             # Schedule first: a signal handler may raise between the statements.
             self.loop.call_soon(self.flush)
@@ -133,7 +133,7 @@ class Link(asyncio.Protocol):
         self.wake()
 
     def note(self, event: Event) -> None:
-        """Log errors of the remote side."""
+        """Log the remote side's errors."""
         if isinstance(event, ConnectionFailed):
             write = _log.warn if event.hostile else _log.debug
             write("connection ended", peer=self.peer_name, reason=event.reason)
@@ -146,8 +146,8 @@ class Link(asyncio.Protocol):
         if self.closing or transport is None:
             return
         self.closing = True
-        # Do not close twice: asyncio could then not abort a TLS connection any more. It
-        # also closes a connection itself if its acceptance was cancelled.
+        # Do not close twice, or asyncio can no longer abort a TLS connection. asyncio
+        # also closes the connection itself if the accept was cancelled.
         if transport.is_closing():
             transport.abort()
             return
@@ -157,13 +157,13 @@ class Link(asyncio.Protocol):
         transport.close()
 
     def abort(self) -> None:
-        """Close at once and drop the queued output."""
+        """Close immediately and drop the queued output."""
         self.closing = True
         if self.transport is not None:
             self.transport.abort()
 
     async def wait_closed(self) -> None:
-        """Wait until the connection is closed, by force after a timeout."""
+        """Wait for the connection to close; abort it after a timeout."""
         await asyncio.wait([self.closed], timeout=CLOSE_S)
         if not self.closed.done():
             self.abort()

@@ -1,8 +1,8 @@
 """Accepts calls from other members.
 
-Rules of this file:
+Invariants:
 
-1. Nothing is accepted before the caller was checked: cluster id, addressee, sender,
+1. Nothing is accepted before the caller was checked: cluster id, recipient, sender,
    certificate, and the handler's own rules (P-07, P-08).
 2. A new lane of a sender ends its old one and the streams that belong to it. The sender
    has given those up (P-10), and two lanes would mix the order of messages (P-01).
@@ -59,7 +59,7 @@ class Arrival(LaneArrival, StreamHandler):
     def _end_call(self, code: Code, reason: str) -> None:
         # A stream that was read completely may still have to send its response.
         self.wake()
-        _refuse(self._stream, code, reason)
+        _reject(self._stream, code, reason)
 
     # Called by the connection.
 
@@ -74,7 +74,7 @@ class Arrival(LaneArrival, StreamHandler):
 
     def on_half_close(self) -> None:
         """End the call: a member never half-closes it."""
-        self.end(Code.INVALID_ARGUMENT, "the caller says no more")
+        self.end(Code.INVALID_ARGUMENT, "the caller half-closed the call")
 
     def on_cancel(self) -> None:
         """Handle the end of the call."""
@@ -88,14 +88,14 @@ def peer_table(owner: GrpcPeers) -> ServiceTable:
         """Check a call; return None if it was rejected."""
         assert isinstance(stream, GrpcStream)
         link = stream.link
-        found = owner.let_in(
+        admission = owner.let_in(
             stream.metadata().items(),
             stream.peer(),
             lambda hosts: owner.misfit(link, hosts),
         )
-        if isinstance(found, Hello):
-            return Arrival(owner, stream, found)
-        _refuse(stream, *found)
+        if isinstance(admission, Hello):
+            return Arrival(owner, stream, admission)
+        _reject(stream, *admission)
         return None
 
     def welcome(arrival: Arrival, stream: Stream, content: Content) -> StreamHandler:
@@ -118,7 +118,7 @@ def peer_table(owner: GrpcPeers) -> ServiceTable:
             return StreamHandler()
         refusal = owner.admitted_stream(arrival)
         if refusal is not None:
-            _refuse(stream, *refusal)
+            _reject(stream, *refusal)
             return StreamHandler()
         return welcome(arrival, stream, StreamContent(owner, arrival))
 
@@ -139,5 +139,5 @@ def peer_table(owner: GrpcPeers) -> ServiceTable:
     return {method.path: method for method in methods}
 
 
-def _refuse(stream: Stream, code: Code, reason: str) -> None:
+def _reject(stream: Stream, code: Code, reason: str) -> None:
     stream.fail(ApiError(code, reason[:PEER_REASON_CHARS_MAX]))

@@ -1,6 +1,6 @@
 """A connection to another member: the call of its lane, and its streams.
 
-Rules of this file:
+Invariants:
 
 1. Messages that wait for the socket stay in the lane's own queue, which is limited.
    Frames are passed to the HTTP/2 connection only while it has room.
@@ -40,7 +40,7 @@ PEER_LIMITS = Limits(
     stream_low_bytes=128 * 1024,
     keepalive_interval_s=0.0,
 )
-"""Limits of a connection to another member; without keepalive: lanes have probes."""
+"""Peer connection limits. Keepalive is off because lanes send their own probes."""
 
 
 class PeerLink:
@@ -89,10 +89,10 @@ class PeerLink:
         """See ``LaneLink.open_stream``."""
         assert self.link is not None
         number = self.link.start(STREAM_PATH, None, self._hello)
-        found = PeerOutgoingStream(self, number, meta)
-        self.link.streams[number] = found
-        self._streams.add(found)
-        return found
+        stream = PeerOutgoingStream(self, number, meta)
+        self.link.streams[number] = stream
+        self._streams.add(stream)
+        return stream
 
     def give_up(self, reason: str) -> None:
         """See ``LaneLink.give_up``."""
@@ -128,7 +128,7 @@ class PeerLink:
     # Called by the connection, for the call of the lane.
 
     def head(self, pairs: Pairs) -> None:
-        """Handle the first headers: the member has accepted the call."""
+        """Handle the initial headers: the member has accepted the call."""
         try:
             self.lane.check(dict(pairs))
         except ProtocolError as error:
@@ -178,7 +178,7 @@ class PeerLink:
     def _end(self, error: TransportError) -> None:
         if not self._welcome.done():
             self._welcome.set_exception(error)
-            # Mark the exception as retrieved, in case nobody waits for it.
+            # Mark the exception as retrieved, in case it is never awaited.
             self._welcome.exception()
         if not self._over.done():
             self._over.set_result(error)
@@ -197,7 +197,7 @@ class PeerOutgoingStream(LaneOutgoingStream):
     # Called by the connection.
 
     def head(self, pairs: Pairs) -> None:
-        """Handle the first headers: the member has accepted the stream."""
+        """Handle the initial headers: the member has accepted the stream."""
         try:
             self._owner.lane.check(dict(pairs))
         except ProtocolError as error:
@@ -211,7 +211,7 @@ class PeerOutgoingStream(LaneOutgoingStream):
     def end(self, error: ApiError | None) -> None:
         """Handle the end of the call."""
         if error is None:
-            self.fail("its reader ended it without an answer")
+            self.fail("the reader ended it without a response")
         else:
             self.fail(f"connection lost: {error_of(error.code, error.message)}")
 

@@ -42,7 +42,7 @@ class GrpcPeers(LanePeers):
         )
 
     async def listen(self) -> None:
-        """Accept connections of other members.
+        """Accept peer connections.
 
         Raises:
             ConfigError: an address cannot be used.

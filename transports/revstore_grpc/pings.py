@@ -14,18 +14,18 @@ from revstore_grpc.link import Link
 
 
 class PingResponses:
-    """Answers the pings of all connections of a server, a few times per second."""
+    """Acknowledges pings on all of a server's connections in periodic batches."""
 
     def __init__(self) -> None:
         self._links: list[Link] = []
 
     def delay(self, link: Link) -> None:
-        """Answer the pings of a connection after ``PING_DELAY_S``, or earlier."""
+        """Acknowledge a connection's pings within ``PING_DELAY_S``."""
         if not self._links:
-            link.loop.call_later(PING_DELAY_S, self._answer)
+            link.loop.call_later(PING_DELAY_S, self._send_acks)
         self._links.append(link)
 
-    def _answer(self) -> None:
+    def _send_acks(self) -> None:
         links, self._links = self._links, []
         for link in links:
             link.answer_pings()

@@ -30,7 +30,7 @@ def revstore_register_transport(register: Callable[[TransportPlugin], None]) -> 
     register(
         TransportPlugin(
             name="grpc",
-            summary="gRPC on an HTTP/2 machine of our own: fast, without grpcio.",
+            summary="gRPC on the built-in HTTP/2 stack: fast, without grpcio.",
             capabilities=CAPABILITIES,
             factory=make,
         )

@@ -1,6 +1,6 @@
 """A client's connection to the server: passes calls to the service table.
 
-Rules of this file:
+Invariants:
 
 1. A call is a plain function call while received bytes are processed, without a task.
 2. Responses made while received bytes are processed are sent together afterwards.
@@ -107,11 +107,11 @@ class Serving:
 
     def route(self, path: str) -> Route:
         """Return the route for a path."""
-        found = self._routes.get(path)
-        if found is None:
+        route = self._routes.get(path)
+        if route is None:
             error = unimplemented(self._services, path)
-            found = Route(refusal=(error.code, error.message))
-        return found
+            route = Route(refusal=(error.code, error.message))
+        return route
 
 
 def limits_of(options: ServeOptions) -> Limits:
@@ -157,13 +157,13 @@ class ServerLink(Link):
         self.serving = serving
         self.traffic = serving.traffic
         self.calls: dict[int, UnaryCall] = {}
-        """Unary calls that were not answered yet."""
+        """Unary calls awaiting a response."""
         self.streams: dict[int, GrpcStream] = {}
         self.pages: dict[int, Http2Answer] = {}
         """Plain HTTP requests whose response is not complete."""
         self.drained: asyncio.Future[None] = loop.create_future()
         self._http1: Http1 | None = None
-        self._unheard = len(PREFACE)
+        self._preface_bytes_left = len(PREFACE)
         """Bytes still needed to detect the client's protocol. Nothing is sent before,
         because an HTTP/1.1 client could not read it.
         """
@@ -172,11 +172,9 @@ class ServerLink(Link):
         self._time: Callable[[], float] = loop.time
         self.requests = OpenRequests(serving.requests)
         self._choked = False
-        """True if the socket is not read because the client does not read its
-        responses.
-        """
+        """True if reading is paused because the client is not reading responses."""
         self._busy = False
-        """True if the socket is not read because too many requests are in progress."""
+        """True if reading is paused because too many requests are in progress."""
         self._reading = True
         self._is_unfinished = False
         """True if incomplete requests of this connection are counted."""
@@ -230,9 +228,9 @@ class ServerLink(Link):
                             self._set_deadline(expires)
             else:
                 self.on_event(event)
-        if self._unheard > 0:
-            self._unheard -= len(data)
-            if self._unheard > 0:
+        if self._preface_bytes_left > 0:
+            self._preface_bytes_left -= len(data)
+            if self._preface_bytes_left > 0:
                 self.awake = False
                 return
         self.flush()
@@ -286,7 +284,7 @@ class ServerLink(Link):
             self.drained.set_result(None)
 
     def close(self) -> None:
-        if self._unheard > 0:
+        if self._preface_bytes_left > 0:
             # This output is for HTTP/2 clients only.
             self.connection.output()
         super().close()
@@ -299,7 +297,7 @@ class ServerLink(Link):
         """
         if self._http1 is not None and self._http1.finish():
             return
-        if self._http1 is not None or self._unheard > 0 or self.closing:
+        if self._http1 is not None or self._preface_bytes_left > 0 or self.closing:
             # There is no call to wait for.
             if not self.drained.done():
                 self.drained.set_result(None)
@@ -313,14 +311,16 @@ class ServerLink(Link):
     def certificate(self) -> Mapping[str, Any] | None:
         """Return the client's certificate; None without TLS."""
         assert self.transport is not None
-        found: Mapping[str, Any] | None = self.transport.get_extra_info("peercert")
-        return found
+        certificate: Mapping[str, Any] | None = self.transport.get_extra_info(
+            "peercert"
+        )
+        return certificate
 
     def host(self) -> str:
         """Return the client's address; empty if it has none."""
         assert self.transport is not None
-        found = self.transport.get_extra_info("peername")
-        return str(found[0]).partition("%")[0] if isinstance(found, tuple) else ""
+        peername = self.transport.get_extra_info("peername")
+        return str(peername[0]).partition("%")[0] if isinstance(peername, tuple) else ""
 
     def metadata_of(self, head: RequestHead) -> Mapping[str, str]:
         """Return the metadata that a service sees."""
@@ -441,7 +441,7 @@ class ServerLink(Link):
         self._count_unfinished()
 
     def _count_unfinished(self) -> None:
-        """Count the incomplete requests, which the client must complete."""
+        """Account for the memory held by partially received requests."""
         kept = self.connection.kept_bytes if self._reading else 0
         self._is_unfinished = kept > SMALL_ANSWER_BYTES
         self.serving.unfinished.set(self, kept if self._is_unfinished else 0)

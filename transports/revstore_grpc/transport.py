@@ -1,4 +1,4 @@
-"""The transport "grpc": the service table on asyncio, with revstore_http2."""
+"""The "grpc" transport: the service table on asyncio, with revstore_http2."""
 
 from __future__ import annotations
 

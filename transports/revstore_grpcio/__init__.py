@@ -1,1 +1,1 @@
-"""The transport "grpcio": the etcd v3 API on grpcio."""
+"""The "grpcio" transport: the etcd v3 API on grpcio."""

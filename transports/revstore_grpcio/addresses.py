@@ -1,4 +1,4 @@
-"""The URLs of this transport, and their form for grpcio."""
+"""URL parsing and conversion to grpcio targets."""
 
 from __future__ import annotations
 

@@ -1,16 +1,16 @@
 """The call objects that services use, based on a grpc.aio context.
 
-Rules of this file:
+Invariants:
 
 1. Everything runs on the server's event loop (T-06), so there are no locks.
-2. A unary call that is answered immediately is never suspended: it has no future.
+2. A unary call that completes immediately is never suspended: it has no future.
 3. A stream has one writer, the coroutine started by grpcio, which sends the queued
    messages; ``send`` only appends to the queue. Input is not read while the queue
    exceeds its limit. So a client that sends requests without reading the responses
-   cannot use up the memory.
+   cannot exhaust memory.
 4. The output of all streams of a server together is limited, too. Above that limit,
    only streams with little queued output may queue more. So many streams that are not
-   read neither fill the memory nor block the others.
+   read neither exhaust memory nor block the others.
 """
 
 from __future__ import annotations
@@ -55,14 +55,14 @@ Clients cannot send it: HTTP/2 reserves names that start with a colon.
 
 def metadata_of(context: Context) -> dict[str, str]:
     """Return the text metadata of a call; the first value of a repeated name."""
-    found: dict[str, str] = {}
+    metadata: dict[str, str] = {}
     for key, value in context.invocation_metadata() or ():
         if isinstance(value, str):
-            found.setdefault(key, value)
+            metadata.setdefault(key, value)
     name = common_name(certificate_of_caller(context))
     if name:
-        found[CLIENT_NAME_KEY] = name
-    return found
+        metadata[CLIENT_NAME_KEY] = name
+    return metadata
 
 
 async def abort(context: Context, error: ApiError) -> None:
@@ -84,10 +84,10 @@ class UnaryCall(Call):
         self.outcome: bytes | ApiError | None = None
 
     def metadata(self) -> Mapping[str, str]:
-        found = self._metadata
-        if found is None:
-            found = self._metadata = metadata_of(self._context)
-        return found
+        metadata = self._metadata
+        if metadata is None:
+            metadata = self._metadata = metadata_of(self._context)
+        return metadata
 
     def peer(self) -> str:
         return str(self._context.peer())
@@ -159,10 +159,10 @@ class GrpcStream(Stream):
         self.handler = StreamHandler()
 
     def metadata(self) -> Mapping[str, str]:
-        found = self._metadata
-        if found is None:
-            found = self._metadata = metadata_of(self._context)
-        return found
+        metadata = self._metadata
+        if metadata is None:
+            metadata = self._metadata = metadata_of(self._context)
+        return metadata
 
     def peer(self) -> str:
         return str(self._context.peer())

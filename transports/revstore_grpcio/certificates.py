@@ -18,8 +18,8 @@ _CERTIFICATES_MAX = 1_000
 
 def certificate_of_caller(context: Any) -> Certificate | None:
     """Return the verified certificate of a call; None if there is none."""
-    found = context.auth_context().get("x509_pem_cert")
-    return read_certificate(found[0]) if found else None
+    pems = context.auth_context().get("x509_pem_cert")
+    return read_certificate(pems[0]) if pems else None
 
 
 @lru_cache(_CERTIFICATES_MAX)
@@ -27,18 +27,18 @@ def read_certificate(pem: bytes) -> Certificate:
     """Parse a certificate; the result is empty if it is malformed."""
     x509: Any = x509_package("a certificate")
     try:
-        found = x509.load_pem_x509_certificate(pem)
-        common = found.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
+        certificate = x509.load_pem_x509_certificate(pem)
+        common = certificate.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
         names: Any = ()
-        for extension in found.extensions:
+        for extension in certificate.extensions:
             if isinstance(extension.value, x509.SubjectAlternativeName):
                 names = extension.value
     except ValueError:
         return {}
     kinds = {x509.DNSName: "DNS", x509.IPAddress: "IP Address"}
     return {
-        "serialNumber": f"{found.serial_number:X}",
-        "subject": [[("commonName", str(each.value))] for each in common],
+        "serialNumber": f"{certificate.serial_number:X}",
+        "subject": [[("commonName", str(cn.value))] for cn in common],
         "subjectAltName": [
             (kinds.get(type(name), "other"), str(name.value)) for name in names
         ],

@@ -233,7 +233,7 @@ def _credentials(tls: ChannelTls) -> grpc.ChannelCredentials:
             "signed it instead of skipping the verification"
         )
     if bool(tls.cert_file) != bool(tls.key_file):
-        raise ConfigError("a client certificate needs its key, and a key its file")
+        raise ConfigError("a client certificate and its key must be set together")
     return grpc.ssl_channel_credentials(
         root_certificates=_read("trusted CA file", tls.trusted_ca_file),
         private_key=_read("key file", tls.key_file),

@@ -5,10 +5,10 @@ from __future__ import annotations
 from revstore_net.backlog import STREAM_QUEUE_BYTES_MAX
 
 STREAM_QUEUE_BYTES_RESUME = STREAM_QUEUE_BYTES_MAX // 2
-"""A stream that was not writable is writable again below this."""
+"""Low-water mark at which a blocked stream becomes writable again."""
 
 STREAM_MESSAGE_COST_BYTES = 256
-"""Size that each queued message counts in addition to its length."""
+"""Accounting overhead per queued message."""
 
 LIBRARY_RECEIVE_FACTOR = 4
 """grpcio rejects messages larger than the actual limit by this factor.

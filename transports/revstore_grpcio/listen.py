@@ -21,7 +21,9 @@ def bind(
     """
     # grpcio would replace the socket of a running server.
     if address.path and unix_socket_in_use(address.path):
-        raise ConfigError(f"cannot listen on {address.url!r}: another server answers")
+        raise ConfigError(
+            f"cannot listen on {address.url!r}: another server is using it"
+        )
     target = bind_target_of(address)
     try:
         if address.tls:

@@ -54,7 +54,7 @@ def check_limits(limits: TlsLimits) -> None:
         or limits.cipher_suites
     ):
         raise ConfigError(
-            "grpcio cannot be told TLS versions and cipher suites; leave out "
+            "grpcio cannot restrict TLS versions and cipher suites; leave out "
             "tls-min-version, tls-max-version and cipher-suites, or use another "
             "transport"
         )

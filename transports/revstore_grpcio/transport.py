@@ -1,4 +1,4 @@
-"""The transport "grpcio": the service table on grpc.aio, with messages as bytes.
+"""The "grpcio" transport: the service table on grpc.aio, with messages as bytes.
 
 This is the reference implementation, written for clarity instead of speed.
 """
@@ -78,44 +78,46 @@ class TableHandler(grpc.GenericRpcHandler):
     def service(self, handler_call_details: Any) -> Any:
         """Return the handler of a call; unknown paths get one that returns an error."""
         path = handler_call_details.method
-        found = self._handlers.get(path)
-        return found if found is not None else self._refuse(path)
+        handler = self._handlers.get(path)
+        return handler if handler is not None else self._reject(path)
 
     def _handler(self, method: Method) -> Any:
         if method.kind is MethodKind.UNARY:
             assert method.unary is not None
             return grpc.unary_unary_rpc_method_handler(
-                self._served(method, self._unary(method.path, method.unary))
+                self._with_metrics(method, self._unary(method.path, method.unary))
             )
         assert method.stream is not None
         if method.kind is MethodKind.SERVER_STREAM:
             return grpc.unary_stream_rpc_method_handler(
-                self._served(method, self._server_stream(method.path, method.stream))
+                self._with_metrics(
+                    method, self._server_stream(method.path, method.stream)
+                )
             )
         return grpc.stream_stream_rpc_method_handler(
-            self._served(method, self._bidi_stream(method.path, method.stream))
+            self._with_metrics(method, self._bidi_stream(method.path, method.stream))
         )
 
-    def _served(self, method: Method, handle: Handler) -> Handler:
+    def _with_metrics(self, method: Method, handle: Handler) -> Handler:
         """Wrap a handler to count its calls."""
-        counts, judged = method.counts, self._judged(handle)
+        counts, checked = method.counts, self._with_certificate_check(handle)
 
         async def counted(request: Any, context: Context) -> Any:
             counts.started += 1
             try:
-                answer = await judged(request, context)
+                response = await checked(request, context)
             except BaseException:
-                counts.fail(_code_of(context))
+                counts.fail(_status_code(context))
                 raise
             if context.cancelled():
                 counts.fail(Code.CANCELLED)
             else:
                 counts.succeeded += 1
-            return answer
+            return response
 
         return counted
 
-    def _judged(self, handle: Handler) -> Handler:
+    def _with_certificate_check(self, handle: Handler) -> Handler:
         """Wrap a handler to check the client's certificate.
 
         grpcio cannot reject a certificate that it has verified, so this happens per
@@ -141,7 +143,7 @@ class TableHandler(grpc.GenericRpcHandler):
             if len(request) > size_max:
                 await abort(context, message_too_large(len(request), size_max))
             if context.time_remaining() == 0:
-                # Some clients repeat a call after its deadline. Do not start it.
+                # Some clients retry a call after its deadline. Do not start it.
                 await abort(context, deadlines.PASSED)
             call = UnaryCall(context)
             try:
@@ -214,7 +216,7 @@ class TableHandler(grpc.GenericRpcHandler):
             stream.fail(INTERNAL_ERROR)
         return stream
 
-    def _refuse(self, path: str) -> Any:
+    def _reject(self, path: str) -> Any:
         error = unimplemented(self._services, path)
 
         async def handle(_requests: Any, context: Context) -> None:
@@ -274,7 +276,7 @@ class GrpcioTransport(Transport):
         return open_channel(url, options)
 
 
-def _code_of(context: Context) -> int:
+def _status_code(context: Context) -> int:
     """Return the status of a finished call; CANCELLED if the client ended it."""
     code = context.code()
     return int(code.value[0]) if isinstance(code, grpc.StatusCode) else Code.CANCELLED
@@ -282,7 +284,7 @@ def _code_of(context: Context) -> int:
 
 def _channel_options(options: ServeOptions) -> list[tuple[str, int]]:
     receive_max = options.request_bytes_max * LIBRARY_RECEIVE_FACTOR
-    found = [
+    arguments = [
         ("grpc.max_receive_message_length", receive_max),
         ("grpc.max_send_message_length", -1),
         ("grpc.max_allowed_incoming_connections", descriptors.available()),
@@ -296,5 +298,7 @@ def _channel_options(options: ServeOptions) -> list[tuple[str, int]]:
         ),
     ]
     if options.concurrent_streams_max:
-        found.append(("grpc.max_concurrent_streams", options.concurrent_streams_max))
-    return found
+        arguments.append(
+            ("grpc.max_concurrent_streams", options.concurrent_streams_max)
+        )
+    return arguments

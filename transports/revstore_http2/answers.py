@@ -1,9 +1,9 @@
 """The responses of a server: headers, messages and trailers.
 
-Rules of this file:
+Invariants:
 
 1. Fast path: ``reply`` writes the complete response to a call that arrived complete,
-   from constant parts. All other responses take the general path, which writes the same
+   from constant parts. All other responses take the slow path, which writes the same
    bytes.
 2. If a response ends before the request, RST_STREAM with NO_ERROR follows, so that the
    client stops sending (RFC 9113, section 8.1).
@@ -44,7 +44,7 @@ class Trailers(msgspec.Struct, frozen=True):
 
 _OK = Trailers(0)
 _END_OF_BODY = object()
-"""Marks the end of a response other than gRPC."""
+"""Marks the end of a non-gRPC response."""
 
 
 class Answers:

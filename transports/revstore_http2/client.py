@@ -1,13 +1,13 @@
 """The client side of a connection.
 
-Rules of this file:
+Invariants:
 
 1. The header block of a call, except for its deadline, is the same each time, so it is
    encoded once and cached. Blocks do not use the dynamic table, so they can be sent in
    any order.
 2. Each call ends with one status: the gRPC status or, without one, the status that the
    gRPC specification assigns to the HTTP status or reset code.
-3. ``CallEnded.unprocessed`` is set if the server has certainly not processed the call.
+3. ``CallEnded.unprocessed`` is set if the server definitely did not process the call.
 """
 
 from __future__ import annotations
@@ -78,8 +78,8 @@ _STATUS_OF_RESET: dict[int, Status] = {
 }
 
 
-class _Answer(msgspec.Struct, frozen=True, eq=False):
-    """Meaning of a response's header block."""
+class _ResponseHead(msgspec.Struct, frozen=True, eq=False):
+    """A parsed response header block."""
 
     http_status: int
     """0 in trailers."""
@@ -166,7 +166,7 @@ class ClientConnection(Connection):
         key = (path, tuple(pairs))
         block = self._heads.get(key) or self._make_head(*key)
         if not self.can_call:
-            raise Unavailable("the server takes no more calls on this connection now")
+            raise Unavailable("the server is not accepting calls on this connection")
         if timeout_s is not None:
             known, field = self._timeout
             if timeout_s != known:
@@ -198,7 +198,7 @@ class ClientConnection(Connection):
         return stream_id
 
     def half_close(self, stream_id: int) -> None:
-        """End the messages of a call."""
+        """Signal that the call will send no more messages."""
         stream = self._streams.open.get(stream_id)
         if stream is not None and stream.ending is None:
             stream.ending = _HALF_CLOSE
@@ -274,7 +274,7 @@ class ClientConnection(Connection):
                 if (
                     kind == _DATA
                     and not flags
-                    and self._take_whole(stream, data, start, end)
+                    and self._take_single_message(stream, data, start, end)
                 ):
                     continue
             self._take_frame(kind, flags, stream_id & STREAM_ID_MAX, data[start:end])
@@ -282,7 +282,9 @@ class ClientConnection(Connection):
                 break
         return position
 
-    def _take_whole(self, stream: Stream, data: bytes, start: int, end: int) -> bool:
+    def _take_single_message(
+        self, stream: Stream, data: bytes, start: int, end: int
+    ) -> bool:
         """Handle a DATA frame with exactly one message; return False for any other."""
         size = end - start
         if (
@@ -314,35 +316,35 @@ class ClientConnection(Connection):
                 CallFault(Status.RESOURCE_EXHAUSTED, "the header list is too large"),
             )
             return
-        answer: _Answer = headers.memo or self._know(headers)
-        started: _Answer | None = stream.attached
-        if answer.fault or (started is not None) == bool(answer.http_status):
-            reason = answer.fault or "a head where trailers are due, or the reverse"
+        response: _ResponseHead = headers.memo or self._parse_head(headers)
+        started: _ResponseHead | None = stream.attached
+        if response.fault or (started is not None) == bool(response.http_status):
+            reason = response.fault or "headers and trailers are out of order"
             raise StreamFault(
                 stream_id,
                 ErrorCode.PROTOCOL_ERROR,
                 f"malformed response: {reason} (8.1.1)",
             )
-        if 100 <= answer.http_status < 200 and not end:
+        if 100 <= response.http_status < 200 and not end:
             return
         if end:
-            self._finish_call(stream, answer)
+            self._finish_call(stream, response)
         elif started is not None:
             reason = "trailers do not end the stream (8.1)"
             raise StreamFault(stream_id, ErrorCode.PROTOCOL_ERROR, reason)
-        elif answer.http_status != 200:
-            self._call_fault(stream, _fault_of_http(answer.http_status))
+        elif response.http_status != 200:
+            self._call_fault(stream, _http_status_fault(response.http_status))
         else:
-            stream.attached = answer
-            stream.compressed = answer.compressed
-            self.pending.append(ResponseStarted(stream_id, answer.pairs))
+            stream.attached = response
+            stream.compressed = response.compressed
+            self.pending.append(ResponseStarted(stream_id, response.pairs))
 
-    def _know(self, headers: Headers) -> _Answer:
-        answer = _read_answer(headers.fields)
-        headers.memo = answer
-        return answer
+    def _parse_head(self, headers: Headers) -> _ResponseHead:
+        response = _parse_response(headers.fields)
+        headers.memo = response
+        return response
 
-    def _finish_call(self, stream: Stream, answer: _Answer) -> None:
+    def _finish_call(self, stream: Stream, response: _ResponseHead) -> None:
         if stream.body:
             self._call_fault(stream, CallFault(Status.INTERNAL, "unexpected EOF"))
             return
@@ -351,15 +353,15 @@ class ClientConnection(Connection):
             self.pending.append(
                 MessageReceived(stream.stream_id, stream.held.popleft())
             )
-        if answer.code is not None:
-            code, text = answer.code, answer.text
-        elif answer.http_status not in (0, 200):
-            fault = _fault_of_http(answer.http_status)
+        if response.code is not None:
+            code, text = response.code, response.text
+        elif response.http_status not in (0, 200):
+            fault = _http_status_fault(response.http_status)
             code, text = fault.code, fault.text
         else:
             code, text = Status.UNKNOWN, "the server sent no grpc-status"
         self.pending.append(
-            CallEnded(stream.stream_id, code, text, answer.details, answer.pairs)
+            CallEnded(stream.stream_id, code, text, response.details, response.pairs)
         )
         if not stream.ended_here:
             self._streams.write_reset(stream.stream_id, ErrorCode.CANCEL)
@@ -377,10 +379,10 @@ class ClientConnection(Connection):
 
     def _call_fault(self, stream: Stream, fault: CallFault) -> None:
         self._streams.write_reset(stream.stream_id, ErrorCode.CANCEL)
-        self._say_end(stream.stream_id, fault.code, fault.text)
+        self._emit_end(stream.stream_id, fault.code, fault.text)
         self._streams.forget(stream.stream_id)
 
-    def _say_end(
+    def _emit_end(
         self, stream_id: int, code: int, text: str, unprocessed: bool = False
     ) -> None:
         self.pending.append(
@@ -389,8 +391,8 @@ class ClientConnection(Connection):
 
     # End of streams.
 
-    def _reset_there(self, stream: Stream | None, stream_id: int, code: int) -> None:
-        self._say_end(
+    def _reset_by_peer(self, stream: Stream | None, stream_id: int, code: int) -> None:
+        self._emit_end(
             stream_id,
             _STATUS_OF_RESET.get(code, Status.INTERNAL),
             f"the server has reset the call ({name_of(code)})",
@@ -398,10 +400,10 @@ class ClientConnection(Connection):
         )
 
     def _stream_faulted(self, stream: Stream | None, fault: StreamFault) -> None:
-        self._say_end(fault.stream_id, Status.INTERNAL, fault.reason)
+        self._emit_end(fault.stream_id, Status.INTERNAL, fault.reason)
 
     def _stream_lost(self, stream: Stream | None, stream_id: int, reason: str) -> None:
-        self._say_end(stream_id, Status.UNAVAILABLE, reason)
+        self._emit_end(stream_id, Status.UNAVAILABLE, reason)
 
     def going_away(self, last_stream_id: int, code: int, reason: str) -> None:
         """End the calls that the server will not process (6.8)."""
@@ -409,7 +411,7 @@ class ClientConnection(Connection):
         late = [number for number in self._streams.open if number > last_stream_id]
         text = f"the server is going away ({name_of(code)}) {reason}".rstrip()
         for stream_id in late:
-            self._say_end(stream_id, Status.UNAVAILABLE, text, unprocessed=True)
+            self._emit_end(stream_id, Status.UNAVAILABLE, text, unprocessed=True)
             self._streams.forget(stream_id)
         self._stream_closed()
 
@@ -439,44 +441,44 @@ class ClientConnection(Connection):
             self._prefix = b"\x20"
 
 
-def _fault_of_http(status: int) -> CallFault:
+def _http_status_fault(status: int) -> CallFault:
     code = _STATUS_OF_HTTP.get(status, Status.UNKNOWN)
     return CallFault(
         code, f"unexpected HTTP status code received from server: {status}"
     )
 
 
-def _read_answer(fields: tuple[Field, ...]) -> _Answer:
+def _parse_response(fields: tuple[Field, ...]) -> _ResponseHead:
     """Interpret the fields of a response or of its trailers."""
-    found: dict[bytes, bytes] = {}
+    values: dict[bytes, bytes] = {}
     fault = ""
     for field in fields:
         name, value = field.name, field.value
-        if name[:1] == b":" and (name != b":status" or found):
-            fault = f"the pseudo-header {name!r} where it has no place"
-        found.setdefault(name, value)
-    status = found.get(b":status", b"0")
+        if name[:1] == b":" and (name != b":status" or values):
+            fault = f"the pseudo-header {name!r} is not allowed here"
+        values.setdefault(name, value)
+    status = values.get(b":status", b"0")
     if not (status.isdigit() and len(status) <= 3):
-        fault, status = "the status is no number", b"0"
-    code = found.get(b"grpc-status")
+        fault, status = ":status is not a number", b"0"
+    code = values.get(b"grpc-status")
     pairs: Pairs = ()
     details = b""
     try:
-        details = decode_binary(found.get(b"grpc-status-details-bin", b""))
+        details = decode_binary(values.get(b"grpc-status-details-bin", b""))
         pairs = decode_pairs((field.name, field.value) for field in fields)
     except ValueError as error:
         fault = fault or str(error)
-    encoding = found.get(b"grpc-encoding", b"identity")
+    encoding = values.get(b"grpc-encoding", b"identity")
     if encoding not in (b"identity", b"gzip"):
         fault = f"messages are compressed by {encoding!r}"
     number = None
     if code is not None:
         # An invalid status counts as UNKNOWN.
         number = int(code) if code.isdigit() and len(code) < 10 else Status.UNKNOWN
-    return _Answer(
+    return _ResponseHead(
         http_status=int(status),
         code=number,
-        text=percent_decode(found.get(b"grpc-message", b"")),
+        text=percent_decode(values.get(b"grpc-message", b"")),
         details=details,
         pairs=pairs,
         compressed=encoding == b"gzip",

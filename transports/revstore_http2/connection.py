@@ -21,7 +21,7 @@ Use in a shell::
 
 The shell calls ``tick`` at the time ``next_tick()``, and handles its events likewise.
 
-Rules of this file:
+Invariants:
 
 1. ``receive`` and ``tick`` never raise because of invalid input. A stream error resets
    the stream. A connection error queues GOAWAY and returns ``ConnectionFailed``;
@@ -154,10 +154,10 @@ class Connection(Role, ABC):
         return self.take_pending()
 
     def take_pending(self) -> list[Event]:
-        """Return events caused by commands, once."""
-        found = self.pending.copy()
+        """Return and clear the events caused by commands."""
+        events = self.pending.copy()
         self.pending.clear()
-        return found
+        return events
 
     # Output.
 
@@ -169,22 +169,22 @@ class Connection(Role, ABC):
         return self._sender.take()
 
     def pause(self) -> None:
-        """Note that the socket is not writable."""
+        """Called when the socket is no longer writable."""
         self._sender.pause()
 
     def resume(self) -> list[Event]:
-        """Note that the socket is writable again; then check ``output``."""
+        """Called when the socket is writable again; then check ``output``."""
         self._sender.resume()
         return self.take_pending()
 
     @property
     def queued_bytes(self) -> int:
-        """Bytes that wait in all streams for flow control or the socket."""
+        """Total bytes queued in streams, blocked on flow control or the socket."""
         return self._sender.queued_bytes
 
     @property
     def kept_bytes(self) -> int:
-        """Received bytes of messages that were not passed to the shell yet."""
+        """Message bytes received but not yet delivered to the shell."""
         return self._receiver.kept_bytes
 
     # Streams.
@@ -206,7 +206,7 @@ class Connection(Role, ABC):
         return stream.queued
 
     def waiting(self, stream_id: int) -> int:
-        """Return the number of bytes that wait in a stream."""
+        """Return the number of bytes queued in a stream."""
         stream = self._streams.open.get(stream_id)
         return 0 if stream is None else stream.queued
 
@@ -244,7 +244,7 @@ class Connection(Role, ABC):
             UsageError: the payload is not 8 bytes long, or is reserved.
         """
         if len(payload) != 8 or payload in (KEEPALIVE_PING, DRAIN_PING):
-            raise UsageError("the payload of a ping is 8 bytes, not beginning with 0")
+            raise UsageError("a ping payload must be 8 bytes and not start with 0")
         if not self.over:
             self._sender.out.append(frames.ping(payload, ack=False))
 
@@ -274,9 +274,9 @@ class Connection(Role, ABC):
             return inf
         return min(*self._timeouts.deadlines(), self._own_deadline())
 
-    # End of streams, as in a server; a client overrides these.
+    # Stream termination: server behavior, which the client overrides.
 
-    def _reset_there(self, stream: Stream | None, stream_id: int, code: int) -> None:
+    def _reset_by_peer(self, stream: Stream | None, stream_id: int, code: int) -> None:
         """Handle a reset by the remote side; the stream is removed afterwards."""
         if stream is None or stream.given:
             reason = "the client has reset the stream"
@@ -343,9 +343,7 @@ class Connection(Role, ABC):
                 )
             payload = payload[5:]
         if not stream_id:
-            raise ConnectionFault(
-                ErrorCode.PROTOCOL_ERROR, "HEADERS on no stream (6.2)"
-            )
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "HEADERS on stream 0 (6.2)")
         if flags & Flag.END_HEADERS:
             self._whole_block(stream_id, flags, payload)
         else:
@@ -371,7 +369,7 @@ class Connection(Role, ABC):
             raise StreamFault(
                 stream_id,
                 ErrorCode.FLOW_CONTROL_ERROR,
-                "more DATA than the stream had credit for (6.9.1)",
+                "DATA exceeds the stream window (6.9.1)",
             )
         stream.credit -= size
         self._take_data(stream, payload, end)
@@ -418,7 +416,7 @@ class Connection(Role, ABC):
         streams = self._streams.open
         if stream_id in streams:
             code = int.from_bytes(payload, "big")
-            self._reset_there(streams[stream_id], stream_id, code)
+            self._reset_by_peer(streams[stream_id], stream_id, code)
             self._streams.forget(stream_id)
 
     def _on_window_update(self, flags: int, stream_id: int, payload: bytes) -> None:
@@ -438,7 +436,9 @@ class Connection(Role, ABC):
             return
         if not count:
             raise StreamFault(
-                stream_id, ErrorCode.PROTOCOL_ERROR, "WINDOW_UPDATE by nothing (6.9)"
+                stream_id,
+                ErrorCode.PROTOCOL_ERROR,
+                "zero WINDOW_UPDATE increment (6.9)",
             )
         stream = self._streams.find(stream_id)
         assert stream is not None
@@ -485,8 +485,8 @@ class Connection(Role, ABC):
 
     def _write_goaway(self, last_stream_id: int, code: int, reason: str) -> None:
         debug = reason.encode("utf-8", "replace")[:DEBUG_BYTES_MAX]
-        # The last stream id must not increase, because clients repeat the calls after
-        # it (6.8).
+        # The last stream id must not increase, because clients retry calls above it
+        # (6.8).
         last_stream_id = min(last_stream_id, self._taken_max)
         self._sender.out.append(frames.goaway(last_stream_id, code, debug))
 

@@ -58,9 +58,9 @@ class Control:
         self._events = events
         self._role = role
         self.settings_deadline: float | None = rates.now + limits.settings_timeout_s
-        """Time by which our settings must be acknowledged; None when they are."""
+        """Deadline for the SETTINGS ack; None once it has arrived."""
         self._pings: list[bytes] = []
-        """Payloads of the pings that the shell has yet to answer."""
+        """Payloads of pings that the shell has yet to acknowledge."""
 
     def write_first(self, settings: list[tuple[int, int]]) -> None:
         """Write our settings, including those of the role."""
@@ -86,39 +86,40 @@ class Control:
         if flags & Flag.ACK:
             if payload:
                 raise ConnectionFault(
-                    ErrorCode.FRAME_SIZE_ERROR, "an acknowledgement has content (6.5)"
+                    ErrorCode.FRAME_SIZE_ERROR, "SETTINGS ack has a payload (6.5)"
                 )
             self._rates.count_control()
             self.settings_deadline = None
             return
         if len(payload) % 6:
             raise ConnectionFault(
-                ErrorCode.FRAME_SIZE_ERROR, "SETTINGS is no multiple of 6 bytes (6.5)"
+                ErrorCode.FRAME_SIZE_ERROR,
+                "SETTINGS is not a multiple of 6 bytes (6.5)",
             )
         self._rates.count_settings()
         # Only the last value of each parameter counts. Applying all of them would let a
         # small frame cause much work.
-        found: dict[int, int] = {}
+        values: dict[int, int] = {}
         for key, value in frames.read_settings(payload):
             _check_setting(key, value)
-            found[key] = value
+            values[key] = value
         # Acknowledge before sending DATA that uses the new window: grpc's C core
         # applies the old one until the acknowledgement arrives.
-        self._answer(frames.SETTINGS_ACK)
+        self._send_ack(frames.SETTINGS_ACK)
         # Apply the window last: it releases queued DATA, which must respect the other
         # settings.
-        window = found.pop(Setting.INITIAL_WINDOW_SIZE, None)
-        for key, value in found.items():
+        window = values.pop(Setting.INITIAL_WINDOW_SIZE, None)
+        for key, value in values.items():
             if key == Setting.MAX_FRAME_SIZE:
                 self._sender.peer_frame_max = value
             else:
                 self._role.setting_changed(key, value)
         if window is not None:
-            self._move_windows(window)
+            self._adjust_windows(window)
         self._sender.set_quick()
         self._sender.pump()
 
-    def _move_windows(self, value: int) -> None:
+    def _adjust_windows(self, value: int) -> None:
         """Apply a new initial window to all streams (6.9.2)."""
         change = value - self._sender.peer_window
         streams = [stream for stream in self._streams.values() if stream is not None]
@@ -143,7 +144,7 @@ class Control:
         if not flags & Flag.ACK:
             self._role.check_ping()
             if not self._limits.delay_ping_responses:
-                self._answer(frames.ping(payload, ack=True))
+                self._send_ack(frames.ping(payload, ack=True))
                 return
             if not self._pings:
                 self._events.append(PingReceived())
@@ -179,7 +180,7 @@ class Control:
         self._rates.count_control()
         if not stream_id:
             raise ConnectionFault(
-                ErrorCode.PROTOCOL_ERROR, "PRIORITY on no stream (6.3)"
+                ErrorCode.PROTOCOL_ERROR, "PRIORITY on stream 0 (6.3)"
             )
         if len(payload) != 5:
             raise StreamFault(
@@ -189,20 +190,20 @@ class Control:
     def on_push_promise(self, flags: int, stream_id: int, payload: bytes) -> None:
         """Reject PUSH_PROMISE (6.6, 8.4). Raises: ConnectionFault."""
         raise ConnectionFault(
-            ErrorCode.PROTOCOL_ERROR, "PUSH_PROMISE is not taken (6.6, 8.4)"
+            ErrorCode.PROTOCOL_ERROR, "PUSH_PROMISE is not supported (6.6, 8.4)"
         )
 
     def on_continuation(self, flags: int, stream_id: int, payload: bytes) -> None:
         """Reject CONTINUATION outside of a block (6.10). Raises: ConnectionFault."""
         raise ConnectionFault(
-            ErrorCode.PROTOCOL_ERROR, "CONTINUATION continues nothing (6.10)"
+            ErrorCode.PROTOCOL_ERROR, "unexpected CONTINUATION (6.10)"
         )
 
     def grow_window(self, count: int) -> None:
         """Handle WINDOW_UPDATE of the connection (6.9). Raises: ConnectionFault."""
         if not count:
             raise ConnectionFault(
-                ErrorCode.PROTOCOL_ERROR, "WINDOW_UPDATE by nothing (6.9)"
+                ErrorCode.PROTOCOL_ERROR, "zero WINDOW_UPDATE increment (6.9)"
             )
         if self._sender.window + count > WINDOW_MAX:
             raise ConnectionFault(
@@ -212,12 +213,12 @@ class Control:
         self._sender.window += count
         self._sender.pump()
 
-    def _answer(self, frame: bytes) -> None:
+    def _send_ack(self, frame: bytes) -> None:
         self._sender.controls_queued += 1
         if self._sender.controls_queued > self._limits.controls_queued_max:
             raise ConnectionFault(
                 ErrorCode.ENHANCE_YOUR_CALM,
-                "answers to PING and SETTINGS are not read",
+                "too many unread PING and SETTINGS acks",
                 hostile=True,
             )
         self._sender.out.append(frame)

@@ -86,7 +86,7 @@ class MessageReceived(msgspec.Struct, frozen=True, eq=False):
 
 
 class HalfClosed(msgspec.Struct, frozen=True, eq=False):
-    """The client has ended its messages."""
+    """The client has finished sending."""
 
     stream_id: int
 
@@ -110,7 +110,7 @@ class Writable(msgspec.Struct, frozen=True, eq=False):
 
 
 class HttpRequest(msgspec.Struct, frozen=True, eq=False):
-    """A complete HTTP/2 request other than gRPC (``Limits.plain_http``)."""
+    """A complete non-gRPC request (``Limits.plain_http``)."""
 
     stream_id: int
     method: str
@@ -138,9 +138,7 @@ class CallEnded(msgspec.Struct, frozen=True, eq=False):
     """Content of ``grpc-status-details-bin``."""
     pairs: Pairs = ()
     unprocessed: bool = False
-    """True if the server has certainly not processed the call, so that it can be
-    repeated.
-    """
+    """True if the server definitely did not process the call, so retrying is safe."""
 
 
 class CallsAllowed(msgspec.Struct, frozen=True, eq=False):
@@ -156,7 +154,7 @@ class GoingAway(msgspec.Struct, frozen=True, eq=False):
 
 
 class PingAnswered(msgspec.Struct, frozen=True, eq=False):
-    """The response to a ping of the shell (``ping``)."""
+    """The ack for a ping that the shell sent with ``ping``."""
 
     payload: bytes
 
@@ -189,7 +187,7 @@ class ConnectionFailed(msgspec.Struct, frozen=True, eq=False):
     code: ErrorCode | int
     reason: str
     hostile: bool = False
-    """True if a limit against abuse was exceeded."""
+    """True if an abuse limit was exceeded."""
 
 
 class Drained(msgspec.Struct, frozen=True, eq=False):

@@ -1,11 +1,11 @@
-"""Exceptions used inside this package; none of them leaves it."""
+"""Internal exceptions; they never propagate to callers."""
 
 from __future__ import annotations
 
 from revstore_http2.codes import ErrorCode
 
 
-class ConnectionFault(Exception):  # noqa: N818 - the field's own word
+class ConnectionFault(Exception):  # noqa: N818 - standard terminology
     """A connection error (RFC 9113, section 5.4.1)."""
 
     def __init__(self, code: ErrorCode, reason: str, hostile: bool = False) -> None:
@@ -15,7 +15,7 @@ class ConnectionFault(Exception):  # noqa: N818 - the field's own word
         self.hostile = hostile
 
 
-class StreamFault(Exception):  # noqa: N818 - the field's own word
+class StreamFault(Exception):  # noqa: N818 - standard terminology
     """A stream error (RFC 9113, section 5.4.2)."""
 
     def __init__(self, stream_id: int, code: ErrorCode, reason: str) -> None:
@@ -25,7 +25,7 @@ class StreamFault(Exception):  # noqa: N818 - the field's own word
         self.reason = reason
 
 
-class CallFault(Exception):  # noqa: N818 - the field's own word
+class CallFault(Exception):  # noqa: N818 - standard terminology
     """The call must end with a gRPC status."""
 
     def __init__(self, code: int, text: str) -> None:

@@ -61,5 +61,5 @@ def check_length(length: int, length_max: int) -> None:
     if length > length_max:
         raise ConnectionFault(
             ErrorCode.FRAME_SIZE_ERROR,
-            f"a frame of {length} bytes; at most {length_max} are taken (4.2)",
+            f"a frame of {length} bytes; at most {length_max} allowed (4.2)",
         )

@@ -72,7 +72,7 @@ class Rates:
 
     def count_control(self) -> None:
         """Count a PING, PRIORITY, unknown or empty frame."""
-        self._take(self._controls, "too many frames of no use")
+        self._take(self._controls, "too many no-op frames")
 
     def count_settings(self) -> None:
         """Count a SETTINGS frame."""
@@ -89,11 +89,9 @@ class Rates:
 
     def count_fault(self, code: ErrorCode) -> None:
         """Count a stream error."""
-        # These can happen to a correct client whose frames were already on their way.
+        # A well-behaved client can cause these with frames already in flight.
         honest = code in (ErrorCode.REFUSED_STREAM, ErrorCode.STREAM_CLOSED)
-        self._take(
-            self._resets if honest else self._faults, "too many faults of streams"
-        )
+        self._take(self._resets if honest else self._faults, "too many stream errors")
 
     def _take(self, bucket: TokenBucket, reason: str) -> None:
         if not bucket.take(self.now):

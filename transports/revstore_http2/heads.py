@@ -1,6 +1,6 @@
 """Interprets the headers of requests, once per distinct header block.
 
-Rules of this file:
+Invariants:
 
 1. Headers are checked layer by layer: HTTP/2 (if malformed, the stream is reset), HTTP
    (415, 405, 400), then gRPC (a status). Errors are part of the result, so a repeated
@@ -94,7 +94,7 @@ def read_head(
     regular: dict[bytes, bytes] = {}
     for field in fields:
         name, value = field.name, field.value
-        fault = _fault_of(name, value, pseudo, bool(regular))
+        fault = _field_error(name, value, pseudo, bool(regular))
         if fault:
             return KnownHead(fault=fault)
         if name[0] == 0x3A:
@@ -103,7 +103,7 @@ def read_head(
             return KnownHead(fault="two content-length fields differ")
         else:
             regular.setdefault(name, value)
-    fault = _fault_of_pseudo(pseudo)
+    fault = _pseudo_header_error(pseudo)
     if fault:
         return KnownHead(fault=fault)
     length = regular.get(b"content-length")
@@ -114,13 +114,13 @@ def read_head(
     if plain_http and not kind.startswith(b"application/grpc"):
         plain = _plain(pseudo, regular)
         return KnownHead(plain=plain, content_length=content_length)
-    refusal = _refusal_of(pseudo[b":method"], kind)
+    refusal = _find_rejection(pseudo[b":method"], kind)
     if refusal is not None:
         return KnownHead(refusal=refusal)
     return _grpc_head(fields, pseudo, regular, route, content_length)
 
 
-def _fault_of(
+def _field_error(
     name: bytes, value: bytes, pseudo: dict[bytes, Any], regular_seen: bool
 ) -> str:
     """Return why HTTP/2 does not allow a field; empty if it does."""
@@ -130,21 +130,21 @@ def _fault_of(
         if name in pseudo:
             return f"the pseudo-header {name!r} comes twice"
         if regular_seen:
-            return f"the pseudo-header {name!r} comes behind other fields"
+            return f"the pseudo-header {name!r} follows regular fields"
     elif not _NAME.match(name):
-        return f"{name[:64]!r} is no field name"
+        return f"{name[:64]!r} is not a valid field name"
     elif name in _OF_CONNECTION:
-        return f"the field {name!r} has no place in HTTP/2"
+        return f"the field {name!r} is not allowed in HTTP/2"
     elif name == b"te" and value != b"trailers":
-        return "the field te may only say trailers"
+        return "te must be 'trailers'"
     if _VALUE_BAD.search(value):
         return f"the value of {name!r} has bytes that are not allowed"
     return ""
 
 
-def _fault_of_pseudo(pseudo: dict[bytes, bytes]) -> str:
+def _pseudo_header_error(pseudo: dict[bytes, bytes]) -> str:
     if pseudo.get(b":method") == b"CONNECT":
-        return "CONNECT is not served"
+        return "CONNECT is not supported"
     for name in (b":method", b":scheme", b":path"):
         if not pseudo.get(name):
             return f"the pseudo-header {name!r} is missing"
@@ -167,15 +167,15 @@ def _plain(pseudo: dict[bytes, bytes], regular: dict[bytes, bytes]) -> PlainHead
     )
 
 
-def _refusal_of(method: bytes, kind: bytes) -> Refusal | None:
+def _find_rejection(method: bytes, kind: bytes) -> Refusal | None:
     base, rest = kind[:16].lower(), kind[16:17]
     if base != b"application/grpc" or rest not in (b"", b"+", b";"):
-        shown = kind.decode("latin-1")
-        text = f'invalid gRPC request content-type "{shown}"'
+        decoded = kind.decode("latin-1")
+        text = f'invalid gRPC request content-type "{decoded}"'
         return Refusal(415, Status.INTERNAL, text)
     if method != b"POST":
-        shown = method.decode("latin-1")
-        text = f'Received a HEADERS frame with :method "{shown}" which should be POST'
+        decoded = method.decode("latin-1")
+        text = f'Received a HEADERS frame with :method "{decoded}" which should be POST'
         return Refusal(405, Status.INTERNAL, text)
     return None
 
@@ -190,8 +190,8 @@ def _grpc_head(
     encoding = regular.get(b"grpc-encoding", b"")
     compressed = _ENCODINGS.get(encoding)
     if compressed is None:
-        shown = encoding.decode("latin-1")
-        text = f'grpc: Decompressor is not installed for grpc-encoding "{shown}"'
+        decoded = encoding.decode("latin-1")
+        text = f'grpc: Decompressor is not installed for grpc-encoding "{decoded}"'
         return KnownHead(refusal=Refusal(200, Status.UNIMPLEMENTED, text, True))
     try:
         pairs = decode_pairs((field.name, field.value) for field in fields)
@@ -199,9 +199,9 @@ def _grpc_head(
         text = f"malformed binary metadata: {error}"
         return KnownHead(refusal=Refusal(400, Status.INTERNAL, text))
     path = pseudo[b":path"].decode("latin-1")
-    found = route(path)
-    if found.refusal is not None:
-        return KnownHead(refusal=Refusal(200, *found.refusal))
+    resolved = route(path)
+    if resolved.refusal is not None:
+        return KnownHead(refusal=Refusal(200, *resolved.refusal))
     metadata: dict[str, str] = {}
     for name, value in pairs:
         if isinstance(value, str):
@@ -209,7 +209,7 @@ def _grpc_head(
     authority = pseudo.get(b":authority") or regular.get(b"host", b"")
     head = RequestHead(
         path=path,
-        route=found,
+        route=resolved,
         metadata=metadata,
         pairs=pairs,
         authority=authority.decode("latin-1"),

@@ -1,4 +1,4 @@
-"""Limits of a connection. Everything that the remote side can make grow has one."""
+"""Connection limits. Every resource the remote side can consume is bounded."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class Limits(msgspec.Struct, frozen=True):
     message_bytes_max: int = 1_572_864 + 524_288
     """Maximum size of a message, before and after decompression."""
     streams_max: int = 100_000
-    """Maximum number of open streams; further ones are refused."""
+    """Maximum number of open streams; further ones are rejected."""
     tell_streams_max: bool = False
     """Announce ``streams_max`` in SETTINGS; many clients then queue further calls."""
 
@@ -45,9 +45,9 @@ class Limits(msgspec.Struct, frozen=True):
     continuations_max: int = 64
     """Maximum number of frames per header block."""
     plain_http: bool = False
-    """Pass requests other than gRPC to the shell; otherwise they get status 415."""
+    """Pass non-gRPC requests to the shell; otherwise they get status 415."""
     body_bytes_max: int = 1024 * 1024
-    """Maximum body length of a request other than gRPC."""
+    """Maximum body size of a non-gRPC request."""
 
     stream_high_bytes: int = 1024 * 1024
     stream_low_bytes: int = 512 * 1024
@@ -97,13 +97,13 @@ class Limits(msgspec.Struct, frozen=True):
     disconnected (too_many_pings).
     """
     ping_idle_interval_s: float = 7200.0
-    """The same while there are no open calls."""
+    """Minimum interval between pings while there are no open calls."""
     ping_permit_idle: bool = False
     """Apply ``ping_min_interval_s`` also while there are no open calls."""
     keepalive_interval_s: float = 7200.0
-    """Time without input after which a keepalive ping is sent; 0 disables it."""
+    """Idle time before a keepalive ping is sent; 0 disables keepalive."""
     keepalive_timeout_s: float = 20.0
-    """Time without input after that ping until the connection is closed."""
+    """Time to wait for input after that ping before closing the connection."""
     keepalive_idle: bool = True
     """Send keepalive pings also while there are no open calls."""
     drain_timeout_s: float = 5.0

@@ -97,7 +97,7 @@ def encode_pairs(
     for name, value in pairs:
         key = name.lower().encode("utf-8")
         if not _NAME.match(key) or key in RESERVED:
-            raise UsageError(f"{name!r} is no name for metadata; choose another")
+            raise UsageError(f"{name!r} is not a valid metadata name")
         if key.endswith(b"-bin"):
             raw = value.encode() if isinstance(value, str) else value
             fields.append((key, encode_binary(raw)))

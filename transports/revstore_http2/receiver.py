@@ -1,6 +1,6 @@
 """The receiving side: extracts messages from DATA, and renews flow control windows.
 
-Rules of this file:
+Invariants:
 
 1. The connection's window is renewed as data arrives, whatever happens to the data, so
    one stream cannot block the others. The windows of the streams limit what can
@@ -56,7 +56,7 @@ class Receiver:
         self._events = events
         self._sender = sender
         self.kept_bytes = 0
-        """Received bytes of messages that were not passed to the shell yet."""
+        """Message bytes received but not yet delivered to the shell."""
         self.received = 0
         """Bytes of DATA for which the connection's window was not renewed yet."""
         self.unfinished_left = limits.unfinished_bytes_max
@@ -76,14 +76,14 @@ class Receiver:
                 raise StreamFault(
                     stream.stream_id,
                     ErrorCode.PROTOCOL_ERROR,
-                    "the content is not as long as content-length says (8.1.1)",
+                    "body length does not match content-length (8.1.1)",
                 )
         # Set this first, so that a finished stream gets no more window.
         stream.ended_there = end
         if data:
             self._assemble(stream, data)
         if end:
-            self._give_back(stream)
+            self._release_reservation(stream)
             if stream.body:
                 raise CallFault(Status.INTERNAL, "unexpected EOF")
 
@@ -113,7 +113,7 @@ class Receiver:
     def forget(self, stream: Stream) -> None:
         """Release the resources of a stream that has ended."""
         if stream.reserved or stream.wanted:
-            self._give_back(stream)
+            self._release_reservation(stream)
         if stream.kept_bytes:
             self.count_kept(stream)
 
@@ -123,7 +123,7 @@ class Receiver:
         self.kept_bytes = 0
 
     def renew_connection(self) -> None:
-        """Renew the connection's window (rule 1).
+        """Renew the connection's window (invariant 1).
 
         Raises:
             ConnectionFault: the remote side has exceeded it.
@@ -132,7 +132,7 @@ class Receiver:
         if received > self._limits.connection_window_bytes:
             raise ConnectionFault(
                 ErrorCode.FLOW_CONTROL_ERROR,
-                "more DATA than the connection had credit for (6.9.1)",
+                "DATA exceeds the connection window (6.9.1)",
             )
         self.received = 0
         self._sender.out.append(frames.window_update(0, received))
@@ -192,7 +192,7 @@ class Receiver:
         if stream.single:
             if stream.message is not None:
                 raise CallFault(
-                    Status.INTERNAL, "more than one message in a call that takes one"
+                    Status.INTERNAL, "more than one message in a single-message call"
                 )
             stream.message = message
         elif stream.on_hold:
@@ -209,7 +209,7 @@ class Receiver:
             self._events.append(MessageReceived(stream.stream_id, message))
 
     def _want(self, stream: Stream) -> None:
-        """Extend the window so that an incomplete message can be completed (rule 2)."""
+        """Extend the window so that a partial message can complete (invariant 2)."""
         if stream.on_hold:
             # Stop the sender, even in the middle of a message.
             return
@@ -228,8 +228,8 @@ class Receiver:
         stream.credit += count
         self._sender.out.append(frames.window_update(stream.stream_id, count))
 
-    def _give_back(self, stream: Stream) -> None:
-        """Return the additional window of a message, for others to use."""
+    def _release_reservation(self, stream: Stream) -> None:
+        """Release a message's extra window for other streams to use."""
         self.unfinished_left += stream.reserved
         stream.reserved = 0
         if stream.wanted:
@@ -247,7 +247,7 @@ class Receiver:
     def renew(self, stream: Stream) -> None:
         """Renew the window of a stream without an incomplete message."""
         if stream.reserved or stream.wanted:
-            self._give_back(stream)
+            self._release_reservation(stream)
         window = self._limits.stream_window_bytes
         if stream.credit <= window // 2 and not (stream.on_hold or stream.ended_there):
             count = window - stream.credit
@@ -267,19 +267,19 @@ def decompress(message: bytes, size_max: int) -> bytes:
     Raises:
         CallFault: it is not valid gzip, or too large.
     """
-    worker = zlib.decompressobj(_GZIP)
+    decompressor = zlib.decompressobj(_GZIP)
     try:
-        found = worker.decompress(message, size_max + 1)
+        decompressed = decompressor.decompress(message, size_max + 1)
     except zlib.error as error:
         text = f"grpc: failed to decompress the received message: {error}"
         raise CallFault(Status.INTERNAL, text) from None
-    if len(found) > size_max:
+    if len(decompressed) > size_max:
         raise CallFault(
             Status.RESOURCE_EXHAUSTED,
             "grpc: received message after decompression larger than max "
-            f"({len(found)} vs. {size_max})",
+            f"({len(decompressed)} vs. {size_max})",
         )
-    if not worker.eof:
+    if not decompressor.eof:
         text = "grpc: failed to decompress the received message: unexpected EOF"
         raise CallFault(Status.INTERNAL, text)
-    return found
+    return decompressed

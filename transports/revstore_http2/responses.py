@@ -1,6 +1,6 @@
 """Encodes the header blocks of responses.
 
-Rules of this file:
+Invariants:
 
 1. Every successful response contains ``content-type`` and ``grpc-status: 0``. Each of
    them is inserted into the client's dynamic table once per connection, and is one byte
@@ -61,11 +61,11 @@ class ResponseBlocks:
         self._plain = False
         self._prefix = b""
         """Bytes that the next block must start with."""
-        self._fix(_OK_LINE + b"\xbf", b"\xbe")
+        self._precompute(_OK_LINE + b"\xbf", b"\xbe")
         self.quick = False
         """True if ``pack_reply`` and ``pack_end`` can be used."""
 
-    def _fix(self, head_block: bytes, ok_block: bytes) -> None:
+    def _precompute(self, head_block: bytes, ok_block: bytes) -> None:
         """Set the blocks of a successful response."""
         self.head_block = head_block
         self.head_frame = len(head_block).to_bytes(3, "big") + b"\x01\x04"
@@ -82,7 +82,7 @@ class ResponseBlocks:
             return
         self._plain = True
         self._prefix = _NO_TABLE
-        self._fix(encode_plain([(b":status", b"200"), CONTENT_TYPE]), plain_ok())
+        self._precompute(encode_plain([(b":status", b"200"), CONTENT_TYPE]), plain_ok())
         self.quick = False
 
     def plain(self, fields: Iterable[tuple[bytes, bytes]]) -> bytes:
@@ -113,7 +113,7 @@ class ResponseBlocks:
             self._inserted = 2
             self.quick = True
             return _inserting(STATUS_OK)
-        # Without headers before, the trailers must contain content-type.
+        # A trailers-only response must include content-type.
         return self.ok_block if self._inserted else plain_ok()
 
 

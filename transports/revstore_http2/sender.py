@@ -1,6 +1,6 @@
 """The sending side: flow control, scheduling of streams, and the output.
 
-Rules of this file:
+Invariants:
 
 1. DATA is sent only within the windows of the connection and of its stream, and at most
    ``output_bytes_max`` per ``take``; the rest waits in its stream. When the socket is
@@ -102,13 +102,13 @@ class Sender:
         self.quick_max = 0
 
     def resume(self) -> None:
-        """Continue to send DATA."""
+        """Resume sending DATA."""
         self.paused = False
         self.set_quick()
         self.pump()
 
     def set_quick(self) -> None:
-        """Update ``quick_max`` after a change of the values that it depends on."""
+        """Recompute ``quick_max`` after its inputs change."""
         if not self.may_be_quick:
             self.quick_max = 0
         elif not self.paused and not self.closed:
@@ -269,4 +269,4 @@ class Sender:
 
 
 def _no_end(stream: Stream) -> None:
-    raise AssertionError("the role has not said how streams end")
+    raise AssertionError("the role has not set an end-of-stream writer")

@@ -1,12 +1,12 @@
 """The server side of a connection.
 
-Rules of this file:
+Invariants:
 
 1. Fast path: a call with one message that arrives complete, as nearly all do, costs one
    event and no ``Stream`` object. ``_streams`` contains None for it until its response
-   has to wait. A call whose headers have arrived without the message is in ``_fresh``.
+   has to wait. A call that has headers but no message yet is in ``_awaiting_body``.
    ``_take_frames`` is one long function for speed.
-2. All other calls take the general path, which causes the same events.
+2. All other calls take the slow path, which causes the same events.
 """
 
 from __future__ import annotations
@@ -85,10 +85,10 @@ class ServerConnection(Connection):
         self._streams_max = self.limits.streams_max
         """Maximum number of open streams; 0 when no new ones are accepted."""
         self._drain_deadline: float | None = None
-        """Until when the client may start calls; None unless draining has begun."""
+        """Deadline for starting new calls; None unless draining has begun."""
         self._preface_seen = False
-        self._fresh: dict[int, tuple[KnownHead, float | None]] = {}
-        """Calls with a single message of which only the headers have arrived."""
+        self._awaiting_body: dict[int, tuple[KnownHead, float | None]] = {}
+        """Unary calls whose headers have arrived but whose message has not."""
         limits = self.limits
         self._word_max = limits.frame_bytes_max << 8 | 0xFF
         """Length and type of the largest frame that is accepted."""
@@ -104,7 +104,7 @@ class ServerConnection(Connection):
     # Called by the shell.
 
     def drain(self, now: float) -> None:
-        """Accept no new calls, in two steps, so that no call on its way is lost.
+        """Accept no new calls, in two steps, so that no in-flight call is lost.
 
         When all running calls have ended, ``over`` is True and ``Drained`` is returned.
         """
@@ -135,7 +135,7 @@ class ServerConnection(Connection):
         size = len(data)
         unpack, unpack_message = HEADER.unpack_from, MESSAGE_HEADER.unpack_from
         decoder, pending = self._blocks.decoder, self.pending
-        decode, streams, fresh = decoder.decode, self._streams.open, self._fresh
+        decode, streams, fresh = decoder.decode, self._streams.open, self._awaiting_body
         word_max, quick_max = self._word_max, self._quick_word_max
         received = 0
         while size - position >= FRAME_HEADER_BYTES:
@@ -158,7 +158,7 @@ class ServerConnection(Connection):
                 except HeaderListTooLargeError:
                     self._open(stream_id, None, False)
                     continue
-                known = headers.memo or self._know(headers)
+                known = headers.memo or self._parse_head(headers)
                 apart = decoder.apart
                 timeout = None if apart is None else timeout_seconds(apart)
                 if (
@@ -193,7 +193,7 @@ class ServerConnection(Connection):
                 fresh[stream_id] = known, timeout
                 continue
             stream_id &= STREAM_ID_MAX
-            if stream_id not in fresh or not self._take_message_of(
+            if stream_id not in fresh or not self._take_unary_body(
                 stream_id, kind, flags, data, start, position
             ):
                 self._take_frame(kind, flags, stream_id, data[start:position])
@@ -202,14 +202,14 @@ class ServerConnection(Connection):
         self._receiver.received += received
         return position
 
-    def _take_message_of(
+    def _take_unary_body(
         self, stream_id: int, kind: int, flags: int, data: bytes, start: int, end: int
     ) -> bool:
-        """Handle a frame of a call in ``_fresh``; return True if it is complete.
+        """Handle a frame for ``_awaiting_body``; return True if it completes a call.
 
         If the frame is not the complete message, the call gets a ``Stream`` object.
         """
-        known, timeout = self._fresh.pop(stream_id)
+        known, timeout = self._awaiting_body.pop(stream_id)
         size = end - start
         if (
             kind == _DATA
@@ -226,7 +226,7 @@ class ServerConnection(Connection):
         self._start(stream_id, known, timeout)
         return False
 
-    def _know(self, headers: Headers) -> KnownHead:
+    def _parse_head(self, headers: Headers) -> KnownHead:
         known = read_head(headers.fields, self._route, self.limits.plain_http)
         headers.memo = known
         return known
@@ -234,12 +234,12 @@ class ServerConnection(Connection):
     def _take_headers(self, stream_id: int, headers: Headers | None, end: bool) -> None:
         if not stream_id & 1:
             raise ConnectionFault(
-                ErrorCode.PROTOCOL_ERROR, "a client's stream has an odd number (5.1.1)"
+                ErrorCode.PROTOCOL_ERROR, "client stream ids must be odd (5.1.1)"
             )
         if stream_id > self._last_stream:
             known = None
             if headers is not None:
-                known = headers.memo or self._know(headers)
+                known = headers.memo or self._parse_head(headers)
             self._open(stream_id, known, end)
             return
         stream = self._streams.open.get(stream_id)
@@ -262,7 +262,7 @@ class ServerConnection(Connection):
         self._take_data(stream, b"", True)
 
     def _open(self, stream_id: int, known: KnownHead | None, end: bool) -> None:
-        """Open a stream on the general path. Raises: ConnectionFault."""
+        """Open a stream on the slow path. Raises: ConnectionFault."""
         self._last_stream = stream_id
         if not self._streams_max:
             return
@@ -284,7 +284,7 @@ class ServerConnection(Connection):
             timeout = None if apart is None else timeout_seconds(apart)
             if timeout is not None and timeout <= 0 and known.head is not None:
                 self._answers.refuse_head(
-                    stream_id, _timeout_refusal(timeout, apart), end
+                    stream_id, _timeout_rejection(timeout, apart), end
                 )
                 return
             stream = self._start(stream_id, known, timeout)
@@ -349,7 +349,7 @@ class ServerConnection(Connection):
             return
         message = stream.message
         if message is None:
-            text = "no message in a call that takes one"
+            text = "no message in a single-message call"
             raise CallFault(Status.INTERNAL, text)
         stream.message = None
         stream.given = True
@@ -376,7 +376,7 @@ class ServerConnection(Connection):
     @property
     def open_streams(self) -> int:
         """Number of open calls."""
-        return len(self._streams.open) + len(self._fresh)
+        return len(self._streams.open) + len(self._awaiting_body)
 
     def _idle(self, stream_id: int) -> bool:
         return stream_id > self._last_stream or not stream_id & 1
@@ -413,7 +413,7 @@ class ServerConnection(Connection):
             self._drop_all()
 
     def _drop_all(self) -> None:
-        self._fresh.clear()
+        self._awaiting_body.clear()
         super()._drop_all()
 
     def _own_deadline(self) -> float:
@@ -424,14 +424,14 @@ class ServerConnection(Connection):
             self.drain_answered()
 
 
-def _timeout_refusal(timeout: float, value: bytes | None) -> Refusal:
+def _timeout_rejection(timeout: float, value: bytes | None) -> Refusal:
     """Return the response to a call whose deadline has passed or is malformed.
 
-    Some clients repeat a call after its deadline. Such a call is not started, so that
+    Some clients retry a call after its deadline. Such a call is not started, so that
     it cannot be executed twice.
     """
     if timeout == 0:
         text = "context deadline exceeded"
         return Refusal(200, Status.DEADLINE_EXCEEDED, text)
-    shown = (value or b"").decode("latin-1")
-    return Refusal(400, Status.INTERNAL, f"malformed grpc-timeout: {shown!r}")
+    decoded = (value or b"").decode("latin-1")
+    return Refusal(400, Status.INTERNAL, f"malformed grpc-timeout: {decoded!r}")

@@ -85,7 +85,9 @@ class Timeouts:
         limits = self._limits
         if not self._reader.begun and now >= self._begin_deadline:
             raise ConnectionFault(
-                ErrorCode.PROTOCOL_ERROR, "no preface in time (3.4)", hostile=True
+                ErrorCode.PROTOCOL_ERROR,
+                "timed out waiting for the preface (3.4)",
+                hostile=True,
             )
         since = self._blocks.since if self._blocks.stream_id else self._reader.since
         if since is not None and now >= since + limits.frame_timeout_s:
@@ -105,17 +107,15 @@ class Timeouts:
         while (stream_id := self._sender.first_stalled(now)) is not None:
             stream = self._streams.open[stream_id]
             assert stream is not None
-            reason = "a finished answer was not taken in time"
-            # Do not use CANCEL: clients repeat such calls, and this one was executed.
+            reason = "timed out sending a finished response"
+            # Do not use CANCEL: clients would retry a call that has already run.
             self._streams.refuse(stream, ErrorCode.ENHANCE_YOUR_CALM, reason)
 
     def _keep_alive(self, now: float) -> None:
         limits = self._limits
         if self.ping_sent is not None:
             if now >= self.ping_sent + limits.keepalive_timeout_s:
-                raise ConnectionFault(
-                    ErrorCode.NO_ERROR, "no answer to a keepalive ping"
-                )
+                raise ConnectionFault(ErrorCode.NO_ERROR, "keepalive ping timed out")
         elif (
             limits.keepalive_interval_s
             and self._reader.begun

@@ -47,7 +47,7 @@ def parse_url(
     try:
         parts = urlsplit(url)
         host, port = parts.hostname, parts.port
-        # Check the name here: an error of the resolver would not contain the URL.
+        # Check the name here, because a resolver error would not include the URL.
         (host or "").encode("idna")
     except ValueError as error:
         raise ConfigError(f"{what} {url!r}: {error}; {forms}") from error
@@ -70,13 +70,13 @@ def numeric_host(address: Address) -> str:
         ConfigError: the name cannot be resolved.
     """
     try:
-        found = socket.getaddrinfo(address.host, None, type=socket.SOCK_STREAM)
+        infos = socket.getaddrinfo(address.host, None, type=socket.SOCK_STREAM)
     except OSError as error:
         raise ConfigError(
             f"URL {address.url!r}: no address for {address.host!r}"
         ) from error
-    hosts = [str(entry[4][0]) for entry in found]
-    return next((one for one in hosts if ":" not in one), hosts[0])
+    hosts = [str(entry[4][0]) for entry in infos]
+    return next((host for host in hosts if ":" not in host), hosts[0])
 
 
 def unix_socket_in_use(path: str) -> bool:
@@ -89,9 +89,9 @@ def unix_socket_in_use(path: str) -> bool:
     return True
 
 
-def name_of(found: object) -> str:
+def name_of(infos: object) -> str:
     """Format the ``peername`` of a socket for the log."""
-    if isinstance(found, tuple):
-        host, port = found[0], found[1]
+    if isinstance(infos, tuple):
+        host, port = infos[0], infos[1]
         return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-    return f"unix:{found or ''}"
+    return f"unix:{infos or ''}"

@@ -2,7 +2,7 @@
 
 A second instance limits incomplete requests.
 
-Rules of this file:
+Invariants:
 
 1. All clients of a server share ``bytes_max``. When it is exceeded, clients that have
    read nothing for ``STALL_S`` are disconnected, starting with the slowest.
@@ -38,9 +38,9 @@ TOO_SLOW = ApiError(
     f"revstore: the response is too large while {BACKLOG_BYTES_MAX // 1024**2} MiB "
     "of responses wait for slow clients; request less, or retry later",
 )
-"""With this error, no etcd client repeats a write: the call may have been executed."""
+"""etcd clients never retry a write on this error; the call may have run."""
 
-NEVER_READ = "it does not read its answers"
+NEVER_READ = "it is not reading its responses"
 NEVER_FINISHED = "it does not finish its requests"
 
 _log = logs.get(__name__)
@@ -50,7 +50,7 @@ class SlowClient(Protocol):
     """A connection whose client does not read its responses."""
 
     def abort(self) -> None:
-        """Close at once and drop the queued data."""
+        """Close immediately and drop the queued data."""
         ...
 
 
@@ -78,13 +78,13 @@ class Backlog:
                 self._waiting[client] = count, self._time()
                 self.total += count
                 if self.total > self._bytes_max:
-                    self._relieve(0)
+                    self._evict(0)
             return
         before, since = known
         self.total += count - before
         if count > before and self.total > self._bytes_max:
             self._waiting[client] = count, since
-            self._relieve(0)
+            self._evict(0)
             return
         if not count:
             del self._waiting[client]
@@ -108,13 +108,13 @@ class Backlog:
         """Return True if ``size`` more bytes fit; may disconnect stalled clients."""
         if self.total + size <= self._bytes_max:
             return True
-        self._relieve(size)
+        self._evict(size)
         return self.total <= 0 or self.total + size <= self._bytes_max
 
-    def _relieve(self, size: int) -> None:
-        """Disconnect clients according to rules 1 and 3."""
+    def _evict(self, size: int) -> None:
+        """Disconnect clients according to invariants 1 and 3."""
         latest = self._time() - STALL_S
-        # A single client may have a response of any size (rule 4).
+        # A single client may have a response of any size (invariant 4).
         least = 0 if size else 1
         while len(self._waiting) > least and self.total + size > self._bytes_max:
             client, (count, since) = next(iter(self._waiting.items()))

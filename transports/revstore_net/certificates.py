@@ -2,7 +2,7 @@
 
 Certificates have the form that ``ssl.SSLObject.getpeercert`` returns.
 
-Rules of this file:
+Invariants:
 
 1. The common name is the name of a user or a member, never of a host.
 2. A host must match an alternative name of its kind: an IP address for an address, a
@@ -20,12 +20,12 @@ Certificate = Mapping[str, Any]
 
 def common_name(certificate: Certificate | None) -> str:
     """Return the common name; empty if there is none, the last if there are several."""
-    found = ""
+    last = ""
     for part in (certificate or {}).get("subject", ()):
         for key, value in part:
             if key == "commonName":
-                found = str(value)
-    return found
+                last = str(value)
+    return last
 
 
 def valid_for(certificate: Certificate, host: str) -> bool:
@@ -68,8 +68,8 @@ def not_from(certificate: Certificate, hosts: Iterable[str]) -> str:
 
 def _names(certificate: Certificate, kind: str) -> list[str]:
     """Return the alternative names of one kind, DNS or IP."""
-    found = certificate.get("subjectAltName", ())
-    return [str(name) for key, name in found if str(key).startswith(kind)]
+    alt_names = certificate.get("subjectAltName", ())
+    return [str(name) for key, name in alt_names if str(key).startswith(kind)]
 
 
 def _address(text: str) -> str:

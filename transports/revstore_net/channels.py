@@ -78,7 +78,7 @@ class LinkChannel(Channel, Generic[LinkT]):
             raise NotSent(link.reason)
         return link
 
-    async def _connect_no_more(self) -> None:
+    async def _stop_connecting(self) -> None:
         """Prevent new connections: the channel is being closed."""
         self._closed = True
         if self._connecting is not None:
@@ -89,5 +89,5 @@ class LinkChannel(Channel, Generic[LinkT]):
         self._connecting = None
         if not task.cancelled() and task.exception() is None:
             self._link = task.result()
-            self._links = {one for one in self._links if not one.closed.done()}
+            self._links = {other for other in self._links if not other.closed.done()}
             self._links.add(self._link)

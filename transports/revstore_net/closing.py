@@ -25,7 +25,7 @@ class Connection(Protocol):
         ...
 
     def abort(self) -> None:
-        """Close at once and drop the queued data."""
+        """Close immediately and drop the queued data."""
         ...
 
 
@@ -36,14 +36,14 @@ async def close_all(
 
     ``connections`` is the owner's own set; connections remove themselves when closed.
     """
-    waits = [*others, *(found.closed for found in connections)]
+    waits = [*others, *(connection.closed for connection in connections)]
     if not waits:
         return
-    for found in tuple(connections):
-        found.close()
+    for connection in tuple(connections):
+        connection.close()
     _, late = await asyncio.wait(waits, timeout=CLOSE_S)
-    for found in tuple(connections):
-        found.abort()
-    # An aborted connection is notified in the next iteration of the loop.
+    for connection in tuple(connections):
+        connection.abort()
+    # An aborted connection is notified in the next loop iteration.
     if late:
         await asyncio.wait(late, timeout=2 * CLOSE_S)

@@ -2,7 +2,7 @@
 
 The client enforces its deadline with its own timer, and the server must not do it
 earlier. If a call ends with DEADLINE_EXCEEDED or CANCELLED before the client's own
-deadline, etcd's Go client repeats it, even a put. Two timers never agree exactly. So
+deadline, etcd's Go client retries it, even a put. Two timers never agree exactly. So
 the server keeps a call for longer, and then ends it with a status that clients do not
 confuse with their own deadline. ``docs/design/statuses.md`` has the rules of each
 client.
@@ -24,7 +24,7 @@ EXPIRED = errors.TIMEOUT
 """Status for a call that the client has not cancelled after its deadline."""
 
 PASSED = ApiError(errors.Code.DEADLINE_EXCEEDED, "context deadline exceeded")
-"""Error of a client's own deadline, with grpc-go's text; never sent by a server."""
+"""Client-side deadline error, with grpc-go's message; never sent by a server."""
 
 
 def lifetime_s(timeout_s: float) -> float:

@@ -29,9 +29,9 @@ async def dial(
     """
     loop = asyncio.get_running_loop()
     if address.path:
-        _, found = await loop.create_unix_connection(factory, address.path)
-        return found
-    _, found = await loop.create_connection(
+        _, protocol = await loop.create_unix_connection(factory, address.path)
+        return protocol
+    _, protocol = await loop.create_connection(
         factory,
         address.host,
         address.port,
@@ -39,7 +39,7 @@ async def dial(
         server_hostname=(server_name or address.host) if address.tls else None,
         ssl_shutdown_timeout=CLOSE_S if address.tls else None,
     )
-    return found
+    return protocol
 
 
 def check_names(

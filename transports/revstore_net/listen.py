@@ -27,7 +27,7 @@ _log = logs.get(__name__)
 
 BACKLOG = 512
 ACCEPT_MAX = 64
-"""Connections accepted per iteration of the event loop."""
+"""Connections accepted per event loop iteration."""
 ACCEPT_RETRY_S = 1.0
 """Pause after the process ran out of file descriptors."""
 REFUSALS_LOG_S = 10.0
@@ -168,7 +168,7 @@ class Listener:
     def _accept(self, bound: socket.socket, context: ssl.SSLContext | None) -> None:
         for _ in range(ACCEPT_MAX):
             try:
-                found, _address = bound.accept()
+                sock, _address = bound.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 return
             except OSError as error:
@@ -176,20 +176,20 @@ class Listener:
                 if error.errno in _EXHAUSTED:
                     self._pause(bound, context)
                 return
-            if found.fileno() >= self._ceiling:
-                self._refuse(found)
+            if sock.fileno() >= self._ceiling:
+                self._reject(sock)
                 continue
-            found.setblocking(False)
-            task = self._loop.create_task(self._take(found, context))
-            self._arrivals[task] = found
+            sock.setblocking(False)
+            task = self._loop.create_task(self._establish(sock, context))
+            self._arrivals[task] = sock
             if context is not None:
                 self._handshakes.add(task)
-            task.add_done_callback(self._taken)
+            task.add_done_callback(self._on_established)
 
-    def _refuse(self, found: socket.socket) -> None:
+    def _reject(self, sock: socket.socket) -> None:
         """Close a connection, because the remaining file descriptors are reserved."""
-        peer = _name_of(found)
-        found.close()
+        peer = _name_of(sock)
+        sock.close()
         self._refused += 1
         now = self._loop.time()
         if now - self._refusal_logged >= REFUSALS_LOG_S:
@@ -204,12 +204,14 @@ class Listener:
             self._refused = 0
             self._refusal_logged = now
 
-    async def _take(self, found: socket.socket, context: ssl.SSLContext | None) -> None:
-        peer = _name_of(found)  # A closed socket has no name.
+    async def _establish(
+        self, sock: socket.socket, context: ssl.SSLContext | None
+    ) -> None:
+        peer = _name_of(sock)  # A closed socket has no name.
         try:
             await self._loop.connect_accepted_socket(
                 self._factory,
-                found,
+                sock,
                 ssl=context,
                 ssl_handshake_timeout=HANDSHAKE_TIMEOUT_S if context else None,
                 ssl_shutdown_timeout=CLOSE_S if context else None,
@@ -218,13 +220,13 @@ class Listener:
             reason = str(error) or type(error).__name__
             message = f"rejected connection on {self._endpoint} endpoint"
             _log.warn(message, peer=peer, reason=reason)
-            found.close()
+            sock.close()
 
-    def _taken(self, task: asyncio.Task[None]) -> None:
-        found = self._arrivals.pop(task)
+    def _on_established(self, task: asyncio.Task[None]) -> None:
+        sock = self._arrivals.pop(task)
         self._handshakes.discard(task)
         if task.cancelled():
-            found.close()
+            sock.close()
 
     def _pause(self, bound: socket.socket, context: ssl.SSLContext | None) -> None:
         self._loop.remove_reader(bound.fileno())
@@ -237,9 +239,9 @@ class Listener:
         self._timers.add(timer)
 
 
-def _name_of(found: socket.socket) -> str:
+def _name_of(sock: socket.socket) -> str:
     try:
-        return str(found.getpeername())
+        return str(sock.getpeername())
     except OSError:
         return "unknown"
 
@@ -264,7 +266,9 @@ def _bind(address: Address) -> socket.socket:
 def _bind_path(address: Address) -> socket.socket:
     path = address.path
     if unix_socket_in_use(path):
-        raise ConfigError(f"cannot listen on {address.url!r}: another server answers")
+        raise ConfigError(
+            f"cannot listen on {address.url!r}: another server is using it"
+        )
     bound = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         bound.setblocking(False)

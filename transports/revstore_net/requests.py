@@ -8,7 +8,7 @@ continue.
 from __future__ import annotations
 
 REQUESTS_BYTES_MAX = 256 * 1024 * 1024
-"""Maximum for all connections together; those with few bytes are still read."""
+"""Limit across all connections; lightly loaded ones are still read."""
 CONNECTION_BYTES_MAX = 32 * 1024 * 1024
 CONNECTION_BYTES_FLOOR = 4 * 1024 * 1024
 """Bytes that a connection can always have in progress."""
@@ -18,7 +18,7 @@ UNCOUNTED_BYTES = 1024
 
 
 class RequestTotal:
-    """Bytes of the requests in progress of one server."""
+    """Total size of a server's in-flight requests."""
 
     __slots__ = ("count",)
 
@@ -27,7 +27,7 @@ class RequestTotal:
 
 
 class OpenRequests:
-    """Bytes of the requests in progress of one connection."""
+    """Total size of a connection's in-flight requests."""
 
     __slots__ = ("_total", "count")
 
@@ -41,7 +41,7 @@ class OpenRequests:
         self._total.count += size
 
     def are_too_many(self) -> bool:
-        """Return True if the connection must not be read for now."""
+        """Return True if reading from the connection should pause."""
         return self.count > CONNECTION_BYTES_MAX or (
             self.count > CONNECTION_BYTES_FLOOR
             and self._total.count > REQUESTS_BYTES_MAX

@@ -18,11 +18,11 @@ def revoked(path: str, certificate: Certificate) -> str:
     rejected.
     """
     try:
-        found = read_list(path)
+        crl = read_list(path)
     except ConfigError as exc:
         return str(exc)
     serial = int(str(certificate.get("serialNumber", "0")), 16)
-    if found.get_revoked_certificate_by_serial_number(serial) is None:
+    if crl.get_revoked_certificate_by_serial_number(serial) is None:
         return ""
     return f"its serial number {serial:x} is revoked"
 

@@ -1,6 +1,6 @@
 """TLS contexts from PEM files.
 
-Rules of this file:
+Invariants:
 
 1. All files are checked before the program listens or connects.
 2. Certificates can be replaced without a restart: each new connection uses the current
@@ -37,19 +37,19 @@ VERSIONS = {
 
 
 class CertificateFiles:
-    """A certificate and its key, in two files that can be replaced (rule 2)."""
+    """A certificate and its key, in two files that can be replaced (invariant 2)."""
 
     def __init__(self, cert_file: str, key_file: str) -> None:
         self.cert_file = cert_file
         self.key_file = key_file
-        self._stamp = self._look()
+        self._stamp = self._stat()
 
     def replaced(self) -> bool:
         """Return True if the files contain a new valid pair since the last call.
 
         Logs each change once.
         """
-        stamp = self._look()
+        stamp = self._stat()
         if stamp == self._stamp:
             return False
         self._stamp = stamp
@@ -67,15 +67,15 @@ class CertificateFiles:
         LOG.info("reloaded the certificate", file=self.cert_file)
         return True
 
-    def _look(self) -> object:
-        found = []
+    def _stat(self) -> object:
+        stamps = []
         for path in (self.cert_file, self.key_file):
             try:
-                facts = os.stat(path)
+                stat = os.stat(path)
             except OSError:
                 return None
-            found.append((facts.st_mtime_ns, facts.st_size, facts.st_ino))
-        return found
+            stamps.append((stat.st_mtime_ns, stat.st_size, stat.st_ino))
+        return stamps
 
 
 class _CheckedObject(ssl.SSLObject):
@@ -90,12 +90,12 @@ class _CheckedObject(ssl.SSLObject):
 
 
 class FileContext(ssl.SSLContext):
-    """A context with the certificate and key of two files (rule 2)."""
+    """A context with the certificate and key of two files (invariant 2)."""
 
     sslobject_class = _CheckedObject
 
     objection: Callable[[Certificate], str] | None = None
-    """Returns why a verified certificate is rejected (rule 3); empty if it is not."""
+    """Returns why a verified certificate is rejected (invariant 3), or empty."""
 
     _files: CertificateFiles | None = None
 
@@ -169,7 +169,7 @@ def client_objection(options: TlsOptions) -> Callable[[Certificate], str] | None
         return None
 
     def objection(certificate: Certificate) -> str:
-        return _objection(
+        return _rejection_reason(
             certificate,
             options.allowed_cns,
             options.allowed_hostnames,
@@ -209,7 +209,7 @@ def channel_context(tls: ChannelTls) -> ssl.SSLContext:
     """
     context = client_context(tls.trusted_ca_file, tls.cert_file, tls.key_file)
     if tls.insecure_skip_verify:
-        _trust_everyone(context)
+        _disable_verification(context)
     return context
 
 
@@ -233,7 +233,7 @@ def peer_contexts(options: PeerTls) -> tuple[FileContext, FileContext]:
         options.client_key_file or options.key_file,
     )
     if options.self_signed:
-        _trust_everyone(calling)
+        _disable_verification(calling)
     for context in (answering, calling):
         context.limit(options.limits)
     if options.crl_file:
@@ -259,7 +259,9 @@ def misfit(
 
 def peer_objection(tls: PeerTls, certificate: Certificate) -> str:
     """Return why the certificate of any member is rejected; empty if it is not."""
-    return _objection(certificate, tls.allowed_cns, tls.allowed_hostnames, tls.crl_file)
+    return _rejection_reason(
+        certificate, tls.allowed_cns, tls.allowed_hostnames, tls.crl_file
+    )
 
 
 def _check_authority(options: TlsOptions | PeerTls, judges: object) -> None:
@@ -271,7 +273,7 @@ def _check_authority(options: TlsOptions | PeerTls, judges: object) -> None:
         )
 
 
-def _objection(
+def _rejection_reason(
     certificate: Certificate, names: Sequence[str], hosts: Sequence[str], crl_file: str
 ) -> str:
     reason = not_allowed(certificate, names, hosts)
@@ -280,7 +282,7 @@ def _objection(
     return reason
 
 
-def _trust_everyone(context: ssl.SSLContext) -> None:
+def _disable_verification(context: ssl.SSLContext) -> None:
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
 

@@ -1,1 +1,1 @@
-"""The transport "tcp": a compact protocol for clients and for links between members."""
+"""The "tcp" transport: a compact protocol for clients and for links between members."""

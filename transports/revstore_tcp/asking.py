@@ -1,4 +1,4 @@
-"""Requests to a member by a server that is not a member yet (P-15)."""
+"""Queries from a server that has not joined the cluster yet (P-15)."""
 
 from __future__ import annotations
 
@@ -26,22 +26,22 @@ class AskingLink(Link):
 
     def made(self) -> None:
         assert self.transport is not None
-        asked = frame(record(RecordType.QUESTION, 0, self._question))
-        self.transport.write(MAGIC + asked)
+        request = frame(record(RecordType.QUESTION, 0, self._question))
+        self.transport.write(MAGIC + request)
 
     def handle(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
         if kind == RecordType.GOAWAY:
             self._refusal = read_goaway(payload)[1]
             self.abort()
         elif kind != RecordType.ANSWER:
-            raise ProtocolError("the answer to a question is of another type")
+            raise ProtocolError("unexpected record type in the response")
         elif not self.answer.done():
             self.answer.set_result(payload)
 
     def lost(self, reason: str) -> None:
         if not self.answer.done():
             self.answer.set_exception(TransportError(self._refusal or reason))
-            # Mark the exception as retrieved, in case nobody waits for it.
+            # Mark the exception as retrieved, in case it is never awaited.
             self.answer.exception()
 
 

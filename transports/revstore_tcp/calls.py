@@ -1,12 +1,12 @@
 """The call objects that services use.
 
-Rules of this file:
+Invariants:
 
 1. Everything runs on the connection's event loop (T-06), so there are no locks.
-2. A unary call that is answered immediately has no table entry and no timer.
+2. A unary call that completes immediately has no table entry and no timer.
 3. A stream's input is not processed while its output exceeds the limit. It waits in the
    inbox, which is limited by the stream's credit. So a client that sends requests
-   without reading the responses cannot use up the memory.
+   without reading the responses cannot exhaust memory.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ limit is not checked.
 
 
 class Served:
-    """Common part of unary calls and streams."""
+    """Base class for unary calls and streams."""
 
     __slots__ = ("_cancelled", "_link", "_metadata", "_raw", "_timer", "id")
 
@@ -61,18 +61,18 @@ class Served:
 
     def metadata(self) -> Mapping[str, str]:
         """See ``Call``."""
-        found = self._metadata
-        if found is None:
+        metadata = self._metadata
+        if metadata is None:
             try:
-                found = read_metadata(self._raw)
+                metadata = read_metadata(self._raw)
             except ProtocolError:
                 # ServerLink has already checked the metadata.
-                found = {}
+                metadata = {}
             name = self._link.client_name
             if name:
-                found[CLIENT_NAME_KEY] = name
-            self._metadata = found
-        return found
+                metadata[CLIENT_NAME_KEY] = name
+            self._metadata = metadata
+        return metadata
 
     def peer(self) -> str:
         """See ``Call``."""
@@ -103,7 +103,7 @@ class Served:
 
 
 class UnaryCall(Served, Call):
-    """A unary call; ``over`` is set when it was answered or cancelled."""
+    """A unary call; ``over`` is set once it completes or is cancelled."""
 
     __slots__ = ("over", "size")
 
@@ -111,7 +111,7 @@ class UnaryCall(Served, Call):
         super().__init__(link, number, raw)
         self.over = False
         self.size = 0
-        """Length of the request, if it is counted."""
+        """Request size, if it counts toward the memory limit."""
 
     def reply(self, message: bytes) -> None:
         if self.over:

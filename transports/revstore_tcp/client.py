@@ -1,6 +1,6 @@
-"""Client of the transport "tcp": requests and responses as bytes, errors as ApiError.
+"""The "tcp" client: requests and responses as bytes, errors as ApiError.
 
-Rules of this file:
+Invariants:
 
 1. A channel has at most one connection. It is opened when a call needs it, and replaced
    by the first call after it broke. A call is never sent twice: calls that were in
@@ -161,13 +161,13 @@ class ClientLink(Link):
             if kind == _END:
                 self._end(stream, payload)
             else:
-                found = self.streams.get(stream)
-                if found is not None:
-                    found.take(payload)
+                target = self.streams.get(stream)
+                if target is not None:
+                    target.take(payload)
         elif kind == RecordType.CREDIT:
-            found = self.streams.get(stream)
-            if found is not None:
-                found.out.grant(read_number(payload))
+            target = self.streams.get(stream)
+            if target is not None:
+                target.out.grant(read_number(payload))
         elif kind == RecordType.PING:
             self.add(record(RecordType.PONG, 0, payload[:64]))
         elif kind == RecordType.WELCOME:
@@ -193,7 +193,7 @@ class ClientLink(Link):
             error = _unavailable(f"{error.message}: {reason}")
         if not self.welcome.done():
             self.welcome.set_exception(error)
-            # Mark the exception as retrieved, in case nobody waits for it.
+            # Mark the exception as retrieved, in case it is never awaited.
             self.welcome.exception()
         for future in self.unary.values():
             if not future.done():
@@ -232,9 +232,9 @@ class ClientLink(Link):
             else:
                 future.set_result(outcome)
             return
-        found = self.streams.pop(stream, None)
-        if found is not None:
-            found.end(outcome if isinstance(outcome, ApiError) else None)
+        target = self.streams.pop(stream, None)
+        if target is not None:
+            target.end(outcome if isinstance(outcome, ApiError) else None)
 
     # Keepalive.
 
@@ -242,14 +242,14 @@ class ClientLink(Link):
         if self.received_bytes == self._heard:
             self.add(record(RecordType.PING, 0))
             delay = self._keepalive_timeout_s
-            self._timer = self.loop.call_later(delay, self._unheard)
+            self._timer = self.loop.call_later(delay, self._ping_timed_out)
             return
         self._heard = self.received_bytes
         self._timer = self.loop.call_later(self._keepalive_s, self._probe)
 
-    def _unheard(self) -> None:
+    def _ping_timed_out(self) -> None:
         if self.received_bytes == self._heard:
-            self.error = _unavailable(f"{self.url} answers no ping")
+            self.error = _unavailable(f"{self.url} does not respond to pings")
             self.abort()
         else:
             self._probe()
@@ -365,7 +365,7 @@ class TcpChannel(LinkChannel[ClientLink]):
         await self._connected()
 
     async def close(self) -> None:
-        await self._connect_no_more()
+        await self._stop_connecting()
         for link in self._links:
             link.error = _unavailable("the channel was closed")
             link.abort()

@@ -1,6 +1,6 @@
 """The framing, without I/O: bytes in, records out, and the reverse.
 
-Rules of this file:
+Invariants:
 
 1. No socket, clock or event loop. The result does not depend on how the input is split.
 2. A frame is checked (length, CRC-32C) before its content is used. ``FrameReader``
@@ -116,7 +116,7 @@ def records_of(body: bytes) -> list[Record]:
     Raises:
         ProtocolError: they do not fill it exactly, or one is too long.
     """
-    found: list[Record] = []
+    records: list[Record] = []
     end = len(body)
     at = 0
     while at < end:
@@ -129,8 +129,8 @@ def records_of(body: bytes) -> list[Record]:
             raise ProtocolError("a frame ends inside a record")
         if length > RECORD_PAYLOAD_MAX:
             raise ProtocolError(f"a record of {length} bytes is over the limit")
-        found.append((kind, flags, stream, body[start:at]))
-    return found
+        records.append((kind, flags, stream, body[start:at]))
+    return records
 
 
 class FrameReader:
@@ -188,7 +188,7 @@ class FrameReader:
             at = start + length
             body = data[start:at]
             if crc32c(body) != crc:
-                raise ProtocolError("the checksum of a frame is wrong")
+                raise ProtocolError("frame checksum mismatch")
             bodies.append(body)
         self._need = need
         self._have = end - at
@@ -197,15 +197,15 @@ class FrameReader:
         return bodies
 
 
-def _check_greeting(found: bytes) -> None:
-    if found == MAGIC:
+def _check_greeting(records: bytes) -> None:
+    if records == MAGIC:
         return
-    if found[:3] == MAGIC[:3]:
+    if records[:3] == MAGIC[:3]:
         raise ProtocolError(
-            f"the caller speaks version {found[3]} of the protocol, not {MAGIC[3]}"
+            f"the caller speaks version {records[3]} of the protocol, not {MAGIC[3]}"
         )
     raise ProtocolError(
-        f"the caller does not speak this protocol: it began with {found!r}"
+        f"the caller does not speak this protocol: it began with {records!r}"
     )
 
 
@@ -219,10 +219,10 @@ class FrameWriter:
         self.size = 0
         """Size of the queued records."""
 
-    def add(self, one: bytes) -> None:
+    def add(self, encoded: bytes) -> None:
         """Queue a record."""
-        self._records.append(one)
-        self.size += len(one)
+        self._records.append(encoded)
+        self.size += len(encoded)
 
     def take(self) -> bytes:
         """Return frames with all queued records; empty if there are none."""
@@ -235,8 +235,8 @@ class FrameWriter:
             return frame(b"".join(records))
         frames: list[bytes] = []
         first = size = 0
-        for number, one in enumerate(records, 1):
-            size += len(one)
+        for number, encoded in enumerate(records, 1):
+            size += len(encoded)
             if size >= FRAME_BODY_TARGET:
                 frames.append(frame(b"".join(records[first:number])))
                 first, size = number, 0
@@ -288,7 +288,7 @@ class Assembler:
             partial = self._begin(kind, flags, stream, payload)
             payload = payload[TOTAL.size :]
         elif partial.kind != kind:
-            raise ProtocolError("a record of another type stands between parts of one")
+            raise ProtocolError("a split record was interrupted by another type")
         if not payload and flags & _MORE:
             raise ProtocolError("a part of a record is empty")
         partial.parts.append(payload)

@@ -1,8 +1,8 @@
 """A connection from another member: one lane of one sender.
 
-Rules of this file:
+Invariants:
 
-1. Nothing is accepted before HELLO was checked: cluster id, addressee, sender,
+1. Nothing is accepted before HELLO was checked: cluster id, recipient, sender,
    certificate, and the handler's own rules (P-07, P-08).
 2. A new connection for the same sender and lane closes the old one. The sender has
    given that up, and two connections would mix the order of messages (P-01).
@@ -66,7 +66,7 @@ class InboundLink(Link):
 
     def made(self) -> None:
         self._owner.arrivals.add(self)
-        self._timer = self.loop.call_later(HANDSHAKE_TIMEOUT_S, self._no_hello)
+        self._timer = self.loop.call_later(HANDSHAKE_TIMEOUT_S, self._hello_timed_out)
 
     def lost(self, reason: str) -> None:
         if self._timer is not None:
@@ -84,8 +84,8 @@ class InboundLink(Link):
 
     def remote_host(self) -> str:
         """Return the address of the other member; empty if it has none."""
-        found = self.transport and self.transport.get_extra_info("peername")
-        return str(found[0]) if isinstance(found, tuple) else ""
+        peername = self.transport and self.transport.get_extra_info("peername")
+        return str(peername[0]) if isinstance(peername, tuple) else ""
 
     def handle(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
         if not self.sender:
@@ -97,14 +97,14 @@ class InboundLink(Link):
         elif kind == RecordType.OPEN:
             self._open(flags, stream, payload)
         elif kind == RecordType.FINISH:
-            found = self._streams.get(stream)
-            if found is not None:
-                found.take_finish(payload)
+            incoming = self._streams.get(stream)
+            if incoming is not None:
+                incoming.take_finish(payload)
         elif kind == RecordType.CANCEL:
             self._assembler.drop(stream)
-            found = self._streams.pop(stream, None)
-            if found is not None:
-                found.fail("aborted by its sender")
+            incoming = self._streams.pop(stream, None)
+            if incoming is not None:
+                incoming.fail("aborted by its sender")
 
     def _greet(self, kind: int, payload: bytes) -> None:
         if kind == RecordType.QUESTION:
@@ -119,7 +119,7 @@ class InboundLink(Link):
         if kind != RecordType.HELLO:
             raise ProtocolError("the first record is not HELLO")
         hello = read_hello(payload)
-        code, reason = self._judge(hello)
+        code, reason = self._check_caller(hello)
         if code is not None:
             _log.warn(
                 "rejected a member",
@@ -142,7 +142,7 @@ class InboundLink(Link):
         self.add(record(RecordType.WELCOME, 0, write_welcome(welcome)))
         self._owner.admitted(self)
 
-    def _judge(self, hello: Hello) -> tuple[GoAway | None, str]:
+    def _check_caller(self, hello: Hello) -> tuple[GoAway | None, str]:
         if hello.role is not Role.MEMBER or hello.lane > max(Lane):
             return GoAway.PROTOCOL, "a client called the address for members"
         reason = self._owner.addressing_error(hello.cluster_id, hello.to, hello.sender)
@@ -153,24 +153,24 @@ class InboundLink(Link):
 
     def _message(self, flags: int, stream: int, payload: bytes) -> None:
         whole = payload
-        found: TcpIncomingStream | None = None
+        incoming: TcpIncomingStream | None = None
         if stream:
-            found = self._streams.get(stream)
-            if found is None:
+            incoming = self._streams.get(stream)
+            if incoming is None:
                 self._assembler.drop(stream)
                 return
         if flags & _MORE or self._assembler.holds(stream):
             if not self._assembler.holds(stream):
                 self._check_size(total_of(payload))
-                if found is not None:
-                    found.check_credit()
+                if incoming is not None:
+                    incoming.check_credit()
             parts = self._assembler.add(_MESSAGE, flags, stream, payload)
             if parts is None:
                 return
             whole = parts[3]
-        if found is not None:
+        if incoming is not None:
             self._owner.count_received(self.sender, len(whole))
-            found.take(whole)
+            incoming.take(whole)
         else:
             self._owner.deliver(self.sender, self.lane, whole)
 
@@ -181,7 +181,7 @@ class InboundLink(Link):
 
     def _open(self, flags: int, stream: int, payload: bytes) -> None:
         if flags & _MORE or stream <= self._last_stream:
-            raise ProtocolError("a stream between members was opened wrongly")
+            raise ProtocolError("invalid OPEN for a peer stream")
         if self.lane is not Lane.BULK:
             raise ProtocolError("a stream was opened outside the bulk lane")
         self._last_stream = stream
@@ -189,7 +189,7 @@ class InboundLink(Link):
             self.add(record(RecordType.END, stream, write_end(_TOO_MANY_STREAMS)))
             return
         head = read_open(payload)
-        self._streams[stream] = found = TcpIncomingStream(
+        self._streams[stream] = incoming = TcpIncomingStream(
             self,
             stream,
             self.sender,
@@ -197,11 +197,11 @@ class InboundLink(Link):
             self._owner.options.stream_window_bytes,
             self._forget,
         )
-        self._owner.opened(found)
+        self._owner.opened(incoming)
 
     def _forget(self, stream: int) -> None:
         self._streams.pop(stream, None)
         self._assembler.drop(stream)
 
-    def _no_hello(self) -> None:
-        self.fail(GoAway.TIMEOUT, "no HELLO came in time")
+    def _hello_timed_out(self) -> None:
+        self.fail(GoAway.TIMEOUT, "timed out waiting for HELLO")

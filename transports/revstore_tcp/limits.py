@@ -18,10 +18,10 @@ MESSAGE_COST = 64
 """Credit that a message costs in addition to its length."""
 
 OUTPUT_BYTES_MAX = 4 * 1024 * 1024
-"""Maximum unread output of a client before its requests are not read, either."""
+"""Maximum unread output for a client before reading its requests is paused."""
 
 OUTPUT_BYTES_MIN = 256 * 1024
-"""Output up to this size is considered as on its way, not as waiting for the client."""
+"""Output up to this size counts as in flight rather than as backlog."""
 
 HEAD_BYTES_MAX = 32 * 1024
 """Maximum total length of path and metadata of a call."""
@@ -30,7 +30,7 @@ PARTIAL_REQUESTS_MAX = 16
 """Incomplete requests per connection, as a multiple of the maximum request size."""
 
 WRITE_HIGH_WATER = 256 * 1024
-"""Bytes in the socket's buffer above which no more output is written."""
+"""High-water mark for the socket's write buffer."""
 
 HANDSHAKE_TIMEOUT_S = 10.0
 """Time after which a connection without HELLO is closed."""
@@ -45,4 +45,4 @@ PING_STRIKES_MAX = 2
 """Number of early pings that are tolerated before the connection is closed."""
 
 if FRAME_BODY_TARGET + RECORD_PAYLOAD_MAX + 10 > FRAME_BODY_MAX:
-    raise AssertionError("a frame may grow longer than a reader takes")
+    raise AssertionError("a frame can exceed the reader's size limit")

@@ -1,8 +1,8 @@
 """One connection: sends and receives records on an asyncio transport.
 
-Rules of this file:
+Invariants:
 
-1. All output of one iteration of the event loop is sent in one write. Responses made
+1. All output of one event loop iteration is sent in one write. Responses made
    while received bytes are processed are sent together afterwards.
 2. ``sources`` take turns, one record each, so a long payload or a busy stream delays
    others by one record only. They are called only while the socket is writable, and
@@ -49,7 +49,7 @@ class Source(Protocol):
 
 
 class Link(asyncio.Protocol):
-    """Common part of both ends of a connection."""
+    """Base class for both ends of a connection."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, *, greeting: bool) -> None:
         self.loop = loop
@@ -58,7 +58,7 @@ class Link(asyncio.Protocol):
         self.sources: deque[Source] = deque()
         self.transport: asyncio.Transport | None = None
         self.closing = False
-        """True if nothing is read or written any more."""
+        """True once reading and writing have stopped."""
         self.received_bytes = 0
         self.sent_bytes = 0
         self.cut_bytes = 0
@@ -92,18 +92,18 @@ class Link(asyncio.Protocol):
 
     # Output.
 
-    def add(self, one: bytes) -> None:
+    def add(self, encoded: bytes) -> None:
         """Queue a record; it is sent with all others of this iteration."""
         if self.closing:
             return
-        self.writer.add(one)
+        self.writer.add(encoded)
         if not self._corked and not self._scheduled:
             # Schedule first: a signal handler may raise between the statements.
             self.loop.call_soon(self.flush)
             self._scheduled = True
 
     def activate(self, source: Source) -> None:
-        """Add a source to those that take turns."""
+        """Add a source to the round-robin schedule."""
         self.sources.append(source)
         if not self._corked and not self._scheduled and not self._paused:
             # Schedule first: a signal handler may raise between the statements.
@@ -132,9 +132,9 @@ class Link(asyncio.Protocol):
         try:
             while sources and writer.size < _PUMP_BYTES:
                 source = sources.popleft()
-                one = source.next_record()
-                if one is not None:
-                    writer.add(one)
+                encoded = source.next_record()
+                if encoded is not None:
+                    writer.add(encoded)
                     sources.append(source)
             data = writer.take()
             if data:
@@ -166,8 +166,8 @@ class Link(asyncio.Protocol):
         data = self.writer.take()
         self.closing = True
         self.sources.clear()
-        # Do not close twice: asyncio could then not abort a TLS connection any more. It
-        # also closes a connection itself if its acceptance was cancelled.
+        # Do not close twice, or asyncio can no longer abort a TLS connection. asyncio
+        # also closes the connection itself if the accept was cancelled.
         if transport.is_closing():
             transport.abort()
             return
@@ -176,7 +176,7 @@ class Link(asyncio.Protocol):
         transport.close()
 
     def abort(self) -> None:
-        """Close at once and drop the queued output."""
+        """Close immediately and drop the queued output."""
         self.closing = True
         self.sources.clear()
         if self.transport is not None:
@@ -193,10 +193,10 @@ class Link(asyncio.Protocol):
         """Enable TCP keepalive, to detect a host that has disappeared."""
         if self.transport is None:
             return
-        found = self.transport.get_extra_info("socket")
-        if found is not None and found.family != socket.AF_UNIX:
+        sock = self.transport.get_extra_info("socket")
+        if sock is not None and sock.family != socket.AF_UNIX:
             with contextlib.suppress(OSError):
-                found.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
 
     def peer_name(self) -> str:
         """Address of the remote side."""
@@ -231,13 +231,13 @@ class Link(asyncio.Protocol):
                 self.handle(*backlog.popleft())
             for body in bodies:
                 records = records_of(body)
-                for number, one in enumerate(records):
+                for number, received in enumerate(records):
                     if self.closing:
                         return
                     if self.choked:
                         backlog.extend(records[number:])
                         break
-                    self.handle(*one)
+                    self.handle(*received)
         except ProtocolError as error:
             self.fail(GoAway.PROTOCOL, str(error))
         finally:
@@ -274,7 +274,7 @@ class Cut:
 
     def next_record(self) -> bytes | None:
         """Return the next part."""
-        one = next(self._records, None)
-        if one is None:
+        encoded = next(self._records, None)
+        if encoded is None:
             self._link.cut_bytes -= self._size
-        return one
+        return encoded

@@ -1,6 +1,6 @@
 """Encoding of the records' payloads: HELLO, OPEN, END and others.
 
-Rules of this file:
+Invariants:
 
 1. No I/O. The ``read_`` functions take untrusted bytes and raise ProtocolError if they
    are invalid. Text is decoded with surrogate escapes, so that services see exactly
@@ -127,7 +127,7 @@ def write_metadata(metadata: Mapping[str, str]) -> bytes:
     return b"".join(parts)
 
 
-def read_metadata(found: bytes) -> dict[str, str]:
+def read_metadata(encoded: bytes) -> dict[str, str]:
     """Decode metadata, with names in lower case; the first value of a repeated name.
 
     Names that start with a colon are reserved for the transport and skipped.
@@ -136,19 +136,19 @@ def read_metadata(found: bytes) -> dict[str, str]:
         ProtocolError: the lengths are inconsistent.
     """
     pairs: dict[str, str] = {}
-    at, end = 0, len(found)
+    at, end = 0, len(encoded)
     while at < end:
         if end - at < _PAIR.size:
             raise ProtocolError("the metadata of a call is truncated")
-        name_length, value_length = _PAIR.unpack_from(found, at)
+        name_length, value_length = _PAIR.unpack_from(encoded, at)
         at += _PAIR.size
         middle = at + name_length
         stop = middle + value_length
         if stop > end:
             raise ProtocolError("the metadata of a call is truncated")
-        name = found[at:middle].decode("utf-8", "surrogateescape").lower()
+        name = encoded[at:middle].decode("utf-8", "surrogateescape").lower()
         if not name.startswith(":"):
-            value = found[middle:stop].decode("utf-8", "surrogateescape")
+            value = encoded[middle:stop].decode("utf-8", "surrogateescape")
             pairs.setdefault(name, value)
         at = stop
     return pairs

@@ -68,11 +68,11 @@ class OutboundLink(Link):
         """Start a stream."""
         number = self._next
         self._next += 1
-        found = TcpOutgoingStream(self, number, self._lane.peer.member, self._forget)
-        self.streams[number] = found
+        outgoing = TcpOutgoingStream(self, number, self._lane.peer.member, self._forget)
+        self.streams[number] = outgoing
         payload = write_open(b"", b"", 0, meta)
         self.add(record(RecordType.OPEN, number, payload))
-        return found
+        return outgoing
 
     def made(self) -> None:
         assert self.transport is not None
@@ -96,13 +96,13 @@ class OutboundLink(Link):
             if len(payload) == _SEQUENCE.size:
                 self._lane.answered(_SEQUENCE.unpack(payload)[0])
         elif kind == RecordType.CREDIT:
-            found = self.streams.get(stream)
-            if found is not None:
-                found.out.grant(read_number(payload))
+            outgoing = self.streams.get(stream)
+            if outgoing is not None:
+                outgoing.out.grant(read_number(payload))
         elif kind == RecordType.END:
-            found = self.streams.pop(stream, None)
-            if found is not None:
-                found.answer(read_end(payload))
+            outgoing = self.streams.pop(stream, None)
+            if outgoing is not None:
+                outgoing.answer(read_end(payload))
         elif kind == RecordType.WELCOME:
             self._welcomed(payload)
         elif kind == RecordType.GOAWAY:
@@ -239,7 +239,7 @@ class PeerLane(LaneStates[OutboundLink]):
                 async with asyncio.timeout(self.peer.owner.options.connect_timeout_s):
                     link = await self._dial(address)
             except Exception as failure:
-                error = self._why(failure)
+                error = self._error_to_report(failure)
                 continue
             if link.closing:
                 error = TransportError("the connection was closed at once")

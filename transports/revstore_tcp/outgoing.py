@@ -1,6 +1,6 @@
 """The sending side of a stream: a queue, its credit, and the end of the stream.
 
-Rules of this file:
+Invariants:
 
 1. A message can be started while the credit is positive, and is then charged
    completely. So the credit can become negative by one message, and a message of any
@@ -27,7 +27,7 @@ from revstore_tcp.link import Link
 _MESSAGE = int(RecordType.MESSAGE)
 
 
-def _nothing() -> None:
+def _noop() -> None:
     pass
 
 
@@ -36,10 +36,10 @@ class Outgoing:
 
     __slots__ = (
         "_active",
-        "_cutting",
         "_end",
         "_ended",
         "_link",
+        "_parts",
         "_queue",
         "_queue_bytes_max",
         "_stream",
@@ -61,7 +61,7 @@ class Outgoing:
         self._link = link
         self._stream = stream
         self._queue: deque[bytes] = deque()
-        self._cutting: Iterator[bytes] | None = None
+        self._parts: Iterator[bytes] | None = None
         self._end: bytes | None = None
         self._ended = False
         self._active = False
@@ -69,9 +69,9 @@ class Outgoing:
         """True if ``on_room`` must be called when enough was sent."""
         self.credit = credit
         self.queued_bytes = 0
-        self.on_room: Callable[[], None] = _nothing
+        self.on_room: Callable[[], None] = _noop
         """Called when there is room again after ``writable`` was False."""
-        self.on_ended: Callable[[], None] = _nothing
+        self.on_ended: Callable[[], None] = _noop
         """Called when the end was sent."""
 
     def send(self, message: bytes) -> None:
@@ -93,19 +93,19 @@ class Outgoing:
         self._count(cost)
         self._activate()
 
-    def end(self, one: bytes) -> None:
+    def end(self, part: bytes) -> None:
         """Queue the record that ends the stream; only the first call counts."""
         if self._end is None:
-            self._end = one
+            self._end = part
             self._activate()
 
     def discard(self) -> None:
         """Drop everything that is queued; nothing more is sent."""
         self.discard_queue()
-        self._cutting = None
+        self._parts = None
         self._end = b""
         self._ended = True
-        self.on_room = self.on_ended = _nothing
+        self.on_room = self.on_ended = _noop
 
     def discard_queue(self) -> None:
         """Drop the messages that were not started."""
@@ -130,11 +130,11 @@ class Outgoing:
 
     def next_record(self) -> bytes | None:
         """See ``Source``."""
-        if self._cutting is not None:
-            one = next(self._cutting, None)
-            if one is not None:
-                return one
-            self._cutting = None
+        if self._parts is not None:
+            part = next(self._parts, None)
+            if part is not None:
+                return part
+            self._parts = None
         if self._queue:
             if self.credit > 0:
                 return self._begin(self._queue.popleft())
@@ -154,8 +154,8 @@ class Outgoing:
             self._link.loop.call_soon(self._room)
         if len(message) <= RECORD_PAYLOAD_MAX:
             return record(_MESSAGE, self._stream, message)
-        self._cutting = cut(_MESSAGE, self._stream, message)
-        return next(self._cutting)
+        self._parts = cut(_MESSAGE, self._stream, message)
+        return next(self._parts)
 
     def _count(self, size: int) -> None:
         self.queued_bytes += size

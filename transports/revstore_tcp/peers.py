@@ -18,7 +18,7 @@ from revstore_tcp.outbound import META_BYTES_MAX, PeerLane
 
 
 class Peer(KnownPeer):
-    """State of another member, and the lanes to it."""
+    """Per-peer state, and the lanes to it."""
 
     owner: TcpPeers
 
@@ -48,7 +48,7 @@ class TcpPeers(MemberPeers):
         self._listener = listener
         self._current: dict[tuple[int, Lane], InboundLink] = {}
 
-    # The methods of ``Peers``.
+    # Implements ``Peers``.
 
     def addresses(self) -> Sequence[str]:
         return tuple(self._listener.urls)

@@ -1,6 +1,6 @@
 """A client's connection to the server: passes calls to the service table.
 
-Rules of this file:
+Invariants:
 
 1. A call is a plain function call while received bytes are processed, without a task.
 2. Everything that a client can make the server store is limited: calls by
@@ -134,7 +134,7 @@ class ServerLink(Link):
         assert self.transport is not None
         self.client_name = common_name(self.transport.get_extra_info("peercert"))
         self.serving.links.add(self)
-        self._timer = self.loop.call_later(HANDSHAKE_TIMEOUT_S, self._no_hello)
+        self._timer = self.loop.call_later(HANDSHAKE_TIMEOUT_S, self._hello_timed_out)
 
     def lost(self, reason: str) -> None:
         self.serving.links.discard(self)
@@ -184,9 +184,9 @@ class ServerLink(Link):
             if output_bytes > OUTPUT_BYTES_MAX // 2 or not self.requests.are_few():
                 return
             self._unchoking = True
-            self.loop.call_soon(self._go_on)
+            self.loop.call_soon(self._resume)
 
-    def _go_on(self) -> None:
+    def _resume(self) -> None:
         self._unchoking = False
         if self.closing:
             return
@@ -207,7 +207,7 @@ class ServerLink(Link):
         elif kind == RecordType.PING:
             self._ping(payload)
         elif kind in (RecordType.CREDIT, RecordType.FINISH, RecordType.CANCEL):
-            self._steer(kind, stream, payload)
+            self._handle_control(kind, stream, payload)
         # PONG needs no action, since any input counts as a sign of life. Unknown types
         # belong to later versions.
 
@@ -237,7 +237,7 @@ class ServerLink(Link):
         head = read_open(payload)
         size = len(payload) - head.message_at
         if size > self._request_bytes_max:
-            self._refuse(stream, message_too_large(size, self._request_bytes_max))
+            self._reject(stream, message_too_large(size, self._request_bytes_max))
             return
         self._call(flags, stream, head, payload[head.message_at :])
 
@@ -250,10 +250,10 @@ class ServerLink(Link):
             head = read_open(payload[TOTAL.size :])
             size = total - head.message_at
             if size > self._request_bytes_max:
-                self._refuse(stream, message_too_large(size, self._request_bytes_max))
+                self._reject(stream, message_too_large(size, self._request_bytes_max))
                 return None
             if self._too_many_parts(total):
-                self._refuse(stream, _TOO_MANY_PARTS)
+                self._reject(stream, _TOO_MANY_PARTS)
                 return None
         elif not assembler.holds(stream):
             return None
@@ -266,15 +266,15 @@ class ServerLink(Link):
 
     def _call(self, flags: int, stream: int, head: OpenHead, message: bytes) -> None:
         if self.serving.draining:
-            self._refuse(stream, STOPPED)
+            self._reject(stream, STOPPED)
             return
         method = self.serving.methods.get(head.path)
         if method is None:
-            self._refuse(stream, self.serving.refusal(head.path))
+            self._reject(stream, self.serving.refusal(head.path))
             return
         if self._streams_max and len(self.calls) >= self._streams_max:
             text = f"revstore: more than {self._streams_max} calls on one connection"
-            self._refuse(stream, ApiError(Code.RESOURCE_EXHAUSTED, text))
+            self._reject(stream, ApiError(Code.RESOURCE_EXHAUSTED, text))
             return
         if head.metadata:
             read_metadata(head.metadata)
@@ -287,7 +287,7 @@ class ServerLink(Link):
         self, method: Method, flags: int, stream: int, head: OpenHead, message: bytes
     ) -> None:
         if not flags & _BODY:
-            self._refuse(stream, _NO_MESSAGE)
+            self._reject(stream, _NO_MESSAGE)
             return
         assert method.unary is not None
         call = UnaryCall(self, stream, head.metadata)
@@ -308,7 +308,7 @@ class ServerLink(Link):
         self, method: Method, flags: int, stream: int, head: OpenHead, message: bytes
     ) -> None:
         if method.kind is MethodKind.SERVER_STREAM and not flags & _BODY:
-            self._refuse(stream, _NO_MESSAGE)
+            self._reject(stream, _NO_MESSAGE)
             return
         assert method.stream is not None
         call = TcpStream(self, stream, head.metadata)
@@ -349,7 +349,7 @@ class ServerLink(Link):
         if whole is not None:
             call.take_message(whole[3])
 
-    def _steer(self, kind: int, stream: int, payload: bytes) -> None:
+    def _handle_control(self, kind: int, stream: int, payload: bytes) -> None:
         if stream > self._last_stream:
             raise ProtocolError(f"received a record for unknown stream {stream}")
         call = self.calls.get(stream)
@@ -365,7 +365,7 @@ class ServerLink(Link):
             else:
                 call.take_finish()
 
-    def _refuse(self, stream: int, error: ApiError) -> None:
+    def _reject(self, stream: int, error: ApiError) -> None:
         self.add(record(RecordType.END, stream, write_end(error)))
 
     # Keepalive.
@@ -382,8 +382,8 @@ class ServerLink(Link):
         self._ping_at = now
         self.add(record(RecordType.PONG, 0, payload[:64]))
 
-    def _no_hello(self) -> None:
-        self.fail(GoAway.TIMEOUT, "no HELLO came in time")
+    def _hello_timed_out(self) -> None:
+        self.fail(GoAway.TIMEOUT, "timed out waiting for HELLO")
 
     def _idle(self) -> None:
         options = self.serving.options
@@ -394,9 +394,9 @@ class ServerLink(Link):
             return
         self.add(record(RecordType.PING, 0))
         delay = options.keepalive_timeout_s
-        self._timer = self.loop.call_later(delay, self._unheard)
+        self._timer = self.loop.call_later(delay, self._ping_timed_out)
 
-    def _unheard(self) -> None:
+    def _ping_timed_out(self) -> None:
         if self.received_bytes == self._heard:
             _log.warn("a client does not respond to pings", peer=self.peer_name())
             self.abort()

@@ -1,4 +1,4 @@
-"""The transport "tcp": serves clients and connects members over plain sockets."""
+"""The "tcp" transport: serves clients and connects members over plain sockets."""
 
 from __future__ import annotations
 

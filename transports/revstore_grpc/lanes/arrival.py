@@ -1,6 +1,6 @@
 """An accepted call of another member: a lane, or a stream that belongs to one.
 
-A call ends once, together with its streams; the first reason counts.
+A call ends once, together with its streams; the first reason wins.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ GONE = "aborted by its sender, or the connection is lost"
 """Default reason when a call ends."""
 
 Refusal = tuple[Code, str]
-"""Status code and reason with which a call ends."""
+"""A call's final status code and reason."""
 
 
 class LaneArrival(ABC):
-    """An accepted call; transports add writing to it and ending it."""
+    """An accepted call; subclasses implement writing and ending it."""
 
     def __init__(self, owner: LanePeers, hello: Hello, caller: str) -> None:
         self.sender = hello.sender
@@ -61,7 +61,7 @@ class LaneArrival(ABC):
     # Called by the owner and the content.
 
     def end(self, code: Code, reason: str) -> None:
-        """End the call soon; the first reason counts."""
+        """End the call soon; the first reason wins."""
         if self.end_with is not None:
             return
         self.end_with = (code, reason)

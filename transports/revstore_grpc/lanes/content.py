@@ -1,9 +1,9 @@
 """The content of calls from other members: messages of a lane, chunks of a stream.
 
-Rules of this file:
+Invariants:
 
 1. Each pending response has one slot instead of a queue, so a caller that does not read
-   cannot use up the memory.
+   cannot exhaust memory.
 2. The code that serves the call handles ProtocolError, by ending the call (P-13).
 """
 
@@ -107,7 +107,7 @@ class StreamContent:
             return None
         frame = stream.next_answer()
         if frame is None and stream.over:
-            self._arrival.end(Code.ABORTED, "the stream has its answer")
+            self._arrival.end(Code.ABORTED, "the stream is complete")
         return frame
 
     def lost(self, reason: str) -> None:

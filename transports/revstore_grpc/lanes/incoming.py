@@ -45,11 +45,11 @@ class LaneIncomingStream(StreamReader):
         self._on_answer()
 
     def _send_accepted(self, answer: bytes) -> None:
-        self._say(encode(Accepted(answer)))
+        self._set_response(encode(Accepted(answer)))
 
     def _send_refused(self, reason: str) -> None:
-        self._say(encode(Refused(reason)))
+        self._set_response(encode(Refused(reason)))
 
-    def _say(self, verdict: bytes) -> None:
+    def _set_response(self, verdict: bytes) -> None:
         self._verdict = verdict
         self._on_answer()

@@ -1,6 +1,6 @@
 """One lane to one member: its connection and its queue.
 
-Rules of this file:
+Invariants:
 
 1. A message counts towards the limit from ``send`` until its frame is passed to the
    gRPC implementation, which takes one frame at a time.
@@ -111,7 +111,7 @@ class PeerLane(LaneStates[LaneLink]):
         return self._outbox.next_frame()
 
     def hello(self, link: int) -> Metadata:
-        """Return the metadata that identify caller, addressee and connection."""
+        """Return the metadata identifying the caller, recipient and connection."""
         options = self.peer.owner.options
         hello = Hello(
             cluster_id=options.cluster_id,
@@ -170,7 +170,7 @@ class PeerLane(LaneStates[LaneLink]):
                 self._become_open(link)
                 await link.read_in()
             except Exception as failure:
-                error = self._why(failure)
+                error = self._error_to_report(failure)
             finally:
                 link.close(str(error))
             if self.link is link:

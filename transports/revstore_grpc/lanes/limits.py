@@ -24,13 +24,13 @@ PEER_STREAMS_MAX = 16
 """Maximum number of open streams from one member to another."""
 
 PEER_CALLS_MAX = 64
-"""Maximum number of calls per connection: a lane, its streams, and some reserve."""
+"""Maximum calls per connection: a lane, its streams and some headroom."""
 
 PEER_HANDSHAKE_TIMEOUT_S = 10.0
 """Time after which a connection without an HTTP/2 preface is closed."""
 
 PEER_KEEPALIVE_S = 10.0
-"""Time without input after which a member is probed."""
+"""Idle time before a member is probed."""
 
 PEER_END_GRACE_S = 1.0
 """Time that a half-closed call is kept; also the timeout for closing."""
@@ -45,4 +45,4 @@ if (
     + _BIN_HEADER_BYTES * (PEER_BATCH_MESSAGES_MAX + 4)
     > PEER_FRAME_BYTES_MAX
 ):
-    raise AssertionError("a batch may grow longer than a member takes")
+    raise AssertionError("a batch can exceed the frame size limit")

@@ -26,7 +26,7 @@ _log = logs.get(__name__)
 
 
 class Peer(KnownPeer):
-    """State of another member, and the lanes to it."""
+    """Per-peer state, and the lanes to it."""
 
     owner: LanePeers
 
@@ -36,7 +36,7 @@ class Peer(KnownPeer):
 
 
 class LanePeers(MemberPeers):
-    """See ``Peers``; transports add making and accepting calls."""
+    """See ``Peers``; subclasses implement making and accepting calls."""
 
     meta_bytes_max = PEER_META_BYTES_MAX
 
@@ -71,7 +71,7 @@ class LanePeers(MemberPeers):
     # Called by the connections.
 
     def next_link(self) -> int:
-        """Return a unique connection number, also across restarts of this member."""
+        """Return a connection number that is unique even across restarts."""
         return next(self._links)
 
     def keep(self, task: asyncio.Task[None]) -> None:
@@ -95,7 +95,7 @@ class LanePeers(MemberPeers):
         except ProtocolError as error:
             log_ended(caller, str(error))
             return Code.INVALID_ARGUMENT, str(error)
-        refusal = self._judge(hello, misfit)
+        refusal = self._check_caller(hello, misfit)
         if refusal is None:
             return hello
         if refusal[0] is not Code.UNAVAILABLE:
@@ -112,7 +112,7 @@ class LanePeers(MemberPeers):
         key = (arrival.sender, arrival.lane)
         older = self._current.get(key)
         if older is not None:
-            older.end(Code.UNAVAILABLE, "a newer connection took its place")
+            older.end(Code.UNAVAILABLE, "replaced by a newer connection")
         self._current[key] = arrival
         self.heard_of(arrival.sender)
 
@@ -128,7 +128,7 @@ class LanePeers(MemberPeers):
         return None
 
     def departed(self, arrival: LaneArrival) -> None:
-        """Remove a call of another member that has ended."""
+        """Remove an incoming call that has ended."""
         lane = self._current.get((arrival.sender, arrival.lane))
         if lane is arrival:
             del self._current[arrival.sender, arrival.lane]
@@ -137,7 +137,7 @@ class LanePeers(MemberPeers):
 
     # Helpers.
 
-    def _judge(
+    def _check_caller(
         self, hello: Hello, misfit: Callable[[Sequence[str]], str]
     ) -> Refusal | None:
         if self._closed:

@@ -3,7 +3,7 @@
 A frame is one gRPC message with a MessagePack array, whose first element is its type.
 docs/design/grpc-peers.md has the tables.
 
-Rules of this file:
+Invariants:
 
 1. Only this module decodes bytes of other members. Decoded values have valid types.
 2. Invalid input raises ``ProtocolError``, with a reason that is safe to log.
@@ -95,7 +95,7 @@ class Accepted(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):
 
 
 class Refused(msgspec.Struct, frozen=True, array_like=True, tag=9, gc=False):
-    """The reader has refused the stream."""
+    """The reader has rejected the stream."""
 
     reason: str
 
@@ -122,7 +122,7 @@ def read_lane(data: bytes) -> LaneFrame:
 
 
 def read_pong(data: bytes) -> Pong:
-    """Decode a frame from the called end of a lane. Raises: ProtocolError."""
+    """Decode a frame from a lane's server side. Raises: ProtocolError."""
     return _read(_PONG, data)
 
 
@@ -173,7 +173,7 @@ class Outbox:
         self.held_bytes += len(payload)
 
     def clear(self) -> int:
-        """Drop all messages; return their number."""
+        """Drop all messages and return how many there were."""
         count = len(self._queue)
         self._queue.clear()
         self._sent = 0
@@ -238,7 +238,7 @@ class Inbox:
             )
         for payload in frame.payloads:
             if len(payload) > self._limit:
-                self._refuse(len(payload))
+                self._reject(len(payload))
         return frame.payloads
 
     @property
@@ -250,7 +250,7 @@ class Inbox:
         parts = self._parts
         if not self._total:
             if part.total > self._limit:
-                self._refuse(part.total)
+                self._reject(part.total)
             self._total = part.total
         if part.total != self._total or not part.data:
             raise ProtocolError("a part does not belong to the message that has begun")
@@ -264,14 +264,14 @@ class Inbox:
         self._total = 0
         return [whole]
 
-    def _refuse(self, size: int) -> None:
+    def _reject(self, size: int) -> None:
         raise ProtocolError(
             f"a message of {size} bytes is over the limit {self._limit}"
         )
 
 
 class Hello(msgspec.Struct, frozen=True):
-    """Identity of caller and addressee; sent as metadata of each call."""
+    """Identity of caller and recipient; sent as metadata of each call."""
 
     cluster_id: int
     sender: int
@@ -298,24 +298,24 @@ def write_hello(hello: Hello) -> Metadata:
 
 def read_hello(metadata: Iterable[tuple[str, str | bytes]] | None) -> Hello:
     """Decode the metadata of a call. Raises: ProtocolError: missing or invalid."""
-    found = dict(metadata or ())
-    protocol = found.get("revstore-protocol")
+    values = dict(metadata or ())
+    protocol = values.get("revstore-protocol")
     if protocol != PROTOCOL:
         raise ProtocolError(f"the caller does not speak protocol {PROTOCOL}")
-    lane = _number(found, "revstore-lane")
+    lane = _number(values, "revstore-lane")
     if lane > max(Lane):
         raise ProtocolError(f"there is no lane {lane}")
     return Hello(
-        cluster_id=_number(found, "revstore-cluster-id"),
-        sender=_number(found, "revstore-sender"),
-        to=_number(found, "revstore-addressee"),
+        cluster_id=_number(values, "revstore-cluster-id"),
+        sender=_number(values, "revstore-sender"),
+        to=_number(values, "revstore-addressee"),
         lane=Lane(lane),
-        link=_number(found, "revstore-link"),
+        link=_number(values, "revstore-link"),
     )
 
 
 def write_welcome(cluster_id: int, member_id: int) -> Metadata:
-    """Encode the metadata that accept a call."""
+    """Encode the metadata sent when accepting a call."""
     return (
         ("revstore-cluster-id", f"{cluster_id:x}"),
         ("revstore-member-id", f"{member_id:x}"),
@@ -325,7 +325,7 @@ def write_welcome(cluster_id: int, member_id: int) -> Metadata:
 def check_welcome(
     metadata: Mapping[str, str | bytes], cluster_id: int, member_id: int
 ) -> None:
-    """Raises: ProtocolError: another member than the called one has accepted."""
+    """Raise ProtocolError if the wrong member accepted the call."""
     cluster = _number(metadata, "revstore-cluster-id")
     member = _number(metadata, "revstore-member-id")
     if (cluster, member) != (cluster_id, member_id):
@@ -335,14 +335,14 @@ def check_welcome(
         )
 
 
-def _number(found: Mapping[str, str | bytes], name: str) -> int:
-    text = found.get(name)
+def _number(values: Mapping[str, str | bytes], name: str) -> int:
+    text = values.get(name)
     try:
         if not isinstance(text, str) or len(text) > 16:
             raise ValueError
         return int(text, 16)
     except ValueError:
-        raise ProtocolError(f"{name} is missing or no number") from None
+        raise ProtocolError(f"{name} is missing or not a number") from None
 
 
 REFUSALS = frozenset({Code.FAILED_PRECONDITION, Code.PERMISSION_DENIED})

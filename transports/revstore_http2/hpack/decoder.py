@@ -1,6 +1,6 @@
 """Decodes header blocks.
 
-Rules of this file:
+Invariants:
 
 1. A block is decoded completely or raises. After any ``HpackError`` except for
    ``HeaderListTooLargeError``, the dynamic table is out of sync and the decoder cannot
@@ -125,9 +125,9 @@ class Decoder:
             HpackError: it is invalid.
             HeaderListTooLargeError: it is valid, but its fields are too large.
         """
-        found = self._blocks_now.get(block) or self._blocks_stable.get(block)
-        if found is not None:
-            headers, self.apart = found
+        cached = self._blocks_now.get(block) or self._blocks_stable.get(block)
+        if cached is not None:
+            headers, self.apart = cached
             return headers
         self.apart = None
         try:
@@ -249,7 +249,7 @@ class Decoder:
 
     def _resize(self, block: bytes, position: int, first: int, late: bool) -> int:
         if late:
-            raise HpackError("a table is resized behind the first field of a block")
+            raise HpackError("table size update after the first field of a block")
         size = first & 0x1F
         if size == 0x1F:
             size, position = read_integer(block, position, 0x1F)

@@ -1,6 +1,6 @@
 """Encodes header blocks.
 
-Rules of this file:
+Invariants:
 
 1. ``encode_plain`` uses only the static table and literals without indexing. Its blocks
    have no state, so they can be cached and sent on any connection.
@@ -58,9 +58,9 @@ class Encoder:
         "_indices",
         "_inserted",
         "_names",
+        "_pending_size",
         "_secret",
         "_size",
-        "_size_told",
         "_table_max",
         "_table_wanted",
         "_varying",
@@ -88,10 +88,8 @@ class Encoder:
         """
         self._indices: dict[tuple[bytes, bytes], int] = {}
         self._names: dict[bytes, int] = {}
-        self._size_told: int | None = None
-        """Minimum table size since the last block, if the remote side must be told
-        about it.
-        """
+        self._pending_size: int | None = None
+        """Smallest table size since the last block, if an update must be sent."""
         if table_size != TABLE_SIZE:
             self.set_table_size(TABLE_SIZE)
 
@@ -101,8 +99,8 @@ class Encoder:
         if size == self._table_max:
             return
         self._table_max = size
-        told = self._size_told
-        self._size_told = size if told is None else min(told, size)
+        smallest = self._pending_size
+        self._pending_size = size if smallest is None else min(smallest, size)
         self._evict()
 
     def encode(self, fields: Iterable[tuple[bytes, bytes]]) -> bytes:
@@ -111,11 +109,11 @@ class Encoder:
         Names must be in lower case.
         """
         pieces = []
-        if self._size_told is not None:
-            if self._size_told < self._table_max:
-                pieces.append(integer(self._size_told, 0x1F, _RESIZING))
+        if self._pending_size is not None:
+            if self._pending_size < self._table_max:
+                pieces.append(integer(self._pending_size, 0x1F, _RESIZING))
             pieces.append(integer(self._table_max, 0x1F, _RESIZING))
-            self._size_told = None
+            self._pending_size = None
         for field in fields:
             index = STATIC_INDEX.get(field) or self._index(self._indices.get(field))
             if index:

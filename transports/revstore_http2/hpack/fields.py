@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 ENTRY_OVERHEAD_BYTES = 32
-"""Overhead of a field in the size of a table or list (RFC 7541, section 4.1)."""
+"""Per-field overhead in the table or header list size (RFC 7541, section 4.1)."""
 
 
 class Field(msgspec.Struct, frozen=True, eq=False, gc=False):

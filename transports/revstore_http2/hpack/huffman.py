@@ -1,6 +1,6 @@
 """Static Huffman code for strings (RFC 7541, section 5.2 and appendix B).
 
-Rules of this file:
+Invariants:
 
 1. The code is canonical, so it is defined by the lengths of its code words.
 2. Decoding uses a table per inner node of the code tree. For each input byte it
@@ -60,9 +60,9 @@ class _Row(dict[int, "tuple[bytes, _Row]"]):
             else:
                 symbols.append(branch)
                 node = _TREE
-        found = bytes(symbols), _ROWS[id(node)]
-        self[byte] = found
-        return found
+        entry = bytes(symbols), _ROWS[id(node)]
+        self[byte] = entry
+        return entry
 
 
 def decode(text: bytes) -> bytes:
@@ -73,19 +73,19 @@ def decode(text: bytes) -> bytes:
     """
     row = _START
     if len(text) <= SHORT_BYTES:
-        found = b""
+        decoded = b""
         for byte in text:
             more, row = row[byte]
-            found += more
+            decoded += more
     else:
         pieces = []
         for byte in text:
             more, row = row[byte]
             pieces.append(more)
-        found = b"".join(pieces)
+        decoded = b"".join(pieces)
     if not row.complete:
-        raise HpackError("a Huffman string has a padding that is not allowed")
-    return found
+        raise HpackError("a Huffman string has invalid padding")
+    return decoded
 
 
 def encode(text: bytes) -> bytes:
@@ -104,7 +104,7 @@ def _make_codes() -> list[tuple[int, int]]:
     """Return the code word and its length in bits for each symbol."""
     codes = [(0, 0)] * SYMBOLS
     code = width = 0
-    for symbol in sorted(range(SYMBOLS), key=lambda one: (_LENGTHS[one], one)):
+    for symbol in sorted(range(SYMBOLS), key=lambda s: (_LENGTHS[s], s)):
         code <<= _LENGTHS[symbol] - width
         width = _LENGTHS[symbol]
         codes[symbol] = code, width

@@ -34,10 +34,10 @@ def integer(value: int, prefix: int, flags: int) -> bytes:
     """Encode an integer after ``flags``; ``prefix`` is the value of the full prefix."""
     if value < prefix:
         return bytes((flags | value,))
-    found = bytearray((flags | prefix,))
+    encoded = bytearray((flags | prefix,))
     value -= prefix
     while value >= 0x80:
-        found.append(value & 0x7F | 0x80)
+        encoded.append(value & 0x7F | 0x80)
         value >>= 7
-    found.append(value)
-    return bytes(found)
+    encoded.append(value)
+    return bytes(encoded)

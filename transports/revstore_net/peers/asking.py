@@ -1,4 +1,4 @@
-"""Requests to a member by a server that is not a member yet (P-15)."""
+"""Queries from a server that has not joined the cluster yet (P-15)."""
 
 from __future__ import annotations
 

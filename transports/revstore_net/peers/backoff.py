@@ -21,15 +21,15 @@ class Backoff:
         self._step_s = least_s
 
     def next_s(self) -> float:
-        """Return the pause before the next attempt."""
+        """Return the delay before the next attempt."""
         step = self._step_s
         self._step_s = min(step * 2, self._most_s)
         return step * (0.5 + self._random.random() / 2)
 
     def longest(self) -> None:
-        """Use the longest pauses next: the other member has rejected this one."""
+        """Jump to the maximum delay, because the peer rejected us."""
         self._step_s = self._most_s
 
     def reset(self) -> None:
-        """Start again with short pauses: the member was reached."""
+        """Reset to the minimum delay after a successful connection."""
         self._step_s = self._least_s

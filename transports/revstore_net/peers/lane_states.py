@@ -8,7 +8,7 @@ A lane is in one of these states:
     PAUSED      the last attempt failed; messages are dropped until the next one
     CLOSED      the member was removed, or all links are closed
 
-Rules of this file:
+Invariants:
 
 1. The state changes only in this module: in the ``_become_`` methods, in ``restart``
    and ``close``, and at the end of a pause.
@@ -36,7 +36,7 @@ _log = logs.get(__name__)
 
 
 class RefusedError(TransportError):
-    """The other member has rejected this one."""
+    """The peer has rejected us."""
 
 
 class State(StrEnum):
@@ -61,7 +61,7 @@ LinkT = TypeVar("LinkT", bound=StreamLink)
 
 
 class LaneStates(ABC, Generic[LinkT]):
-    """One lane to one member; transports add connecting and queuing."""
+    """One lane to one member; subclasses implement connecting and queuing."""
 
     def __init__(self, peer: KnownPeer, lane: Lane, limits: LaneLimits) -> None:
         options = peer.owner.options
@@ -119,7 +119,7 @@ class LaneStates(ABC, Generic[LinkT]):
             self._become_connecting()
 
     def hint(self) -> None:
-        """Retry now: the member has contacted this one (P-06)."""
+        """Retry now: the peer has contacted us (P-06)."""
         if self.state is State.PAUSED:
             self._backoff.reset()
             self._become_connecting()
@@ -129,7 +129,7 @@ class LaneStates(ABC, Generic[LinkT]):
         if self.state is State.CLOSED:
             return
         wanted = self.state is not State.IDLE
-        self._let_go("the member has moved")
+        self._disconnect("the member has moved")
         self._backoff.reset()
         self.state = State.IDLE
         if wanted:
@@ -138,7 +138,7 @@ class LaneStates(ABC, Generic[LinkT]):
     def close(self, reason: str) -> Sequence[asyncio.Future[None]]:
         """Close the lane; return futures to wait for."""
         self.state = State.CLOSED
-        return self._let_go(reason)
+        return self._disconnect(reason)
 
     async def ready(self) -> LinkT:
         """Return the connection, connecting if necessary. Raises: TransportError."""
@@ -188,7 +188,7 @@ class LaneStates(ABC, Generic[LinkT]):
 
     def _become_paused(self, error: Exception) -> None:
         peer = self.peer
-        self._let_go(str(error))
+        self._disconnect(str(error))
         peer.send_failures += 1
         if isinstance(error, RefusedError):
             self._backoff.longest()
@@ -215,13 +215,13 @@ class LaneStates(ABC, Generic[LinkT]):
         if self.lane is not Lane.BULK:
             self._become_connecting()
 
-    def _let_go(self, reason: str) -> Sequence[asyncio.Future[None]]:
+    def _disconnect(self, reason: str) -> Sequence[asyncio.Future[None]]:
         self._stop_timer()
         self._settle()
         link, self.link = self.link, None
         return self._drop(link, reason)
 
-    def _why(self, failure: Exception) -> Exception:
+    def _error_to_report(self, failure: Exception) -> Exception:
         """Return the error to report for a failed attempt."""
         if isinstance(failure, TimeoutError) and not str(failure):
             return TransportError("no answer in time")

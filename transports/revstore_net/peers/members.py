@@ -1,6 +1,6 @@
 """Links to the other members, independent of the protocol.
 
-Rules of this file:
+Invariants:
 
 1. Each lane to a member has its own connection, opened by this member. Each lane from a
    member has one opened by that member. So a stalled lane never blocks another (P-05).
@@ -47,7 +47,7 @@ class AnyLane(Protocol):
         ...
 
     def hint(self) -> None:
-        """Retry now: the member has contacted this one (P-06)."""
+        """Retry now: the peer has contacted us (P-06)."""
         ...
 
     def restart(self) -> None:
@@ -68,7 +68,7 @@ class AnyLane(Protocol):
 
 
 class KnownPeer:
-    """State of another member; transports add its lanes."""
+    """Per-peer state; transports add its lanes."""
 
     lanes: Sequence[AnyLane]
 
@@ -103,7 +103,7 @@ class KnownPeer:
 
 
 class MemberPeers(Peers):
-    """See ``Peers``; transports add opening and accepting connections."""
+    """See ``Peers``; subclasses implement opening and accepting connections."""
 
     meta_bytes_max: int
     """Maximum length of a stream's description, which is sent in one piece."""
@@ -151,7 +151,7 @@ class MemberPeers(Peers):
         self._peers.clear()
         return waits
 
-    # The methods of ``Peers``.
+    # Implements ``Peers``.
 
     def addresses(self) -> Sequence[str]:
         return self._urls
@@ -224,7 +224,7 @@ class MemberPeers(Peers):
         return [host for member in self._peers for host in self.hosts_of(member)]
 
     def addressing_error(self, cluster_id: int, to: int, sender: int) -> str:
-        """The error for a call that is not for this member, or empty (P-07)."""
+        """Return an error if the call is not meant for us, else empty (P-07)."""
         options = self.options
         if cluster_id != options.cluster_id:
             return (
@@ -241,7 +241,7 @@ class MemberPeers(Peers):
         return ""
 
     def rejection_reason(self, member: int) -> str:
-        """The reason to reject an authenticated member, or empty."""
+        """Return the reason to reject an authenticated member, or empty."""
         if member in self._removed:
             return REMOVED
         try:
@@ -262,13 +262,13 @@ class MemberPeers(Peers):
     def answer(self, question: bytes, misfit: str) -> bytes | str:
         """Answer a server that is not a member yet (P-15), or return the error."""
         if self._closed or len(question) > QUESTION_BYTES_MAX:
-            return "a question is over the limit, or came too late"
+            return "the query is over the limit or arrived too late"
         if misfit:
             return misfit
         try:
             return self._handler.on_question(question)[:QUESTION_BYTES_MAX]
         except Exception:
-            _log.exception("unhandled exception while answering a question")
+            _log.exception("unhandled exception while handling a query")
             return b""
 
     def count_received(self, sender: int, size: int) -> None:
@@ -304,27 +304,27 @@ class MemberPeers(Peers):
             stream.refuse("internal error of the reading member; its log has the cause")
 
     def unreachable(self, member: int) -> None:
-        """Report that messages were lost, once per iteration of the loop (P-04)."""
+        """Report that messages were lost, once per loop iteration (P-04)."""
         if self._closed or member in self._unreachable:
             return
         self._unreachable.add(member)
-        self.loop.call_soon(self._say_unreachable, member)
+        self.loop.call_soon(self._notify_unreachable, member)
 
     def refused(self, member: int, reason: str) -> None:
         """Report that a member has rejected this one."""
         if not self._closed:
-            self.loop.call_soon(self._say_refused, member, reason)
+            self.loop.call_soon(self._notify_rejected, member, reason)
 
     # Helpers.
 
-    def _say_unreachable(self, member: int) -> None:
+    def _notify_unreachable(self, member: int) -> None:
         self._unreachable.discard(member)
-        self._say(lambda: self._handler.on_unreachable(member))
+        self._notify(lambda: self._handler.on_unreachable(member))
 
-    def _say_refused(self, member: int, reason: str) -> None:
-        self._say(lambda: self._handler.on_refused(member, reason))
+    def _notify_rejected(self, member: int, reason: str) -> None:
+        self._notify(lambda: self._handler.on_refused(member, reason))
 
-    def _say(self, callback: Callable[[], None]) -> None:
+    def _notify(self, callback: Callable[[], None]) -> None:
         if self._closed:
             return
         try:

@@ -1,12 +1,12 @@
 """Both ends of a stream between members, independent of the protocol.
 
-Rules of this file:
+Invariants:
 
 1. The end of a stream contains the length and the CRC-32C of all data. If the reader
    finds a difference, the stream fails on both ends (P-10).
 2. Flow control uses credit, which is returned when the reader takes a chunk, not when
    the chunk arrives (P-09).
-3. A stream ends exactly once: accepted or refused by the reader, aborted by the writer,
+3. A stream ends only once: accepted or rejected by the reader, aborted by the writer,
    or with its connection.
 """
 
@@ -54,7 +54,7 @@ class StreamWriter(OutgoingStream):
     def _drop(self) -> None:
         """Send nothing more: the stream has ended."""
 
-    # The methods of ``OutgoingStream``.
+    # Implements ``OutgoingStream``.
 
     async def write(self, chunk: bytes) -> None:
         while not self._verdict.done() and not self._has_room():
@@ -84,7 +84,7 @@ class StreamWriter(OutgoingStream):
             self._over()
 
     def refused(self, reason: str) -> None:
-        """The reader has refused the stream."""
+        """The reader has rejected the stream."""
         self.fail(f"refused: {reason}")
 
     def fail(self, reason: str) -> None:
@@ -159,9 +159,9 @@ class StreamReader(IncomingStream):
 
     @abstractmethod
     def _send_refused(self, reason: str) -> None:
-        """Send the reader's refusal, which ends the stream."""
+        """Send the reader's rejection, which ends the stream."""
 
-    # The methods of ``IncomingStream``.
+    # Implements ``IncomingStream``.
 
     @property
     def sender(self) -> int:
@@ -189,9 +189,7 @@ class StreamReader(IncomingStream):
 
     def accept(self, answer: bytes = b"") -> None:
         if not self._read and not self._error:
-            raise UsageError(
-                "a stream is accepted after its chunks were read to the end"
-            )
+            raise UsageError("a stream must be read to the end before it is accepted")
         if not self._over:
             self._over = True
             self._send_accepted(answer)
@@ -212,9 +210,9 @@ class StreamReader(IncomingStream):
     def check_credit(self) -> None:
         """Check for credit before a chunk. Raises: ``protocol_error``."""
         if self._finished:
-            raise self.protocol_error("a chunk came behind the end of its stream")
+            raise self.protocol_error("received a chunk after the end of its stream")
         if self._window <= 0:
-            raise self.protocol_error("a chunk came without credit")
+            raise self.protocol_error("received a chunk without credit")
 
     def take(self, chunk: bytes) -> None:
         """Handle a chunk. Raises: ``protocol_error`` if there was no credit for it."""
@@ -253,6 +251,6 @@ class StreamReader(IncomingStream):
 
 
 def wake(future: asyncio.Future[None] | None) -> None:
-    """Wake the task that waits for a future, if there is one."""
+    """Wake the task waiting on a future, if any."""
     if future is not None and not future.done():
         future.set_result(None)
