@@ -1,6 +1,6 @@
 """The vocabulary shared by all parts: terms, indexes, entries, events, results.
 
-Rules of this file:
+Invariants:
 
 1. Values only: no behaviour beyond construction, no I/O, no clock.
 2. Shapes and numbers of log entries follow raftpb (etcd), so that a log written

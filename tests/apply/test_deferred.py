@@ -24,7 +24,8 @@ from revstore.requests import Tag
 from revstore.state.apply import kv, txn
 from revstore.state.apply.dispatch import Unfinished
 from revstore.state.apply.responses import DeferredResult
-from revstore.state.mvcc import layers, store, system, write
+from revstore.state.mvcc import layers, system, write
+from revstore.state.mvcc import store as store_module
 from revstore.state.mvcc.flush import FlushJob
 from revstore.state.mvcc.hash_steps import hash_kv
 from revstore.state.watch.hub import WatchHub, WatchOptions
@@ -165,7 +166,7 @@ def pair(
     request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[Pair]:
     """Yield two members for which a few keys are many; the parameter is the seed."""
-    for module in (layers, store, system, write):
+    for module in (layers, store_module, system, write):
         monkeypatch.setattr(module, "PAGE_ROWS", 2)
     monkeypatch.setattr(write, "BLOCK_ROWS", 2)
     monkeypatch.setattr(write, "INDEX_MASK", 1)

@@ -1,6 +1,6 @@
 """The service etcdserverpb.Auth: users, roles, permissions and login.
 
-Rules of this file:
+Invariants:
 
 1. Passwords are only hashed or verified. They are never written to log entries, log
    messages or errors.

@@ -1,6 +1,6 @@
 """etcdserverpb.Cluster: the member list and its changes.
 
-Rules of this file:
+Invariants:
 
 1. Response headers of this service have no revision.
 2. Changes are validated against the applied membership, and then by consensus.

@@ -1,6 +1,6 @@
 """Maintenance.Downgrade: downgrades of a cluster by one minor version.
 
-Rules of this file:
+Invariants:
 
 1. The target is exactly one minor version below the cluster's.
 2. One downgrade at a time; CANCEL without one changes nothing.

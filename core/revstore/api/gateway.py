@@ -1,6 +1,6 @@
 """JSON gateway, compatible with etcd's grpc-gateway.
 
-Rules of this file:
+Invariants:
 
 1. Gateway calls use the service table, with the same checks as other calls.
 2. If a streaming call fails before its first message, the error determines the HTTP

@@ -1,6 +1,6 @@
 """In-process calls of a service table.
 
-Rules of this file:
+Invariants:
 
 1. Everything runs in the caller's thread. If a service responds immediately, the
    response is there when ``invoke`` returns.

@@ -3,7 +3,7 @@
 A call is parsed, validated and authorized, and then proposed or read after a read
 barrier. The payload of a proposal is the client's own bytes.
 
-Rules of this file:
+Invariants:
 
 1. Requests are validated and authorized before anything waits, so that invalid ones are
    cheap.

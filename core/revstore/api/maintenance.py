@@ -1,6 +1,6 @@
 """etcdserverpb.Maintenance: alarms, status, hashes, snapshots, leadership, downgrade.
 
-Rules of this file:
+Invariants:
 
 1. Hashes, snapshots and defragmentation run in short steps or on another thread, so
    that other requests continue.

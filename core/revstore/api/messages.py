@@ -1,6 +1,6 @@
 """Parsing of requests and serialization of responses.
 
-Rules of this file:
+Invariants:
 
 1. Malformed requests return INVALID_ARGUMENT, never INTERNAL.
 2. A response is the concatenation of a serialized header and a serialized body.

@@ -3,7 +3,7 @@
 A procedure calls the services with the client's token, and can wait for watch events.
 It is driven by the services' callbacks and needs no event loop.
 
-Rules of this file:
+Invariants:
 
 1. Started calls are always awaited, even if the client has disconnected, because the
    procedure may have to undo their effect.

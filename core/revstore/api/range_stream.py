@@ -1,6 +1,6 @@
 """The method RangeStream, which reads a range in several messages.
 
-Rules of this file:
+Invariants:
 
 1. All chunks are read at one revision, which the first chunk pins.
 2. Each step reads the rows of one message at most.

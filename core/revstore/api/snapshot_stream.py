@@ -1,6 +1,6 @@
 """The method Maintenance.Snapshot.
 
-Rules of this file:
+Invariants:
 
 1. All data is from one read view of the backend, opened at the start of the stream.
 2. The file is created on the worker thread in steps, so that flushes can run in

@@ -1,6 +1,6 @@
 """The service etcdserverpb.Watch.
 
-Rules of this file:
+Invariants:
 
 1. Permissions are checked when a watcher is created. It continues when the token
    expires, as in etcd.

@@ -1,6 +1,6 @@
 """Checks across settings, and defaults that depend on other settings.
 
-Rules of this file:
+Invariants:
 
 1. ``derive`` sets missing values; ``check`` changes nothing.
 2. Combinations that etcd rejects are errors, and those that etcd warns about are

@@ -1,6 +1,6 @@
 """Parsing and formatting of setting values.
 
-Rules of this file:
+Invariants:
 
 1. ``from_text`` parses flags and environment variables, with etcd's syntax.
 2. ``from_value`` converts values of a TOML file, and rejects wrong types.

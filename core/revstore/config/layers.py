@@ -1,6 +1,6 @@
 """Merges settings from several sources; later sources override earlier ones.
 
-Rules of this file:
+Invariants:
 
 1. Every value is checked, even if a later source overrides it.
 2. All problems are collected and reported together.

@@ -1,6 +1,6 @@
 """Loads the configuration from file, environment and flags.
 
-Rules of this file:
+Invariants:
 
 1. Flags override environment variables, which override the file, the profile and the
    defaults. REVSTORE_ variables override ETCD_ variables.

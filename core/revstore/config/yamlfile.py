@@ -1,6 +1,6 @@
 """Reader of etcd's configuration files (YAML or JSON).
 
-Rules of this file:
+Invariants:
 
 1. Keys are flag names. Certificates have two separate sections.
 2. Durations can be numbers of nanoseconds, the only format that etcd accepts here.

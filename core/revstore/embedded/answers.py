@@ -1,6 +1,6 @@
 """Results of jobs, on their way from the store's thread to a caller.
 
-Rules of this file:
+Invariants:
 
 1. The store's thread calls ``reply`` and ``arrive``; the caller only waits. An
    exception in the caller, at any point, only means that it does not take the result.

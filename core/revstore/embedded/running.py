@@ -1,6 +1,6 @@
 """The stores that are open in this process.
 
-Rules of this file:
+Invariants:
 
 1. Only a store's own thread adds and removes it; other threads read.
 2. A store may close in the background. Opening the same directory and exiting the

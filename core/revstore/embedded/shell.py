@@ -3,7 +3,7 @@
 A program can be interrupted anywhere: by Ctrl-C, by ``sys.exit`` in a signal handler,
 by a recursion or memory limit. So the threads of the program own no state of the store.
 
-Rules of this file:
+Invariants:
 
 1. Only the store's thread opens, drives and closes the member. Python runs no signal
    handlers on that thread.
@@ -70,7 +70,7 @@ class MonotonicClock:
 
 
 class EmbeddedShell:
-    """One open store; see the rules of this file."""
+    """One open store; see the invariants above."""
 
     def __init__(
         self,

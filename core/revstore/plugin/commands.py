@@ -1,6 +1,6 @@
 """Commands that plugins add to the command line.
 
-Rules of this file:
+Invariants:
 
 1. The entry points have a group of their own, so that finding commands imports no
    storage plugin. Their modules import nothing heavy; a command is imported when used.

@@ -1,6 +1,6 @@
 """Trying a plugin out: import its driver, make it with defaults, close it.
 
-Rules of this file:
+Invariants:
 
 1. What is made lives in a temporary directory and is closed again.
 2. Nothing is listened on: a transport is made but not started.

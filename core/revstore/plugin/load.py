@@ -1,6 +1,6 @@
 """Importing one plugin module and checking what it registers.
 
-Rules of this file:
+Invariants:
 
 1. Each module gets a pluggy manager of its own: what one plugin does wrong cannot
    show in another one.

@@ -1,6 +1,6 @@
 """The plugin manager: from a kind and a name to a working part.
 
-Rules of this file:
+Invariants:
 
 1. Only the module of the plugin that is asked for is imported.
 2. A name that this distribution ships means the shipped plugin, whatever else is

@@ -1,6 +1,6 @@
 """Where plugins come from, found without importing any of them.
 
-Rules of this file:
+Invariants:
 
 1. Nothing is imported but the standard library; a plugin's module is a name here.
 2. Names that this distribution ships are in a table, so that using them costs no

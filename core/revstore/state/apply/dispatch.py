@@ -1,6 +1,6 @@
 """The state machine: applies committed requests.
 
-Rules of this file:
+Invariants:
 
 1. Applying is deterministic. It depends on the store and the request, not on a clock or
    on randomness. All members get the same result, also if it is an error.
@@ -246,7 +246,7 @@ class StateMachine:
         return request_id, self.begin(entry.tag, request, info)
 
     def _undo(self, tag: int, exc: Exception) -> ApiError:
-        """Undo the changes of a request that failed halfway (rule 2)."""
+        """Undo the changes of a request that failed halfway (invariant 2)."""
         LOG.error("a request failed and has no effect", tag=tag, exc_info=exc)
         self.store.undo()
         self.lessor.reload()
@@ -258,7 +258,7 @@ class StateMachine:
     def _refusal(
         self, tag: int, request: Any, info: Identity | None
     ) -> ApiError | None:
-        """Check alarms and permissions (rule 3). Raises: ApiError."""
+        """Check alarms and permissions (invariant 3). Raises: ApiError."""
         message = request.message() if type(request) is PlainPuts else request
         if self.alarms.any:
             refusal = self.alarms.refusal(tag, message)

@@ -1,6 +1,6 @@
 """Data of normal log entries: an InternalRaftRequest (etcd's raft_internal.proto).
 
-Rules of this file:
+Invariants:
 
 1. The client's bytes are copied into the entry. The request is not serialized again.
 2. Every entry has a request id in its header, with which a member finds the proposals

@@ -1,6 +1,6 @@
 """Applies Range, Put, DeleteRange and Compact to the store.
 
-Rules of this file:
+Invariants:
 
 1. Results depend only on the request and the store, and errors are raised before the
    first change.

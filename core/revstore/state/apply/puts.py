@@ -1,6 +1,6 @@
 """Requests that only put keys, read, encoded and applied without message objects.
 
-Rules of this file:
+Invariants:
 
 1. The encoding is that of an ordinary request, so the log and other members need no
    special case.

@@ -1,6 +1,6 @@
 """Parsers for the requests in log entries.
 
-Rules of this file:
+Invariants:
 
 1. Each kind of request has one parser. The API uses it on a client's bytes before they
    are proposed, and every member uses it on the same bytes when the entry is applied.

@@ -1,6 +1,6 @@
 """Applies transactions to the store.
 
-Rules of this file:
+Invariants:
 
 1. First all comparisons of the whole tree are evaluated on the state before the
    transaction. Then the operations that will run are checked, puts before ranges. Then

@@ -1,6 +1,6 @@
 """Validates key-value requests, independently of the store.
 
-Rules of this file:
+Invariants:
 
 1. All functions are pure, and raise the same ApiError as etcd.
 2. The operations of a transaction are checked like single requests, at every depth.

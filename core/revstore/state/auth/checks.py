@@ -1,6 +1,6 @@
 """Permission checks for requests.
 
-Rules of this file:
+Invariants:
 
 1. All checks pass while auth is disabled.
 2. A check depends only on replicated rows and its arguments, so all members get the

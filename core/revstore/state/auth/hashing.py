@@ -1,6 +1,6 @@
 """A queue for password hashing in the worker thread.
 
-Rules of this file:
+Invariants:
 
 1. Only one hash at a time is in the worker thread's queue. So work of the storage
    engine waits for at most one hash, however many clients authenticate.

@@ -1,6 +1,6 @@
 """The identity of a request's user, and the interface to the store.
 
-Rules of this file:
+Invariants:
 
 1. It only defines types.
 """

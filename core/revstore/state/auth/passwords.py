@@ -1,6 +1,6 @@
 """Password hashes: bcrypt, in etcd's format.
 
-Rules of this file:
+Invariants:
 
 1. Hashing takes tens of milliseconds, so these functions must not run on the loop.
 2. Passwords and hashes must not appear in logs or error messages.

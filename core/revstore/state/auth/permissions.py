@@ -1,6 +1,6 @@
 """The key ranges that a user may read and write.
 
-Rules of this file:
+Invariants:
 
 1. Ranges are half-open; None as an end means no upper bound. A single key ``k`` is the
    range from ``k`` to its successor ``k + NUL``.

@@ -3,7 +3,7 @@
 Claims: ``username``, ``revision`` (the auth revision at which the token was created)
 and ``exp``.
 
-Rules of this file:
+Invariants:
 
 1. The configuration determines the signing method, not the header of a token.
 2. A token that is older than the last change of users or roles is rejected for all

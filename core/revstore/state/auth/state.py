@@ -7,7 +7,7 @@ Rows of the keyspace "auth" (all integers big endian):
     "role/" + name  -> authpb.Role
     "user/" + name  -> authpb.User
 
-Rules of this file:
+Invariants:
 
 1. The cache contains only data from the rows, and can be rebuilt at any time
    (``load``). Each method that changes a row also updates the cache.

@@ -1,6 +1,6 @@
 """The auth part of the state machine: applies changes to users, roles and permissions.
 
-Rules of this file:
+Invariants:
 
 1. ``apply_*`` functions run when an entry is committed. They are deterministic: the
    same entries write the same rows on every member, and raise the same errors.

@@ -1,6 +1,6 @@
 """Creates the token provider for ``--auth-token``.
 
-Rules of this file:
+Invariants:
 
 1. The setting is validated completely: unknown kinds and options are errors.
 2. The library for signed tokens is optional, and imported only if needed.

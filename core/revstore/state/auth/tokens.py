@@ -1,6 +1,6 @@
 """Simple tokens: random strings that a member keeps in memory for a limited time.
 
-Rules of this file:
+Invariants:
 
 1. Tokens are not replicated. Each member creates the same tokens from the replicated
    Authenticate entries, and loses them when it stops.

@@ -1,6 +1,6 @@
 """Applies lease requests from the log.
 
-Rules of this file:
+Invariants:
 
 1. Results depend only on the store and the request, never on a clock or on the lessor's
    deadlines.

@@ -3,7 +3,7 @@
 Leases expire only on the primary, which is the leader's lessor. A lease may live longer
 than its TTL, but never shorter.
 
-Rules of this file:
+Invariants:
 
 1. Replicated state (id, TTL, remaining time at the last checkpoint) is in the store's
    rows. It changes only through ``granted``, ``revoked`` and ``checkpointed``, which
@@ -304,7 +304,7 @@ class Lessor:
                 break
             if not lease.alive:
                 continue
-            # Renewed since it was queued (rule 3).
+            # Renewed since it was queued (invariant 3).
             if lease.deadline > now:
                 self._queue.push(lease.deadline, lease)
                 continue

@@ -1,6 +1,6 @@
 """The rows of CHANGES, which record the order in which keys changed.
 
-Rules of this file:
+Invariants:
 
 1. A page ends with a whole revision, unless that revision deletes more keys than fit.
    Then the page ends between two deletions. The puts of one revision are always read

@@ -7,7 +7,7 @@ rows, the changes that had written them, and the deletions before R. So the chan
 read. A deletion at R itself is kept for watches that start at R, and is deleted by the
 next compaction.
 
-Rules of this file:
+Invariants:
 
 1. A replaced row and the change that wrote it are deleted in one atomic batch, so that
    each change in the backend has its row.
@@ -128,7 +128,7 @@ class Compactor:
         if not self._pending:
             return False
         previous, target = self._pending[0]
-        # Wait for a flush (rule 2).
+        # Wait for a flush (invariant 2).
         if self._layers.base < target or self._backlog():
             return False
         if self._with_hashes and not self._started and target not in self.hashes:
@@ -164,7 +164,7 @@ class Compactor:
                 del self.hashes[next(iter(self.hashes))]
 
     def _begin_pass(self, target: int) -> bool:
-        # Keep the rows that pinned readers can see (rule 3).
+        # Keep the rows that pinned readers can see (invariant 3).
         goal = min([target, *self._pins])
         if goal <= self._finished:
             return False

@@ -1,6 +1,6 @@
 """Writes a frozen overlay to the backend in one atomic batch.
 
-Rules of this file:
+Invariants:
 
 1. ``run`` may be called on any thread: it uses only the job's own frozen data and the
    backend. The rest of the store belongs to the store's thread.
@@ -157,7 +157,7 @@ class FlushJob:
     def _write_ahead(self) -> None:
         """Write the rows that large deletions replaced, which are not in the events.
 
-        They may be as large as the store, so they do not fit into one batch (rule 3).
+        They may be as large as the store, so they do not fit into one batch (invariant 3).
         """
         events = self.overlay.events
         large = [events[position] for position in self.overlay.unkept]

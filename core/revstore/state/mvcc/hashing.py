@@ -7,7 +7,7 @@ and row of these changes, in log order:
 - revision > C (the compact revision), or the newest change of its key up to R and not a
   deletion. A deletion at C itself is never included.
 
-Rules of this file:
+Invariants:
 
 1. Memory is bounded, because the log has the revision at which each row was replaced.
 2. If no key is alive at R, etcd does not apply the "newest change" rule: all changes

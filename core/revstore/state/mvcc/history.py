@@ -5,7 +5,7 @@ which is in REPLACED; the change that wrote that row replaced another one, and s
 VERSIONS has some of the changes of each key, so that a search takes a limited number of
 steps.
 
-Rules of this file:
+Invariants:
 
 1. Only for revisions older than the read view. Newer ones are read from CURRENT and the
    overlays (``layers``). Compacted revisions cannot be searched.

@@ -1,6 +1,6 @@
 """The layers of the store: active overlay, flushing overlay, read view of the backend.
 
-Rules of this file:
+Invariants:
 
 1. A read starts at the newest layer. ``snapshot``, the read view, has everything up to
    revision ``base``; all events in the overlays are newer than ``base``.
@@ -148,7 +148,7 @@ class Layers:
         """Return the next live rows of [lo, hi) in key order; revision None is the
         current one.
 
-        The page has at most ``limit`` rows and about ``bytes_max`` bytes (rule 5).
+        The page has at most ``limit`` rows and about ``bytes_max`` bytes (invariant 5).
         """
         rows, resume = self._stored_page(lo, hi, revision, limit, bytes_max)
         if self.has_tombstones(revision):
@@ -182,7 +182,7 @@ class Layers:
     def count_some(
         self, lo: bytes, hi: bytes | None, revision: int | None
     ) -> tuple[int, bytes | None]:
-        """Count the next live keys of [lo, hi); return also where to go on (rule 5)."""
+        """Count the next live keys of [lo, hi); return also where to go on (invariant 5)."""
         is_old = revision is not None and revision < self.base
         if is_old or self.has_tombstones(revision):
             rows, resume = self.page(lo, hi, revision, PAGE_ROWS)

@@ -1,6 +1,6 @@
 """Reads the log of changes in order, from the backend and the overlays.
 
-Rules of this file:
+Invariants:
 
 1. A page comes from one layer; revisions up to ``layers.base`` are in the backend.
 2. Pages are limited in rows and bytes. Only ``read_events`` may exceed its limits, to

@@ -1,6 +1,6 @@
 """Applied changes that are not in the backend yet.
 
-Rules of this file:
+Invariants:
 
 1. ``records`` has a row for every key that changed since the layer below was frozen;
    None means deleted. Keys are never removed from it.

@@ -1,6 +1,6 @@
 """Executes range queries: etcd's filters, sort order and limit.
 
-Rules of this file:
+Invariants:
 
 1. The order of steps is etcd's: read, filter, sort, limit, remove values. How much is
    read depends on the requested order. So with a limit, sort_order NONE and a target
@@ -186,7 +186,7 @@ def _read_sorted(
 def _read_first_sorted(
     view: View, query: RangeQuery, lo: bytes | None, hi: bytes | None, take: Take
 ) -> Steps[Totals]:
-    """Sort only the first limit + 1 keys (rule 1)."""
+    """Sort only the first limit + 1 keys (invariant 1)."""
     sorting = _Sorting(query, view.page_rows)
     wanted = query.limit + 1 if query.limit > 0 else 0
     given = 0

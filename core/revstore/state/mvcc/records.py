@@ -1,6 +1,6 @@
 """Encodes and reads serialized KeyValue rows, without message objects.
 
-Rules of this file:
+Invariants:
 
 1. The encoding equals that of gogoproto and upb: fields ordered by number, zero values
    omitted. HashKV covers the rows, so every byte matters.

@@ -1,6 +1,6 @@
 """The row of META, which describes the state of the other keyspaces.
 
-Rules of this file:
+Invariants:
 
 1. The row is written in the same atomic batch as the effects that it describes.
 2. Older formats are accepted, newer ones are rejected.

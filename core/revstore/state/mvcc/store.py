@@ -1,6 +1,6 @@
 """The multi-version store: revisions of keys on top of any ordered engine.
 
-Rules of this file:
+Invariants:
 
 1. One thread calls the store; only ``FlushJob.run`` may run in another.
 2. An applied change is visible at once. It reaches the backend with a later flush, in
@@ -56,7 +56,7 @@ _EVENT_BYTES = 200
 
 
 class Store:
-    """An open store; see the rules of this module."""
+    """An open store; see the invariants above."""
 
     def __init__(self, backend: Backend, options: StoreOptions | None = None) -> None:
         """Open the store in a backend.

@@ -1,6 +1,6 @@
 """Read view of a store whose backend is being replaced.
 
-Rules of this file:
+Invariants:
 
 1. The backend is not read, because its content is incomplete.
 2. The small keyspaces of membership, alarms and users are kept in memory, because the
@@ -22,7 +22,7 @@ KEPT = (CLUSTER, ALARM, AUTH)
 
 
 class SuspendedSnapshot(Snapshot):
-    """The kept keyspaces of a store; see the rules of this module."""
+    """The kept keyspaces of a store; see the invariants above."""
 
     def __init__(self, layers: Layers) -> None:
         """Copy the kept keyspaces. Raises: StorageError."""

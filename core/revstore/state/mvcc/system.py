@@ -1,6 +1,6 @@
 """The small keyspaces: leases and their keys, alarms, users, members.
 
-Rules of this file:
+Invariants:
 
 1. They are read through the overlays, like user keys, but have no history.
 """

@@ -4,7 +4,7 @@ Each value is stored once. CURRENT has the newest row of each key. REPLACED has 
 that a change replaced, until that change is compacted. CHANGES has the order in which
 keys changed. See docs/design/mvcc.md.
 
-Rules of this file:
+Invariants:
 
 1. Every key layout sorts in the order in which the store scans it, as unsigned bytes.
 2. Layouts are part of the data format: changing one needs a new format number.

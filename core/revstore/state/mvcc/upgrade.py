@@ -4,7 +4,7 @@ Format 1 had every change with its row in ``log`` (keys as in etcd's bucket ``ke
 ``index`` had the row that each change replaced (keys as in VERSIONS, values two
 varints: main revision of the replaced row or 0, and sub * 2 + tombstone).
 
-Rules of this file:
+Invariants:
 
 1. The old keyspaces are not changed until the last batch, which deletes them and sets
    the new format. An interrupted conversion starts again. Until it is complete, the

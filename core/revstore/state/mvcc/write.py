@@ -1,6 +1,6 @@
 """Write transactions; all changes of a transaction have the same main revision.
 
-Rules of this file:
+Invariants:
 
 1. Changes are written directly to the active overlay, so the transaction's own reads
    see them. ``commit`` advances the store's revision, and ``abort`` undoes all changes.
@@ -169,7 +169,7 @@ class WriteTxn:
             size = len(key)
             old_lease = 0
             if prev is None:
-                # Only requests logged by etcd put a key after deleting it (rule 2).
+                # Only requests logged by etcd put a key after deleting it (invariant 2).
                 if self._deletes and self._put_again(key, value, lease):
                     before.append(None)
                     continue
@@ -235,7 +235,7 @@ class WriteTxn:
     def _supersede(self, key: bytes) -> tuple[bytes | None, bytes]:
         """Remove the transaction's change of a key, because another one follows.
 
-        Returns the row before the transaction and its ``preds`` (rule 2).
+        Returns the row before the transaction and its ``preds`` (invariant 2).
         """
         layers = self._layers
         event, pred = layers.active.take_back(key, self.revision)

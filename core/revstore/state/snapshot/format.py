@@ -12,7 +12,7 @@
 Keyspaces are in the order of the header, META last, and their rows are sorted. Any
 Arrow reader can read the file, because it stops at the end-of-stream marker.
 
-Rules of this file:
+Invariants:
 
 1. The footer's checksum is verified before Arrow reads any of the bytes. The checksum
    of a batch is verified when its rows are used.
@@ -80,7 +80,7 @@ MISSING = (
 
 
 def require_arrow() -> None:
-    """Check that pyarrow is installed, without importing it (rule 3).
+    """Check that pyarrow is installed, without importing it (invariant 3).
 
     Raises:
         ConfigError: it is not installed.
@@ -149,7 +149,7 @@ def footer(rows: int, crc: int) -> bytes:
 
 
 class Checker:
-    """Verifies the checksum of a snapshot that arrives in pieces (rule 1)."""
+    """Verifies the checksum of a snapshot that arrives in pieces (invariant 1)."""
 
     def __init__(self) -> None:
         self._crc = 0

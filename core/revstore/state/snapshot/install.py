@@ -1,6 +1,6 @@
 """Replaces the content of a backend with a snapshot.
 
-Rules of this file:
+Invariants:
 
 1. Each step writes one bounded batch; nothing else may write to the backend meanwhile.
 2. META is deleted first and written last. So a backend with an interrupted installation

@@ -1,6 +1,6 @@
 """Reads a snapshot from a file.
 
-Rules of this file:
+Invariants:
 
 1. Call ``check_whole`` first: Arrow must only read bytes whose checksum was verified.
 2. Memory is limited to one batch.

@@ -1,6 +1,6 @@
 """Writes a snapshot from a read view of a backend.
 
-Rules of this file:
+Invariants:
 
 1. Memory is limited to one batch, whatever the size of the store. A batch ends at
    ``BATCH_BYTES``, and exceeds it by at most one row and one list of the scan.
@@ -112,7 +112,7 @@ def write_snapshot(
 def _batches(
     reader: Reader, keyspace: str
 ) -> Iterator[tuple[list[bytes], list[bytes]]]:
-    """Yield the rows of a keyspace in lists of about ``BATCH_BYTES`` (rule 1)."""
+    """Yield the rows of a keyspace in lists of about ``BATCH_BYTES`` (invariant 1)."""
     keys: list[bytes] = []
     values: list[bytes] = []
     size = 0

@@ -1,6 +1,6 @@
 """Schedules the watchers that read history.
 
-Rules of this file:
+Invariants:
 
 1. Each step reads one chunk of history, for a bounded number of watchers.
 2. Positions in history take turns, so a watcher that is far behind does not delay

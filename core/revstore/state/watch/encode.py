@@ -1,6 +1,6 @@
 """Encodes watch responses, without their header field.
 
-Rules of this file:
+Invariants:
 
 1. An event is encoded at most once per batch and variant (plain, with the previous
    pair). All watchers share the bytes.

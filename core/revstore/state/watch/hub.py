@@ -3,7 +3,7 @@
 A watcher is LIVE (gets events as they are applied), BEHIND (reads history), BLOCKED
 (its stream's send buffer is full) or FUTURE (starts at a later revision).
 
-Rules of this file:
+Invariants:
 
 1. A watcher gets its events in order, exactly once, in whole revisions, and without a
    gap until it is canceled.

@@ -6,7 +6,7 @@ high end of its subtree, so a search visits only branches that can contain the k
 Aragon, "Randomized Search Trees", 1996). Ranges without a high end are in a sorted
 list.
 
-Rules of this file:
+Invariants:
 
 1. Adding and removing take O(log n), whatever the ranges are. A search takes O(log n),
    and at most that again for each range that it finds.

@@ -1,6 +1,6 @@
 """Watchers, grouped by the events that they request.
 
-Rules of this file:
+Invariants:
 
 1. Watchers with equal requests share a Selection. Events are matched and encoded once
    for all of them.
