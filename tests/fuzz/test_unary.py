@@ -25,7 +25,12 @@ def calls_of(*services: str) -> st.SearchStrategy[tuple[Rpc, bytes]]:
     )
 
 
-_puts = [length_field(2, length_field(1, key) + length_field(2, b"v")) for key in KEYS]
+_puts = [
+    rpc.TxnRequest(
+        success=[rpc.RequestOp(request_put=rpc.PutRequest(key=key, value=b"v"))]
+    ).SerializeToString()
+    for key in KEYS
+]
 _txns = st.builds(
     nested_txn, st.integers(1, 130), st.sampled_from([b"", *_puts]), st.integers(2, 3)
 )
