@@ -215,8 +215,9 @@ async def test_unread_responses_pause_reading(factory: ServerFactory) -> None:
 
         sending = asyncio.create_task(send_all())
         assert await settled(seen) < 100
-        for _ in range(200):
+        for count in range(200):
             assert len(await receive(stream) or b"") == 200_000
+            assert len(seen) < count + 150
         await sending
         assert len(seen) == 200
 

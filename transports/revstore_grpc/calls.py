@@ -22,6 +22,7 @@ from revstore.common import logs
 from revstore.errors import ApiError, Code
 from revstore.interfaces.transport import Call, Stream, StreamHandler
 from revstore.interfaces.transport_tools import INTERNAL_ERROR
+from revstore_grpc.limits import UNREAD_MESSAGE_BYTES_MAX
 from revstore_http2.events import RequestHead
 from revstore_net.backlog import (
     SMALL_ANSWER_BYTES,
@@ -122,6 +123,7 @@ class GrpcStream(Stream):
         "_head",
         "_held",
         "_queued",
+        "_unread",
         "expires",
         "handler",
         "id",
@@ -136,6 +138,8 @@ class GrpcStream(Stream):
         self._congested = False
         self._held = False
         """True while the HTTP/2 connection holds the input."""
+        self._unread: list[bytes] = []
+        """Small messages that the connection had passed on before it was held."""
         self._queued = 0
         """Bytes queued after the last message; an upper limit for the current value."""
         self.id = stream_id
@@ -207,10 +211,31 @@ class GrpcStream(Stream):
         """Pass a message to the service."""
         if self.over:
             return
+        if self._held:
+            # One read can have thousands of small requests with large responses.
+            self._unread.append(message)
+            if len(message) > UNREAD_MESSAGE_BYTES_MAX:
+                self._deliver_unread(force=True)
+            return
         self.guard("on_message", message)
-        if not self.over and not self._held and not self.writable():
+        if not self.over and not self.writable():
             self._held = True
             self.link.connection.hold(self.id)
+
+    def _deliver_unread(self, *, force: bool) -> None:
+        count = 0
+        for message in self._unread:
+            if self.over or not (force or self.writable()):
+                break
+            self.guard("on_message", message)
+            count += 1
+        del self._unread[:count]
+
+    def half_close(self) -> None:
+        """Pass the end of the input to the service."""
+        # The connection reports it again when a held stream is released.
+        if not self._held:
+            self.guard("on_half_close")
 
     def room(self) -> None:
         """Called when the output queue has drained."""
@@ -220,6 +245,7 @@ class GrpcStream(Stream):
         if self._congested:
             self._congested = False
             self.guard("on_writable")
+        self._deliver_unread(force=False)
         if self._held and not self.over and self.writable():
             self._held = False
             self.link.handle(self.link.connection.release(self.id))

@@ -341,7 +341,7 @@ class ServerLink(Link):
             case HalfClosed():
                 stream = self.streams.get(event.stream_id)
                 if stream is not None:
-                    stream.guard("on_half_close")
+                    stream.half_close()
             case Cancelled():
                 self._cancel(event.stream_id)
             case Writable():
