@@ -42,7 +42,7 @@ class _Call(Generic[Result]):
 
     def __init__(self, function: Callable[[], Coroutine[Any, Any, Result]]) -> None:
         self._function = function
-        self._task: asyncio.Task[None] | None = None
+        self.task: asyncio.Task[None] | None = None
         self._abandoned = False
         self.done = _acquired_lock()
         self.result: Result
@@ -52,7 +52,7 @@ class _Call(Generic[Result]):
         """Start on the loop, unless the caller was interrupted."""
         if not self._abandoned:
             calls.add(self)
-            self._task = asyncio.get_running_loop().create_task(self._run(calls))
+            self.task = asyncio.get_running_loop().create_task(self._run(calls))
 
     async def _run(self, calls: set[_Call[Any]]) -> None:
         try:
@@ -65,9 +65,9 @@ class _Call(Generic[Result]):
 
     def abandon(self) -> None:
         """Cancel the coroutine, called on the loop; the caller no longer waits."""
+        if self.task is not None and not self._abandoned:
+            self.task.cancel()
         self._abandoned = True
-        if self._task is not None:
-            self._task.cancel()
 
 
 class _LoopState:
@@ -100,6 +100,13 @@ class _LoopState:
                 lock.release()
 
     async def _finish(self) -> None:
+        if self.at_end is None:
+            # An interrupted ``connect`` is closing its sockets. A second cancellation
+            # would leave them open.
+            for call in self.calls:
+                call.abandon()
+            opening = [call.task for call in self.calls if call.task]
+            await asyncio.gather(*opening, return_exceptions=True)
         if self.at_end is not None:
             await self.at_end()
         current = asyncio.current_task()
