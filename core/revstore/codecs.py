@@ -45,6 +45,8 @@ class Codec(Protocol[T]):
 class Text:
     """Stores str as UTF-8."""
 
+    value_type = str
+
     def encode(self, value: str, /) -> bytes:
         """See ``Codec``."""
         return value.encode()
@@ -70,14 +72,14 @@ class _Typed(Generic[S]):
     @overload
     def __init__(self, type: object) -> None: ...
     def __init__(self, type: Any = Any) -> None:
-        self._type = type
+        self.value_type = type
         self._encoder = self._format.Encoder()
         self._decoder = self._format.Decoder(type)
 
     def encode(self, value: S, /) -> bytes:
         """See ``Codec``."""
         data = cast(bytes, self._encoder.encode(value))
-        if self._type is not Any:
+        if self.value_type is not Any:
             # The next reader could not decode a value of another type.
             self._decoder.decode(data)
         return data
@@ -87,7 +89,7 @@ class _Typed(Generic[S]):
         return cast(S, self._decoder.decode(data))
 
     def __repr__(self) -> str:
-        return f"{type(self).__name__}({getattr(self._type, '__name__', self._type)})"
+        return f"{type(self).__name__}({getattr(self.value_type, '__name__', self.value_type)})"
 
 
 class Json(_Typed[S]):
@@ -114,18 +116,18 @@ class Pickle:
 
 
 def check_codec(codec: object) -> None:
-    """Refuse what is no codec before it is used. Raises: UsageError."""
+    """Check that an object is a codec. Raises: UsageError."""
     if isinstance(codec, type):
         raise UsageError(
             f"{codec.__name__} is a class; pass a codec: {codec.__name__}()"
         )
     for name in ("encode", "decode"):
         if not callable(getattr(codec, name, None)):
-            raise UsageError(f"{codec!r} is no codec: it has no method {name}")
+            raise UsageError(f"{codec!r} is not a codec: it has no method {name}")
 
 
 def encode(codec: Codec[T], value: T) -> bytes:
-    """A value as bytes. Raises: CodecError: the codec refused it."""
+    """Encode a value. Raises: CodecError."""
     try:
         return codec.encode(value)
     except Exception as exc:
@@ -133,7 +135,7 @@ def encode(codec: Codec[T], value: T) -> bytes:
 
 
 def decode(codec: Codec[T], data: bytes, key: bytes) -> T:
-    """A stored value. Raises: CodecError: the codec cannot read it."""
+    """Decode a stored value. Raises: CodecError."""
     try:
         return codec.decode(data)
     except Exception as exc:

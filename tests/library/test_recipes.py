@@ -243,3 +243,19 @@ def test_recipes_reject_the_wrong_kind_of_store() -> None:
         assert recipes.Counter(store, "x").add() == 1
         with pytest.raises(UsageError, match=r"recipes.Queue$"):
             recipes.AsyncQueue(store, "x")  # type: ignore[arg-type]  # on purpose
+
+
+def test_the_result_of_a_job_is_written_once() -> None:
+    """Only the worker that removes a job writes its result, in the same revision."""
+    with revstore.open(":memory:") as store:
+        queue = recipes.Queue(store, "jobs")
+        queue.put("")
+        lost = queue.take()
+        store.revoke(*store.leases())
+        job = queue.take()
+        with pytest.raises(JobLostError):
+            lost.done(Put("result", "lost"))
+        job.done(Put("result", "done"))
+        (written,) = store.history("result")
+        *_, removed = store.history(job.item.key)
+        assert (written.value, written.revision) == (b"done", removed.revision)

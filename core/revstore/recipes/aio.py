@@ -17,7 +17,7 @@ from revstore.library.aio.lease import AsyncLease
 from revstore.library.aio.store import AsyncBaseStore, AsyncStore
 from revstore.library.events import WatchCanceled
 from revstore.library.numbers import deadline_after, time_left, to_number
-from revstore.library.txn import Compare, Delete, Put
+from revstore.library.txn import Compare, Delete, Operation, Put
 from revstore.library.values import KeyValue, V, W
 
 LEASE_LOST = "the lease ended, and another program may hold the lock now"
@@ -213,8 +213,11 @@ class AsyncJob(Generic[V]):
         self.holds = Compare.lease(claim, "=", lease.id)
         """Transaction condition that is true while this worker has the job."""
 
-    async def done(self) -> None:
+    async def done(self, *writes: Operation[bytes | str]) -> None:
         """Remove the job from the queue before the block ends.
+
+        ``writes`` are part of the same transaction, so they take effect exactly once.
+        Their values are bytes or str, because results rarely have the type of the jobs.
 
         Raises:
             JobLostError: the claim has expired, and another worker may do the job, too.
@@ -223,7 +226,7 @@ class AsyncJob(Generic[V]):
         self._ended = True
         try:
             result = await self._store.txn(
-                [self.holds], [Delete(self.item.key), Delete(self._claim)]
+                [self.holds], [Delete(self.item.key), Delete(self._claim), *writes]
             )
         finally:
             await self._release()

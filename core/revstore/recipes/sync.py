@@ -18,7 +18,7 @@ from revstore.library.events import WatchCanceled
 from revstore.library.numbers import deadline_after, time_left, to_number
 from revstore.library.sync.lease import Lease
 from revstore.library.sync.store import BaseStore, Store
-from revstore.library.txn import Compare, Delete, Put
+from revstore.library.txn import Compare, Delete, Operation, Put
 from revstore.library.values import KeyValue, V, W
 
 LEASE_LOST = "the lease ended, and another program may hold the lock now"
@@ -210,8 +210,11 @@ class Job(Generic[V]):
         self.holds = Compare.lease(claim, "=", lease.id)
         """Transaction condition that is true while this worker has the job."""
 
-    def done(self) -> None:
+    def done(self, *writes: Operation[bytes | str]) -> None:
         """Remove the job from the queue before the block ends.
+
+        ``writes`` are part of the same transaction, so they take effect exactly once.
+        Their values are bytes or str, because results rarely have the type of the jobs.
 
         Raises:
             JobLostError: the claim has expired, and another worker may do the job, too.
@@ -220,7 +223,7 @@ class Job(Generic[V]):
         self._ended = True
         try:
             result = self._store.txn(
-                [self.holds], [Delete(self.item.key), Delete(self._claim)]
+                [self.holds], [Delete(self.item.key), Delete(self._claim), *writes]
             )
         finally:
             self._release()

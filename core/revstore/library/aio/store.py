@@ -186,13 +186,14 @@ class AsyncView(Generic[V]):
 
         Raises:
             PluginError: pyarrow is not installed.
+            CodecError: the values have no common Arrow type.
             CompactedError, FutureRevisionError: the revision is not available.
         """
         if since is None:
             pairs = self.range(key, prefix=prefix, start=start, end=end)
-            return pairs_table([pair async for pair in pairs])
+            return pairs_table([pair async for pair in pairs], self._converter.codec)
         events = self.history(key, prefix=prefix, start=start, end=end, since=since)
-        return events_table([event async for event in events])
+        return events_table([event async for event in events], self._converter.codec)
 
 
 class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
@@ -307,7 +308,7 @@ class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
     ) -> None:
         """Discard the history before a revision; current values are kept.
 
-        Without a revision, all history is discarded; this can be repeated at any time.
+        Without a revision, the current one is used; that can be repeated at any time.
         With ``physical`` this returns when the history is removed from the backend.
 
         Raises:

@@ -181,13 +181,14 @@ class View(Generic[V]):
 
         Raises:
             PluginError: pyarrow is not installed.
+            CodecError: the values have no common Arrow type.
             CompactedError, FutureRevisionError: the revision is not available.
         """
         if since is None:
             pairs = self.range(key, prefix=prefix, start=start, end=end)
-            return pairs_table(list(pairs))
+            return pairs_table(list(pairs), self._converter.codec)
         events = self.history(key, prefix=prefix, start=start, end=end, since=since)
-        return events_table(list(events))
+        return events_table(list(events), self._converter.codec)
 
 
 class BaseStore(View[V], Closing, Generic[V, W]):
@@ -300,7 +301,7 @@ class BaseStore(View[V], Closing, Generic[V, W]):
     def compact(self, revision: int | None = None, *, physical: bool = False) -> None:
         """Discard the history before a revision; current values are kept.
 
-        Without a revision, all history is discarded; this can be repeated at any time.
+        Without a revision, the current one is used; that can be repeated at any time.
         With ``physical`` this returns when the history is removed from the backend.
 
         Raises:
