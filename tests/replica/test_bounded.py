@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from google.protobuf.message import Message
 
+from revstore import errors
 from revstore.interfaces.backend import Pair
 from revstore.proto import rpc_pb2 as r
 from revstore.state.mvcc.layers import COUNT_KEYS, PAGE_ROWS
@@ -126,3 +127,18 @@ def test_an_iteration_reads_few_rows(
         rows_max = max(rows_max, rows.take())
     assert rows_max <= max(ROWS_PER_ITERATION_MAX, COUNT_KEYS)
     assert call.result()
+
+
+def test_a_large_transaction_is_validated_in_steps(member: FakeMember) -> None:
+    """Other requests can run before a duplicate in the last branch is found."""
+    request = r.TxnRequest()
+    for outer in range(40):
+        inner = request.success.add().request_txn
+        for number in range(40):
+            inner.success.add().request_put.key = b"%d.%d" % (outer % 39, number)
+    call = member.begin("KV/Txn", request)
+    iterations = 0
+    while member.turn():
+        iterations += 1
+    assert iterations >= 40
+    assert call.outcome == errors.DUPLICATE_KEY

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 from msgspec.structs import replace
 
+from revstore.state.mvcc import store, write
+from revstore.state.mvcc.tombstones import RangeTombstone
 from revstore_sim.profile import (
     BATCHED,
     CALM,
@@ -49,6 +53,20 @@ def test_profile(profile: Profile, seed: int, counter: str) -> None:
     replay = f"replay: revstore sim --seed {seed} --profile {profile.name} --trace"
     assert outcome.ok, f"{outcome.checker}: {outcome.text}\n{replay}"
     assert outcome.counters[counter] > 0
+
+
+@pytest.mark.slow
+def test_range_tombstones(monkeypatch: pytest.MonkeyPatch, long_run: bool) -> None:
+    """The guarantees also hold if every lease ends with a range tombstone."""
+    created = Mock(wraps=RangeTombstone)
+    monkeypatch.setattr(write, "RangeTombstone", created)
+    for module in (store, write):
+        monkeypatch.setattr(module, "PAGE_ROWS", 1)
+    for seed in range(40 if long_run else 2):
+        outcome = Run(seed, replace(STANDARD, **SHORT)).run()
+        assert outcome.ok, f"seed {seed}: {outcome.checker}: {outcome.text}"
+        assert created.called
+        created.reset_mock()
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""etcdserverpb.KV: Range, Put, DeleteRange, Txn, Compact; RangeStream is next door.
+"""etcdserverpb.KV: Range, Put, DeleteRange, Txn, Compact; see also ``range_stream``.
 
 A call is parsed, validated and authorized, and then proposed or read after a read
 barrier. The payload of a proposal is the client's own bytes.
@@ -10,7 +10,7 @@ Invariants:
 2. A read checks permissions after its barrier, with the identity from before it. If
    users or roles have changed meanwhile, it returns AUTH_OLD_REVISION.
 3. A read that may take long goes on in later turns of the loop
-   (``reading.read_scheduler``).
+   (``replica.read_scheduler``).
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from revstore.api.messages import (
 )
 from revstore.api.quota import PUT_COST, txn_cost
 from revstore.api.range_stream import RangeStreamer
-from revstore.common.steps import Steps, finish
+from revstore.common.steps import Steps, advance, finish
 from revstore.errors import ApiError, StorageError
 from revstore.interfaces.transport import Call, Method, MethodKind
 from revstore.proto import rpc_pb2
@@ -51,6 +51,7 @@ from revstore.state.apply.validate import (
     check_delete_request,
     check_put_request,
     check_range_request,
+    check_txn_in_steps,
     check_txn_request,
 )
 from revstore.state.auth.info import AuthInfo
@@ -73,6 +74,8 @@ PUT, DELETE_RANGE, TXN, COMPACTION = (
     int(Tag.COMPACTION),
 )
 
+LARGE_TXN_BYTES = 8192
+"""Size from which a nested transaction is validated in steps."""
 PHYSICAL_POLL_S = 0.02
 """Polling interval of a physical compaction."""
 
@@ -268,11 +271,38 @@ class KvService:
         replica = self._replica
         try:
             request = parse(parse_txn, message)
-            cost = txn_cost(request)
-            if cost and not replica.has_space(cost):
-                replica.reject_for_space(call.fail)
-                return
-            check_txn_request(request, replica.max_txn_ops)
+            # A put takes at least four bytes, so most requests need no exact cost.
+            if not replica.has_space(len(message) * (1 + PUT_COST // 4)):
+                cost = txn_cost(request)
+                if cost and not replica.has_space(cost):
+                    replica.reject_for_space(call.fail)
+                    return
+            if len(message) > LARGE_TXN_BYTES:
+                steps = check_txn_in_steps(request, replica.max_txn_ops)
+                if advance(steps):
+                    done = partial(self._run_txn, call, message, request)
+                    replica.read_scheduler.run(steps, done, call.cancelled)
+                    return
+            else:
+                check_txn_request(request, replica.max_txn_ops)
+        except ApiError as error:
+            call.fail(error)
+        else:
+            self._run_txn(call, message, request, None)
+
+    def _run_txn(
+        self,
+        call: Call,
+        message: bytes,
+        request: rpc_pb2.TxnRequest,
+        invalid: ApiError | None,
+    ) -> None:
+        """Authorize a validated transaction, and propose or read it."""
+        if invalid is not None:
+            call.fail(invalid)
+            return
+        replica = self._replica
+        try:
             info = None
             if replica.auth.enabled:
                 info = replica.authenticate(call.metadata())

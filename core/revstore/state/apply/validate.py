@@ -18,6 +18,7 @@ from bisect import bisect_left
 from collections.abc import Iterable
 
 from revstore import errors
+from revstore.common.steps import Steps, finish
 from revstore.proto import rpc_pb2
 
 _ORDERS = frozenset(rpc_pb2.RangeRequest.SortOrder.values())
@@ -70,21 +71,29 @@ def check_txn_request(request: rpc_pb2.TxnRequest, max_ops: int) -> None:
         ApiError: TOO_MANY_OPS, EMPTY_KEY, KEY_NOT_FOUND (an empty operation),
             DUPLICATE_KEY, or the errors of the checks for its operations.
     """
-    _check_shape(request, max_ops)
-    _changes(request.success)
-    _changes(request.failure)
+    for _ in check_txn_in_steps(request, max_ops):
+        pass
+
+
+def check_txn_in_steps(request: rpc_pb2.TxnRequest, max_ops: int) -> Steps[None]:
+    """Like ``check_txn_request``, with a step for each nested transaction."""
+    yield from _check_shape(request, max_ops)
+    for branch in (request.success, request.failure):
+        # A single put or delete cannot conflict.
+        if len(branch) > 1 or (branch and branch[0].HasField("request_txn")):
+            yield from _changes(branch)
 
 
 def changes_keys_once(request: rpc_pb2.TxnRequest) -> bool:
-    """Return whether a transaction follows rule 3; one logged by etcd may not."""
+    """Return whether a transaction keeps invariant 3; one logged by etcd may not."""
     try:
-        _changes_of_txn(request)
+        finish(_changes_of_txn(request))
     except errors.ApiError:
         return False
     return True
 
 
-def _check_shape(request: rpc_pb2.TxnRequest, max_ops: int) -> None:
+def _check_shape(request: rpc_pb2.TxnRequest, max_ops: int) -> Steps[None]:
     ops = max(len(request.compare), len(request.success), len(request.failure))
     if ops > max_ops:
         raise errors.TOO_MANY_OPS.fresh()
@@ -101,14 +110,15 @@ def _check_shape(request: rpc_pb2.TxnRequest, max_ops: int) -> None:
             elif kind == "request_delete_range":
                 check_delete_request(op.request_delete_range)
             elif kind == "request_txn":
-                _check_shape(op.request_txn, max_ops - ops)
+                yield
+                yield from _check_shape(op.request_txn, max_ops - ops)
             else:
                 raise errors.KEY_NOT_FOUND.fresh()
 
 
 def _changes(
     branch: Iterable[rpc_pb2.RequestOp],
-) -> tuple[set[bytes], list[Span]]:
+) -> Steps[tuple[set[bytes], list[Span]]]:
     """Check a branch; return the keys that it puts and the ranges that it deletes."""
     puts: set[bytes] = set()
     deletes: list[Span] = []
@@ -127,7 +137,8 @@ def _changes(
             nested.append(op.request_txn)
     _check_covered(puts, deletes)
     for txn in nested:
-        inner_puts, inner_deletes = _changes_of_txn(txn)
+        yield
+        inner_puts, inner_deletes = yield from _changes_of_txn(txn)
         if not puts.isdisjoint(inner_puts):
             raise errors.DUPLICATE_KEY.fresh()
         _check_covered(inner_puts, deletes)
@@ -137,10 +148,10 @@ def _changes(
     return puts, deletes
 
 
-def _changes_of_txn(txn: rpc_pb2.TxnRequest) -> tuple[set[bytes], list[Span]]:
+def _changes_of_txn(txn: rpc_pb2.TxnRequest) -> Steps[tuple[set[bytes], list[Span]]]:
     """Return the changes of both branches, although only one of them will run."""
-    puts, deletes = _changes(txn.success)
-    other_puts, other_deletes = _changes(txn.failure)
+    puts, deletes = yield from _changes(txn.success)
+    other_puts, other_deletes = yield from _changes(txn.failure)
     return puts | other_puts, deletes + other_deletes
 
 
