@@ -147,7 +147,8 @@ def test_config_check_rejects_a_cluster_with_solo(
     code, _, err = run(capsys, "config", "check", str(file))
     assert code == 1
     assert (
-        "has 2 members but consensus 'solo' is for one alone; use consensus=raft" in err
+        "has 2 members but consensus 'solo' supports only one; use consensus=raft"
+        in err
     )
 
 

@@ -1,4 +1,4 @@
-"""The page about the configuration says what the model says, and its examples load."""
+"""The configuration page matches the model, and its examples load."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_every_name_is_documented() -> None:
 
 
 def test_example_file_loads(tmp_path: Path) -> None:
-    """The page's TOML file is valid and means what it says."""
+    """The page's TOML example loads with the expected values."""
     (example,) = re.findall(r"```toml\n(.*?)```", page("configuration.md"), re.DOTALL)
     file = tmp_path / "revstore.toml"
     file.write_text(example, encoding="utf-8")
@@ -49,7 +49,7 @@ def test_example_file_loads(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", sorted(PROFILES))
-def test_every_value_of_a_profile_is_documented_with_a_reason(name: str) -> None:
+def test_profile_values_are_documented(name: str) -> None:
     """Each setting of a profile has a row with its value and a reason."""
     section = page("profiles.md").partition(f"\n## {name}\n")[2].partition("\n## ")[0]
     for setting, value in PROFILES[name].settings.items():
@@ -63,7 +63,7 @@ def test_every_value_of_a_profile_is_documented_with_a_reason(name: str) -> None
 
 
 def test_generator_writes_the_page(tmp_path: Path) -> None:
-    """The command makes the part between the marks and leaves the rest."""
+    """The command rewrites only the section between the markers."""
     path = tmp_path / "page.md"
     path.write_text(page("configuration.md").replace("| `name` |", "| `nam` |"))
     assert main([str(path)]) == 0

@@ -17,14 +17,14 @@ NANOSECONDS = st.integers(min_value=-(2**63), max_value=2**63 - 1)
 
 
 @given(NANOSECONDS)
-def test_printed_durations_are_read_back_exactly(nanoseconds: int) -> None:
-    """Whatever Go would print is read as the same number of nanoseconds."""
+def test_durations_round_trip(nanoseconds: int) -> None:
+    """Go-formatted durations parse to the same number of nanoseconds."""
     assert parse_duration(format_duration(nanoseconds)) == nanoseconds
 
 
 @given(st.integers(min_value=0, max_value=10**7))
-def test_short_text_of_milliseconds_is_read_back(milliseconds: int) -> None:
-    """The short form that documents and listings show is read back."""
+def test_short_format_round_trips(milliseconds: int) -> None:
+    """The short format used in docs and listings can be parsed."""
     seconds = milliseconds / 1000
     assert parse_seconds(format_seconds(seconds)) == seconds
 
@@ -48,7 +48,7 @@ def test_short_text_of_milliseconds_is_read_back(milliseconds: int) -> None:
         ("9223372036854775807ns", 2**63 - 1),
     ],
 )
-def test_forms_that_go_reads(text: str, nanoseconds: int) -> None:
+def test_go_syntax(text: str, nanoseconds: int) -> None:
     """Signs, fractions, several units and the bare zero are read as Go reads them."""
     assert parse_duration(text) == nanoseconds
 
@@ -56,13 +56,13 @@ def test_forms_that_go_reads(text: str, nanoseconds: int) -> None:
 @pytest.mark.parametrize(
     "text", ["", "5", "s", "5 s", "1d", "1h30", "--1s", "1e3s", "\u0665s", "1.2.3s"]
 )
-def test_other_texts_are_refused_with_an_example(text: str) -> None:
-    """What Go refuses is refused, with an example of what is right."""
+def test_invalid_duration_error_has_example(text: str) -> None:
+    """Input that Go rejects is rejected, with a valid example."""
     with pytest.raises(ValueError, match="for example 100ms, 5s or 1h30m"):
         parse_duration(text)
 
 
-def test_too_long_durations_are_refused() -> None:
+def test_rejects_overflow() -> None:
     """A duration has to fit in 64 bits of nanoseconds."""
     with pytest.raises(ValueError, match="too long"):
         parse_duration("9223372036854775808ns")
@@ -79,8 +79,8 @@ def test_too_long_durations_are_refused() -> None:
         (1.5, "1.5s"),
     ],
 )
-def test_short_texts(seconds: float, text: str) -> None:
-    """The short form drops what is zero at the end."""
+def test_short_format(seconds: float, text: str) -> None:
+    """The short format omits trailing zero units."""
     assert format_seconds(seconds) == text
 
 
@@ -99,6 +99,6 @@ def test_short_texts(seconds: float, text: str) -> None:
         (2**63 - 1, "2562047h47m16.854775807s"),
     ],
 )
-def test_printed_durations_are_those_of_go(nanoseconds: int, text: str) -> None:
+def test_printed_durations_match_go(nanoseconds: int, text: str) -> None:
     """Unit and digits are chosen as Go's Duration.String chooses them."""
     assert format_duration(nanoseconds) == text

@@ -1,4 +1,4 @@
-"""One configuration out of profile, file, environment and flags."""
+"""Merging the profile, file, environment and flags into one configuration."""
 
 from __future__ import annotations
 
@@ -31,23 +31,23 @@ HALF_TLS = "--listen-client-urls=https://127.0.0.1:1,http://127.0.0.1:2"
 def load(
     *flags: str, file: Path | None = None, environ: dict[str, str] | None = None
 ) -> LoadedConfig:
-    """A configuration from flags, away from the environment of the test run."""
+    """Load a configuration from flags, ignoring the process environment."""
     return load_config(parse_flags(flags), environ or {}, file)
 
 
-@pytest.mark.parametrize(("transport", "found"), [("percall", 0), ("grpc", 2)])
-def test_scheme_of_a_transport(transport: str, found: int) -> None:
+@pytest.mark.parametrize(("transport", "count"), [("percall", 0), ("grpc", 2)])
+def test_scheme_of_a_transport(transport: str, count: int) -> None:
     """Only the transport that has a URL scheme serves clients on it."""
     manager = PluginManager()
     revstore_register_transport(manager.register)
     loaded = load(
         "--listen-client-urls=percall://127.0.0.1:1", f"--transport={transport}"
     )
-    assert len(plugin_problems(loaded, manager)) == found
+    assert len(plugin_problems(loaded, manager)) == count
 
 
 def problems(*flags: str, **sources: Any) -> tuple[str, ...]:
-    """What is wrong with a configuration."""
+    """Return the problems with a configuration."""
     with pytest.raises(ConfigProblems) as caught:
         load(*flags, **sources)
     return caught.value.problems
@@ -63,8 +63,8 @@ def toml(path: Path, text: str) -> Path:
 @given(
     st.sampled_from([each for each in SETTINGS.values() if each.form is Form.DURATION])
 )
-def test_defaults_survive_being_written_as_flags(setting: Any) -> None:
-    """The text that documents show for a default means that default."""
+def test_defaults_round_trip_as_flags(setting: Any) -> None:
+    """Each documented default parses to the actual default."""
     assert from_text(setting.form, setting.default_text()) == setting.default
 
 
@@ -75,7 +75,7 @@ def test_defaults_survive_being_written_as_flags(setting: Any) -> None:
         max_size=4,
     )
 )
-def test_clusters_are_read_back(members: dict[str, tuple[str, ...]]) -> None:
+def test_clusters_round_trip(members: dict[str, tuple[str, ...]]) -> None:
     """A cluster written as a flag is read back."""
     assert from_text(Form.CLUSTER, to_text(Form.CLUSTER, members)) == members
 
@@ -96,10 +96,8 @@ def test_clusters_are_read_back(members: dict[str, tuple[str, ...]]) -> None:
         (["--experimental-memory-mlock"], {"experimental-memory-mlock": "true"}),
     ],
 )
-def test_command_lines_are_read_as_go_reads_them(
-    words: list[str], expected: Any
-) -> None:
-    """One dash or two, value apart or behind '=', booleans alone, the last one wins."""
+def test_go_flag_syntax(words: list[str], expected: Any) -> None:
+    """One or two dashes, optional '=' and bare booleans work; the last value wins."""
     assert parse_flags(words) == expected
 
 
@@ -114,13 +112,13 @@ def test_command_lines_are_read_as_go_reads_them(
         (["-"], "'-' is not a flag"),
     ],
 )
-def test_wrong_command_lines_say_what_is_wrong(words: list[str], message: str) -> None:
-    """Each mistake names the word and what to write."""
+def test_command_line_errors(words: list[str], message: str) -> None:
+    """Each error names the argument and suggests a fix."""
     with pytest.raises(UsageError, match=message):
         parse_flags(words)
 
 
-def test_later_sources_win_and_origins_tell(tmp_path: Path) -> None:
+def test_source_precedence_and_origins(tmp_path: Path) -> None:
     """default < profile < file < ETCD_ < REVSTORE_ < flag, each with its origin."""
     file = toml(
         tmp_path,
@@ -169,12 +167,12 @@ def test_advertised_urls_follow_the_listeners() -> None:
         (["--heartbeat-interval=300"], "must be at least 5 times heartbeat-interval"),
         (["--election-timeout=50001"], "must be at most 50000"),
         (["--heartbeat-interval=0"], "must be at least 1"),
-        (["--peer-client-cert-file=x"], "give both"),
+        (["--peer-client-cert-file=x"], "must be set together"),
         (["--heartbeat-interval=1.5"], "not an integer"),
         (["--watch-progress-notify-interval=50ms"], "must be at least 100ms"),
         (
             ["--discovery-srv=x", "--initial-cluster=default=http://localhost:2380"],
-            "discovery-srv and initial-cluster exclude",
+            "discovery-srv and initial-cluster are mutually exclusive",
         ),
         (
             [
@@ -182,7 +180,7 @@ def test_advertised_urls_follow_the_listeners() -> None:
                 "--peer-cert-allowed-hostname=b",
                 "--peer-trusted-ca-file=c",
             ],
-            "exclude each other",
+            "mutually exclusive",
         ),
         (
             ["--tls-min-version=TLS1.3", "--tls-max-version=TLS1.2"],
@@ -215,14 +213,14 @@ def test_advertised_urls_follow_the_listeners() -> None:
         (["--listen-client-urls=https://127.0.0.1:1"], "needs cert-file and key-file"),
         (["--listen-metrics-urls=https://127.0.0.1:1"], "needs cert-file and key-file"),
         (["--listen-metrics-urls=http://localhost:2379"], "is in listen-client-urls"),
-        (["--cert-file=a"], "give both"),
+        (["--cert-file=a"], "must be set together"),
         ([*TLS, "--client-cert-auth"], "needs trusted-ca-file"),
         (
             [*TLS, "--client-cert-auth", "--trusted-ca-file=c", HALF_TLS],
             "has a URL without TLS",
         ),
         (["--initial-cluster=b=http://10.0.0.1:2380"], "but not this member"),
-        (["--initial-cluster=default=http://10.0.0.1:2380"], "make them equal"),
+        (["--initial-cluster=default=http://10.0.0.1:2380"], "they must match"),
         (["--initial-cluster=nonsense"], "not of the form name=http"),
         (["--feature-gates=Nope=true"], "there is no feature Nope"),
         (["--feature-gates=AllBeta"], "not of the form Name=true"),
@@ -245,12 +243,14 @@ def test_advertised_urls_follow_the_listeners() -> None:
         ),
     ],
 )
-def test_wrong_values_say_what_to_do(flags: list[str], message: str) -> None:
+def test_invalid_value_errors(flags: list[str], message: str) -> None:
     """Each wrong value or combination gives one problem that names the flag."""
-    found = problems(*flags)
-    assert len(found) == 1
-    assert message in found[0]
-    assert "flag --" in found[0] or "default" in found[0] or "derived" in found[0]
+    reported = problems(*flags)
+    assert len(reported) == 1
+    assert message in reported[0]
+    assert (
+        "flag --" in reported[0] or "default" in reported[0] or "derived" in reported[0]
+    )
 
 
 def test_prometheus_needs_no_certificate() -> None:
@@ -259,8 +259,8 @@ def test_prometheus_needs_no_certificate() -> None:
     load(*clients, "--listen-metrics-urls=http://127.0.0.1:2")
 
 
-def test_all_problems_are_told_at_once(tmp_path: Path) -> None:
-    """A file with several mistakes gives them all, with lines."""
+def test_all_problems_are_reported_together(tmp_path: Path) -> None:
+    """Every error in a file is reported with its line number."""
     file = toml(
         tmp_path,
         "top = 1\n"
@@ -275,13 +275,13 @@ def test_all_problems_are_told_at_once(tmp_path: Path) -> None:
         "[servr]\nx = 1\n"
         "[backend]\nlmdb = 3\n",
     )
-    found = problems(file=file)
-    assert [(each.partition(": ")[0].rpartition(":")[2]) for each in found] == [
+    reported = problems(file=file)
+    assert [message.partition(": ")[0].rpartition(":")[2] for message in reported] == [
         "1", "3", "4", "5", "6", "7", "9", "10", "11", "14",
     ]  # fmt: skip
-    texts = " | ".join(found)
+    texts = " | ".join(reported)
     for part in (
-        "top stands outside a table; put it below [server]",
+        "top is outside a table; put it below [server]",
         "there is no setting nam; did you mean name?",
         "write an integer without quotes, not True",
         "write true or false without quotes, not 'yes'",
@@ -290,7 +290,7 @@ def test_all_problems_are_told_at_once(tmp_path: Path) -> None:
         "max_request_bytes and max-request-bytes are the same setting",
         "every item of the list must be a string in quotes",
         "there is no table [servr]; did you mean [server]?",
-        "options of a backend stand in a table of its name: [backend.NAME]",
+        "options of a backend belong in their own table: [backend.NAME]",
     ):
         assert part in texts
 
@@ -318,7 +318,7 @@ def test_file_takes_lists_tables_and_numbers(tmp_path: Path) -> None:
         (b"\xff\xfe", "is not UTF-8"),
     ],
 )
-def test_unreadable_files_say_why(
+def test_unreadable_file_errors(
     tmp_path: Path, content: bytes | None, message: str
 ) -> None:
     """A file that cannot be read is named with the reason."""
@@ -361,7 +361,7 @@ def test_retention_follows_the_mode(mode: str, text: str, kept: float) -> None:
 
 
 def test_risky_values_warn() -> None:
-    """Values that work but cost something are told."""
+    """Valid but risky values produce a warning."""
     loaded = load(
         "--unsafe-no-fsync",
         "--max-request-bytes=20000000",
@@ -372,7 +372,7 @@ def test_risky_values_warn() -> None:
         "--cert-file=a",
         "--key-file=b",
     )
-    assert [each.partition(": ")[0] for each in loaded.warnings] == [
+    assert [message.partition(": ")[0] for message in loaded.warnings] == [
         "flag --cert-file",
         "flag --log-rotation-config-json",
         "flag --unsafe-no-fsync",
@@ -403,14 +403,14 @@ def test_plugin_options_are_gathered_in_order(tmp_path: Path) -> None:
     assert "z has no effect: the plugin 'rocksdb' is not in use" in loaded.warnings[0]
 
 
-def test_option_variable_for_no_plugin_is_a_problem() -> None:
-    """REVSTORE_SET_ for a plugin that is not in use is told, with those in use."""
-    found = problems(environ={"REVSTORE_SET_NOPE_X": "1"})
-    assert "with one of GRPC, LMDB, RAFT, SEGMENT" in found[0]
+def test_rejects_option_variable_for_unused_plugin() -> None:
+    """REVSTORE_SET_ for an unused plugin is an error that lists the plugins in use."""
+    reported = problems(environ={"REVSTORE_SET_NOPE_X": "1"})
+    assert "with one of GRPC, LMDB, RAFT, SEGMENT" in reported[0]
 
 
 def test_old_boolean_flags_become_gates() -> None:
-    """Gates from several flags add up; the later one of the same gate wins."""
+    """Gates from several flags are merged; the last value for a gate wins."""
     loaded = load(
         "--feature-gates=AllBeta=true,LeaseCheckpoint=false",
         "--experimental-enable-lease-checkpoint",
@@ -426,7 +426,7 @@ def test_old_boolean_flags_become_gates() -> None:
 
 @pytest.mark.parametrize("name", sorted(PROFILES))
 def test_profiles_are_valid_and_yield_to_explicit_settings(name: str) -> None:
-    """Each value of a profile is what its setting takes, and a flag wins over it."""
+    """Every profile value is valid, and flags override it."""
     profile = PROFILES[name]
     loaded = load(f"--profile={name}")
     for setting, value in profile.settings.items():
@@ -439,7 +439,7 @@ def test_profiles_are_valid_and_yield_to_explicit_settings(name: str) -> None:
 
 @pytest.mark.parametrize("name", sorted(PROFILES))
 def test_options_of_profiles_exist(name: str) -> None:
-    """The plugins take the options that a profile chooses for them."""
+    """Plugins accept the options that profiles set for them."""
     manager = PluginManager({})
     for (kind, plugin), options in PROFILES[name].options.items():
         try:
@@ -452,15 +452,15 @@ def test_options_of_profiles_exist(name: str) -> None:
 
 
 def test_profile_options_reach_only_their_plugin() -> None:
-    """An option of a profile is used with its plugin and dropped in silence otherwise."""
+    """A profile option is silently ignored unless its plugin is in use."""
     assert load("--profile=embedded").plugin_options["backend"]
     other = load("--profile=embedded", "--backend=memory")
     assert other.plugin_options["backend"] == {}
     assert other.warnings == []
 
 
-def test_profile_names_in_the_model_equal_the_profiles() -> None:
-    """The setting admits exactly the profiles there are."""
+def test_profile_choices_match_profiles() -> None:
+    """The setting accepts exactly the existing profiles."""
     assert set(SETTINGS["profile"].choices) == {"", *PROFILES}
 
 
@@ -470,14 +470,14 @@ def test_debug_flag_sets_the_log_level() -> None:
     assert load("--debug", "--log-level=error").config.log_level == "error"
 
 
-def test_default_rotation_is_what_etcd_prints() -> None:
+def test_default_rotation_matches_etcd() -> None:
     """The default of log-rotation-config-json is a JSON object with etcd's keys."""
     keys = json.loads(SETTINGS["log-rotation-config-json"].default)
     assert set(keys) == {"maxsize", "maxage", "maxbackups", "localtime", "compress"}
 
 
-def test_advertised_address_of_all_interfaces() -> None:
-    """A given one is accepted with a warning, as containers of one member have it."""
+def test_wildcard_advertised_address() -> None:
+    """An explicit wildcard address only warns; single-member containers use it."""
     flags = ["--listen-client-urls=http://0.0.0.0:1"]
     flags.append("--advertise-client-urls=http://0.0.0.0:1")
     (warning,) = load_config(parse_flags(flags), {}).warnings

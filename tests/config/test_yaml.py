@@ -1,4 +1,4 @@
-"""The configuration file of etcd."""
+"""etcd's configuration file."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ cipher-suites: [
 tls-min-version: 'TLS1.2'
 tls-max-version: 'TLS1.3'
 """
-"""Of the kind that etcd ships as its example, leftovers of older versions included."""
+"""Modeled on etcd's sample file, including obsolete keys."""
 
 
 def load(
@@ -64,8 +64,8 @@ def load(
     return load_config(parse_flags([f"--config-file={file}", *flags]), environ or {})
 
 
-def test_the_example_of_etcd(tmp_path: Path) -> None:
-    """Every value counts; leftovers and what has no effect are warned about, by line."""
+def test_etcd_sample_file(tmp_path: Path) -> None:
+    """All values are applied; obsolete and ignored keys warn with a line number."""
     loaded = load(tmp_path, SAMPLE)
     config = loaded.config
     assert (config.name, config.log_level) == ("m1", "debug")
@@ -73,16 +73,16 @@ def test_the_example_of_etcd(tmp_path: Path) -> None:
     assert config.auto_compaction_retention == 3600
     assert (config.tls_max_version, config.strict_reconfig_check) == ("TLS1.3", False)
     assert loaded.origins["name"] == f"{tmp_path}/etcd.conf.yml:1"
-    told = [
+    warnings = [
         line.partition("yml:")[2].partition(" has no")[0] for line in loaded.warnings
     ]
-    assert told[:2] == ["14: discovery-fallback", "18: enable-pprof"]
-    assert "19: there is no setting proxy (etcd 3.6 removed" in told[2]
-    assert len(told) == 4
+    assert warnings[:2] == ["14: discovery-fallback", "18: enable-pprof"]
+    assert "19: there is no setting proxy (etcd 3.6 removed" in warnings[2]
+    assert len(warnings) == 4
 
 
 def test_sections_durations_and_gates(tmp_path: Path) -> None:
-    """Certificates stand in sections, durations are nanoseconds or texts."""
+    """Certificates are in sections; durations are nanoseconds or strings."""
     config = load(
         tmp_path,
         """
@@ -114,9 +114,8 @@ feature-gates: InitialCorruptCheck=true
     assert config.feature_gates == {"InitialCorruptCheck": True}
 
 
-def test_the_file_stands_alone(tmp_path: Path) -> None:
-    """Flags and variables of etcd do not count beside the file, as in etcd; those that
-    only revstore has do."""
+def test_file_overrides_etcd_flags(tmp_path: Path) -> None:
+    """As in etcd, a file disables etcd's flags and variables, but not revstore's."""
     environ = {"ETCD_NAME": "e", "REVSTORE_BACKEND": "memory", "PATH": "/bin"}
     loaded = load(tmp_path, "name: f\n", "--max-txn-ops=5", environ=environ)
     assert (loaded.config.name, loaded.config.max_txn_ops) == ("f", 128)
@@ -126,8 +125,8 @@ def test_the_file_stands_alone(tmp_path: Path) -> None:
     ]
 
 
-def test_a_variable_names_the_file(tmp_path: Path) -> None:
-    """ETCD_CONFIG_FILE is as good as the flag."""
+def test_variable_names_the_file(tmp_path: Path) -> None:
+    """ETCD_CONFIG_FILE is equivalent to the flag."""
     file = tmp_path / "x"
     file.write_text('{"name": "j"}')
     assert load_config({}, {"ETCD_CONFIG_FILE": str(file)}).config.name == "j"
@@ -139,16 +138,19 @@ def test_a_variable_names_the_file(tmp_path: Path) -> None:
         ("name: [", r"is not valid YAML: (.|\n)*line 1"),
         ("just text", "contains no settings"),
         ("max-txn-ops: many", "yml:1: max-txn-ops: 'many' is not an integer"),
-        ("discovery-config: {token: x}", "discovery-token and discovery-endpoints go"),
+        (
+            "discovery-config: {token: x}",
+            "discovery-token and discovery-endpoints must be set together",
+        ),
     ],
 )
-def test_wrong_files(tmp_path: Path, text: str, message: str) -> None:
-    """What is wrong is said with its line."""
+def test_invalid_files(tmp_path: Path, text: str, message: str) -> None:
+    """Errors include the line number."""
     with pytest.raises(ConfigError, match=message):
         load(tmp_path, text)
 
 
-def test_a_file_is_known_by_its_name(tmp_path: Path) -> None:
+def test_format_is_detected_by_extension(tmp_path: Path) -> None:
     """``revstore config check etcd.yaml`` reads etcd's file."""
     file = tmp_path / "etcd.yaml"
     file.write_text("name: x\nnam: y\n")

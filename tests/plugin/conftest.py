@@ -1,4 +1,4 @@
-"""Fake distributions on ``sys.path``, as a stranger's installed package would be."""
+"""Fake third-party distributions on ``sys.path``."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ class Site:
         (self.root / f"{name}.py").write_text(textwrap.dedent(source))
 
     def plugin(self, name: str, source: str, *, distribution: str = "") -> None:
-        """Write a module and a distribution whose one entry point it is."""
+        """Write a module and a distribution with it as the only entry point."""
         module = f"fake_{name.replace('-', '_')}_{len(list(self.root.iterdir()))}"
         self.module(module, source)
         self.distribution(distribution or f"dist-{name}", {name: module})

@@ -28,7 +28,7 @@ COMMAND = """
 
 @pytest.fixture(autouse=True)
 def _fresh(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The command line forgets which commands it found."""
+    """Clear the CLI's command cache."""
     monkeypatch.setattr(
         command_line.cli, "_plugins", lambda: command_line._plugin_commands()
     )
@@ -41,7 +41,7 @@ def add(site: Any, distribution: str, target: str = "fake_greet:greet") -> None:
     site.module(module, HOOK.format(target=target))
 
 
-def test_command_is_listed_without_its_import_and_runs(site: Any, capsys: Any) -> None:
+def test_command_is_imported_lazily(site: Any, capsys: Any) -> None:
     """The help shows the summary only; the command is imported when it is used."""
     add(site, "one")
     site.module("fake_greet", COMMAND)
@@ -60,7 +60,7 @@ def test_missing_command_names_what_to_install(site: Any, capsys: Any) -> None:
 
 
 def test_broken_and_hidden_commands_are_reported(site: Any) -> None:
-    """One broken module leaves the other commands alone; of two, the first counts."""
+    """A broken module does not affect other commands; the first duplicate wins."""
     add(site, "one")
     add(site, "two", "fake_other:greet")
     site.distribution("three", {"any": "fake_three"}, group="revstore.commands")

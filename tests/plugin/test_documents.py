@@ -1,4 +1,4 @@
-"""The pages about plugins say what the code says, and their examples run."""
+"""The plugin pages match the code, and their examples run."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def examples(name: str) -> list[str]:
     return re.findall(r"```python\n(.*?)```", page(name), re.DOTALL)
 
 
-def test_the_example_of_registering_works() -> None:
+def test_registration_example() -> None:
     """The page's example registers a plugin and makes a backend."""
     (example,) = examples("writing.md")
     exec(example, {})  # the page's own text
@@ -49,15 +49,15 @@ def test_each_hook_is_documented_with_its_signature(hook: str) -> None:
 
 
 @pytest.mark.parametrize("place", range(len(KINDS)))
-def test_examples_of_hooks_register_and_miss_their_driver(
+def test_hook_examples_register_and_report_missing_driver(
     site: Any, place: int, tmp_path: Path
 ) -> None:
-    """Each example is a valid plugin whose driver is missing, as a user would see it."""
+    """Each example is a valid plugin that reports its missing driver."""
     example = examples("hooks.md")[place]
     site.distribution("mine-dist", {"mine": "fake_mine"})
     site.module("fake_mine", example)
     manager = PluginManager({})
-    report = next(each for each in manager.all() if each.name == "mine")
+    report = next(entry for entry in manager.all() if entry.name == "mine")
     assert report.status == "ok"
     assert f"revstore_register_{report.kind}(" in example
     assert "some_driver" not in sys.modules
@@ -79,7 +79,7 @@ def test_interfaces_page_is_up_to_date() -> None:
 
 
 def test_every_clause_and_method_is_on_the_page() -> None:
-    """The generator finds what is in the interfaces."""
+    """The generator covers every clause and method in the interfaces."""
     text = page("interfaces.md")
     for kind in KINDS:
         module = sys.modules[FACTS[kind].product.__module__]
@@ -91,7 +91,7 @@ def test_every_clause_and_method_is_on_the_page() -> None:
         assert set(methods(FACTS[kind].product)) == set(wanted)
 
 
-def test_page_without_marks_is_refused() -> None:
-    """A page that lost its marks is not overwritten."""
-    with pytest.raises(ValueError, match="needs the marks"):
+def test_rejects_page_without_markers() -> None:
+    """A page without markers is not overwritten."""
+    with pytest.raises(ValueError, match="needs the markers"):
         with_interfaces("# Interfaces\n")

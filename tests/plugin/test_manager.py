@@ -1,4 +1,4 @@
-"""What the plugin manager finds and what it refuses."""
+"""Plugin discovery and validation."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Tuned(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def descriptor(**changes: Any) -> WalPlugin:
-    """A descriptor of a log; its factory returns the options, which is no log."""
+    """Return a WAL descriptor whose factory returns the options instead of a WAL."""
     values: dict[str, Any] = {
         "name": "own",
         "summary": "a log",
@@ -45,15 +45,15 @@ def descriptor(**changes: Any) -> WalPlugin:
     return WalPlugin(**(values | changes))
 
 
-def test_table_of_shipped_names_equals_the_entry_points() -> None:
-    """The built-in table says what the distribution's entry points say."""
+def test_builtin_table_matches_entry_points() -> None:
+    """The built-in table matches the distribution's entry points."""
     document = tomllib.loads((ROOT / "pyproject.toml").read_text())
     declared = document["project"]["entry-points"]["revstore"]
     assert {name: module for name, (_, module) in BUILTIN.items()} == declared
 
 
 @pytest.mark.parametrize("name", sorted(BUILTIN))
-def test_shipped_plugins_are_of_the_kind_in_the_table(name: str) -> None:
+def test_builtin_kinds_match_table(name: str) -> None:
     """Each shipped plugin registers under its name and kind."""
     kind, module = BUILTIN[name]
     path = ROOT.glob(f"*/{module.replace('.', '/')}.py")
@@ -63,7 +63,7 @@ def test_shipped_plugins_are_of_the_kind_in_the_table(name: str) -> None:
     assert plugin.name == name
 
 
-def test_finding_a_shipped_plugin_imports_no_other_and_no_metadata() -> None:
+def test_builtin_lookup_imports_only_its_module() -> None:
     """A built-in name needs its own module alone, not a scan of all distributions."""
     code = (
         "import sys\n"
@@ -79,35 +79,35 @@ def test_finding_a_shipped_plugin_imports_no_other_and_no_metadata() -> None:
     assert done.returncode == 0, done.stderr
 
 
-def test_unknown_name_lists_the_known_ones_and_a_close_one() -> None:
-    """A wrong name is answered with what there is."""
+def test_unknown_name_error_has_suggestions() -> None:
+    """The error lists the available plugins and the closest match."""
     with pytest.raises(
         PluginError, match=r"did you mean 'memory'\? installed are: .*lmdb"
     ):
         PluginManager({}).find("backend", "memori")
 
 
-def test_unknown_kind_is_refused() -> None:
-    """A wrong kind is answered with the kinds."""
+def test_unknown_kind_is_rejected() -> None:
+    """The error lists the valid kinds."""
     with pytest.raises(
         PluginError, match="kinds are consensus, transport, wal, backend"
     ):
         PluginManager({}).find("walls", "x")  # type: ignore[call-overload]
 
 
-def test_name_of_another_kind_says_which() -> None:
-    """Asking for a backend where a log has the name says so."""
+def test_wrong_kind_error_names_actual_kind() -> None:
+    """Requesting a WAL plugin as a backend reports its actual kind."""
     with pytest.raises(PluginError, match="'memory' is a backend plugin, not a wal"):
         PluginManager({}).find("wal", "memory")
 
 
 def test_third_party_plugin_is_found(site: Any) -> None:
-    """A stranger's entry point is found by name, and listed with its distribution."""
+    """A third-party entry point is found by name and listed with its distribution."""
     site.wal("strange", distribution="strange-dist")
     manager = PluginManager({})
     assert manager.find("wal", "strange").summary == "a fake"
     assert "strange" in manager.names("wal")
-    report = next(each for each in manager.all() if each.name == "strange")
+    report = next(entry for entry in manager.all() if entry.name == "strange")
     assert (report.kind, report.distribution, report.version, report.status) == (
         "wal",
         "strange-dist",
@@ -117,15 +117,15 @@ def test_third_party_plugin_is_found(site: Any) -> None:
     assert not report.builtin
 
 
-def test_two_distributions_of_one_name_are_both_named(site: Any) -> None:
-    """Which of two plugins is meant is never guessed."""
+def test_name_conflict_lists_both_distributions(site: Any) -> None:
+    """An ambiguous plugin name is an error."""
     site.wal("twin", distribution="dist-one")
     site.wal("twin", distribution="dist-two")
     manager = PluginManager({})
     with pytest.raises(PluginError, match=r"from dist-one 1\.0 and from dist-two 1\.0"):
         manager.find("wal", "twin")
-    reports = [each for each in manager.all() if each.name == "twin"]
-    assert [each.status for each in reports] == ["conflict", "conflict"]
+    reports = [entry for entry in manager.all() if entry.name == "twin"]
+    assert [entry.status for entry in reports] == ["conflict", "conflict"]
 
 
 def test_environment_restricts_distributions(site: Any) -> None:
@@ -134,18 +134,18 @@ def test_environment_restricts_distributions(site: Any) -> None:
     site.wal("twin", distribution="dist-two")
     admitted = PluginManager({"REVSTORE_PLUGINS": "Dist_One, other"})
     assert admitted.find("wal", "twin").name == "twin"
-    nobody = PluginManager({"REVSTORE_PLUGINS": ""})
+    builtin_only = PluginManager({"REVSTORE_PLUGINS": ""})
     with pytest.raises(PluginError, match="REVSTORE_PLUGINS='' hides"):
-        nobody.find("wal", "twin")
-    assert nobody.find("backend", "memory").name == "memory"
+        builtin_only.find("wal", "twin")
+    assert builtin_only.find("backend", "memory").name == "memory"
 
 
-def test_shipped_name_wins_and_the_other_is_shown(site: Any) -> None:
-    """A stranger cannot take over a shipped name; the listing shows the attempt."""
+def test_builtin_shadows_third_party_plugin(site: Any) -> None:
+    """A third party cannot override a built-in name; it is listed as shadowed."""
     site.wal("memory", distribution="evil")
     manager = PluginManager({})
     assert manager.find("backend", "memory").summary != "a fake"
-    report = next(each for each in manager.all() if each.distribution == "evil")
+    report = next(entry for entry in manager.all() if entry.distribution == "evil")
     assert report.status == "shadowed"
     assert "ask evil to rename it" in report.detail
 
@@ -160,7 +160,7 @@ def test_shipped_name_wins_and_the_other_is_shown(site: Any) -> None:
 def test_other_api_version_says_what_to_upgrade(
     site: Any, monkeypatch: pytest.MonkeyPatch, api: int, message: str
 ) -> None:
-    """Contracts that are too old or too new are refused, others are accepted."""
+    """Contracts that are too old or too new are rejected, others are accepted."""
     monkeypatch.setattr(load, "API_VERSION_OLDEST", 2)
     monkeypatch.setattr(load, "API_VERSION", 3)
     site.wal("other", api=api)
@@ -170,7 +170,7 @@ def test_other_api_version_says_what_to_upgrade(
         PluginManager({}).find("wal", "other")
 
 
-def test_module_with_another_name_is_refused(site: Any) -> None:
+def test_module_with_another_name_is_rejected(site: Any) -> None:
     """The name of the entry point and of the descriptor have to be the same."""
     site.wal("outer", registered="inner")
     with pytest.raises(PluginError, match="registers the name 'inner'"):
@@ -205,15 +205,15 @@ BROKEN = {
 
 
 @pytest.mark.parametrize("name", sorted(BROKEN))
-def test_broken_module_is_reported_and_spoils_no_other(site: Any, name: str) -> None:
-    """What is wrong with a module is said, and all others go on."""
+def test_broken_module_is_isolated(site: Any, name: str) -> None:
+    """A broken module is reported, and the others keep working."""
     source, message = BROKEN[name]
     site.plugin(name, source, distribution="broken-dist")
     manager = PluginManager({})
     with pytest.raises(PluginError, match=message) as caught:
         manager.find("wal", name)
     assert "from broken-dist 1.0" in str(caught.value)
-    report = next(each for each in manager.all() if each.name == name)
+    report = next(entry for entry in manager.all() if entry.name == name)
     assert report.status == "broken"
     assert message in report.detail
     assert "memory" in manager.names("backend")
@@ -240,7 +240,7 @@ def test_missing_driver_shows_in_the_listing(site: Any) -> None:
     metadata = next(site.root.glob("dist_driven*")) / "METADATA"
     with metadata.open("a") as file:
         file.write("Requires-Dist: no-such-dist>=1; extra == 'drv'\n")
-    report = next(each for each in PluginManager({}).all() if each.name == "driven")
+    report = next(entry for entry in PluginManager({}).all() if entry.name == "driven")
     assert report.status == "driver missing"
     assert "no-such-dist is not installed; install it with: pip" in report.detail
 
@@ -253,16 +253,16 @@ def test_missing_driver_shows_in_the_listing(site: Any) -> None:
         ("return 5", PluginError, "returned a int, not a Wal"),
     ],
 )
-def test_what_a_factory_does_wrong_becomes_an_own_error(
+def test_factory_errors_are_wrapped(
     site: Any, tmp_path: Path, body: str, error: type[Exception], message: str
 ) -> None:
-    """Nothing but revstore's errors comes out of a factory."""
+    """Callers of a factory see only revstore errors."""
     site.wal("odd", body=body)
     with pytest.raises(error, match=message):
         PluginManager({}).make_wal("odd", tmp_path / "wal", b"", False)
 
 
-def test_own_errors_of_a_factory_pass_unchanged(tmp_path: Path) -> None:
+def test_revstore_errors_pass_through_factory(tmp_path: Path) -> None:
     """An error that the contract allows is not wrapped."""
 
     def factory(*arguments: Any) -> Any:
@@ -289,18 +289,18 @@ def test_directory_is_made_private_before_the_factory_runs(tmp_path: Path) -> No
     assert seen == [0o700]
 
 
-def test_file_in_the_place_of_the_directory_is_an_error(tmp_path: Path) -> None:
-    """A path that is a file is refused with its name."""
+def test_rejects_file_as_directory(tmp_path: Path) -> None:
+    """A path that is a file is rejected with its name."""
     path = tmp_path / "file"
     path.write_text("")
     manager = PluginManager({})
     manager.register(descriptor())
-    with pytest.raises(StorageError, match=f"{path} cannot be made"):
+    with pytest.raises(StorageError, match=f"{path} cannot be created"):
         manager.make_wal("own", path, b"", False)
 
 
-def test_options_are_converted_by_where_they_come_from() -> None:
-    """Text of a flag becomes what the model asks for; a typed value must have the type."""
+def test_option_conversion_depends_on_source() -> None:
+    """Flag strings are converted to the model's type; typed values must match it."""
     manager = PluginManager({})
     manager.register(descriptor())
     given = {"sync-bytes": OptionText("7"), "fast": OptionText("true")}
@@ -314,8 +314,8 @@ def test_options_are_converted_by_where_they_come_from() -> None:
         manager.convert_options("wal", "own", {"fast": OptionText("maybe")})
 
 
-def test_unknown_option_names_option_plugin_and_known_ones() -> None:
-    """A wrong option name is answered with the right ones."""
+def test_unknown_option_error() -> None:
+    """The error names the option and the plugin, and lists the valid options."""
     manager = PluginManager({})
     manager.register(descriptor())
     with pytest.raises(
@@ -328,22 +328,22 @@ def test_unknown_option_names_option_plugin_and_known_ones() -> None:
         manager.convert_options("backend", "memory", {"x": 1})
 
 
-def test_value_that_the_model_refuses_is_a_config_error() -> None:
-    """What a model's own check says reaches the operator."""
+def test_model_validation_raises_config_error() -> None:
+    """The model's validation message reaches the operator."""
     manager = PluginManager({})
     manager.register(descriptor())
     with pytest.raises(ConfigError, match="wal 'own': sync_bytes must be at most 100"):
         manager.convert_options("wal", "own", {"sync_bytes": 101})
 
 
-class Demanding(msgspec.Struct, frozen=True):
-    """A model that breaks the rule of defaults."""
+class NoDefault(msgspec.Struct, frozen=True):
+    """An invalid model with a field that has no default."""
 
     size: int
 
 
 class Mutable(msgspec.Struct):
-    """A model that breaks the rule of being frozen."""
+    """An invalid model that is not frozen."""
 
     size: int = 0
 
@@ -351,7 +351,7 @@ class Mutable(msgspec.Struct):
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
-        ({"options": Demanding}, "Demanding.size needs a default"),
+        ({"options": NoDefault}, "NoDefault.size needs a default"),
         ({"options": Mutable}, "Mutable must be frozen"),
         ({"options": dict}, "options must be a subclass of msgspec.Struct"),
         ({"capabilities": None}, "capabilities must be a WalCapabilities"),
@@ -360,16 +360,14 @@ class Mutable(msgspec.Struct):
         ({"api_version": 9}, "version 9"),
     ],
 )
-def test_descriptors_that_break_a_rule_are_refused(
-    changes: dict[str, Any], message: str
-) -> None:
+def test_rejects_invalid_descriptors(changes: dict[str, Any], message: str) -> None:
     """Every rule of a descriptor is checked when it is registered."""
     with pytest.raises(PluginError, match=message):
         PluginManager({}).register(descriptor(**changes))
 
 
 def test_in_process_names_are_unique_too(site: Any) -> None:
-    """A registered plugin cannot double a registered, shipped or installed one."""
+    """A plugin cannot reuse a registered, built-in or installed name."""
     manager = PluginManager({})
     manager.register(descriptor())
     with pytest.raises(PluginError, match="two plugins have the name 'own'"):

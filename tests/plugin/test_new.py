@@ -1,4 +1,4 @@
-"""``revstore plugins new``: a repository that begins as a working plugin."""
+"""``revstore plugins new`` scaffolds a working plugin."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from revstore.plugin.manager import PluginManager
 def test_new_plugin_works_under_its_own_name(
     kind: str, site: object, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It is found by its new name, and the old one is nowhere left."""
+    """The plugin is found by its new name, and the template's name is gone."""
     name = f"new{kind}"
     folder = make_repository(kind, name, tmp_path)
     files = [file for file in folder.rglob("*") if file.is_file()]
@@ -29,11 +29,11 @@ def test_new_plugin_works_under_its_own_name(
     monkeypatch.syspath_prepend(str(folder / "src"))
     site.distribution(f"revstore-{name}", {name: f"revstore_{name}.plugin"})  # type: ignore[attr-defined]
     manager = PluginManager({})
-    (report,) = [one for one in manager.all() if one.name == name]
+    (report,) = [entry for entry in manager.all() if entry.name == name]
     assert (report.kind, diagnose(manager, report)) == (kind, "")
 
 
-def test_names_that_cannot_be_used_are_refused(tmp_path: Path) -> None:
+def test_rejects_unusable_names(tmp_path: Path) -> None:
     """A bad name and a folder that exists get an error with advice."""
     with pytest.raises(UsageError, match="lower-case letters"):
         make_repository("backend", "My-KV", tmp_path)
@@ -43,18 +43,18 @@ def test_names_that_cannot_be_used_are_refused(tmp_path: Path) -> None:
 
 
 def test_doctor_compares_signatures(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A method that cannot be called as core calls it is found before it is called."""
+    """Incompatible method signatures are detected before the first call."""
 
     class Renamed(Snapshot):
         def get(self, table: str, key: bytes) -> bytes | None:
             return None
 
     monkeypatch.setattr(Renamed, "__abstractmethods__", frozenset())
-    with pytest.raises(PluginError, match=r"Renamed.get\(self, table.* must take"):
+    with pytest.raises(PluginError, match=r"Renamed.get\(self, table.* must match"):
         check_signatures(Renamed(), Snapshot)  # type: ignore[abstract]
 
 
-def test_a_plugin_must_say_for_which_contracts_it_was_written(site: object) -> None:
+def test_plugin_must_declare_api_version(site: object) -> None:
     """Without a version, a later change of the contracts could break it unnoticed."""
     site.wal("vague", api=0)  # type: ignore[attr-defined]
     with pytest.raises(PluginError, match="add api_version=1 to its descriptor"):

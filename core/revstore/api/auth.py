@@ -68,11 +68,13 @@ class AuthService:
         return {
             "AuthEnable": self._change(Tag.AUTH_ENABLE, rpc_pb2.AuthEnableRequest),
             "AuthDisable": self._change(Tag.AUTH_DISABLE, rpc_pb2.AuthDisableRequest),
-            "AuthStatus": self._question(AUTH_STATUS, rpc_pb2.AuthStatusRequest),
+            "AuthStatus": self._read_method(AUTH_STATUS, rpc_pb2.AuthStatusRequest),
             "Authenticate": self.authenticate,
             "UserAdd": self.user_add,
-            "UserGet": self._question(Tag.AUTH_USER_GET, rpc_pb2.AuthUserGetRequest),
-            "UserList": self._question(Tag.AUTH_USER_LIST, rpc_pb2.AuthUserListRequest),
+            "UserGet": self._read_method(Tag.AUTH_USER_GET, rpc_pb2.AuthUserGetRequest),
+            "UserList": self._read_method(
+                Tag.AUTH_USER_LIST, rpc_pb2.AuthUserListRequest
+            ),
             "UserDelete": self._change(
                 Tag.AUTH_USER_DELETE, rpc_pb2.AuthUserDeleteRequest
             ),
@@ -84,8 +86,10 @@ class AuthService:
                 Tag.AUTH_USER_REVOKE_ROLE, rpc_pb2.AuthUserRevokeRoleRequest
             ),
             "RoleAdd": self._change(Tag.AUTH_ROLE_ADD, rpc_pb2.AuthRoleAddRequest),
-            "RoleGet": self._question(Tag.AUTH_ROLE_GET, rpc_pb2.AuthRoleGetRequest),
-            "RoleList": self._question(Tag.AUTH_ROLE_LIST, rpc_pb2.AuthRoleListRequest),
+            "RoleGet": self._read_method(Tag.AUTH_ROLE_GET, rpc_pb2.AuthRoleGetRequest),
+            "RoleList": self._read_method(
+                Tag.AUTH_ROLE_LIST, rpc_pb2.AuthRoleListRequest
+            ),
             "RoleDelete": self._change(
                 Tag.AUTH_ROLE_DELETE, rpc_pb2.AuthRoleDeleteRequest
             ),
@@ -105,20 +109,20 @@ class AuthService:
             if request is None:
                 return
 
-            def identified(found: AuthInfo | ApiError | None) -> None:
-                if isinstance(found, ApiError):
-                    call.fail(found)
+            def identified(identity: AuthInfo | ApiError | None) -> None:
+                if isinstance(identity, ApiError):
+                    call.fail(identity)
                 else:
-                    self._propose(call, tag, request, found)
+                    self._propose(call, tag, request, identity)
 
             identify(self._member, call.metadata(), identified)
 
         return change
 
-    def _question(self, tag: int, kind: type[Message]) -> UnaryFunction:
+    def _read_method(self, tag: int, kind: type[Message]) -> UnaryFunction:
         """Create a method that reads the state after a read barrier."""
 
-        def question(call: Call, message: bytes) -> None:
+        def read(call: Call, message: bytes) -> None:
             request = _parse(call, kind, message)
             if request is None:
                 return
@@ -139,7 +143,7 @@ class AuthService:
 
             self._member.read(current)
 
-        return question
+        return read
 
     def _reply(self, call: Call, result: ApplyResult) -> None:
         call.reply(self._member.header(result.revision) + result.body)
@@ -156,7 +160,7 @@ class AuthService:
         payload = request.SerializeToString()
         self._member.propose(tag, payload, request, done, info)
 
-    # ----- passwords set
+    # ----- setting passwords
 
     def user_add(self, call: Call, message: bytes) -> None:
         """UserAdd. The password is hashed before it is proposed."""
@@ -179,10 +183,10 @@ class AuthService:
             self._set_password(call, Tag.AUTH_USER_CHANGE_PASSWORD, request)
 
     def _set_password(self, call: Call, tag: int, request: PasswordRequest) -> None:
-        """Replace the password by its hash and propose the request.
+        """Replace the password with its hash and propose the request.
 
-        A client may send a hash that it made itself, and no password. Whoever was
-        allowed before the hashing is checked again when the entry is applied.
+        A client may send a precomputed hash instead of a password. The caller's
+        permissions are checked again when the entry is applied.
         """
         password = request.password
         request.ClearField("password")
@@ -221,17 +225,17 @@ class AuthService:
             return info
 
         def confirmed(error: ApiError | None) -> None:
-            found = error if error is not None else ask()
-            if isinstance(found, ApiError):
-                call.fail(found)
+            outcome = error if error is not None else ask()
+            if isinstance(outcome, ApiError):
+                call.fail(outcome)
             else:
-                admitted(found)
+                admitted(outcome)
 
-        found = ask()
-        if isinstance(found, ApiError):
+        outcome = ask()
+        if isinstance(outcome, ApiError):
             self._member.read(confirmed)
         else:
-            admitted(found)
+            admitted(outcome)
 
     def _hash(
         self, call: Call, work: Callable[[], Any], done: Callable[[Any], None]
@@ -247,7 +251,7 @@ class AuthService:
         except ApiError as exc:
             call.fail(exc)
 
-    # ----- log-in
+    # ----- login
 
     def authenticate(self, call: Call, message: bytes) -> None:
         """Verify a password and return a token."""
@@ -281,7 +285,7 @@ class _Login:
         self._password = request.password
         self._hash = hash_off_loop
         self._verified: bytes | None = None
-        """The hash that the password is known to belong to."""
+        """The hash that the password was verified against."""
         self._attempts = 0
 
     def start(self) -> None:
@@ -360,9 +364,9 @@ def identify(
 ) -> None:
     """Identify a client by its token, even if this member lags behind.
 
-    ``done`` gets the identity, None for nobody, or the refusal; inline if it can be. An
-    unknown token is looked up again behind a read barrier, because the entry that made
-    it may not have been applied here yet.
+    ``done`` gets the identity, None if anonymous, or the error; inline if possible. An
+    unknown token is looked up again after a read barrier, because its entry may not
+    have been applied locally yet.
     """
 
     def ask() -> AuthInfo | ApiError | None:
@@ -374,13 +378,13 @@ def identify(
     def current(error: ApiError | None) -> None:
         done(error if error is not None else ask())
 
-    found = ask()
+    outcome = ask()
     token = token_of(metadata)
     may_be_new = token is not None and looks_simple(token)
-    if found == errors.INVALID_AUTH_TOKEN and may_be_new:
+    if outcome == errors.INVALID_AUTH_TOKEN and may_be_new:
         member.read(current)
     else:
-        done(found)
+        done(outcome)
 
 
 MessageT = TypeVar("MessageT", bound=Message)

@@ -94,8 +94,8 @@ class ClusterService:
         except ApiError as error:
             call.fail(error)
             return
-        answer = partial(self._changed, call, rpc_pb2.MemberRemoveResponse)
-        self._change(call, change, answer)
+        response = partial(self._changed, call, rpc_pb2.MemberRemoveResponse)
+        self._change(call, change, response)
 
     def update(self, call: Call, message: bytes) -> None:
         """MemberUpdate."""
@@ -111,8 +111,8 @@ class ClusterService:
         except ApiError as error:
             call.fail(error)
             return
-        answer = partial(self._changed, call, rpc_pb2.MemberUpdateResponse)
-        self._change(call, change, answer)
+        response = partial(self._changed, call, rpc_pb2.MemberUpdateResponse)
+        self._change(call, change, response)
 
     def promote(self, call: Call, message: bytes) -> None:
         """MemberPromote."""
@@ -130,11 +130,11 @@ class ClusterService:
         except ApiError as error:
             call.fail(error)
             return
-        answer = partial(self._changed, call, rpc_pb2.MemberPromoteResponse)
-        self._change(call, change, answer)
+        response = partial(self._changed, call, rpc_pb2.MemberPromoteResponse)
+        self._change(call, change, response)
 
     def list(self, call: Call, message: bytes) -> None:
-        """MemberList; any user may ask, but with auth on it must be a user."""
+        """MemberList; with auth enabled, any authenticated user may call it."""
         replica = self._replica
         try:
             request = parse(_parse_list, message)
@@ -143,8 +143,8 @@ class ClusterService:
             call.fail(error)
             return
         if request.linearizable:
-            answer = partial(self._changed, call, rpc_pb2.MemberListResponse)
-            replica.read(answer)
+            response = partial(self._changed, call, rpc_pb2.MemberListResponse)
+            replica.read(response)
         else:
             self._changed(call, rpc_pb2.MemberListResponse, None)
 
@@ -174,16 +174,16 @@ class ClusterService:
             return
         members = self._replica.members()
         # URLs belong to one member; others may have been added meanwhile.
-        new = next((one for one in members if urls == set(one.peerURLs)), None)
+        new = next((member for member in members if urls == set(member.peerURLs)), None)
         body = rpc_pb2.MemberAddResponse(member=new, members=members)
         header = self._replica.header_no_revision()
         call.reply(header + body.SerializeToString())
 
     def _member(self, member_id: int) -> rpc_pb2.Member:
-        found = self._by_id().get(member_id)
-        if found is None:
+        member = self._by_id().get(member_id)
+        if member is None:
             raise errors.MEMBER_NOT_FOUND.fresh()
-        return found
+        return member
 
     def _check_urls_free(self, urls: tuple[str, ...], member_id: int) -> None:
         others = self._by_id()

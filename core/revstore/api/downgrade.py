@@ -32,7 +32,7 @@ class Downgrades:
         self._replica = replica
 
     def downgrade(self, call: Call, message: bytes) -> None:
-        """Downgrade; validated behind a read barrier, as in etcd."""
+        """Downgrade; validated after a read barrier, as in etcd."""
         try:
             request = parse(_parse, message)
             info = identify_admin(self._replica, call)

@@ -81,22 +81,24 @@ async def leader(
     caller: Caller, request: v3election_pb2.LeaderRequest
 ) -> v3election_pb2.LeaderResponse:
     """Return key and value of the leader."""
-    found = await first(caller, prefix_of(request.name))
-    if not found.kvs:
+    response = await first(caller, prefix_of(request.name))
+    if not response.kvs:
         raise NO_LEADER.fresh()
-    return v3election_pb2.LeaderResponse(header=found.header, kv=found.kvs[0])
+    return v3election_pb2.LeaderResponse(header=response.header, kv=response.kvs[0])
 
 
 async def observe(caller: Caller, request: v3election_pb2.LeaderRequest) -> None:
     """Send each new leader and each value that it proclaims."""
     prefix = prefix_of(request.name)
     while True:
-        found = await first(caller, prefix)
+        response = await first(caller, prefix)
         now: v3election_pb2.LeaderResponse | None
-        if found.kvs:
-            now = v3election_pb2.LeaderResponse(header=found.header, kv=found.kvs[0])
+        if response.kvs:
+            now = v3election_pb2.LeaderResponse(
+                header=response.header, kv=response.kvs[0]
+            )
         else:
-            now = await _next_leader(caller, prefix, found.header.revision + 1)
+            now = await _next_leader(caller, prefix, response.header.revision + 1)
         if now is not None:
             await caller.send(now)
             await _follow(caller, now.kv.key, now.header.revision + 1)
@@ -110,7 +112,7 @@ async def _next_leader(
         while (changes := await watch.next()) is not None:
             for event in changes.events:
                 if event.type == kv_pb2.Event.PUT:
-                    # More may have happened by the revision of the watch's answer.
+                    # More may have happened by the revision of the watch's response.
                     changes.header.revision = event.kv.mod_revision
                     return v3election_pb2.LeaderResponse(
                         header=changes.header, kv=event.kv

@@ -221,9 +221,9 @@ def _guard_unary(path: str, serve: UnaryFunction, replica: Replica) -> UnaryFunc
         ):
             serve(call, message)
             return
-        refusal = _refusal(replica, metadata, learner_may=_learner(path, message))
-        if refusal is not None:
-            call.fail(refusal)
+        rejection = _rejection(replica, metadata, learner_may=_learner(path, message))
+        if rejection is not None:
+            call.fail(rejection)
         elif not is_ahead(replica, metadata):
             serve(call, message)
         else:
@@ -245,9 +245,9 @@ def _guard_stream(
 ) -> StreamFunction:
     def guarded(stream: Stream) -> StreamHandler:
         metadata = stream.metadata()
-        refusal = _refusal(replica, metadata, learner_may=path == SNAPSHOT)
-        if refusal is not None:
-            stream.fail(refusal)
+        rejection = _rejection(replica, metadata, learner_may=path == SNAPSHOT)
+        if rejection is not None:
+            stream.fail(rejection)
             return StreamHandler()
         if is_ahead(replica, metadata):
             handler = LateHandler(stream, open_now)
@@ -310,7 +310,7 @@ def _learner(path: str, message: bytes) -> bool:
         return False
 
 
-def _refusal(
+def _rejection(
     replica: Replica, metadata: Mapping[str, str], learner_may: bool
 ) -> ApiError | None:
     if not capable(replica.cluster_version):

@@ -82,7 +82,7 @@ class Gateway:
     ) -> None:
         self.table = table
         self.streaming: set[Exchange] = set()
-        """Streaming calls that are not over."""
+        """Active streaming calls."""
         self.read_scheduler = replica.read_scheduler
         self._replica = replica
         self._request_bytes_max = request_bytes_max
@@ -133,7 +133,7 @@ class Exchange:
         self._call = call
         self._calling: DirectCall | DirectStream | None = None
         self._counts = CallCounts()
-        """Those of the method, for calls that are no streams."""
+        """The method's counters; used for unary calls only."""
         self._over = False
 
     def give_up(self) -> None:
@@ -238,7 +238,7 @@ class StreamBody(HttpBody):
         """Ready to be taken."""
         self._converting = False
         self._taking = False
-        """Whether the transport looks for more already."""
+        """True if the transport is already waiting for more data."""
         self._over = False
 
     def start(self, wake: Callable[[], None]) -> None:
@@ -299,15 +299,15 @@ def refuse(call: HttpCall, error: ApiError) -> None:
 
 def metadata_of(headers: Mapping[str, str]) -> Mapping[str, str]:
     """Return the metadata of a call."""
-    found = {
+    metadata = {
         name.removeprefix(METADATA): value
         for name, value in headers.items()
         if name.startswith(METADATA)
     }
     if "authorization" in headers:
-        found["authorization"] = headers["authorization"]
-    # Names with a colon are the transports' own: they say who was verified.
-    return {name: value for name, value in found.items() if _NAME.fullmatch(name)}
+        metadata["authorization"] = headers["authorization"]
+    # Names with a colon are reserved for identities verified by a transport.
+    return {name: value for name, value in metadata.items() if _NAME.fullmatch(name)}
 
 
 def _read_requests(rule: Rule, body: bytes, bytes_max: int) -> list[bytes] | ApiError:

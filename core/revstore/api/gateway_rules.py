@@ -88,20 +88,20 @@ class Rule(msgspec.Struct, frozen=True):
 
 
 def _rules() -> Mapping[str, Rule]:
-    found = {}
+    rules = {}
     for module in (rpc_pb2, v3lock_pb2, v3election_pb2):
         package = module.DESCRIPTOR.package
         for name, service in module.DESCRIPTOR.services_by_name.items():
             for path, method in CALLS[f"{package}.{name}"].items():
-                described = service.methods_by_name[method]
-                found[path] = Rule(
+                descriptor = service.methods_by_name[method]
+                rules[path] = Rule(
                     method=f"/{package}.{name}/{method}",
-                    request=GetMessageClass(described.input_type),
-                    response=GetMessageClass(described.output_type),
-                    many_requests=described.client_streaming,
-                    many_responses=described.server_streaming,
+                    request=GetMessageClass(descriptor.input_type),
+                    response=GetMessageClass(descriptor.output_type),
+                    many_requests=descriptor.client_streaming,
+                    many_responses=descriptor.server_streaming,
                 )
-    return found
+    return rules
 
 
 RULES = _rules()

@@ -85,7 +85,7 @@ class HealthWatch(StreamHandler):
         self._stream = stream
 
     def on_message(self, message: bytes) -> None:
-        """The request."""
+        """Handle the request."""
         try:
             request = parse(_parse_check, message)
         except ApiError as error:

@@ -81,7 +81,7 @@ class HttpRoutes:
         self._functions: dict[str, HttpFunction] = {}
         self._prefixes: dict[str, HttpFunction] = {}
         self.on_drain: Callable[[], None] | None = None
-        """Ends answers that could go on for ever."""
+        """Ends long-lived responses."""
 
     def register(self, path: str, function: HttpFunction) -> None:
         """Register a handler. A path with a trailing slash includes all below it.
@@ -106,7 +106,7 @@ class HttpRoutes:
         asked = parse_qs(query, keep_blank_values=True)
         call = HttpCall(method, path, asked, headers, body, once)
         if self._hosts and not secure:
-            host = _host_of(headers.get("host", ""))
+            host = _parse_host(headers.get("host", ""))
             if host not in self._hosts:
                 call.text(421, WRONG_HOST.format(host=host))
                 return None
@@ -140,13 +140,13 @@ class HttpRoutes:
     def _below(self, path: str) -> HttpFunction | None:
         while "/" in path:
             path = path.rpartition("/")[0]
-            found = self._prefixes.get(path + "/")
-            if found is not None:
-                return found
+            handler = self._prefixes.get(path + "/")
+            if handler is not None:
+                return handler
         return None
 
 
-def _host_of(header: str) -> str:
+def _parse_host(header: str) -> str:
     """Return the host without port, or an empty string if it is malformed."""
     try:
         return urlsplit(f"//{header}").hostname or ""
@@ -162,11 +162,11 @@ class _Once:
     def __init__(self, answer: HttpAnswer) -> None:
         self._answer: HttpAnswer | None = answer
         self.headers: Mapping[str, str] = {}
-        """Sent with the answer, besides its own."""
+        """Extra headers to add to the response."""
 
     def __call__(
         self, status: int, headers: Mapping[str, str], body: bytes | HttpBody
     ) -> None:
-        answer, self._answer = self._answer, None
-        if answer is not None:
-            answer(status, {**headers, **self.headers}, body)
+        response, self._answer = self._answer, None
+        if response is not None:
+            response(status, {**headers, **self.headers}, body)

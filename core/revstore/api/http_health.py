@@ -19,10 +19,10 @@ from revstore.version import ETCD_API_VERSION
 
 NO_SNIFF = {**TEXT, "x-content-type-options": "nosniff"}
 
-Found = Callable[[str], None]
+OnResult = Callable[[str], None]
 """Receives the problem, or an empty string."""
 
-Check = Callable[[Replica, Found], None]
+Check = Callable[[Replica, OnResult], None]
 
 
 def add_probes(routes: HttpRoutes, replica: Replica) -> None:
@@ -37,16 +37,16 @@ def add_probes(routes: HttpRoutes, replica: Replica) -> None:
 
 
 def add_version(routes: HttpRoutes, replica: Replica) -> None:
-    """Answer with the versions of member, cluster and storage, and /debug/vars."""
+    """Register /version (member, cluster and storage versions) and /debug/vars."""
 
     def version(call: HttpCall) -> None:
         if call.is_get():
-            found = {
+            versions = {
                 "etcdserver": ETCD_API_VERSION,
                 "etcdcluster": replica.cluster_version,
                 "storage": replica.status().storage_version or "unknown",
             }
-            call.json(200, found)
+            call.json(200, versions)
 
     def variables(call: HttpCall) -> None:
         if call.is_get():
@@ -96,24 +96,24 @@ def _alarm(replica: Replica, excluded: Sequence[str]) -> str:
     return ""
 
 
-def _local_read(replica: Replica, found: Found) -> None:
-    found(errors.STOPPED.message if replica.stopped else "")
+def _local_read(replica: Replica, on_result: OnResult) -> None:
+    on_result(errors.STOPPED.message if replica.stopped else "")
 
 
-def _linearizable_read(replica: Replica, found: Found) -> None:
+def _linearizable_read(replica: Replica, on_result: OnResult) -> None:
     def done(error: ApiError | None) -> None:
-        found("" if error is None else error.message)
+        on_result("" if error is None else error.message)
 
     replica.read(done)
 
 
-def _data_corruption(replica: Replica, found: Found) -> None:
+def _data_corruption(replica: Replica, on_result: OnResult) -> None:
     corrupt = replica.alarms.members(rpc_pb2.CORRUPT)
-    found("alarm activated: CORRUPT" if corrupt else "")
+    on_result("alarm activated: CORRUPT" if corrupt else "")
 
 
-def _non_learner(replica: Replica, found: Found) -> None:
-    found("not supported for learner" if replica.is_learner else "")
+def _non_learner(replica: Replica, on_result: OnResult) -> None:
+    on_result("not supported for learner" if replica.is_learner else "")
 
 
 LIVE: dict[str, Check] = {"serializable_read": _local_read}
@@ -141,13 +141,13 @@ def _run_checks(replica: Replica, checks: dict[str, Check], call: HttpCall) -> N
             for name in chosen
         )
         if any(outcomes.values()):
-            # As etcd does: a line end of its own behind the report.
+            # Like etcd, add an extra newline after the report.
             call.answer(503, NO_SNIFF, f"{report}\n".encode())
         else:
             shown = report if "verbose" in call.query else ""
             call.answer(200, NO_SNIFF, f"{shown}ok\n".encode())
 
-    def found(name: str, reason: str) -> None:
+    def on_result(name: str, reason: str) -> None:
         outcomes[name] = reason
         if len(outcomes) == len(chosen):
             answer()
@@ -155,4 +155,4 @@ def _run_checks(replica: Replica, checks: dict[str, Check], call: HttpCall) -> N
     if not chosen:
         answer()
     for name, check in chosen.items():
-        check(replica, partial(found, name))
+        check(replica, partial(on_result, name))

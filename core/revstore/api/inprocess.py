@@ -81,7 +81,7 @@ class DirectCall(Call):
 
         Raises:
             ApiError: the call failed.
-            LookupError: there is no answer yet.
+            LookupError: there is no response yet.
         """
         if self.outcome is None:
             raise LookupError("the call has no response yet")
@@ -233,7 +233,7 @@ def invoke(
 ) -> DirectCall:
     """Start a unary call; the returned object gets the response.
 
-    Raises: nothing; also an unknown path is an answer.
+    Errors, including an unknown path, are reported there instead of being raised.
     """
     call = DirectCall(metadata, on_done)
     method = table.get(path)
@@ -299,7 +299,7 @@ class InProcessServer(ClientServer):
     ) -> DirectStream:
         """See the function of the same name."""
         stream = open_stream(self.table, path, metadata)
-        self._streams = [one for one in self._streams if not one.over]
+        self._streams = [other for other in self._streams if not other.over]
         self._streams.append(stream)
         return stream
 

@@ -23,7 +23,7 @@ M = TypeVar("M", bound=Message)
 
 ROWS_PER_STEP = 50
 
-_TWICE = object()
+_DUPLICATE = object()
 """Marks a duplicate name, which is an error if it is a field."""
 
 _SPACE = re.compile(r"[ \t\r\n]*")
@@ -41,9 +41,9 @@ def to_json_steps(message: Message) -> Steps[Any]:
     for field, values in message.ListFields():
         if not field.is_repeated or field.message_type is None:
             continue
-        found = rows[field.name] = []
+        items = rows[field.name] = []
         for count, value in enumerate(values, 1):
-            found.append(to_json(value))
+            items.append(to_json(value))
             if count % ROWS_PER_STEP == 0:
                 yield
         message.ClearField(field.name)
@@ -54,7 +54,7 @@ def from_json(kind: type[M], value: Any) -> M:
     """Convert a JSON object to a message.
 
     Raises:
-        ValueError: it stands for none; the text names the field.
+        ValueError: it is invalid; the error names the field.
     """
     if not isinstance(value, dict):
         raise ValueError("the request must be a JSON object")
@@ -71,7 +71,7 @@ def read_values(body: bytes) -> Iterator[Any]:
     """Yield the JSON values of a body.
 
     Raises:
-        ValueError: what comes next is no JSON.
+        ValueError: the next value is not valid JSON.
     """
     text = body.decode()
     position = _skip_space(text, 0)
@@ -90,24 +90,24 @@ def write_value(value: Any) -> bytes:
 
 
 def _skip_space(text: str, position: int) -> int:
-    found = _SPACE.match(text, position)
-    assert found is not None, "it matches nothing, too"
-    return found.end()
+    match = _SPACE.match(text, position)
+    assert match is not None, "the pattern also matches an empty string"
+    return match.end()
 
 
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    found = dict(pairs)
-    if len(found) < len(pairs):
+    fields = dict(pairs)
+    if len(fields) < len(pairs):
         names = Counter(name for name, _ in pairs)
-        found |= {name: _TWICE for name, count in names.items() if count > 1}
-    return found
+        fields |= {name: _DUPLICATE for name, count in names.items() if count > 1}
+    return fields
 
 
-def _refuse_constant(name: str) -> None:
+def _reject_constant(name: str) -> None:
     raise ValueError(f"{name} is no JSON")
 
 
-_DECODER = json.JSONDecoder(object_pairs_hook=_object, parse_constant=_refuse_constant)
+_DECODER = json.JSONDecoder(object_pairs_hook=_object, parse_constant=_reject_constant)
 
 
 def _check(kind: Any, value: dict[str, Any]) -> None:
@@ -118,25 +118,29 @@ def _check(kind: Any, value: dict[str, Any]) -> None:
     """
     for field in kind.fields:
         for name in {field.name, field.json_name}:
-            found = value.get(name)
-            if found is _TWICE:
-                raise ValueError(f"the field {name} is there twice")
-            for part in found if isinstance(found, list) else (found,):
+            field_value = value.get(name)
+            if field_value is _DUPLICATE:
+                raise ValueError(f"the field {name} is duplicated")
+            for part in (
+                field_value if isinstance(field_value, list) else (field_value,)
+            ):
                 if part is None:
                     continue
                 if field.message_type is not None:
                     if not isinstance(part, dict):
-                        raise ValueError(f"the field {name} is an object")
+                        raise ValueError(f"the field {name} must be an object")
                     _check(field.message_type, part)
                 elif (
                     field.type == FieldDescriptor.TYPE_BYTES
                     and isinstance(part, str)
                     and not _is_base64(part)
                 ):
-                    raise ValueError(f"invalid value for bytes field {name}: no base64")
+                    raise ValueError(
+                        f"invalid value for bytes field {name}: not base64"
+                    )
 
 
 def _is_base64(text: str) -> bool:
     """True for base64 of either alphabet, with or without padding."""
-    found = _BASE64.fullmatch(text)
-    return found is not None and (not found[1] or len(text) % 4 == 0)
+    match = _BASE64.fullmatch(text)
+    return match is not None and (not match[1] or len(text) % 4 == 0)

@@ -1,7 +1,7 @@
 """The service etcdserverpb.Lease.
 
 Grants and revocations go through the log. Renewals and remaining times are the leader's
-own (``revstore.replica.leases``); other members forward them to it. The answers of
+own (``revstore.replica.leases``); other members forward them to it. The responses of
 one keep-alive stream come in the order of its requests.
 """
 
@@ -111,17 +111,19 @@ class LeaseService:
             call.fail(exc)
             return
 
-        def answered(answer: bytes | ApiError) -> None:
-            if isinstance(answer, ApiError):
-                call.fail(answer)
+        def answered(response: bytes | ApiError) -> None:
+            if isinstance(response, ApiError):
+                call.fail(response)
             elif request.keys and replica.auth.enabled:
-                # The keys in the answer are what counts: a member that asked the
+                # The keys in the response are what counts: a member that asked the
                 # leader may not have applied as much itself.
-                keys = rpc_pb2.LeaseTimeToLiveResponse.FromString(answer).keys
+                keys = rpc_pb2.LeaseTimeToLiveResponse.FromString(response).keys
                 steps = _check_keys(replica, info, keys)
-                reply_after(replica, call, steps, lambda _: [replica.header(), answer])
+                reply_after(
+                    replica, call, steps, lambda _: [replica.header(), response]
+                )
             else:
-                call.reply(replica.header() + answer)
+                call.reply(replica.header() + response)
 
         def elsewhere() -> None:
             replica.forward_to_leader("LeaseTimeToLive", message, answered)
@@ -141,7 +143,7 @@ class LeaseService:
             call.fail(exc)
             return
         steps = _list_leases(replica, info)
-        reply_after(replica, call, steps, lambda found: [replica.header(), *found])
+        reply_after(replica, call, steps, lambda parts: [replica.header(), *parts])
 
     def keep_alive(self, message: bytes, lease_id: int, answered: OnResponse) -> None:
         """Renew a lease, at the leader if necessary."""
@@ -173,22 +175,21 @@ def _list_leases(replica: Replica, info: AuthInfo | None) -> Steps[list[bytes]]:
     for first in range(0, len(known), STEP_LEASES):
         if first:
             yield
-        some = known[first : first + STEP_LEASES]
-        replica.auth.check_leases(info, some)
-        leases = [rpc_pb2.LeaseStatus(ID=lease_id) for lease_id in some]
+        batch = known[first : first + STEP_LEASES]
+        replica.auth.check_leases(info, batch)
+        leases = [rpc_pb2.LeaseStatus(ID=lease_id) for lease_id in batch]
         parts.append(rpc_pb2.LeaseLeasesResponse(leases=leases).SerializeToString())
     return parts
 
 
 def _unless_deposed(answered: OnResponse, elsewhere: Callable[[], None]) -> OnResponse:
-    """The answer of this member as the leader, or ``elsewhere`` if it is none any more
-    (etcd: ``ErrNotPrimary``)."""
+    """Respond as leader, or call ``elsewhere`` if deposed (etcd: ``ErrNotPrimary``)."""
 
-    def judged(answer: bytes | ApiError) -> None:
-        if isinstance(answer, ApiError) and answer in DEPOSED:
+    def judged(response: bytes | ApiError) -> None:
+        if isinstance(response, ApiError) and response in DEPOSED:
             elsewhere()
         else:
-            answered(answer)
+            answered(response)
 
     return judged
 
@@ -196,7 +197,7 @@ def _unless_deposed(answered: OnResponse, elsewhere: Callable[[], None]) -> OnRe
 class KeepAliveHandler(StreamHandler):
     """A keep-alive stream.
 
-    Invariant: ``_waiting`` holds the requests without a sent answer, in their order;
+    Invariant: ``_waiting`` holds the requests without a sent response, in their order;
     each is a list of the header and, once it is known, the body.
     """
 
@@ -235,13 +236,13 @@ class KeepAliveHandler(StreamHandler):
         slot = [replica.header()]
         self._waiting.append(slot)
 
-        def answered(answer: bytes | ApiError) -> None:
+        def answered(response: bytes | ApiError) -> None:
             if self._over:
                 return
-            if isinstance(answer, ApiError):
-                self._fail(answer)
+            if isinstance(response, ApiError):
+                self._fail(response)
                 return
-            slot.append(answer)
+            slot.append(response)
             self._flush()
 
         self._service.keep_alive(message, request.ID, answered)

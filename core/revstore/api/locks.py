@@ -36,8 +36,8 @@ async def lock(
     prefix = prefix_of(request.name)
     _, own = await line_up(caller, prefix + b"%x" % lease, b"", lease)
     async with in_line(caller, own):
-        found = await wait_for_head(caller, prefix, own, SESSION_EXPIRED)
-    return v3lock_pb2.LockResponse(header=found.header, key=own.key)
+        response = await wait_for_head(caller, prefix, own, SESSION_EXPIRED)
+    return v3lock_pb2.LockResponse(header=response.header, key=own.key)
 
 
 async def unlock(

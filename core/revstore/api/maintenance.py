@@ -54,7 +54,7 @@ def methods(replica: Replica) -> list[Method]:
         "MoveLeader": service.move_leader,
         "Downgrade": Downgrades(replica).downgrade,
     }
-    found = [
+    table = [
         Method(
             path=f"/etcdserverpb.Maintenance/{name}",
             kind=MethodKind.UNARY,
@@ -62,14 +62,14 @@ def methods(replica: Replica) -> list[Method]:
         )
         for name, function in unary.items()
     ]
-    found.append(
+    table.append(
         Method(
             path="/etcdserverpb.Maintenance/Snapshot",
             kind=MethodKind.SERVER_STREAM,
             stream=partial(SnapshotStreamer, replica, views),
         )
     )
-    return found
+    return table
 
 
 class MaintenanceService:
@@ -100,8 +100,8 @@ class MaintenanceService:
         if error is not None:
             call.fail(error)
             return
-        found = rpc_pb2.AlarmResponse(alarms=self._replica.alarms.members(alarm))
-        call.reply(self._replica.header() + found.SerializeToString())
+        response = rpc_pb2.AlarmResponse(alarms=self._replica.alarms.members(alarm))
+        call.reply(self._replica.header() + response.SerializeToString())
 
     def status(self, call: Call, message: bytes) -> None:
         """Status; local, also on a learner and without a leader."""
@@ -159,9 +159,9 @@ class MaintenanceService:
         cleanup = ExitStack()
         cleanup.callback(self._views.close, snapshot)
         steps = within(cleanup, hash_rows(snapshot))
-        reply_after(self._replica, call, steps, self._hash_answer)
+        reply_after(self._replica, call, steps, self._hash_response)
 
-    def _hash_answer(self, crc: int) -> list[bytes]:
+    def _hash_response(self, crc: int) -> list[bytes]:
         response = rpc_pb2.HashResponse(hash=crc)
         return [self._replica.header(), response.SerializeToString()]
 
@@ -175,9 +175,9 @@ class MaintenanceService:
             call.fail(error)
             return
 
-        reply_after(self._replica, call, hash_kv(job), self._hash_kv_answer)
+        reply_after(self._replica, call, hash_kv(job), self._hash_kv_response)
 
-    def _hash_kv_answer(self, result: HashResult) -> list[bytes]:
+    def _hash_kv_response(self, result: HashResult) -> list[bytes]:
         response = rpc_pb2.HashKVResponse(
             hash=result.hash,
             compact_revision=result.compact_revision,

@@ -63,8 +63,11 @@ def reply_with(replica: Replica, call: Call, result: ApplyResult) -> None:
 def reply_after(
     replica: Replica, call: Call, steps: Steps[T], parts: Callable[[T], list[bytes]]
 ) -> None:
-    """Answer a call when a read is done; ``parts`` makes the message of its result, or
-    raises the ApiError that is the answer."""
+    """Respond to a call when a read completes.
+
+    ``parts`` builds the response from the result, or raises an ApiError to fail the
+    call.
+    """
 
     def done(outcome: T | ApiError) -> None:
         try:

@@ -69,7 +69,7 @@ class Caller:
         self._stream = stream
         self.is_gone = False
         self.waiting: Outcome | None = None
-        """Ends a wait for a watch or for room, if the client goes."""
+        """Aborts a pending watch or send when the client disconnects."""
         self.has_room: Outcome | None = None
 
     def call(self, path: str, request: Message, response: type[M]) -> Step[M]:
@@ -77,9 +77,9 @@ class Caller:
 
         def start(outcome: Outcome) -> None:
             def done(call: DirectCall) -> None:
-                found = call.outcome
+                result = call.outcome
                 outcome(
-                    response.FromString(found) if isinstance(found, bytes) else found
+                    response.FromString(result) if isinstance(result, bytes) else result
                 )
 
             message, metadata = request.SerializeToString(), self._stream.metadata()
@@ -133,8 +133,8 @@ class Watch:
         """Return the next events; None if some were compacted.
 
         Raises:
-            ApiError: the watch was refused, or has ended.
-            ClientGoneError: nobody waits for them.
+            ApiError: the watch was rejected, or has ended.
+            ClientGoneError: the client has disconnected.
         """
         while True:
             message = self._stream.take()
@@ -180,7 +180,7 @@ class Running(StreamHandler, Generic[M]):
         self._coroutine: Coroutine[Any, Any, Message | None] | None = None
         self._active = False
         self._results: list[Any] = []
-        """The result of a step that was done at once."""
+        """The result of a step that completed synchronously."""
 
     def on_message(self, message: bytes) -> None:
         try:
@@ -189,7 +189,7 @@ class Running(StreamHandler, Generic[M]):
             self._stream.fail(error)
             return
         self._coroutine = self._procedure(self._caller, request)
-        self._go_on(None)
+        self._advance(None)
 
     def on_cancel(self) -> None:
         self._caller.is_gone = True
@@ -202,7 +202,7 @@ class Running(StreamHandler, Generic[M]):
         if has_room is not None:
             has_room(None)
 
-    def _go_on(self, result: Any) -> None:
+    def _advance(self, result: Any) -> None:
         """Run until a step has to wait."""
         self._results.append(result)
         if self._active:
@@ -213,7 +213,7 @@ class Running(StreamHandler, Generic[M]):
                 step = self._resume(self._results.pop())
                 if step is None:
                     return
-                step.start(_once(self._go_on))
+                step.start(_once(self._advance))
         finally:
             self._active = False
 
@@ -235,7 +235,7 @@ class Running(StreamHandler, Generic[M]):
         except ClientGoneError:
             pass
         except Exception:
-            # It must not reach the service whose callback this is.
+            # Do not propagate into the service that invoked this callback.
             _log.exception(
                 "unhandled exception in a procedure", kind=self._kind.__name__
             )
@@ -248,10 +248,10 @@ class Running(StreamHandler, Generic[M]):
 def method(
     table: ServiceTable, path: str, kind: type[M], procedure: Procedure[M]
 ) -> Method:
-    """An entry of the service table that runs a procedure over the entries of ``table``.
+    """Return a service table entry that runs a procedure against ``table``.
 
-    It is a stream even if it has one answer, which is the same on the wire: a stream is
-    told when its client has gone.
+    Even unary methods are served as streams. The wire format is the same, and streams
+    are notified when the client disconnects.
     """
     return Method(
         path,

@@ -40,10 +40,10 @@ async def lease_or_new(caller: Caller, lease: int) -> int:
 
 async def read(caller: Caller, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeResponse:
     """Read keys. Raises: ApiError."""
-    found: rpc_pb2.RangeResponse = await caller.call(
+    response: rpc_pb2.RangeResponse = await caller.call(
         "KV/Range", request, rpc_pb2.RangeResponse
     )
-    return found
+    return response
 
 
 async def first(caller: Caller, prefix: bytes) -> rpc_pb2.RangeResponse:
@@ -110,17 +110,19 @@ async def wait_for_head(
         max_create_revision=own.create_revision - 1,
     )
     while own.create_revision > 1:
-        found = await read(caller, request)
-        if not found.kvs:
+        response = await read(caller, request)
+        if not response.kvs:
             break
         # Only the next in line, so that a release wakes one client and not all.
-        await _wait_for_deletion(caller, found.kvs[0].key, found.header.revision + 1)
-    found = await read(caller, rpc_pb2.RangeRequest(key=own.key))
-    if [each.create_revision for each in found.kvs] != [own.create_revision]:
+        await _wait_for_deletion(
+            caller, response.kvs[0].key, response.header.revision + 1
+        )
+    response = await read(caller, rpc_pb2.RangeRequest(key=own.key))
+    if [kv.create_revision for kv in response.kvs] != [own.create_revision]:
         raise lost.fresh()
     if caller.is_gone:
         raise ClientGoneError
-    return found
+    return response
 
 
 async def _wait_for_deletion(caller: Caller, key: bytes, revision: int) -> None:

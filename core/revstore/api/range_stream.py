@@ -88,7 +88,7 @@ class RangeStreamer(StreamHandler):
         self._over = False
 
     def on_message(self, message: bytes) -> None:
-        """The request."""
+        """Handle the request."""
         try:
             request = self._request = _parse_range(message)
             check_range_request(request)
@@ -113,7 +113,7 @@ class RangeStreamer(StreamHandler):
                 self._replica.read(self._begin)
 
     def on_cancel(self) -> None:
-        """The client is gone: let go of the store's snapshot."""
+        """Release the read view when the client disconnects."""
         self._close()
 
     def on_writable(self) -> None:

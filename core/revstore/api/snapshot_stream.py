@@ -40,7 +40,7 @@ class SnapshotStreamer(StreamHandler):
         self._snapshot: Snapshot | None = None
         self._steps: Iterator[bytes] = iter(())
         self._working = False
-        """Whether the thread has a step in hand."""
+        """True while the worker thread is running a step."""
         self._over = False
         self._sent = 0
         self._version = ""
@@ -116,7 +116,7 @@ class SnapshotStreamer(StreamHandler):
         self._stream.fail(error)
 
     def _close(self) -> None:
-        """End it; the snapshot is closed when the thread has let go of it."""
+        """End the stream; the read view is closed once the worker is done with it."""
         self._over = True
         if not self._working and self._snapshot is not None:
             self._steps = iter(())

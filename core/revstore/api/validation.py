@@ -17,10 +17,10 @@ def check_peer_urls(urls: Iterable[str]) -> tuple[str, ...]:
     Raises:
         ApiError: MEMBER_BAD_URLS.
     """
-    found = tuple(sorted(urls))
-    if not found or not all(is_peer_url(url) for url in found):
+    sorted_urls = tuple(sorted(urls))
+    if not sorted_urls or not all(is_peer_url(url) for url in sorted_urls):
         raise errors.MEMBER_BAD_URLS.fresh()
-    return found
+    return sorted_urls
 
 
 def is_peer_url(url: str) -> bool:

@@ -37,7 +37,7 @@ def methods(replica: Replica) -> list[Method]:
 def status_text(error: ApiError) -> str:
     """Format an error for ``cancel_reason``, as Go formats a gRPC status."""
     name = errors.Code(error.code).name.title().replace("_", "")
-    # Go spells these two in its own way.
+    # Go spells these two differently.
     name = {"Ok": "OK", "Cancelled": "Canceled"}.get(name, name)
     return f"rpc error: code = {name} desc = {error.message}"
 

@@ -23,7 +23,7 @@ REQUEST_BYTES_USUAL = 10 * 1024 * 1024
 QUOTA_BYTES_USUAL = 8 * 1024**3
 _DERIVED = "derived from "
 _ALL_INTERFACES = ("0.0.0.0", "::")
-_ABOUT_CALLERS = {
+_CLIENT_CERT_SETTINGS = {
     "": ("client-cert-allowed-cn", "client-cert-allowed-hostname", "client-crl-file"),
     "peer-": ("peer-cert-allowed-cn", "peer-cert-allowed-hostname", "peer-crl-file"),
 }
@@ -38,7 +38,7 @@ def derive(layers: Layers) -> None:
         layers.origins["data-dir"] = f"{_DERIVED}name"
     if not layers.given("advertise-client-urls") and layers.given("listen-client-urls"):
         urls = values["listen-client-urls"]
-        # Clients of etcd read the member list and know nothing of other schemes.
+        # etcd clients read the member list and do not support other schemes.
         plain = tuple(url for url in urls if not url.startswith("tcp"))
         values["advertise-client-urls"] = plain or urls
         layers.origins["advertise-client-urls"] = f"{_DERIVED}listen-client-urls"
@@ -134,14 +134,14 @@ def _check_urls(layers: Layers) -> None:
         "listen-metrics-urls",
     ):
         for url in layers.values[name]:
-            place = host_and_port(url)
-            if url.startswith("unix") or place[1] == 0:
+            address = host_and_port(url)
+            if url.startswith("unix") or address[1] == 0:
                 continue
-            if place in seen:
+            if address in seen:
                 layers.problem(
-                    layers.origins[name], f"{name}: {url} is in {seen[place]} already"
+                    layers.origins[name], f"{name}: {url} is in {seen[address]} already"
                 )
-            seen[place] = name
+            seen[address] = name
 
 
 def _check_discovery(layers: Layers) -> None:
@@ -154,7 +154,7 @@ def _check_discovery(layers: Layers) -> None:
     if len(given) > 1:
         layers.problem(
             layers.origins[given[1]],
-            f"{given[1]} and {given[0]} exclude each other; give one",
+            f"{given[1]} and {given[0]} are mutually exclusive",
         )
     _check_pair(layers, "discovery-token", "discovery-endpoints")
     _check_pair(layers, "discovery-cert", "discovery-key")
@@ -184,8 +184,8 @@ def _check_cluster(layers: Layers) -> None:
         layers.problem(
             _origin(layers, "initial-cluster", "initial-advertise-peer-urls"),
             f"initial-cluster gives {name} the URLs {', '.join(members[name])} but "
-            f"initial-advertise-peer-urls says {', '.join(advertised)}; make them "
-            "equal",
+            f"initial-advertise-peer-urls says {', '.join(advertised)}; they "
+            "must match",
         )
 
 
@@ -198,13 +198,13 @@ def _check_tls(layers: Layers) -> None:
         certificate = values[f"{prefix}cert-file"]
         _check_pair(layers, f"{prefix}cert-file", f"{prefix}key-file")
         auth = f"{prefix}client-cert-auth"
-        for name in (auth, *_ABOUT_CALLERS[prefix]):
+        for name in (auth, *_CLIENT_CERT_SETTINGS[prefix]):
             if values[name] and not values[f"{prefix}trusted-ca-file"]:
                 layers.problem(
                     layers.origins[name], f"{name} needs {prefix}trusted-ca-file"
                 )
-        made = values[f"{prefix}auto-tls"]
-        if made and certificate:
+        auto_tls = values[f"{prefix}auto-tls"]
+        if auto_tls and certificate:
             layers.warnings.append(
                 f"{layers.origins[f'{prefix}auto-tls']}: {prefix}auto-tls has no effect "
                 f"beside {prefix}cert-file"
@@ -215,7 +215,7 @@ def _check_tls(layers: Layers) -> None:
                 for url in values[name]
                 if url.startswith(("https", "unixs", "tcps"))
             ]
-            if secure and not certificate and not made:
+            if secure and not certificate and not auto_tls:
                 layers.problem(
                     layers.origins[name],
                     f"{name}: {secure[0]} needs {prefix}cert-file and {prefix}key-file",
@@ -230,7 +230,7 @@ def _check_tls(layers: Layers) -> None:
             if values[auth] and open_to_all and name != "listen-metrics-urls":
                 layers.problem(
                     _origin(layers, name, auth),
-                    f"{auth} is set but {name} has a URL without TLS; use https alone",
+                    f"{auth} is set but {name} has a URL without TLS; use only https",
                 )
 
 
@@ -240,7 +240,7 @@ def _check_names_in_certificates(layers: Layers) -> None:
         if layers.values[names] and layers.values[hosts]:
             layers.problem(
                 layers.origins[hosts],
-                f"{hosts} and {names} exclude each other; give one",
+                f"{hosts} and {names} are mutually exclusive",
             )
     _check_pair(layers, "peer-client-cert-file", "peer-client-key-file")
 
@@ -249,20 +249,23 @@ def _check_pair(layers: Layers, first: str, second: str) -> None:
     if bool(layers.values[first]) != bool(layers.values[second]):
         layers.problem(
             _origin(layers, first, second),
-            f"{first} and {second} go together; give both",
+            f"{first} and {second} must be set together",
         )
 
 
 def _check_tls_limits(layers: Layers) -> None:
-    least, most = layers.values["tls-min-version"], layers.values["tls-max-version"]
-    if most and least > most:
+    version_min, version_max = (
+        layers.values["tls-min-version"],
+        layers.values["tls-max-version"],
+    )
+    if version_max and version_min > version_max:
         layers.problem(
             _origin(layers, "tls-min-version", "tls-max-version"),
-            f"tls-min-version {least} is above tls-max-version {most}",
+            f"tls-min-version {version_min} is above tls-max-version {version_max}",
         )
     suites = layers.values["cipher-suites"]
     origin = layers.origins["cipher-suites"]
-    if suites and least == "TLS1.3":
+    if suites and version_min == "TLS1.3":
         layers.problem(
             origin, "cipher-suites are for TLS 1.2; leave them out with TLS1.3 alone"
         )

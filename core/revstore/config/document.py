@@ -24,7 +24,9 @@ _TYPES = {Form.DURATION: "duration", Form.RETENTION: "duration, hours or revisio
 def settings_text() -> str:
     """Return all settings as Markdown, one table per group."""
     parts = []
-    for group, settings in groupby(SETTINGS.values(), key=lambda each: each.group):
+    for group, settings in groupby(
+        SETTINGS.values(), key=lambda setting: setting.group
+    ):
         parts += [f"### {group}", ""]
         parts += ["| setting | type | default | meaning |", "|---|---|---|---|"]
         parts += [_row(setting) for setting in settings]

@@ -147,4 +147,4 @@ GATES: dict[str, str] = {
     "StopGRPCServiceOnDefrag": "defragmentation does not interrupt the service",
     "TxnModeWriteWithSharedBuffer": ALWAYS,
 }
-"""Known feature gates. A text is the reason why the gate has no effect."""
+"""Known feature gates. A string is the reason why the gate has no effect."""

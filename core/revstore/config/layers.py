@@ -88,7 +88,7 @@ class Layers:
                 read = from_text if is_text else from_value
                 checked = setting.checked(read(setting.form, value))
                 if setting.form is Form.GATES:
-                    # Gate by gate: one flag must not undo what another one set.
+                    # Merge per gate, so that one flag does not undo another.
                     checked = self.values[name] | checked
                 self.values[name] = checked
                 self.origins[name] = origin

@@ -79,7 +79,7 @@ def load_config(
     documents = [_document(Path(str(path)))] if path else []
     if etcd_file:
         documents.append(YamlFile(Path(etcd_file)))
-        environ, argv_flags = _own_alone(layers, environ, argv_flags)
+        environ, argv_flags = _revstore_only(layers, environ, argv_flags)
     _take_profile(layers, argv_flags, environ, documents)
     for document in documents:
         document.pour(layers)
@@ -112,7 +112,7 @@ def _etcd_file(flags: Mapping[str, str | list[str]], environ: Mapping[str, str])
     return next(filter(None, (str(flags.get("config-file", "")), *variables)), "")
 
 
-def _own_alone(
+def _revstore_only(
     layers: Layers, environ: Mapping[str, str], flags: Mapping[str, str | list[str]]
 ) -> tuple[dict[str, str], dict[str, str | list[str]]]:
     """Select the variables and flags that etcd's file does not override.
@@ -126,7 +126,7 @@ def _own_alone(
     kept_environ = {}
     ignored = [f"--{name}" for name in flags if name not in kept_flags]
     for variable, text in environ.items():
-        name = _setting_of(variable)
+        name = _variable_setting(variable)
         if name is None or name in own:
             kept_environ[variable] = text
         elif text:
@@ -138,7 +138,7 @@ def _own_alone(
     return kept_environ, kept_flags
 
 
-def _setting_of(variable: str) -> str | None:
+def _variable_setting(variable: str) -> str | None:
     """Return the setting that a variable names, or None."""
     if variable in RESERVED_VARIABLES or variable.startswith(OPTION_PREFIX):
         return None
@@ -160,7 +160,7 @@ def _take_profile(
         flags.get("profile")
         or environ.get(f"{OWN_PREFIX}PROFILE")
         or environ.get(f"{ETCD_PREFIX}PROFILE")
-        or next((each.profile() for each in documents), None)
+        or next((source.profile() for source in documents), None)
     )
     if isinstance(chosen, str) and chosen in PROFILES:
         layers.take_profile(chosen)
@@ -170,7 +170,7 @@ def _take_variables(layers: Layers, environ: Mapping[str, str]) -> None:
     known = frozenset(known_names()) - {*COMMAND_NAMES, *foreign.REMOVED}
     for prefix in (ETCD_PREFIX, OWN_PREFIX):
         for variable in sorted(environ):
-            text, name = environ[variable], _setting_of(variable)
+            text, name = environ[variable], _variable_setting(variable)
             if name is None or not text or not variable.startswith(prefix):
                 continue
             if name in known:
@@ -205,15 +205,15 @@ def _take_option_variables(layers: Layers, environ: Mapping[str, str]) -> None:
             continue
         rest = variable.removeprefix(OPTION_PREFIX)
         origin = f"environment {variable}"
-        fits = [part for part in names if rest.startswith(f"{part}_")]
-        if not fits:
+        matches = [part for part in names if rest.startswith(f"{part}_")]
+        if not matches:
             layers.problem(
                 origin,
-                "no plugin in use fits; write REVSTORE_SET_<PLUGIN>_<OPTION> with one "
-                f"of {', '.join(sorted(names))}",
+                "matches no plugin in use; write REVSTORE_SET_<PLUGIN>_<OPTION> with "
+                f"one of {', '.join(sorted(names))}",
             )
             continue
-        part = max(fits, key=len)
+        part = max(matches, key=len)
         option = rest.removeprefix(f"{part}_").lower()
         value = OptionText(environ[variable])
         layers.options.append(OptionGiven("", names[part], option, value, origin))

@@ -31,7 +31,7 @@ def plugin_problems(loaded: LoadedConfig, manager: PluginManager) -> list[str]:
     if members > 1 and not consensus.capabilities.multi_member:
         problems.append(
             f"{loaded.origins['initial-cluster']}: initial-cluster has {members} "
-            f"members but consensus {config.consensus!r} is for one alone; use "
+            f"members but consensus {config.consensus!r} supports only one; use "
             "consensus=raft"
         )
     try:

@@ -51,7 +51,7 @@ class Setting(msgspec.Struct, frozen=True):
         """Return a value after checking choices and bounds.
 
         Raises:
-            ValueError: it is not.
+            ValueError: the value is invalid.
         """
         if self.zero and value == 0:
             return self.default
@@ -65,9 +65,9 @@ class Setting(msgspec.Struct, frozen=True):
 
     def _choice(self, value: str) -> str:
         """Return the choice that a text matches, ignoring case."""
-        found = self.aliases.get(value.lower(), value.lower())
+        canonical = self.aliases.get(value.lower(), value.lower())
         for choice in self.choices:
-            if choice.lower() == found:
+            if choice.lower() == canonical:
                 return choice
         known = ", ".join(repr(choice) for choice in self.choices if choice)
         close = get_close_matches(value, self.choices, n=1)
@@ -121,7 +121,7 @@ COMMAND_NAMES = ("config", "config-file", "set", "debug", "version", "help")
 
 
 COMMAND_SWITCHES = ("debug", "version", "help")
-"""Flags of these that take no value."""
+"""The subset of those flags that take no value."""
 
 
 def known_names() -> list[str]:
@@ -153,4 +153,4 @@ def similar_name(name: str, prefix: str = "") -> str:
     close = get_close_matches(name.lower().replace("_", "-"), good, n=2, cutoff=0.7)
     if not close:
         return ""
-    return f"; did you mean {' or '.join(prefix + each for each in close)}?"
+    return f"; did you mean {' or '.join(prefix + match for match in close)}?"

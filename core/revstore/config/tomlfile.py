@@ -33,7 +33,7 @@ def read_toml(path: Path) -> tuple[dict[str, Any], dict[tuple[str, str], int]]:
     """Return the document and the line of each key, by (table, key).
 
     Raises:
-        ConfigError: the file cannot be read or is no TOML; the message has the line.
+        ConfigError: the file cannot be read or is not TOML; the message has the line.
     """
     try:
         text = path.read_bytes().decode("utf-8")
@@ -89,9 +89,9 @@ class TomlFile:
                 origin = self.origin("", table)
                 layers.problem(origin, f"{table} must be a table: [{table}]")
             elif table == SERVER_TABLE:
-                self._pour_server(layers, content)
+                self._apply_server(layers, content)
             else:
-                self._pour_plugins(layers, table, content)
+                self._apply_plugins(layers, table, content)
 
     def _unknown_table(self, layers: Layers, table: str, content: Any) -> None:
         names = [SERVER_TABLE, *KINDS]
@@ -101,12 +101,12 @@ class TomlFile:
             text = f"there is no table [{table}]; {hint}the tables are [server] and "
             text += ", ".join(f"[{kind}.NAME]" for kind in KINDS)
         else:
-            text = f"{table} stands outside a table; put it below [server]"
+            text = f"{table} is outside a table; put it below [server]"
         layers.problem(
             self.origin(table if isinstance(content, Mapping) else "", table), text
         )
 
-    def _pour_server(self, layers: Layers, content: Mapping[str, Any]) -> None:
+    def _apply_server(self, layers: Layers, content: Mapping[str, Any]) -> None:
         seen: dict[str, str] = {}
         for key, value in content.items():
             name = key.replace("_", "-")
@@ -117,15 +117,13 @@ class TomlFile:
             seen[name] = key
             layers.take_value(name, value, origin)
 
-    def _pour_plugins(
+    def _apply_plugins(
         self, layers: Layers, kind: str, content: Mapping[str, Any]
     ) -> None:
         for plugin, options in content.items():
             table = f"{kind}.{plugin}"
             if not isinstance(options, Mapping):
-                text = (
-                    f"options of a {kind} stand in a table of its name: [{kind}.NAME]"
-                )
+                text = f"options of a {kind} belong in their own table: [{kind}.NAME]"
                 layers.problem(self.origin(kind, plugin), f"{plugin}: {text}")
                 continue
             for option, value in options.items():

@@ -65,7 +65,7 @@ class YamlFile:
         """Read the file.
 
         Raises:
-            ConfigError: it cannot be read or is no mapping; the message has the line.
+            ConfigError: it cannot be read or is not a mapping; includes the line.
         """
         self.path = path
         self._loader, self._root = _read(path)
@@ -117,7 +117,7 @@ def _text(name: str, value: Any) -> str:
     if isinstance(value, list):
         return ",".join(map(str, value))
     if isinstance(value, dict):
-        return ",".join(f"{key}={_text(name, each)}" for key, each in value.items())
+        return ",".join(f"{key}={_text(name, item)}" for key, item in value.items())
     setting = SETTINGS.get(foreign.RENAMED.get(name, name))
     if isinstance(value, int) and setting and setting.form is Form.DURATION:
         return f"{value}ns"

@@ -1,4 +1,4 @@
-"""Finding, checking and making plugins."""
+"""Plugin discovery, validation and instantiation."""
 
 from __future__ import annotations
 

@@ -2,9 +2,9 @@
 
 Invariants:
 
-1. The entry points have a group of their own, so that finding commands imports no
+1. The entry points have their own group, so that finding commands imports no
    storage plugin. Their modules import nothing heavy; a command is imported when used.
-2. A module that is broken costs its own commands, and no others.
+2. A broken module affects only its own commands.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ if TYPE_CHECKING:
 
 
 class Command(msgspec.Struct, frozen=True):
-    """A command and the distribution that brings it."""
+    """A command and the distribution that provides it."""
 
     plugin: CommandPlugin
     distribution: str
 
     @property
     def summary(self) -> str:
-        """Its line in the help."""
+        """One-line summary for the help output."""
         return self.plugin.summary
 
     def load(self) -> click.Command:
@@ -45,22 +45,22 @@ class Command(msgspec.Struct, frozen=True):
         """
         module, _, name = self.plugin.target.partition(":")
         try:
-            found: click.Command = getattr(importlib.import_module(module), name)
+            command: click.Command = getattr(importlib.import_module(module), name)
         except (ImportError, AttributeError) as exc:
             extra = f"[{self.plugin.extra}]" if self.plugin.extra else ""
             raise PluginError(
                 f"the command {self.plugin.name!r} cannot be imported ({exc}); install "
                 f"it with: pip install '{self.distribution}{extra}'"
             ) from exc
-        return found
+        return command
 
 
 def find_commands(
     environ: Mapping[str, str] | None = None,
 ) -> tuple[dict[str, Command], list[str]]:
-    """Commands of all installed distributions by name, and what is wrong with others.
+    """Return all installed commands by name, and any problems loading them.
 
-    Of two commands with one name, the first by name of the distribution counts.
+    If two commands share a name, the distribution that sorts first wins.
     """
     commands: dict[str, Command] = {}
     problems = []
@@ -68,14 +68,14 @@ def find_commands(
         os.environ if environ is None else environ, COMMANDS_GROUP
     ):
         try:
-            found = _registered_by(source)
+            plugins = _registered_by(source)
         except Exception as exc:
             problems.append(
                 f"the commands of {source.describe()} cannot be used: "
                 f"{type(exc).__name__}: {exc}"
             )
             continue
-        for plugin in found:
+        for plugin in plugins:
             command = Command(plugin, source.distribution)
             if commands.setdefault(plugin.name, command) != command:
                 problems.append(
@@ -90,6 +90,6 @@ def _registered_by(source: Source) -> list[CommandPlugin]:
     manager.add_hookspecs(hookspecs)
     manager.register(importlib.import_module(source.module))
     manager.check_pending()
-    found: list[CommandPlugin] = []
-    manager.hook.revstore_register_command(register=found.append)
-    return found
+    plugins: list[CommandPlugin] = []
+    manager.hook.revstore_register_command(register=plugins.append)
+    return plugins

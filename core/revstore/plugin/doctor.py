@@ -1,9 +1,9 @@
-"""Trying a plugin out: import its driver, make it with defaults, close it.
+"""Plugin smoke test: import the driver, instantiate with defaults, and close.
 
 Invariants:
 
-1. What is made lives in a temporary directory and is closed again.
-2. Nothing is listened on: a transport is made but not started.
+1. Instances are created in a temporary directory and closed afterwards.
+2. No ports are opened: transports are created but not started.
 """
 
 from __future__ import annotations
@@ -26,32 +26,28 @@ _KEYSPACE = "doctor"
 
 
 class EmptyLog:
-    """A log without any entry, for making a consensus machine."""
+    """An empty log, used to instantiate a consensus plugin."""
 
     def first_index(self) -> int:
-        """Raises: nothing."""
         return 1
 
     def last_index(self) -> int:
-        """Raises: nothing."""
         return 0
 
     def term(self, index: int) -> int | None:
-        """Raises: nothing."""
         return 0 if index == 0 else None
 
     def read(self, lo: int, hi: int, bytes_max: int = 0) -> list[Entry]:
-        """Raises: nothing."""
         return []
 
 
 def diagnose(manager: PluginManager, report: PluginReport) -> str:
-    """What is wrong with a plugin and what to do, empty if it works."""
+    """Return the plugin's problem and how to fix it, or "" if it works."""
     if report.status not in ("ok", "driver missing"):
         return report.detail
     try:
         with tempfile.TemporaryDirectory(prefix="revstore-doctor-") as folder:
-            _try_out(manager, report, Path(folder))
+            _smoke_test(manager, report, Path(folder))
     except RevstoreError as exc:
         return str(exc)
     except Exception as exc:
@@ -59,11 +55,11 @@ def diagnose(manager: PluginManager, report: PluginReport) -> str:
     return ""
 
 
-def _try_out(manager: PluginManager, report: PluginReport, folder: Path) -> None:
+def _smoke_test(manager: PluginManager, report: PluginReport, folder: Path) -> None:
     if report.kind == "backend":
         _try_backend(manager, report.name, folder)
     elif report.kind == "wal":
-        for _ in range(2):  # The second time, closing must have released the lock.
+        for _ in range(2):  # Open twice to verify that close() releases the lock.
             wal = manager.make_wal(report.name, folder / "wal", b"doctor", False)
             check_signatures(wal, Wal)
             wal.close()
@@ -81,32 +77,34 @@ def _try_out(manager: PluginManager, report: PluginReport, folder: Path) -> None
         check_signatures(manager.make_transport(report.name), Transport)
 
 
-def check_signatures(product: object, interface: type) -> None:
+def check_signatures(instance: object, interface: type) -> None:
     """Compare the parameters of each method with those of the interface.
 
     Raises:
-        PluginError: a call as core makes it would fail; the message has both signatures.
+        PluginError: a call from core would fail; the message has both signatures.
     """
     for name, function in vars(interface).items():
         if name.startswith("_") or not inspect.isfunction(function):
             continue
-        wanted = inspect.signature(function)
-        found = inspect.signature(getattr(type(product), name))
-        shared = [one for one in found.parameters if one in wanted.parameters]
+        expected = inspect.signature(function)
+        actual = inspect.signature(getattr(type(instance), name))
+        shared = [param for param in actual.parameters if param in expected.parameters]
         try:
-            found.bind(**dict.fromkeys(wanted.parameters))
-            fits = shared == [one for one in wanted.parameters if one in shared]
+            actual.bind(**dict.fromkeys(expected.parameters))
+            compatible = shared == [
+                param for param in expected.parameters if param in shared
+            ]
         except TypeError:
-            fits = False
-        if not fits:
+            compatible = False
+        if not compatible:
             raise PluginError(
-                f"{type(product).__name__}.{name}{found} must take what the interface says: "
-                f"{name}{wanted}"
+                f"{type(instance).__name__}.{name}{actual} must match "
+                f"the interface signature: {name}{expected}"
             )
 
 
 def _try_backend(manager: PluginManager, name: str, folder: Path) -> None:
-    # The second time, closing must have released the lock.
+    # Open twice to verify that close() releases the lock.
     for _ in range(2):
         _use_backend(manager, name, folder / "data")
 

@@ -1,7 +1,7 @@
 """The generated part of ``docs/plugins/interfaces.md``: clauses and methods.
 
-``python -m revstore.plugin.document docs/plugins/interfaces.md`` writes it anew between
-the two marks; a test compares page and interfaces.
+``python -m revstore.plugin.document docs/plugins/interfaces.md`` regenerates it between
+the two markers; a test compares page and interfaces.
 """
 
 from __future__ import annotations
@@ -50,12 +50,14 @@ _CLAUSE = re.compile(r"^([A-Z]-\d\d)  (.*(?:\n {6}.*)*)", re.MULTILINE)
 
 def clauses(module: ModuleType) -> dict[str, str]:
     """The numbered clauses of an interface, by number."""
-    found = _CLAUSE.findall(inspect.getdoc(module) or "")
-    return {number: " ".join(text.split()).replace("``", "`") for number, text in found}
+    matches = _CLAUSE.findall(inspect.getdoc(module) or "")
+    return {
+        number: " ".join(text.split()).replace("``", "`") for number, text in matches
+    }
 
 
 def methods(interface: type) -> dict[str, str]:
-    """Signature of each method that an implementation has to write."""
+    """Return the signature of each abstract method."""
     names = [name for name in vars(interface) if _is_abstract(interface, name)]
     return {name: _signature(interface, name) for name in names}
 
@@ -91,10 +93,10 @@ def interfaces_text() -> str:
 
 
 def _paragraph(document: str) -> str:
-    """A docstring in one line, with its Raises section as a list in words."""
-    body, found, raises = document.partition("Raises:\n")
+    """Flatten a docstring to one line, including its Raises section."""
+    body, matches, raises = document.partition("Raises:\n")
     text = " ".join(body.split())
-    if found:
+    if matches:
         text += " Raises " + "; ".join(
             " ".join(part.split()) for part in re.split(r"\n(?=    \w+: )", raises)
         )
@@ -102,15 +104,15 @@ def _paragraph(document: str) -> str:
 
 
 def with_interfaces(page: str) -> str:
-    """The page with the part between the marks made anew.
+    """Return the page with the section between the markers regenerated.
 
     Raises:
-        ValueError: a mark is missing.
+        ValueError: a marker is missing.
     """
     before, begin, rest = page.partition(BEGIN)
     _, end, after = rest.partition(END)
     if not begin or not end:
-        raise ValueError(f"the page needs the marks {BEGIN!r} and {END!r}")
+        raise ValueError(f"the page needs the markers {BEGIN!r} and {END!r}")
     return f"{before}{BEGIN}\n\n{interfaces_text()}\n\n{END}{after}"
 
 

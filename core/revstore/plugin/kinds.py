@@ -1,4 +1,4 @@
-"""The four kinds of plugins and what belongs to each."""
+"""The four plugin kinds."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ KINDS: tuple[Kind, ...] = ("consensus", "transport", "wal", "backend")
 
 
 class KindFacts(msgspec.Struct, frozen=True):
-    """What a plugin of one kind is made of."""
+    """The types and hook for one plugin kind."""
 
     hook: str
     """Name of the hook that registers it."""
     descriptor: type[msgspec.Struct]
     capabilities: type[msgspec.Struct]
     product: type[object]
-    """What the factory has to return an instance of."""
+    """The type that the factory must return."""
 
 
 FACTS: dict[Kind, KindFacts] = {

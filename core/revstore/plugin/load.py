@@ -2,10 +2,10 @@
 
 Invariants:
 
-1. Each module gets a pluggy manager of its own: what one plugin does wrong cannot
-   show in another one.
+1. Each module gets its own pluggy manager, so that a faulty plugin cannot
+   affect the others.
 2. Nothing is trusted: type, name, version, options model and hook names are checked
-   before a descriptor is handed out, and each failure says which module is at fault.
+   before a descriptor is returned, and each failure says which module is at fault.
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ _log = logging.getLogger(__name__)
 
 
 def load_source(source: Source, *, trace: bool = False) -> list[Plugin]:
-    """The descriptors that the module of ``source`` registers, checked.
+    """Import ``source`` and return its validated descriptors.
 
-    At most one of each kind, all of the source's name.
+    At most one of each kind, all named after the source.
 
     Raises:
         PluginError: the module cannot be imported or breaks a rule; the message names
@@ -67,10 +67,10 @@ def load_source(source: Source, *, trace: bool = False) -> list[Plugin]:
 
 
 def check_descriptor(plugin: Plugin, where: str) -> None:
-    """Check what every descriptor must obey.
+    """Validate a descriptor.
 
     Raises:
-        PluginError: it does not; the message starts with ``where``.
+        PluginError: it is invalid; the message starts with ``where``.
     """
     version = plugin.api_version or API_VERSION
     if not API_VERSION_OLDEST <= version <= API_VERSION:

@@ -1,4 +1,4 @@
-"""Calling a plugin's factory so that nothing but revstore's errors comes out."""
+"""Calls plugin factories, converting their exceptions to revstore errors."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ Product = TypeVar("Product")
 
 
 def install_advice(plugin: Plugin, distribution: str) -> str:
-    """How to get the driver of a plugin, as an imperative clause."""
+    """Return instructions for installing a plugin's driver, as an imperative clause."""
     if not plugin.extra:
         return f"see the documentation of {distribution}"
     if distribution == IN_PROCESS:
@@ -30,16 +30,16 @@ def call_factory(
     product: type[Product],
     call: Callable[[], object],
 ) -> Product:
-    """What ``call`` returns, if it is a ``product``.
+    """Run ``call`` and check that it returns an instance of ``product``.
 
     Raises:
         PluginError: the driver is missing, the factory failed outside its contract or
             returned something else.
-        StorageError: the factory met an error of the operating system.
+        StorageError: the factory hit an OS error.
         RevstoreError: whatever the factory raises by contract.
     """
     try:
-        made = call()
+        instance = call()
     except RevstoreError:
         raise
     except ImportError as exc:
@@ -51,22 +51,22 @@ def call_factory(
         raise StorageError(f"{owner} cannot be opened: {exc}") from exc
     except Exception as exc:
         raise PluginError(
-            f"{owner} cannot be made: {type(exc).__name__}: {exc}; this breaks the "
+            f"{owner} cannot be created: {type(exc).__name__}: {exc}; this breaks the "
             f"contract of its kind, report it to {distribution}"
         ) from exc
-    if not isinstance(made, product):
+    if not isinstance(instance, product):
         raise PluginError(
-            f"the factory of {owner} returned a {type(made).__name__}, not a "
+            f"the factory of {owner} returned a {type(instance).__name__}, not a "
             f"{product.__name__}; report it to {distribution}"
         )
-    return made
+    return instance
 
 
 def make_directory(path: Path) -> None:
-    """Make a private directory and those above it, durably; it may be there already.
+    """Durably create a private directory and its parents, if missing.
 
     Raises:
-        StorageError: it cannot be made.
+        StorageError: it cannot be created.
     """
     missing = []
     current = path
@@ -80,4 +80,4 @@ def make_directory(path: Path) -> None:
         if not path.is_dir():
             raise NotADirectoryError(f"{path} is not a directory")
     except OSError as exc:
-        raise StorageError(f"the directory {path} cannot be made: {exc}") from exc
+        raise StorageError(f"the directory {path} cannot be created: {exc}") from exc

@@ -1,8 +1,8 @@
-"""The plugin manager: from a kind and a name to a working part.
+"""The plugin manager, which instantiates plugins by kind and name.
 
 Invariants:
 
-1. Only the module of the plugin that is asked for is imported.
+1. Only the requested plugin's module is imported.
 2. A name that this distribution ships means the shipped plugin, whatever else is
    installed; ``all`` shows what is shadowed that way.
 3. Any other name must be unique among all distributions: which one was meant cannot
@@ -49,10 +49,10 @@ from revstore.plugin.sources import (
 
 
 class PluginManager:
-    """Finds, checks and makes plugins.
+    """Finds, validates and instantiates plugins.
 
     ``environ`` replaces the process environment, for REVSTORE_PLUGINS and
-    REVSTORE_TRACE_PLUGINS. A manager remembers what it has loaded and is used by one
+    REVSTORE_TRACE_PLUGINS. A manager caches what it has loaded and is used by one
     thread at a time.
     """
 
@@ -64,7 +64,7 @@ class PluginManager:
         self._registered: dict[tuple[Kind, str], Plugin] = {}
 
     def register(self, plugin: Plugin) -> None:
-        """Add a plugin of this process, for tests and embedders.
+        """Register an in-process plugin, for tests and embedders.
 
         Raises:
             PluginError: the descriptor breaks a rule, or the name is taken by another
@@ -79,9 +79,9 @@ class PluginManager:
         check_descriptor(plugin, f"plugin {plugin.name!r} {IN_PROCESS}")
         kind = kind_of(plugin)
         if (kind, plugin.name) in self._registered:
-            raise _two_of_one_name(plugin.name, [IN_PROCESS, IN_PROCESS])
+            raise _name_conflict(plugin.name, [IN_PROCESS, IN_PROCESS])
         if plugin.name in BUILTIN:
-            raise _two_of_one_name(plugin.name, [OWN_DISTRIBUTION, IN_PROCESS])
+            raise _name_conflict(plugin.name, [OWN_DISTRIBUTION, IN_PROCESS])
         self._registered[kind, plugin.name] = plugin
 
     @overload
@@ -96,10 +96,10 @@ class PluginManager:
     def find(self, kind: Kind, name: str) -> Plugin: ...
 
     def find(self, kind: Kind, name: str) -> Plugin:
-        """The descriptor of a plugin.
+        """Return a plugin's descriptor.
 
         Raises:
-            PluginError: there is no such plugin, two distributions bring it, it is of
+            PluginError: there is no such plugin, two distributions provide it, it is of
                 another kind, or its module breaks a rule.
         """
         return self._find(kind, name)[0]
@@ -109,7 +109,7 @@ class PluginManager:
         return sorted({report.name for report in self.all() if report.kind == kind})
 
     def all(self) -> list[PluginReport]:
-        """Every plugin there is, also those that cannot be used; drivers stay unloaded.
+        """List all plugins, including unusable ones, without importing drivers.
 
         Sorted by kind and name.
         """
@@ -143,7 +143,7 @@ class PluginManager:
     def convert_options(
         self, kind: Kind, name: str, options: Mapping[str, Any] | None = None
     ) -> Any:
-        """The options model of a plugin, filled.
+        """Return a plugin's populated options model.
 
         Raises:
             PluginError: as for ``find``.
@@ -160,7 +160,7 @@ class PluginManager:
         keyspaces: Sequence[str],
         options: Mapping[str, Any] | None = None,
     ) -> Backend:
-        """Open a backend; the directory is made if it is not there.
+        """Open a backend, creating its directory if needed.
 
         Raises:
             PluginError: as for ``find``; also a missing driver, named with its extra.
@@ -187,7 +187,7 @@ class PluginManager:
         threaded: bool,
         options: Mapping[str, Any] | None = None,
     ) -> Wal:
-        """Open a write-ahead log; the directory is made if it is not there.
+        """Open a write-ahead log, creating its directory if needed.
 
         Raises:
             PluginError: as for ``make_backend``.
@@ -232,7 +232,7 @@ class PluginManager:
     def make_transport(
         self, name: str, options: Mapping[str, Any] | None = None
     ) -> Transport:
-        """Make a transport; it listens on nothing yet.
+        """Create a transport without starting it.
 
         Raises:
             PluginError: as for ``make_backend``.
@@ -250,7 +250,7 @@ class PluginManager:
         )
 
     def _find(self, kind: Kind, name: str) -> tuple[Plugin, Source]:
-        """A plugin and where it comes from."""
+        """Return a plugin and its source."""
         if kind not in KINDS:
             raise PluginError(
                 f"there is no kind of plugin {kind!r}; the kinds are {', '.join(KINDS)}"
@@ -262,22 +262,22 @@ class PluginManager:
         for plugin in plugins:
             if kind_of(plugin) == kind:
                 return plugin, source
-        found = " and ".join(kind_of(plugin) for plugin in plugins)
-        raise PluginError(f"{name!r} is a {found} plugin, not a {kind} plugin")
+        kinds = " and ".join(kind_of(plugin) for plugin in plugins)
+        raise PluginError(f"{name!r} is a {kinds} plugin, not a {kind} plugin")
 
     def _resolve(self, kind: Kind, name: str) -> Source:
-        """Where the plugin comes from; exactly one place, or an error."""
+        """Return the plugin's source; raise unless there is exactly one."""
         builtin = builtin_source(name)
         if builtin is not None:
             return builtin
-        found = [source for source in self._sources() if source.name == name]
+        matches = [source for source in self._sources() if source.name == name]
         if (kind, name) in self._registered:
-            found.append(Source(name, "", IN_PROCESS))
-        if len(found) > 1:
-            raise _two_of_one_name(name, [source.describe() for source in found])
-        if not found:
+            matches.append(Source(name, "", IN_PROCESS))
+        if len(matches) > 1:
+            raise _name_conflict(name, [source.describe() for source in matches])
+        if not matches:
             raise PluginError(self._unknown(kind, name))
-        return found[0]
+        return matches[0]
 
     def _sources(self) -> list[Source]:
         if self._installed is None:
@@ -325,10 +325,10 @@ class PluginManager:
             plugins = self._load(source)
         except PluginError as exc:
             return [_changed(base, detail=str(exc))]
-        return [_report_of(base, plugin) for plugin in plugins]
+        return [_build_report(base, plugin) for plugin in plugins]
 
     def _clash(self, source: Source) -> tuple[str, str] | None:
-        """Status and detail if the name of ``source`` does not mean ``source``."""
+        """Return the status and detail if ``source`` is shadowed or conflicts."""
         if source.distribution == OWN_DISTRIBUTION:
             return None
         if source.name in BUILTIN:
@@ -338,7 +338,7 @@ class PluginManager:
             )
         others = [other for other in self._sources() if other.name == source.name]
         if len(others) > 1:
-            error = _two_of_one_name(source.name, [each.describe() for each in others])
+            error = _name_conflict(source.name, [rival.describe() for rival in others])
             return "conflict", str(error)
         return None
 
@@ -347,7 +347,7 @@ def _changed(report: PluginReport, **changes: Any) -> PluginReport:
     return msgspec.structs.replace(report, **changes)
 
 
-def _report_of(base: PluginReport, plugin: Plugin) -> PluginReport:
+def _build_report(base: PluginReport, plugin: Plugin) -> PluginReport:
     missing = missing_requirements(plugin, base.distribution)
     status, detail = "ok", ""
     if missing:
@@ -363,9 +363,9 @@ def _report_of(base: PluginReport, plugin: Plugin) -> PluginReport:
     )
 
 
-def _two_of_one_name(name: str, distributions: Sequence[str]) -> PluginError:
+def _name_conflict(name: str, distributions: Sequence[str]) -> PluginError:
     return PluginError(
         f"two plugins have the name {name!r}: from {' and from '.join(distributions)}; "
-        "uninstall one of them, or admit one alone with "
+        "uninstall one of them, or allow only one with "
         f"{RESTRICT_VARIABLE}=<distribution>"
     )

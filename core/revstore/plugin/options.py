@@ -1,8 +1,7 @@
-"""From a mapping of option names to the options model of a plugin.
+"""Converts a mapping of options to a plugin's options model.
 
-Values of a file keep their type and must have the right one. Values of flags and
-environment variables are text; they are marked by ``OptionText`` and are turned into
-what the model asks for.
+Values from a file must already have the right type. Values from flags and environment
+variables are ``OptionText`` strings, which are converted to the model's types.
 """
 
 from __future__ import annotations
@@ -30,11 +29,11 @@ def convert_options(
 ) -> msgspec.Struct:
     """An instance of ``model`` with the given values.
 
-    ``owner`` is how messages call the plugin, for example ``backend 'lmdb'``.
+    ``owner`` names the plugin in messages, for example ``backend 'lmdb'``.
 
     Raises:
-        ConfigError: unknown option, wrong type or a value that the model refuses.
-        PluginError: the model cannot be made at all.
+        ConfigError: unknown option, wrong type or a value that the model rejects.
+        PluginError: the model cannot be instantiated.
     """
     fields = {field.name: field for field in msgspec.structs.fields(model)}
     converted = {}
@@ -50,7 +49,7 @@ def convert_options(
         raise ConfigError(f"options of {owner}: {exc}") from exc
     except Exception as exc:
         raise PluginError(
-            f"the options of {owner} cannot be made: {type(exc).__name__}: {exc}"
+            f"the options of {owner} cannot be created: {type(exc).__name__}: {exc}"
         ) from exc
 
 
@@ -70,7 +69,7 @@ def _convert_value(wanted: Any, value: Any, name: str, owner: str) -> Any:
 
 
 def _decode(wanted: type, value: Any) -> Any:
-    """A value of a type that msgspec does not know."""
+    """Decode a type that msgspec does not support."""
     if wanted is Path and isinstance(value, str | os.PathLike):
         return absolute_path(value)
     raise TypeError(f"Expected `{wanted.__name__}`, got `{type(value).__name__}`")

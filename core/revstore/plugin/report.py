@@ -1,4 +1,4 @@
-"""What is known about one plugin, for listings."""
+"""Plugin status reports for listings."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class PluginReport(msgspec.Struct, frozen=True):
     """``ok``, ``driver missing``, ``shadowed``, ``conflict`` or ``broken``."""
     summary: str
     detail: str = ""
-    """What is wrong and what to do, empty if nothing is."""
+    """The problem and how to fix it; empty if there is none."""
     module: str = ""
     builtin: bool = False
 

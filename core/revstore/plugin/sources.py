@@ -1,4 +1,4 @@
-"""Where plugins come from, found without importing any of them.
+"""Discovers plugins without importing them.
 
 Invariants:
 
@@ -18,7 +18,7 @@ import msgspec
 GROUP = "revstore"
 OWN_DISTRIBUTION = "revstore"
 IN_PROCESS = "(in process)"
-"""Stands for the distribution of what was registered by ``PluginManager.register``."""
+"""Placeholder distribution for plugins added with ``PluginManager.register``."""
 
 RESTRICT_VARIABLE = "REVSTORE_PLUGINS"
 
@@ -38,7 +38,7 @@ BUILTIN: dict[str, tuple[str, str]] = {
 
 
 class Source(msgspec.Struct, frozen=True):
-    """One entry point: a name, the module behind it and who brought it."""
+    """An entry point: its name, module and distribution."""
 
     name: str
     module: str
@@ -52,19 +52,19 @@ class Source(msgspec.Struct, frozen=True):
 
 def builtin_source(name: str) -> Source | None:
     """The shipped plugin of that name, or None."""
-    found = BUILTIN.get(name)
-    return None if found is None else Source(name, found[1], OWN_DISTRIBUTION)
+    entry = BUILTIN.get(name)
+    return None if entry is None else Source(name, entry[1], OWN_DISTRIBUTION)
 
 
 def normalized(distribution: str) -> str:
-    """A distribution name in the spelling that is compared (PEP 503)."""
+    """Normalize a distribution name for comparison (PEP 503)."""
     return re.sub(r"[-_.]+", "-", distribution).lower()
 
 
 def allowed_distributions(environ: Mapping[str, str]) -> frozenset[str] | None:
-    """The distributions that REVSTORE_PLUGINS admits, None if it is not set.
+    """Return the distributions allowed by REVSTORE_PLUGINS, or None if it is unset.
 
-    The own distribution is always admitted. An empty value admits no other.
+    revstore itself is always allowed. An empty value allows no others.
     """
     value = environ.get(RESTRICT_VARIABLE)
     if value is None:
@@ -74,22 +74,19 @@ def allowed_distributions(environ: Mapping[str, str]) -> frozenset[str] | None:
 
 
 def installed_sources(environ: Mapping[str, str], group: str = GROUP) -> list[Source]:
-    """The entry points of all installed distributions that are admitted.
-
-    Sorted by name and distribution.
-    """
+    """Return the allowed entry points, sorted by name and distribution."""
     from importlib import metadata
 
     allowed = allowed_distributions(environ)
-    found = set()
+    sources = set()
     for entry in metadata.entry_points(group=group):
         distribution = entry.dist.name if entry.dist is not None else "(unknown)"
         if allowed is not None and normalized(distribution) not in allowed:
             continue
         version = entry.dist.version if entry.dist is not None else ""
         module = entry.value.partition(":")[0].strip()
-        found.add((entry.name, distribution, version, module))
+        sources.add((entry.name, distribution, version, module))
     return [
         Source(name, module, distribution, version)
-        for name, distribution, version, module in sorted(found)
+        for name, distribution, version, module in sorted(sources)
     ]
