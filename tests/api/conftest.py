@@ -12,6 +12,5 @@ from tests.api.member import FakeMember
 @pytest.fixture
 def member() -> Iterator[FakeMember]:
     """A fresh member with auth off."""
-    found = FakeMember()
-    yield found
-    found.close()
+    with FakeMember() as member:
+        yield member

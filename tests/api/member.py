@@ -1,6 +1,6 @@
-"""A member without log, consensus and time: what is proposed is applied at once.
+"""A fake member that applies proposals immediately, without log, consensus or clock.
 
-Everything behind it is real: store, leases, auth, alarms, membership.
+The store, leases, auth, alarms and membership are real.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ M = TypeVar("M", bound=Message)
 
 
 class Proposal(NamedTuple):
-    """What went into the log."""
+    """A recorded proposal."""
 
     tag: int
     payload: bytes
@@ -110,13 +110,13 @@ class FakeMember(Closing):
         ]
         self.waiting: deque[Callable[[], None]] = deque()
         self.held_reads: list[OnFinished] | None = None
-        """A list while reads are to be held back."""
+        """Pending reads; set to a list to hold reads back."""
         self.read_error: ApiError | None = None
         self.to_leader: Callable[[str, bytes, OnResponse], None] | None = None
-        """How it asks the leader; None: it cannot."""
+        """Forwards a request to the leader; None if the leader is unreachable."""
         self.proposals: list[Proposal] = []
         self.before_propose: Callable[[], None] | None = None
-        """What happens in the log before the next proposal."""
+        """Simulates log activity before the next proposal."""
         self.changes: list[MemberChange] = []
         self.transfers: list[int] = []
         self.index = 0
@@ -127,7 +127,7 @@ class FakeMember(Closing):
         )
         self.services: Services = build_table(self.replica)
 
-    # What a Replica offers.
+    # The Replica interface.
 
     def propose(
         self,
@@ -140,11 +140,11 @@ class FakeMember(Closing):
         if self.before_propose is not None:
             before, self.before_propose = self.before_propose, None
             before()
-        found = None if info is None else AuthInfo(info.username, info.revision)
-        self.proposals.append(Proposal(tag, payload, found))
+        identity = None if info is None else AuthInfo(info.username, info.revision)
+        self.proposals.append(Proposal(tag, payload, identity))
         message = request.message() if isinstance(request, PlainPut) else request
         assert type(message).FromString(payload) == message
-        done(self.apply(tag, message, found))
+        done(self.apply(tag, message, identity))
 
     def read(self, done: OnFinished) -> None:
         if self.held_reads is None:
@@ -158,7 +158,7 @@ class FakeMember(Closing):
     can_serve_now = can_read_now
 
     def release_reads(self) -> None:
-        """Let the reads go on that are held back."""
+        """Resume the held reads."""
         held, self.held_reads = self.held_reads or [], None
         for done in held:
             done(None)
@@ -175,8 +175,8 @@ class FakeMember(Closing):
     def has_space(self, cost: int) -> bool:
         return self.quota_bytes <= 0 or cost <= self.quota_bytes
 
-    def reject_for_space(self, refused: Callable[[ApiError], None]) -> None:
-        refused(errors.NO_SPACE)
+    def reject_for_space(self, rejected: Callable[[ApiError], None]) -> None:
+        rejected(errors.NO_SPACE)
 
     def status(self) -> ReplicaStatus:
         return ReplicaStatus(
@@ -236,7 +236,7 @@ class FakeMember(Closing):
             result = error
         self.schedule(lambda: done(result))
 
-    # What tests use.
+    # Test helpers.
 
     def turn(self) -> bool:
         """Run the oldest scheduled work; False if there is none."""
@@ -275,7 +275,7 @@ class FakeMember(Closing):
     def error(
         self, path: str, request: Message | bytes, metadata: Mapping[str, str] = {}
     ) -> ApiError:
-        """The error that a unary call ends with."""
+        """Return the error from a unary call."""
         call = self.begin(path, request, metadata)
         self.run()
         assert isinstance(call.outcome, ApiError), f"{path} gave {call.outcome!r}"
@@ -298,24 +298,24 @@ class FakeMember(Closing):
     def apply(
         self, tag: int, request: Message, info: AuthInfo | None
     ) -> ApplyResult | ApiError:
-        """What every member does with an entry."""
+        """Apply an entry."""
         result = self.machine.apply(tag, request, info)
         self.index += 1
         self.store.set_applied(self.index, TERM)
         self.hub.notify(self.store.drain_events())
         return result
 
-    def refusal(
+    def rejection(
         self, path: str, request: Message, token: str | None = None
     ) -> ApiError | None:
-        """The error of a user's call, None if it succeeds."""
+        """Call as a user; return the error, or None on success."""
         call = self.begin(path, request, {} if token is None else {"token": token})
         self.run()
         return call.outcome if isinstance(call.outcome, ApiError) else None
 
     def do(self, path: str, request: Message, token: str | None = None) -> None:
         """Make a user's call that must succeed."""
-        assert self.refusal(path, request, token) is None
+        assert self.rejection(path, request, token) is None
 
     def add_user(
         self, name: str, password: str, *roles: str, token: str | None = None

@@ -18,17 +18,14 @@ from tests.api.member import FakeMember
 
 @pytest.fixture
 def tokens(member: FakeMember) -> dict[str, str]:
-    """Auth on; tokens of root and of ``u``, who may do all with [a, b)."""
+    """Enable auth; return tokens for root and ``u``, who has full access to [a, b)."""
     member.add_role("a", (Permission.READWRITE, b"a", b"b"))
     member.add_user("u", "p", "a")
     return {"root": member.enable_auth(), "u": member.log_in("u", "p")}
 
 
-def test_state_survives_with_the_store(
-    member: FakeMember, tokens: dict[str, str]
-) -> None:
-    """Users, roles and switch are rows of the store: a flush keeps them for a store
-    opened anew over the same engine."""
+def test_auth_state_survives_reopen(member: FakeMember, tokens: dict[str, str]) -> None:
+    """Users, roles and the enabled flag survive a flush and reopen."""
     member.store.flush()
     revision = member.auth.revision
     again = Store(member.backend)
@@ -73,32 +70,34 @@ NEED_A_USER: list[tuple[str, Message]] = [
 
 
 @pytest.mark.parametrize(("path", "request_"), NEED_ROOT)
-def test_calls_for_root(
+def test_root_only_calls(
     member: FakeMember, tokens: dict[str, str], path: str, request_: Message
 ) -> None:
-    """Nobody and an ordinary user are refused before anything happens, root is not."""
+    """Anonymous and ordinary users are rejected up front; root is allowed."""
     before = member.store.revision
-    assert member.refusal(path, request_, None) == errors.USER_EMPTY
-    assert member.refusal(path, request_, tokens["u"]) == errors.PERMISSION_DENIED
+    assert member.rejection(path, request_, None) == errors.USER_EMPTY
+    assert member.rejection(path, request_, tokens["u"]) == errors.PERMISSION_DENIED
     assert member.store.revision == before
     assert not member.changes
     assert not member.transfers
     denied = (errors.USER_EMPTY, errors.PERMISSION_DENIED)
-    assert member.refusal(path, request_, tokens["root"]) not in denied
+    assert member.rejection(path, request_, tokens["root"]) not in denied
 
 
 @pytest.mark.parametrize(("path", "request_"), NEED_A_USER)
 def test_calls_for_any_user(
     member: FakeMember, tokens: dict[str, str], path: str, request_: Message
 ) -> None:
-    """Any user may, nobody and an unknown token may not."""
-    assert member.refusal(path, request_, None) == errors.USER_EMPTY
-    assert member.refusal(path, request_, "x.1") == errors.INVALID_AUTH_TOKEN
-    assert member.refusal(path, request_, tokens["u"]) is None
+    """Any user is allowed; missing and unknown tokens are rejected."""
+    assert member.rejection(path, request_, None) == errors.USER_EMPTY
+    assert member.rejection(path, request_, "x.1") == errors.INVALID_AUTH_TOKEN
+    assert member.rejection(path, request_, tokens["u"]) is None
 
 
 @pytest.mark.parametrize("path", ["UserGet", "RoleGet"])
-def test_own_and_foreign(member: FakeMember, tokens: dict[str, str], path: str) -> None:
+def test_user_sees_only_own_account(
+    member: FakeMember, tokens: dict[str, str], path: str
+) -> None:
     """A user sees itself and its role, and neither root nor other roles."""
     if path == "UserGet":
         own: Message = rpc.AuthUserGetRequest(name="u")
@@ -108,6 +107,6 @@ def test_own_and_foreign(member: FakeMember, tokens: dict[str, str], path: str) 
             rpc.AuthRoleGetRequest(role="a"),
             rpc.AuthRoleGetRequest(role="b"),
         )
-    assert member.refusal(f"Auth/{path}", own, tokens["u"]) is None
-    denied = member.refusal(f"Auth/{path}", foreign, tokens["u"])
+    assert member.rejection(f"Auth/{path}", own, tokens["u"]) is None
+    denied = member.rejection(f"Auth/{path}", foreign, tokens["u"])
     assert denied == errors.PERMISSION_DENIED

@@ -1,4 +1,4 @@
-"""The member list and the refusals of its changes."""
+"""Listing members and validating membership changes."""
 
 from __future__ import annotations
 
@@ -27,17 +27,17 @@ REQUESTS: dict[str, Any] = {
 
 def test_list(member: FakeMember) -> None:
     """The list has all members, and its header no revision."""
-    answer = member.call(
+    response = member.call(
         "Cluster/MemberList", r.MemberListRequest(), r.MemberListResponse
     )
-    assert list(answer.members) == member.member_list
-    header = answer.header
+    assert list(response.members) == member.member_list
+    header = response.header
     assert (header.cluster_id, header.member_id, header.raft_term) == (0xC1, 0xA1, 2)
     assert header.revision == 0
 
 
 def test_linearizable_list_waits(member: FakeMember) -> None:
-    """A linearizable list answers behind a barrier."""
+    """A linearizable list waits for a read barrier."""
     member.held_reads = []
     call = member.begin("Cluster/MemberList", r.MemberListRequest(linearizable=True))
     assert call.outcome is None
@@ -45,7 +45,7 @@ def test_linearizable_list_waits(member: FakeMember) -> None:
     assert r.MemberListResponse.FromString(call.result()).members
 
 
-REFUSALS: list[tuple[str, dict[str, Any], ApiError]] = [
+REJECTIONS: list[tuple[str, dict[str, Any], ApiError]] = [
     ("MemberAdd", {"peerURLs": ["foo"]}, errors.MEMBER_BAD_URLS),
     ("MemberAdd", {}, errors.MEMBER_BAD_URLS),
     ("MemberAdd", {"peerURLs": [OWN]}, errors.PEER_URL_EXIST),
@@ -59,23 +59,23 @@ REFUSALS: list[tuple[str, dict[str, Any], ApiError]] = [
 
 
 @pytest.mark.parametrize("multi_member", [False, True])
-@pytest.mark.parametrize(("method", "fields", "expected"), REFUSALS)
-def test_refusals(
+@pytest.mark.parametrize(("method", "fields", "expected"), REJECTIONS)
+def test_rejections(
     member: FakeMember,
     multi_member: bool,
     method: str,
     fields: dict[str, Any],
     expected: ApiError,
 ) -> None:
-    """What etcd refuses is refused in its words, whatever the consensus can do."""
+    """Invalid changes get etcd's errors, regardless of the consensus plugin."""
     member.multi_member = multi_member
     request = REQUESTS[method](**fields)
     assert member.error(f"Cluster/{method}", request) == expected
     assert member.changes == []
 
 
-def test_single_member_says_what_to_do(member: FakeMember) -> None:
-    """A valid change of a membership that cannot change names reason and remedy."""
+def test_single_member_error_has_advice(member: FakeMember) -> None:
+    """If membership is fixed, a valid change fails with the reason and a remedy."""
     request = r.MemberAddRequest(peerURLs=[NEW])
     error = member.error("Cluster/MemberAdd", request)
     assert error == SINGLE_MEMBER
@@ -85,16 +85,16 @@ def test_single_member_says_what_to_do(member: FakeMember) -> None:
 
 
 def test_add(member: FakeMember) -> None:
-    """Adding answers with the new member and all members, no revision in the header."""
+    """MemberAdd returns the new member and the full list, with no header revision."""
     member.multi_member = True
     request = r.MemberAddRequest(peerURLs=[NEW], isLearner=True)
-    answer = member.call("Cluster/MemberAdd", request, r.MemberAddResponse)
+    response = member.call("Cluster/MemberAdd", request, r.MemberAddResponse)
     assert member.changes == [
         MemberChange(kind=MemberChangeKind.ADD, peer_urls=(NEW,), is_learner=True)
     ]
-    assert answer.member.ID == 0xB1
-    assert [one.ID for one in answer.members] == [MEMBER, 0xB1]
-    assert answer.header.revision == 0
+    assert response.member.ID == 0xB1
+    assert [listed.ID for listed in response.members] == [MEMBER, 0xB1]
+    assert response.header.revision == 0
 
 
 def test_changes_reach_the_replica(member: FakeMember) -> None:
@@ -108,7 +108,7 @@ def test_changes_reach_the_replica(member: FakeMember) -> None:
     member.call("Cluster/MemberPromote", promote, r.MemberPromoteResponse)
     remove = r.MemberRemoveRequest(ID=0xB1)
     member.call("Cluster/MemberRemove", remove, r.MemberRemoveResponse)
-    assert [(int(one.kind), one.member_id) for one in member.changes] == [
+    assert [(int(change.kind), change.member_id) for change in member.changes] == [
         (MemberChangeKind.UPDATE, MEMBER),
         (MemberChangeKind.PROMOTE, 0xB1),
         (MemberChangeKind.REMOVE, 0xB1),

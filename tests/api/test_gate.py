@@ -14,28 +14,28 @@ WATCH = "/etcdserverpb.Watch/Watch"
 
 
 def put_error(member: FakeMember, **metadata: str) -> object:
-    """What a put is answered with."""
+    """Return the error from a put, if any."""
     names = {name.replace("_", "-"): value for name, value in metadata.items()}
     call = member.begin("KV/Put", r.PutRequest(key=b"a"), names)
     return call.outcome
 
 
-def test_learner_serves_little(member: FakeMember) -> None:
+def test_learner_restrictions(member: FakeMember) -> None:
     """A learner serves Status, a serializable Range and the Snapshot stream only."""
     member.is_learner = True
     member.call("Maintenance/Status", r.StatusRequest(), r.StatusResponse)
     local = r.RangeRequest(key=b"a", serializable=True)
     member.call("KV/Range", local, r.RangeResponse)
-    refused = errors.NOT_SUPPORTED_FOR_LEARNER
-    assert member.error("KV/Range", r.RangeRequest(key=b"a")) == refused
-    assert member.error("KV/Range", b"\x0a\xff") == refused
-    assert put_error(member) == refused
+    rejected = errors.NOT_SUPPORTED_FOR_LEARNER
+    assert member.error("KV/Range", r.RangeRequest(key=b"a")) == rejected
+    assert member.error("KV/Range", b"\x0a\xff") == rejected
+    assert put_error(member) == rejected
     assert (
-        invoke(member.services, "/grpc.health.v1.Health/Check", b"").outcome == refused
+        invoke(member.services, "/grpc.health.v1.Health/Check", b"").outcome == rejected
     )
-    assert open_stream(member.services, WATCH).error == refused
+    assert open_stream(member.services, WATCH).error == rejected
     stream = member.stream("KV/RangeStream", local)
-    assert stream.error == refused
+    assert stream.error == rejected
     stream = member.stream("Maintenance/Snapshot", r.SnapshotRequest())
     member.run()
     assert stream.error is None
@@ -43,7 +43,7 @@ def test_learner_serves_little(member: FakeMember) -> None:
 
 
 def test_old_cluster_is_not_capable(member: FakeMember) -> None:
-    """A cluster older than the services refuses them; an undecided version does not."""
+    """A cluster older than the services rejects them; an undecided version does not."""
     member.cluster_version = "2.3.0"
     assert put_error(member) == errors.NOT_CAPABLE
     assert open_stream(member.services, WATCH).error == errors.NOT_CAPABLE
@@ -53,16 +53,16 @@ def test_old_cluster_is_not_capable(member: FakeMember) -> None:
 
 
 def test_client_version_must_be_utf8(member: FakeMember) -> None:
-    """A client version that was not UTF-8 on the wire is refused."""
-    refused = errors.INVALID_CLIENT_API_VERSION
-    assert put_error(member, client_api_version=BAD_UTF8) == refused
+    """A client version that was not UTF-8 on the wire is rejected."""
+    rejected = errors.INVALID_CLIENT_API_VERSION
+    assert put_error(member, client_api_version=BAD_UTF8) == rejected
     stream = open_stream(member.services, WATCH, {"client-api-version": BAD_UTF8})
-    assert stream.error == refused
+    assert stream.error == rejected
     assert isinstance(put_error(member, client_api_version="3.6 \u00e9"), bytes)
 
 
 def test_clients_that_require_a_leader(member: FakeMember) -> None:
-    """Without a leader only clients that do not insist on one are served."""
+    """Without a leader, only clients that do not require one are served."""
     assert isinstance(put_error(member, hasleader="true"), bytes)
     member.leader = 0
     assert put_error(member, hasleader="true") == errors.NO_LEADER
@@ -72,7 +72,7 @@ def test_clients_that_require_a_leader(member: FakeMember) -> None:
 
 
 def test_lost_leader_ends_streams_that_require_one(member: FakeMember) -> None:
-    """When the leader is lost, streams with hasleader end and others go on."""
+    """When the leader is lost, streams with hasleader end and others continue."""
     create = r.WatchRequest(create_request=r.WatchCreateRequest(key=b"a"))
     streams = []
     for metadata in ({"hasleader": "true"}, {}):
@@ -94,16 +94,16 @@ def test_ended_streams_are_forgotten(member: FakeMember) -> None:
     stream.cancel()
     request = r.RangeRequest(key=b"a")
     done = member.stream("KV/RangeStream", request, metadata)
-    refused = member.stream("KV/RangeStream", r.RangeRequest(), metadata)
-    assert refused.error == errors.EMPTY_KEY
+    rejected = member.stream("KV/RangeStream", r.RangeRequest(), metadata)
+    assert rejected.error == errors.EMPTY_KEY
     assert member.services.require_leader.streams == set()
     member.services.leader_lost()
     assert stream.error is None
     assert done.error is None
 
 
-def test_order_of_the_rules(member: FakeMember) -> None:
-    """Of several reasons to refuse, the first in etcd's order is named."""
+def test_check_order(member: FakeMember) -> None:
+    """If several checks fail, the first in etcd's order is reported."""
     member.cluster_version = "2.3.0"
     member.is_learner = True
     member.leader = 0
@@ -121,6 +121,6 @@ def test_order_of_the_rules(member: FakeMember) -> None:
 
 @pytest.mark.parametrize("path", ["Maintenance/Snapshot", "KV/RangeStream"])
 def test_stopped_member_opens_no_streams(member: FakeMember, path: str) -> None:
-    """A stopped member answers STOPPED."""
+    """A stopped member returns STOPPED."""
     member.stopped = True
     assert member.stream(path, r.RangeRequest(key=b"a")).error == errors.STOPPED

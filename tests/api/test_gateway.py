@@ -48,23 +48,23 @@ class Client:
     def begin(self, path: str, body: str, **headers: str) -> GiveUp | None:
         """Send a request."""
 
-        def answer(
+        def respond(
             status: int, headers: Mapping[str, str], body: bytes | HttpBody
         ) -> None:
-            found = json.loads(body) if isinstance(body, bytes) else body
-            self.answers.append((status, found))
+            parsed = json.loads(body) if isinstance(body, bytes) else body
+            self.answers.append((status, parsed))
 
-        return self.routes.serve("POST", path, headers, body.encode(), answer)
+        return self.routes.serve("POST", path, headers, body.encode(), respond)
 
     def ask(self, path: str, body: str) -> tuple[int, Any]:
-        """The answer to a request."""
+        """Send a request and return the response."""
         self.begin(path, body)
         self.member.run()
         return self.answers.pop()
 
 
 def test_large_messages(member: FakeMember) -> None:
-    """They are converted elsewhere; one over the limit of calls is refused as there."""
+    """Large messages are converted off the loop; the size limit still applies."""
     client = Client(member)
     value = "QUFB" * (INLINE_BYTES_MAX // 4 + 1)
     client.begin("/v3/kv/put", json.dumps({"key": "YQ==", "value": value}))
@@ -73,12 +73,12 @@ def test_large_messages(member: FakeMember) -> None:
     assert client.answers.pop()[0] == 200
     assert client.ask("/v3/kv/range", '{"key": "YQ=="}')[1]["kvs"][0]["value"] == value
     value = "QUFB" * (REQUEST_BYTES_MAX // 3 + 1)
-    status, found = client.ask("/v3/kv/put", json.dumps({"value": value}))
-    assert (status, found["code"]) == (429, errors.Code.RESOURCE_EXHAUSTED)
+    status, result = client.ask("/v3/kv/put", json.dumps({"value": value}))
+    assert (status, result["code"]) == (429, errors.Code.RESOURCE_EXHAUSTED)
 
 
-def test_a_watch_ends_with_its_client(member: FakeMember) -> None:
-    """A client that goes leaves no watcher behind."""
+def test_watch_ends_with_its_client(member: FakeMember) -> None:
+    """A client disconnect removes its watcher."""
     client = Client(member)
     status, body = client.ask("/v3/watch", '{"create_request": {"key": "YQ=="}}')
     assert status == 200
@@ -122,8 +122,8 @@ def test_long_history(member: FakeMember) -> None:
     )
 
 
-def test_a_server_that_stops(member: FakeMember) -> None:
-    """Streams end with the reason, and so do calls that wait."""
+def test_shutdown(member: FakeMember) -> None:
+    """Streams and pending calls end with the shutdown error."""
     client = Client(member)
     _, body = client.ask("/v3/watch", '{"create_request": {"key": "YQ=="}}')
     body.start(lambda: None)
@@ -138,8 +138,8 @@ def test_a_server_that_stops(member: FakeMember) -> None:
     assert body.take() is None
 
 
-def test_nobody_says_whose_certificate_was_verified() -> None:
-    """Headers become metadata, but for the names that the transports keep."""
+def test_client_cannot_spoof_certificate_identity() -> None:
+    """Headers become metadata, except for names reserved by the transports."""
     headers = {
         "authorization": "a",
         "grpc-metadata-token": "t",
@@ -152,8 +152,8 @@ def test_nobody_says_whose_certificate_was_verified() -> None:
 
 
 @given(VALUES)
-def test_any_json_is_a_request_or_refused(value: Any) -> None:
-    """No JSON raises anything but ValueError; what is a request survives the way back."""
+def test_arbitrary_json_parses_or_is_rejected(value: Any) -> None:
+    """Invalid input raises only ValueError; valid requests round-trip."""
     for rule in RULES.values():
         try:
             message = from_json(rule.request, value)
@@ -164,15 +164,15 @@ def test_any_json_is_a_request_or_refused(value: Any) -> None:
 
 
 @pytest.mark.parametrize("body", ["{", "[" * 100_000, "NaN", "{} x", '{"a": Infinity}'])
-def test_what_is_no_json(body: str) -> None:
-    """It is an error, however deep."""
+def test_malformed_json(body: str) -> None:
+    """Malformed JSON is an error at any nesting depth."""
     with pytest.raises(ValueError, match=r"."):
         list(read_values(body.encode()))
 
 
-def test_names_that_come_twice() -> None:
-    """A field may come once; a name that is no field is ignored."""
+def test_duplicate_names() -> None:
+    """Duplicate fields are rejected; unknown names are ignored."""
     (twice, unknown) = read_values(b'{"key": "", "key": ""} {"x": 1, "x": 2}')
-    with pytest.raises(ValueError, match="field key is there twice"):
+    with pytest.raises(ValueError, match="field key is duplicated"):
         from_json(rpc_pb2.PutRequest, twice)
     assert from_json(rpc_pb2.PutRequest, unknown) == rpc_pb2.PutRequest()

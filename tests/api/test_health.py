@@ -23,7 +23,7 @@ def test_check(member: FakeMember) -> None:
 
 
 def test_watch(member: FakeMember) -> None:
-    """A watch tells the status at once and stays open."""
+    """A watch sends the status immediately and stays open."""
     stream = open_stream(member.services, WATCH)
     stream.push(b"")
     (message,) = stream.take_all()

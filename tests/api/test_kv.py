@@ -1,4 +1,4 @@
-"""KV beyond single answers: bad bytes, barriers, permissions, large ranges, streams."""
+"""KV edge cases: malformed input, barriers, permissions, large ranges, streams."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def fill(member: FakeMember, count: int, size: int = 0) -> None:
 
 
 def allow(member: FakeMember) -> tuple[dict[str, str], dict[str, str]]:
-    """Turn auth on; returns the metadata of a user for keys from a to c, and of root."""
+    """Enable auth; return metadata for a user with access to [a, c), and for root."""
     member.add_role("ann", (Permission.READWRITE, b"a", b"d"))
     member.add_user("ann", "pw", "ann")
     root = member.enable_auth()
@@ -36,35 +36,35 @@ def allow(member: FakeMember) -> tuple[dict[str, str], dict[str, str]]:
 
 
 @pytest.mark.parametrize("size", [0, 1, 100, 3000])
-def test_a_plain_get_has_the_answer_of_any_other(member: FakeMember, size: int) -> None:
-    """A request with nothing but a key is answered without being parsed.
+def test_get_fast_path_matches_general_path(member: FakeMember, size: int) -> None:
+    """A request with only a key is served without being parsed.
 
-    ``keys_only: false``, written out, makes the same request one of the others.
+    An explicit ``keys_only: false`` forces the general path.
     """
     fill(member, 1, size)
     for key in (b"key000000", b"absent", b"k" * 127, b"k" * 128):
         plain = r.RangeRequest(key=key).SerializeToString()
-        answers = [
+        responses = [
             member.call("KV/Range", request, r.RangeResponse)
             for request in (plain, plain + b"\x40\x00")
         ]
-        assert answers[0] == answers[1]
+        assert responses[0] == responses[1]
 
 
-def test_an_error_of_applying_keeps_no_request_alive(member: FakeMember) -> None:
-    """What applying refuses comes back as an error that knows no frames.
+def test_apply_error_does_not_retain_request(member: FakeMember) -> None:
+    """Apply errors carry no traceback.
 
-    Those of refused puts of a megabyte held a gigabyte until the collector ran.
+    Regression: tracebacks of rejected 1 MB puts held 1 GB until the next GC run.
     """
     request = r.PutRequest(key=b"a", value=b"1", lease=999)
-    found = member.machine.apply(int(Tag.PUT), request, None)
-    assert found == errors.LEASE_NOT_FOUND
-    assert isinstance(found, Exception)
-    assert found.__traceback__ is None
+    result = member.machine.apply(int(Tag.PUT), request, None)
+    assert result == errors.LEASE_NOT_FOUND
+    assert isinstance(result, Exception)
+    assert result.__traceback__ is None
 
 
 def test_read_waits_for_its_barrier(member: FakeMember) -> None:
-    """A linearizable range answers after the barrier, a serializable one at once."""
+    """A linearizable range waits for the barrier; a serializable one does not."""
     member.put(b"a", b"1")
     member.held_reads = []
     waiting = member.begin("KV/Range", r.RangeRequest(key=b"a"))
@@ -77,7 +77,7 @@ def test_read_waits_for_its_barrier(member: FakeMember) -> None:
 
 
 def test_failed_barrier_fails_the_read(member: FakeMember) -> None:
-    """What keeps the barrier from passing is the answer, for ranges and reading txns."""
+    """Ranges and read-only transactions return the barrier's error."""
     member.read_error = errors.TIMEOUT
     assert member.error("KV/Range", r.RangeRequest(key=b"a")) == errors.TIMEOUT
     reading = r.TxnRequest(
@@ -88,23 +88,25 @@ def test_failed_barrier_fails_the_read(member: FakeMember) -> None:
     assert stream.error == errors.TIMEOUT
 
 
-def test_reading_txn_is_not_proposed(member: FakeMember) -> None:
-    """A transaction of ranges is served by a read, with no quorum if all are
-    serializable; a nested one is a proposal."""
+def test_read_only_txn_is_not_proposed(member: FakeMember) -> None:
+    """A transaction with only ranges is served as a read, unless it is nested.
+
+    It needs no quorum if all ranges are serializable.
+    """
     member.put(b"a", b"1")
     del member.proposals[:]
     get = r.RangeRequest(key=b"a", serializable=True)
     reading = r.TxnRequest(success=[r.RequestOp(request_range=get)])
     member.held_reads = []
-    answer = r.TxnResponse.FromString(member.begin("KV/Txn", reading).result())
-    assert answer.responses[0].response_range.kvs[0].value == b"1"
+    response = r.TxnResponse.FromString(member.begin("KV/Txn", reading).result())
+    assert response.responses[0].response_range.kvs[0].value == b"1"
     assert member.proposals == []
     nested = r.TxnRequest(success=[r.RequestOp(request_txn=reading)])
     member.call("KV/Txn", nested, r.TxnResponse)
-    assert [one.tag for one in member.proposals] == [Tag.TXN]
+    assert [proposal.tag for proposal in member.proposals] == [Tag.TXN]
 
 
-def test_quota_refuses_before_validation(member: FakeMember) -> None:
+def test_quota_rejects_before_validation(member: FakeMember) -> None:
     """Puts beyond the quota get NO_SPACE; deletes and reads pass."""
     member.put(b"a", b"1")
     member.quota_bytes = 300
@@ -142,7 +144,7 @@ def test_quota_refuses_before_validation(member: FakeMember) -> None:
 def test_permissions(
     member: FakeMember, path: str, allowed: Message, denied: Message
 ) -> None:
-    """With auth on a request needs a user, a valid token and the permission; a refused
+    """With auth on a request needs a user, a valid token and the permission; a rejected
     one is not proposed."""
     ann, root = allow(member)
     member.begin(path, allowed, ann).result()
@@ -155,8 +157,8 @@ def test_permissions(
     member.begin(path, denied, root).result()
 
 
-def test_users_that_change_during_a_read(member: FakeMember) -> None:
-    """A read whose user was established before a change of users must be repeated."""
+def test_auth_change_during_read(member: FakeMember) -> None:
+    """A read must be retried if users changed after the caller was identified."""
     ann, root = allow(member)
     member.held_reads = []
     call = member.begin("KV/Range", r.RangeRequest(key=b"a"), ann)
@@ -170,34 +172,33 @@ def test_users_that_change_during_a_read(member: FakeMember) -> None:
 
 @pytest.mark.parametrize("count", [0, 1, 511, 512, 513, 2500])
 @pytest.mark.parametrize("keys_only", [False, True])
-def test_large_range_is_read_in_turns(
+def test_large_range_is_read_in_steps(
     member: FakeMember, count: int, keys_only: bool
 ) -> None:
-    """A range of any size is the same answer as from the store, a bounded number of rows
-    a turn."""
+    """A range of any size matches the store, and reads a bounded row count per step."""
     fill(member, count, 10)
     request = r.RangeRequest(**EVERYTHING, keys_only=keys_only)
     call = member.begin("KV/Range", request)
     turns = member.run()
     assert turns >= (count - 1) // PAGE_ROWS
-    answer = r.RangeResponse.FromString(call.result())
-    assert answer.count == len(answer.kvs) == count
-    assert [kv.key for kv in answer.kvs] == [b"key%06d" % n for n in range(count)]
-    assert {kv.value for kv in answer.kvs} <= {b"" if keys_only else bytes(10)}
-    assert not answer.more
-    assert answer.header.revision == count + 1
+    response = r.RangeResponse.FromString(call.result())
+    assert response.count == len(response.kvs) == count
+    assert [kv.key for kv in response.kvs] == [b"key%06d" % n for n in range(count)]
+    assert {kv.value for kv in response.kvs} <= {b"" if keys_only else bytes(10)}
+    assert not response.more
+    assert response.header.revision == count + 1
 
 
 def test_large_range_with_a_limit(member: FakeMember) -> None:
-    """A large limit cuts, and count still counts everything."""
+    """A large limit truncates the rows but not the count."""
     fill(member, 2500)
     request = r.RangeRequest(**EVERYTHING, limit=1500)
-    answer = member.call("KV/Range", request, r.RangeResponse)
-    assert (len(answer.kvs), answer.more, answer.count) == (1500, True, 2500)
+    response = member.call("KV/Range", request, r.RangeResponse)
+    assert (len(response.kvs), response.more, response.count) == (1500, True, 2500)
 
 
 def test_large_range_sees_one_revision(member: FakeMember) -> None:
-    """Writes and a compaction between the turns do not show in the answer."""
+    """Writes and compactions between steps do not affect the response."""
     fill(member, 2500)
     call = member.begin("KV/Range", r.RangeRequest(**EVERYTHING))
     assert call.outcome is None
@@ -206,14 +207,14 @@ def test_large_range_sees_one_revision(member: FakeMember) -> None:
     request = r.CompactionRequest(revision=revision)
     member.begin("KV/Compact", request)
     member.run()
-    answer = r.RangeResponse.FromString(call.result())
-    assert len(answer.kvs) == 2500
-    assert answer.header.revision == 2501
-    assert {kv.value for kv in answer.kvs} == {b""}
+    response = r.RangeResponse.FromString(call.result())
+    assert len(response.kvs) == 2500
+    assert response.header.revision == 2501
+    assert {kv.value for kv in response.kvs} == {b""}
 
 
 def test_abandoned_large_range_stops(member: FakeMember) -> None:
-    """Nobody waits any more: the next turn is the last."""
+    """A canceled range stops at the next step."""
     fill(member, 5000)
     call = member.begin("KV/Range", r.RangeRequest(**EVERYTHING))
     call.cancel()
@@ -222,14 +223,14 @@ def test_abandoned_large_range_stops(member: FakeMember) -> None:
 
 
 def test_large_range_of_an_unreadable_revision(member: FakeMember) -> None:
-    """Errors of the first chunk are the answer."""
+    """An error in the first chunk fails the call."""
     fill(member, 5)
     request = r.RangeRequest(**EVERYTHING, revision=99)
     assert member.error("KV/Range", request) == errors.FUTURE_REV
 
 
 def test_physical_compaction_waits(member: FakeMember) -> None:
-    """A physical compaction answers when nothing is left to delete."""
+    """A physical compaction responds only after all rows are deleted."""
     for _ in range(3000):
         member.put(b"a")
     member.store.flush()
@@ -243,52 +244,55 @@ def test_physical_compaction_waits(member: FakeMember) -> None:
         if member.store.needs_flush(0.0):
             member.store.flush()
     assert not member.store.compaction_pending()
-    answer = r.CompactionResponse.FromString(call.result())
-    assert answer.header.revision == 3001
+    response = r.CompactionResponse.FromString(call.result())
+    assert response.header.revision == 3001
 
 
 def messages(member: FakeMember, request: r.RangeRequest) -> list[r.RangeResponse]:
     """All messages of a RangeStream."""
     stream = member.stream("KV/RangeStream", request)
-    found = []
+    responses = []
     while not stream.over or stream.queue:
         member.run()
-        found += stream.take_all()
+        responses += stream.take_all()
     assert stream.error is None
-    return [r.RangeStreamResponse.FromString(one).range_response for one in found]
+    return [
+        r.RangeStreamResponse.FromString(message).range_response
+        for message in responses
+    ]
 
 
 @pytest.mark.parametrize("count", [0, 1, 10, 11, 500])
-def test_stream_is_the_range_in_pieces(member: FakeMember, count: int) -> None:
-    """The pieces put together are the range; only the last has header and totals."""
+def test_stream_matches_unary_range(member: FakeMember, count: int) -> None:
+    """The messages add up to the range; only the last has the header and totals."""
     fill(member, count)
-    found = messages(member, r.RangeRequest(**EVERYTHING))
-    keys = [kv.key for message in found for kv in message.kvs]
+    responses = messages(member, r.RangeRequest(**EVERYTHING))
+    keys = [kv.key for message in responses for kv in message.kvs]
     assert keys == [b"key%06d" % number for number in range(count)]
-    for message in found[:-1]:
+    for message in responses[:-1]:
         assert not message.HasField("header")
         assert (message.more, message.count) == (False, 0)
-    assert found[-1].header.revision == count + 1
-    assert found[-1].count == count
-    sizes = [len(message.kvs) for message in found]
+    assert responses[-1].header.revision == count + 1
+    assert responses[-1].count == count
+    sizes = [len(message.kvs) for message in responses]
     assert sizes[:-1] == [10 * 2**step for step in range(len(sizes) - 1)]
 
 
 def test_stream_messages_stay_near_the_limit(member: FakeMember) -> None:
-    """A message is closed when it reaches the request limit, whatever its rows."""
+    """A message is sent when it reaches the request limit, regardless of row count."""
     member.max_request_bytes = 10_000
     fill(member, 200, 900)
-    found = messages(member, r.RangeRequest(**EVERYTHING))
-    assert sum(len(message.kvs) for message in found) == 200
-    assert max(message.ByteSize() for message in found) < 11_000
+    responses = messages(member, r.RangeRequest(**EVERYTHING))
+    assert sum(len(message.kvs) for message in responses) == 200
+    assert max(message.ByteSize() for message in responses) < 11_000
 
 
 def test_stream_with_limit_and_count(member: FakeMember) -> None:
-    """A limit and count_only mean what they mean for a range."""
+    """``limit`` and ``count_only`` work as in a unary range."""
     fill(member, 100)
-    found = messages(member, r.RangeRequest(**EVERYTHING, limit=25))
-    assert sum(len(message.kvs) for message in found) == 25
-    assert (found[-1].more, found[-1].count) == (True, 100)
+    responses = messages(member, r.RangeRequest(**EVERYTHING, limit=25))
+    assert sum(len(message.kvs) for message in responses) == 25
+    assert (responses[-1].more, responses[-1].count) == (True, 100)
     (only,) = messages(member, r.RangeRequest(**EVERYTHING, count_only=True))
     assert (len(only.kvs), only.count) == (0, 100)
     (point,) = messages(member, r.RangeRequest(key=b"key000007", keys_only=True))
@@ -296,8 +300,7 @@ def test_stream_with_limit_and_count(member: FakeMember) -> None:
 
 
 def test_stream_waits_for_a_slow_client(member: FakeMember) -> None:
-    """Nothing is read ahead for a client that does not read, and writes meanwhile do
-    not show."""
+    """The stream pauses for a stalled client and does not see later writes."""
     fill(member, 2000)
     member.max_request_bytes = 500
     stream = member.stream(
@@ -317,8 +320,8 @@ def test_stream_waits_for_a_slow_client(member: FakeMember) -> None:
     assert (count, values) == (2000, {b""})
 
 
-def test_cancelled_stream_lets_go(member: FakeMember) -> None:
-    """A client that leaves frees what the stream held."""
+def test_canceled_stream_releases_resources(member: FakeMember) -> None:
+    """A client disconnect frees the stream's resources."""
     fill(member, 2000)
     stream = member.stream(
         "KV/RangeStream", r.RangeRequest(**EVERYTHING), queue_messages_max=2
@@ -338,10 +341,10 @@ def test_cancelled_stream_lets_go(member: FakeMember) -> None:
         (r.RangeRequest(key=b"a", revision=99), errors.FUTURE_REV),
     ],
 )
-def test_stream_refusals(
+def test_stream_rejections(
     member: FakeMember, request_: r.RangeRequest, expected: Exception
 ) -> None:
-    """A stream refuses what a range refuses, and what it cannot order."""
+    """A stream rejects invalid ranges and unsupported sort orders."""
     assert member.stream("KV/RangeStream", request_).error == expected
 
 

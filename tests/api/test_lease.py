@@ -1,4 +1,4 @@
-"""The Lease service: what a renewal may promise."""
+"""The Lease service and its renewal guarantees."""
 
 from __future__ import annotations
 
@@ -43,24 +43,25 @@ def renew(stream: DirectStream, *lease_ids: int) -> None:
 
 
 def take(stream: DirectStream) -> list[tuple[int, int, int]]:
-    """Header revision, id and time to live of all answers."""
-    found = [r.LeaseKeepAliveResponse.FromString(one) for one in stream.take_all()]
-    return [(one.header.revision, one.ID, one.TTL) for one in found]
+    """Return the header revision, ID and TTL of each response."""
+    responses = [
+        r.LeaseKeepAliveResponse.FromString(message) for message in stream.take_all()
+    ]
+    return [(message.header.revision, message.ID, message.TTL) for message in responses]
 
 
 @pytest.mark.parametrize("asked", [0, -5])
-def test_id_and_time_are_settled_before_the_log(member: FakeMember, asked: int) -> None:
-    """A lease without an id gets a positive one, and too short a time the minimum, in
-    the entry itself: every member that applies it has the same."""
+def test_id_and_ttl_are_chosen_before_proposing(member: FakeMember, asked: int) -> None:
+    """The entry holds the generated positive ID and clamped TTL, so members agree."""
     request = r.LeaseGrantRequest(TTL=asked)
-    answer = member.call("Lease/LeaseGrant", request, r.LeaseGrantResponse)
-    assert answer.TTL == 2
-    assert 0 < answer.ID < 2**63
+    response = member.call("Lease/LeaseGrant", request, r.LeaseGrantResponse)
+    assert response.TTL == 2
+    assert 0 < response.ID < 2**63
     entry = r.LeaseGrantRequest.FromString(member.proposals[0].payload)
-    assert (entry.ID, entry.TTL) == (answer.ID, 2)
+    assert (entry.ID, entry.TTL) == (response.ID, 2)
 
 
-def test_a_full_member_grants_nothing(member: FakeMember) -> None:
+def test_grant_fails_over_quota(member: FakeMember) -> None:
     """Grants count against the quota."""
     member.quota_bytes = 1
     request = r.LeaseGrantRequest(TTL=10)
@@ -71,8 +72,8 @@ def test_a_full_member_grants_nothing(member: FakeMember) -> None:
 # Renewals.
 
 
-def test_renewals_are_answered_in_order(member: FakeMember) -> None:
-    """Also when they wait for leadership to be confirmed."""
+def test_renewal_responses_are_ordered(member: FakeMember) -> None:
+    """Responses stay in order, even while waiting for leadership confirmation."""
     grant(member, 10, 1)
     grant(member, 20, 2)
     stream = open_keep_alive(member)
@@ -86,10 +87,11 @@ def test_renewals_are_answered_in_order(member: FakeMember) -> None:
     assert stream.over
 
 
-def test_a_renewal_waits_for_grants_under_way(member: FakeMember) -> None:
-    """etcd 14087, 13932: a keep-alive that overtook its grant said that there is no such
-    lease; here the barrier waits until what is under way is applied. The header is the
-    one from before."""
+def test_renewal_waits_for_pending_grants(member: FakeMember) -> None:
+    """A renewal waits for pending entries; its header predates the wait.
+
+    etcd 14087, 13932: a keep-alive that overtook its grant reported a missing lease.
+    """
     stream = open_keep_alive(member)
     member.held_reads = []
     renew(stream, 1)
@@ -99,9 +101,8 @@ def test_a_renewal_waits_for_grants_under_way(member: FakeMember) -> None:
     assert take(stream) == [(1, 1, 10)]
 
 
-def test_a_revoked_lease_is_not_renewed(member: FakeMember) -> None:
-    """etcd 20615: a lease that goes while the renewal waits is answered with 0, under a
-    header from before it went."""
+def test_revoked_lease_is_not_renewed(member: FakeMember) -> None:
+    """A lease revoked mid-renewal gets TTL 0 and the earlier header (etcd 20615)."""
     grant(member, 10, 1)
     member.put(b"a", lease=1)
     stream = open_keep_alive(member)
@@ -112,8 +113,8 @@ def test_a_revoked_lease_is_not_renewed(member: FakeMember) -> None:
     assert take(stream) == [(2, 1, 0)]
 
 
-def test_an_expired_lease_is_not_renewed(member: FakeMember) -> None:
-    """Once the time is up the answer is 0, revoked or not."""
+def test_expired_lease_is_not_renewed(member: FakeMember) -> None:
+    """Renewing an expired lease returns TTL 0, even before it is revoked."""
     grant(member, 10, 1)
     member.clock.time += 10
     stream = open_keep_alive(member)
@@ -122,8 +123,10 @@ def test_an_expired_lease_is_not_renewed(member: FakeMember) -> None:
 
 
 def test_no_renewal_without_leadership(member: FakeMember) -> None:
-    """etcd 15247: a leader that was deposed without noticing must not answer; its
-    successor is asked. An answer of 0 would be wrong too: the lease may be alive."""
+    """A stale leader forwards the renewal to its successor (etcd 15247).
+
+    Returning TTL 0 would also be wrong, because the lease may be alive.
+    """
     grant(member, 10, 1)
     stream = open_keep_alive(member)
     member.read_error = errors.LEADER_CHANGED
@@ -144,11 +147,14 @@ def test_no_renewal_without_leadership(member: FakeMember) -> None:
     assert member.error("Lease/LeaseTimeToLive", ttl) == errors.TIMEOUT
 
 
-def test_a_checkpoint_is_taken_back_first(
+def test_renewal_clears_checkpoint_first(
     member: FakeMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A checkpointed lease is renewed through the log: the success is reported once no
-    new leader can give it less. Other renewals of the stream keep their place."""
+    """A checkpointed lease is renewed through the log.
+
+    Success is reported only when a new leader can no longer shorten the TTL. Other
+    renewals on the stream stay in order.
+    """
     grant(member, 1000, 1)
     grant(member, 10, 2)
     member.lessor.checkpointed([(1, 5)])
@@ -174,8 +180,8 @@ def test_a_checkpoint_is_taken_back_first(
     assert stream.error == errors.TIMEOUT
 
 
-def test_a_cancelled_stream_gets_nothing_more(member: FakeMember) -> None:
-    """Answers that come after the client left are dropped."""
+def test_cancelled_stream_gets_nothing_more(member: FakeMember) -> None:
+    """Responses are dropped after the client disconnects."""
     grant(member, 10, 1)
     stream = open_keep_alive(member)
     member.held_reads = []
@@ -185,10 +191,10 @@ def test_a_cancelled_stream_gets_nothing_more(member: FakeMember) -> None:
     assert take(stream) == []
 
 
-def test_renewals_that_nobody_reads_are_bounded(
+def test_unread_renewals_are_bounded(
     member: FakeMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A client that never reads, or asks faster than the leader confirms, is cut off."""
+    """A client that never reads, or outpaces the leader, is disconnected."""
     monkeypatch.setattr(lease_api, "PENDING_RENEWALS_MAX", 10)
     stream = open_keep_alive(member, room=3)
     renew(stream, *range(13))
@@ -201,11 +207,11 @@ def test_renewals_that_nobody_reads_are_bounded(
     assert stream.error == errors.TOO_MANY_REQUESTS
 
 
-# Members that do not lead.
+# Followers.
 
 
 class Pair:
-    """A leader, and a follower that can ask it."""
+    """A leader and a follower that forwards to it."""
 
     def __init__(self, leader: FakeMember, follower: FakeMember) -> None:
         self.leader = leader
@@ -223,21 +229,20 @@ class Pair:
 @pytest.fixture
 def follower() -> Any:
     """A second member."""
-    made = FakeMember()
-    yield made
-    made.close()
+    with FakeMember() as follower:
+        yield follower
 
 
-def test_followers_ask_the_leader(member: FakeMember, follower: FakeMember) -> None:
-    """Renewals and remaining times are the leader's, headers the answering member's."""
+def test_followers_forward_to_leader(member: FakeMember, follower: FakeMember) -> None:
+    """Renewals and TTLs come from the leader, headers from the serving member."""
     pair = Pair(member, follower)
-    for one in (member, follower):
+    for replica in (member, follower):
         request = r.LeaseGrantRequest(ID=1, TTL=10)
-        one.propose(Tag.LEASE_GRANT, request.SerializeToString(), request, ignore)
+        replica.propose(Tag.LEASE_GRANT, request.SerializeToString(), request, ignore)
     member.clock.time += 4
     ttl = r.LeaseTimeToLiveRequest(ID=1)
-    answer = follower.call("Lease/LeaseTimeToLive", ttl, r.LeaseTimeToLiveResponse)
-    assert (answer.TTL, answer.grantedTTL) == (6, 10)
+    response = follower.call("Lease/LeaseTimeToLive", ttl, r.LeaseTimeToLiveResponse)
+    assert (response.TTL, response.grantedTTL) == (6, 10)
     stream = open_keep_alive(follower)
     renew(stream, 1, 9)
     assert take(stream) == [(1, 1, 10), (1, 9, 0)]
@@ -249,10 +254,10 @@ def test_followers_ask_the_leader(member: FakeMember, follower: FakeMember) -> N
 
 
 def ignore(outcome: object) -> None:
-    """Takes the outcome of a proposal."""
+    """Discard a proposal's result."""
 
 
-def test_a_follower_without_a_way_to_the_leader(member: FakeMember) -> None:
+def test_follower_with_unreachable_leader(member: FakeMember) -> None:
     """Clients are told to try another member."""
     member.is_leader = False
     stream = open_keep_alive(member)
@@ -265,23 +270,25 @@ def test_a_follower_without_a_way_to_the_leader(member: FakeMember) -> None:
 @pytest.mark.parametrize(
     ("name", "message"), [("LeaseGrant", b""), ("LeaseKeepAlive", b"\xff")]
 )
-def test_forwarded_nonsense_is_refused(
+def test_rejects_invalid_forwarded_requests(
     member: FakeMember, name: str, message: bytes
 ) -> None:
     """Only two methods are forwarded, and their bytes are checked."""
-    answers: list[bytes | ApiError] = []
-    member.leases.serve_forwarded(name, message, answers.append)
-    (answer,) = answers
-    assert isinstance(answer, ApiError)
-    assert answer.code == Code.INVALID_ARGUMENT
+    responses: list[bytes | ApiError] = []
+    member.leases.serve_forwarded(name, message, responses.append)
+    (response,) = responses
+    assert isinstance(response, ApiError)
+    assert response.code == Code.INVALID_ARGUMENT
 
 
 # Permissions.
 
 
-def test_keys_of_a_lease_guard_it(member: FakeMember) -> None:
-    """etcd 15814: names of keys leaked through LeaseTimeToLive. Whoever may not read a
-    key is not told of it, and whoever may not write it cannot renew its lease."""
+def test_lease_access_requires_key_permissions(member: FakeMember) -> None:
+    """Listing a lease's keys needs read permission; renewing it needs write.
+
+    etcd 15814: key names leaked through LeaseTimeToLive.
+    """
     grant(member, 100, 1)
     grant(member, 100, 2)
     member.put(b"mine", lease=1)
@@ -295,8 +302,8 @@ def test_keys_of_a_lease_guard_it(member: FakeMember) -> None:
     for lease_id, allowed in ((1, False), (2, True)):
         request = r.LeaseTimeToLiveRequest(ID=lease_id, keys=True)
         call = member.begin("Lease/LeaseTimeToLive", request, user)
-        refused = call.outcome == errors.PERMISSION_DENIED
-        assert refused is not allowed
+        rejected = call.outcome == errors.PERMISSION_DENIED
+        assert rejected is not allowed
         stream = open_keep_alive(member, user)
         renew(stream, lease_id)
         assert (stream.error == errors.PERMISSION_DENIED) is not allowed
@@ -306,8 +313,8 @@ def test_keys_of_a_lease_guard_it(member: FakeMember) -> None:
     listing = r.LeaseLeasesRequest()
     error = member.error("Lease/LeaseLeases", listing, user)
     assert error == errors.PERMISSION_DENIED
-    found = member.call("Lease/LeaseLeases", listing, r.LeaseLeasesResponse, root)
-    assert [one.ID for one in found.leases] == [1, 2]
+    listed = member.call("Lease/LeaseLeases", listing, r.LeaseLeasesResponse, root)
+    assert [lease.ID for lease in listed.leases] == [1, 2]
     for metadata, wanted in (
         ({}, errors.USER_EMPTY),
         ({"token": "x.1"}, errors.INVALID_AUTH_TOKEN),

@@ -14,7 +14,7 @@ CLIENTS = 4
 
 
 class Session:
-    """A client with a lease of its own that wants one lock or office."""
+    """A client with its own lease that competes for a lock or an election."""
 
     def __init__(self, member: FakeMember, service: str, lease: int) -> None:
         self.member = member
@@ -25,7 +25,7 @@ class Session:
         member.call("Lease/LeaseGrant", request, rpc_pb2.LeaseGrantResponse)
 
     def begin(self) -> None:
-        """Join the line."""
+        """Join the queue."""
         request: v3lock_pb2.LockRequest | v3election_pb2.CampaignRequest
         if self.service == "lock":
             path = "/v3lockpb.Lock/Lock"
@@ -37,11 +37,11 @@ class Session:
         self.stream.push(request.SerializeToString())
 
     def holds(self) -> bool:
-        """Whether the client was told that it is first."""
+        """Return True if the client was notified that it is first."""
         return self.stream is not None and bool(self.stream.queue)
 
     def end(self) -> None:
-        """Give up, or give back what the client holds."""
+        """Cancel the wait, or release the lock or leadership."""
         assert self.stream is not None
         if self.holds():
             request = v3lock_pb2.UnlockRequest(key=b"x/%x" % self.lease)
@@ -59,19 +59,19 @@ class Session:
 
 
 def keys(member: FakeMember) -> int:
-    """How many stand in line."""
+    """Return the queue length."""
     request = rpc_pb2.RangeRequest(key=b"x/", range_end=b"x0")
     return member.call("KV/Range", request, rpc_pb2.RangeResponse).count
 
 
 @pytest.mark.parametrize("service", ["lock", "election"])
 @given(moves=st.lists(st.tuples(st.integers(0, CLIENTS - 1), st.booleans())))
-def test_one_holder_in_the_order_of_the_line(
+def test_single_holder_in_fifo_order(
     service: str, moves: list[tuple[int, bool]]
 ) -> None:
-    """However clients come and go, at any moment of a call, the oldest alone holds."""
+    """The oldest client is the only holder, whenever clients join or leave."""
     with FakeMember() as member:
-        sessions = [Session(member, service, 16 + each) for each in range(CLIENTS)]
+        sessions = [Session(member, service, 16 + client) for client in range(CLIENTS)]
         line: list[Session] = []
         for number, settle in moves:
             session = sessions[number]
@@ -83,8 +83,8 @@ def test_one_holder_in_the_order_of_the_line(
                 line.append(session)
             if settle:
                 member.run()
-                assert [each.holds() for each in line] == [
-                    each is line[0] for each in line
+                assert [client.holds() for client in line] == [
+                    client is line[0] for client in line
                 ]
                 assert keys(member) == len(line)
         for session in line:
@@ -95,9 +95,9 @@ def test_one_holder_in_the_order_of_the_line(
 
 
 @pytest.mark.parametrize("service", ["lock", "election"])
-def test_a_lease_that_ends_in_line(member: FakeMember, service: str) -> None:
-    """Its client is refused when its turn comes: another may be first by then."""
-    first, second = (Session(member, service, 16 + each) for each in range(2))
+def test_lease_expires_while_queued(member: FakeMember, service: str) -> None:
+    """The client is rejected on its turn, because another may be first by then."""
+    first, second = (Session(member, service, 16 + number) for number in range(2))
     first.begin()
     member.run()
     second.begin()
@@ -113,8 +113,8 @@ def test_a_lease_that_ends_in_line(member: FakeMember, service: str) -> None:
 
 
 @pytest.mark.parametrize("service", ["lock", "election"])
-def test_a_client_that_goes_before_its_answer(member: FakeMember, service: str) -> None:
-    """It holds nothing: an answer that cannot arrive must not block the others."""
+def test_client_disconnects_before_response(member: FakeMember, service: str) -> None:
+    """A client that cannot receive its response must not block the others."""
     session = Session(member, service, 16)
     member.held_reads = []
     session.begin()

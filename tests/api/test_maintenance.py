@@ -17,15 +17,15 @@ NO_SPACE, CORRUPT = 1, 2
 
 
 def alarm(member: FakeMember, action: int, kind: int, who: int = 1) -> list[int]:
-    """The alarm types that a request answers with."""
+    """Send an alarm request and return the alarm types in the response."""
     request: Any = r.AlarmRequest(action=action, memberID=who, alarm=kind)  # type: ignore[arg-type] # open enum
-    answer = member.call("Maintenance/Alarm", request, r.AlarmResponse)
-    assert answer.header.revision == member.store.revision
-    return [int(one.alarm) for one in answer.alarms]
+    response = member.call("Maintenance/Alarm", request, r.AlarmResponse)
+    assert response.header.revision == member.store.revision
+    return [int(active.alarm) for active in response.alarms]
 
 
 def test_alarms_are_idempotent(member: FakeMember) -> None:
-    """Raising answers with the alarm every time; clearing only if there was one."""
+    """Activating always returns the alarm; clearing returns it only if it was set."""
     assert alarm(member, GET, 0) == []
     assert alarm(member, ACTIVATE, NO_SPACE) == [NO_SPACE]
     assert alarm(member, ACTIVATE, NO_SPACE) == [NO_SPACE]
@@ -37,8 +37,8 @@ def test_alarms_are_idempotent(member: FakeMember) -> None:
     assert alarm(member, GET, 0) == [NO_SPACE]
 
 
-def test_no_space_alarm_refuses_growth(member: FakeMember) -> None:
-    """While NOSPACE is raised puts are refused after validation, deletes are not."""
+def test_no_space_alarm_rejects_growth(member: FakeMember) -> None:
+    """While NOSPACE is raised puts are rejected after validation, deletes are not."""
     member.put(b"a")
     alarm(member, ACTIVATE, NO_SPACE)
     assert member.error("KV/Put", r.PutRequest(key=b"a")) == errors.NO_SPACE
@@ -51,7 +51,7 @@ def test_no_space_alarm_refuses_growth(member: FakeMember) -> None:
 
 @pytest.mark.parametrize(("action", "kind"), [(7, 1), (ACTIVATE, 9), (DEACTIVATE, 9)])
 def test_unknown_alarm_numbers(member: FakeMember, action: int, kind: int) -> None:
-    """Numbers that no version knows are refused and change nothing."""
+    """Unknown enum values are rejected and change nothing."""
     request: Any = r.AlarmRequest(action=action, memberID=1, alarm=kind)  # type: ignore[arg-type] # open enum
     error = member.error("Maintenance/Alarm", request)
     assert error.code == errors.Code.INVALID_ARGUMENT
@@ -60,27 +60,27 @@ def test_unknown_alarm_numbers(member: FakeMember, action: int, kind: int) -> No
 
 
 def test_status(member: FakeMember) -> None:
-    """Status has what the member knows about itself, without a barrier."""
+    """Status reports local state without a read barrier."""
     member.put(b"a")
     member.held_reads = []
     member.quota_bytes = 12345
-    answer = member.call("Maintenance/Status", r.StatusRequest(), r.StatusResponse)
-    assert answer.version == "3.6.14"
-    assert answer.storageVersion == "3.6.0"
-    assert (answer.leader, answer.raftTerm) == (MEMBER, 2)
-    assert answer.raftIndex == answer.raftAppliedIndex == 1
-    assert answer.dbSizeQuota == 12345
-    assert answer.HasField("downgradeInfo")
-    assert not answer.downgradeInfo.enabled
-    assert answer.header.revision == 2
+    response = member.call("Maintenance/Status", r.StatusRequest(), r.StatusResponse)
+    assert response.version == "3.6.14"
+    assert response.storageVersion == "3.6.0"
+    assert (response.leader, response.raftTerm) == (MEMBER, 2)
+    assert response.raftIndex == response.raftAppliedIndex == 1
+    assert response.dbSizeQuota == 12345
+    assert response.HasField("downgradeInfo")
+    assert not response.downgradeInfo.enabled
+    assert response.header.revision == 2
     member.downgrade_target = "3.5.0"
-    answer = member.call("Maintenance/Status", r.StatusRequest(), r.StatusResponse)
-    assert answer.downgradeInfo.enabled
-    assert answer.downgradeInfo.targetVersion == "3.5.0"
+    response = member.call("Maintenance/Status", r.StatusRequest(), r.StatusResponse)
+    assert response.downgradeInfo.enabled
+    assert response.downgradeInfo.targetVersion == "3.5.0"
 
 
 def test_defragment_has_no_header(member: FakeMember) -> None:
-    """Defragment answers when it is done, with an empty message."""
+    """Defragment returns an empty message when it finishes."""
     call = member.begin("Maintenance/Defragment", r.DefragmentRequest())
     assert call.outcome is None
     member.run()
@@ -88,22 +88,22 @@ def test_defragment_has_no_header(member: FakeMember) -> None:
 
 
 def test_hash_kv(member: FakeMember) -> None:
-    """HashKV runs in turns and gives the store's own hash."""
+    """HashKV runs in steps and returns the store's hash."""
     fill(member, 2500)
     expected = member.store.hash_kv(1000)
     call = member.begin("Maintenance/HashKV", r.HashKVRequest(revision=1000))
     if call.outcome is None:
         member.put(b"between", b"turns")
     member.run()
-    answer = r.HashKVResponse.FromString(call.result())
-    assert answer.hash == expected.hash
-    assert answer.compact_revision == expected.compact_revision
-    assert answer.hash_revision == 1000
-    assert answer.header.revision == member.store.revision
+    response = r.HashKVResponse.FromString(call.result())
+    assert response.hash == expected.hash
+    assert response.compact_revision == expected.compact_revision
+    assert response.hash_revision == 1000
+    assert response.header.revision == member.store.revision
 
 
-def test_hash_kv_gives_the_loop_back(member: FakeMember) -> None:
-    """A large HashKV takes many turns."""
+def test_hash_kv_yields_to_event_loop(member: FakeMember) -> None:
+    """A large HashKV takes many steps."""
     fill(member, 5000)
     call = member.begin("Maintenance/HashKV", r.HashKVRequest())
     assert call.outcome is None
@@ -111,7 +111,7 @@ def test_hash_kv_gives_the_loop_back(member: FakeMember) -> None:
 
 
 def test_hash_kv_of_an_unreadable_revision(member: FakeMember) -> None:
-    """A revision of the future or the compacted past is refused."""
+    """Future and compacted revisions are rejected."""
     fill(member, 5)
     member.call("KV/Compact", r.CompactionRequest(revision=4), r.CompactionResponse)
     request = r.HashKVRequest(revision=99)
@@ -121,7 +121,7 @@ def test_hash_kv_of_an_unreadable_revision(member: FakeMember) -> None:
 
 
 def test_abandoned_hash_stops(member: FakeMember) -> None:
-    """Nobody waits any more: the next turn is the last."""
+    """A canceled hash stops at the next step."""
     fill(member, 5000)
     for path, request in (("HashKV", r.HashKVRequest()), ("Hash", r.HashRequest())):
         call = member.begin(f"Maintenance/{path}", request)
@@ -132,14 +132,14 @@ def test_abandoned_hash_stops(member: FakeMember) -> None:
 def test_hash_covers_everything(member: FakeMember) -> None:
     """Equal contents have equal hashes; a key, a lease and an alarm each change it."""
 
-    def hash_of(one: FakeMember) -> int:
-        return one.call("Maintenance/Hash", r.HashRequest(), r.HashResponse).hash
+    def hash_of(replica: FakeMember) -> int:
+        return replica.call("Maintenance/Hash", r.HashRequest(), r.HashResponse).hash
 
     with FakeMember() as other:
         seen = [hash_of(member)]
         assert hash_of(other) == seen[0]
-        for one in (member, other):
-            one.put(b"a", b"1")
+        for replica in (member, other):
+            replica.put(b"a", b"1")
         # One more entry that changed nothing: only the applied index differs.
         other.call(
             "KV/DeleteRange", r.DeleteRangeRequest(key=b"x"), r.DeleteRangeResponse
@@ -187,17 +187,17 @@ DOWNGRADES: list[tuple[int, str, str, str, ApiError]] = [
 
 @pytest.mark.parametrize("action", [-1, 3, 9])
 def test_unknown_downgrade_actions(member: FakeMember, action: int) -> None:
-    """An action that no version knows is the client's error; etcd answers UNKNOWN."""
+    """An unknown action is a client error; etcd returns UNKNOWN."""
     request: Any = r.DowngradeRequest(action=action, version="3.5")  # type: ignore[arg-type] # open enum
-    refused = member.error("Maintenance/Downgrade", request)
-    assert refused.code == errors.Code.INVALID_ARGUMENT
-    assert f"action {action}; use VALIDATE (0)" in refused.message
+    rejected = member.error("Maintenance/Downgrade", request)
+    assert rejected.code == errors.Code.INVALID_ARGUMENT
+    assert f"action {action}; use VALIDATE (0)" in rejected.message
 
 
 @pytest.mark.parametrize(
     ("action", "version", "cluster", "running", "expected"), DOWNGRADES
 )
-def test_downgrade_refusals(
+def test_downgrade_rejections(
     member: FakeMember,
     action: int,
     version: str,
@@ -205,7 +205,7 @@ def test_downgrade_refusals(
     running: str,
     expected: ApiError,
 ) -> None:
-    """Each reason to refuse a downgrade has etcd's words."""
+    """Invalid downgrades get etcd's error messages."""
     member.cluster_version = cluster
     member.downgrade_target = running
     request: Any = r.DowngradeRequest(action=action, version=version)  # type: ignore[arg-type] # open enum
@@ -220,9 +220,9 @@ def test_downgrade_refusals(
 def test_downgrade(
     member: FakeMember, action: int, running: str, proposed: int
 ) -> None:
-    """What is valid is answered with the cluster's version; a change is proposed."""
+    """Valid requests return the cluster version; changes are proposed."""
     member.downgrade_target = running
     request: Any = r.DowngradeRequest(action=action, version="3.5.1")  # type: ignore[arg-type] # open enum
-    answer = member.call("Maintenance/Downgrade", request, r.DowngradeResponse)
-    assert answer.version == "3.6.0"
+    response = member.call("Maintenance/Downgrade", request, r.DowngradeResponse)
+    assert response.version == "3.6.0"
     assert len(member.proposals) == proposed

@@ -1,4 +1,4 @@
-"""The snapshot stream: framing, one moment, bounded memory, permissions."""
+"""The snapshot stream: framing, consistency, bounded memory, permissions."""
 
 from __future__ import annotations
 
@@ -20,34 +20,40 @@ from tests.api.test_kv import allow, fill
 
 def drain(member: FakeMember, stream: DirectStream) -> list[r.SnapshotResponse]:
     """All messages of a snapshot."""
-    found = []
+    responses = []
     while not stream.over or stream.queue:
         member.run()
-        found += [r.SnapshotResponse.FromString(one) for one in stream.take_all()]
+        responses += [
+            r.SnapshotResponse.FromString(message) for message in stream.take_all()
+        ]
     assert stream.error is None
-    return found
+    return responses
 
 
 @pytest.mark.parametrize("count", [0, 3, 3000])
-def test_stream_is_what_clients_expect(member: FakeMember, count: int) -> None:
-    """Blobs of at most 32 KiB, counted down, then the SHA-256; no headers; a length
-    that etcd's client accepts."""
+def test_stream_framing(member: FakeMember, count: int) -> None:
+    """Blobs of at most 32 KiB count down the remaining bytes, then the SHA-256 follows.
+
+    There are no headers, and etcd's client accepts the total length.
+    """
     fill(member, count, 50)
-    found = drain(member, member.stream("Maintenance/Snapshot", r.SnapshotRequest()))
-    data = b"".join(message.blob for message in found[:-1])
-    assert found[-1].blob == hashlib.sha256(data).digest()
+    responses = drain(
+        member, member.stream("Maintenance/Snapshot", r.SnapshotRequest())
+    )
+    data = b"".join(message.blob for message in responses[:-1])
+    assert responses[-1].blob == hashlib.sha256(data).digest()
     assert (len(data) + 32) % 512 == 32
     left = len(data)
-    for message in found:
+    for message in responses:
         assert not message.HasField("header")
         assert message.version == "3.6.0"
         assert len(message.blob) <= BLOB_BYTES
-        left -= len(message.blob) if message is not found[-1] else 0
+        left -= len(message.blob) if message is not responses[-1] else 0
         assert message.remaining_bytes == left
     assert left == 0
 
 
-def test_snapshot_is_one_moment(member: FakeMember, tmp_path: Path) -> None:
+def test_snapshot_is_point_in_time(member: FakeMember, tmp_path: Path) -> None:
     """Writes, flushes and compactions while the file is sent do not show in it."""
     fill(member, 5000, 100)
     stream = member.stream("Maintenance/Snapshot", r.SnapshotRequest())
@@ -66,8 +72,8 @@ def test_snapshot_is_one_moment(member: FakeMember, tmp_path: Path) -> None:
     assert max(row.mod_revision for row in rows) == 5001
 
 
-def test_slow_client_holds_memory_down(member: FakeMember) -> None:
-    """Only a few blobs wait for a client that does not read; leaving frees the rest."""
+def test_slow_client_uses_bounded_memory(member: FakeMember) -> None:
+    """Only a few blobs are queued for a stalled client; a disconnect frees the rest."""
     fill(member, 5000, 1000)
     stream = member.stream(
         "Maintenance/Snapshot", r.SnapshotRequest(), queue_messages_max=4
@@ -79,7 +85,7 @@ def test_slow_client_holds_memory_down(member: FakeMember) -> None:
 
 
 def test_snapshot_needs_root(member: FakeMember) -> None:
-    """With auth on only root may copy everything."""
+    """With auth enabled, only root can take a snapshot."""
     ann, root = allow(member)
     path, request = "Maintenance/Snapshot", r.SnapshotRequest()
     assert member.stream(path, request).error == errors.USER_EMPTY

@@ -1,4 +1,4 @@
-"""The answers to probes, and who gets them."""
+"""Health probes and their access rules."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.api.member import FakeMember
 
 
 class Pages:
-    """The pages of a member."""
+    """A member's HTTP endpoints."""
 
     def __init__(self, *hosts: str) -> None:
         self.member = FakeMember()
@@ -28,23 +28,23 @@ class Pages:
         self, target: str, method: str = "GET", host: str = "a", *, secure: bool = False
     ) -> tuple[int, str]:
         """Status and body."""
-        answers: list[tuple[int, str]] = []
+        responses: list[tuple[int, str]] = []
 
-        def answer(
+        def respond(
             status: int, headers: Mapping[str, str], body: bytes | HttpBody
         ) -> None:
             assert isinstance(body, bytes)
-            answers.append((status, body.decode()))
+            responses.append((status, body.decode()))
 
         headers = {"host": host}
-        self.routes.serve(method, target, headers, b"", answer, secure=secure)
+        self.routes.serve(method, target, headers, b"", respond, secure=secure)
         self.member.run()
-        (found,) = answers
-        return found
+        (result,) = responses
+        return result
 
 
 def health(reason: str) -> tuple[int, str]:
-    """The answer of /health."""
+    """Return the /health response."""
     if reason:
         return 503, f'{{"health":"false","reason":"{reason}"}}\n'
     return 200, '{"health":"true","reason":""}'
@@ -83,7 +83,7 @@ def test_alarms() -> None:
     assert pages.get("/livez") == (200, "ok\n")
 
 
-def test_a_learner_is_alive_and_healthy_but_not_ready() -> None:
+def test_learner_is_alive_and_healthy_but_not_ready() -> None:
     """Only /readyz takes a learner out of service."""
     pages = Pages()
     pages.member.is_learner = True
@@ -123,7 +123,6 @@ def test_version() -> None:
     ],
 )
 def test_host_whitelist(host: str, secure: bool, status: int) -> None:
-    """Without TLS a request must be for a known host: a page in a browser could give
-    this server a name of its own."""
+    """Without TLS, the host must be whitelisted to prevent DNS rebinding."""
     pages = Pages("db.example", "127.0.0.1")
     assert pages.get("/version", host=host, secure=secure)[0] == status

@@ -28,8 +28,8 @@ def test_services_and_files(member: FakeMember, path: str) -> None:
     assert {"etcdserverpb.KV", "v3lockpb.Lock", "grpc.health.v1.Health"} <= names
     for name in names:
         if not name.startswith("grpc.reflection"):
-            found = ask(file_containing_symbol=name).file_descriptor_response
-            assert found.file_descriptor_proto, name
+            files = ask(file_containing_symbol=name).file_descriptor_response
+            assert files.file_descriptor_proto, name
     assert ask(file_containing_symbol="no.Such").error_response.error_code == 5
     stream.half_close()
     assert stream.over

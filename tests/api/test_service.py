@@ -18,21 +18,23 @@ def test_table_has_every_method_of_the_api(member: FakeMember) -> None:
         for method in service.methods:
             path = f"/{service.full_name}/{method.name}"
             assert path in member.services, path
-            found = member.services[path]
-            assert (found.kind is MethodKind.UNARY) == (
+            registered = member.services[path]
+            assert (registered.kind is MethodKind.UNARY) == (
                 not method.server_streaming and not method.client_streaming
             )
-            assert (found.kind is MethodKind.BIDI_STREAM) == method.client_streaming
+            assert (
+                registered.kind is MethodKind.BIDI_STREAM
+            ) == method.client_streaming
 
 
 def test_rpc_proto_has_services() -> None:
-    """The check above checks something."""
+    """Guard against the previous test passing vacuously."""
     names = set(rpc_pb2.DESCRIPTOR.services_by_name)
     assert {"KV", "Watch", "Lease", "Cluster", "Maintenance", "Auth"} <= names
 
 
 def test_extra_methods(member: FakeMember) -> None:
-    """Another service can be added and gets the same rules; a path twice is an error."""
+    """An added service gets the same checks; a duplicate path is an error."""
 
     def echo(call: object, message: bytes) -> None:
         call.reply(message)  # type: ignore[attr-defined] # a Call
@@ -49,7 +51,7 @@ def test_extra_methods(member: FakeMember) -> None:
 
 @pytest.mark.parametrize("message", [b"\xff", b"\x0a\xff", b"\x0a\x01"])
 def test_malformed_bytes(member: FakeMember, message: bytes) -> None:
-    """No method accepts bytes that are no message, also if its request has no fields."""
+    """Every method rejects malformed bytes, even if its request has no fields."""
     table = build_table(member.replica, reflect=True)
     for path, method in table.items():
         if method.kind is MethodKind.UNARY:
@@ -73,7 +75,7 @@ def test_malformed_bytes(member: FakeMember, message: bytes) -> None:
     ],
 )
 def test_unknown_paths(member: FakeMember, path: str, text: str) -> None:
-    """Unknown paths are UNIMPLEMENTED in the words of grpc-go."""
+    """Unknown paths return UNIMPLEMENTED with grpc-go's message."""
     expected = ApiError(Code.UNIMPLEMENTED, text)
     assert invoke(member.services, path, b"").outcome == expected
     assert open_stream(member.services, path).error == expected

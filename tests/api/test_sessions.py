@@ -1,9 +1,9 @@
-"""Recorded sessions with etcd 3.4.23, answer by answer.
+"""Replays sessions recorded against etcd 3.4.23.
 
-A session has blocks of a request and its answer, in protobuf's text format and without
-ids and terms; on a stream there may be more of both. ``USER>`` sends the token that the
-user got last. Where later versions of etcd or revstore answer otherwise, ``differs``
-names the reason in docs/compatibility.md.
+Each block has a request and its response in protobuf text format, without IDs and
+terms; streams may have several of each. ``USER>`` sends that user's latest token. Where
+newer etcd versions or revstore behave differently, ``differs`` names the reason in
+docs/compatibility.md.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ REQUEST = re.compile(r"(?:(\S+)> )?([A-Z]\w+)/(\w+) ?(.*)")
 def ask(
     member: FakeMember, requests: list[re.Match[str]], tokens: dict[str, str]
 ) -> list[str]:
-    """The answers to the requests of a block, in the same form."""
+    """Send a block's requests and return the responses in session format."""
     user, service, name, fields = requests[0].groups()
     method = rpc_pb2.DESCRIPTOR.services_by_name[service].methods_by_name[name]
     kind = GetMessageClass(method.input_type)
-    messages = [Parse(one[4], kind()).SerializeToString() for one in requests]
+    messages = [Parse(item[4], kind()).SerializeToString() for item in requests]
     metadata = {"token": tokens.get(user, user)} if user else {}
     member.clock.time += 0.001
     if method.server_streaming:
@@ -42,36 +42,34 @@ def ask(
             stream.push(message)
         while member.hub.step():
             pass
-        found = stream.take_all()
+        received = stream.take_all()
         stream.cancel()
     else:
         call = member.begin(f"{service}/{name}", messages[0], metadata)
         member.run()
         if isinstance(call.outcome, ApiError):
             return [f"{Code(call.outcome.code).name} {call.outcome.message}"]
-        found = [call.result()]
+        received = [call.result()]
     lines = []
-    for message in found:
-        answer: Any = GetMessageClass(method.output_type).FromString(message)
+    for message in received:
+        response: Any = GetMessageClass(method.output_type).FromString(message)
         if name == "Authenticate":
-            tokens[fields.split('"')[1]] = answer.token
-            answer.token = ""
+            tokens[fields.split('"')[1]] = response.token
+            response.token = ""
         for field in ("cluster_id", "member_id", "raft_term"):
-            answer.header.ClearField(field)
-        lines.append(MessageToString(answer, as_one_line=True))
+            response.header.ClearField(field)
+        lines.append(MessageToString(response, as_one_line=True))
     return lines
 
 
 @pytest.mark.parametrize("flush", [False, True], ids=["overlay", "flushed"])
 @pytest.mark.parametrize("session", SESSIONS, ids=lambda path: path.stem)
-def test_every_answer_is_that_of_etcd(
-    member: FakeMember, session: Path, flush: bool
-) -> None:
-    """Each request of a session gets etcd's answer, read from memory or the engine."""
+def test_responses_match_etcd(member: FakeMember, session: Path, flush: bool) -> None:
+    """Each request gets etcd's response, whether read from memory or the backend."""
     tokens: dict[str, str] = {}
     for block in session.read_text().split("\n\n"):
         lines = [line for line in block.splitlines() if line[:1] != "#"]
-        requests = [found for line in lines if (found := REQUEST.match(line))]
+        requests = [messages for line in lines if (messages := REQUEST.match(line))]
         assert ask(member, requests, tokens) == lines[len(requests) :], block
         if flush:
             member.store.flush()

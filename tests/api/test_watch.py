@@ -1,4 +1,4 @@
-"""The Watch service: refusals, room and bad bytes."""
+"""The Watch service: rejections, backpressure and malformed input."""
 
 from __future__ import annotations
 
@@ -41,10 +41,10 @@ def push(stream: DirectStream, *requests: r.WatchRequest) -> None:
 def take(member: FakeMember, stream: DirectStream) -> list[r.WatchResponse]:
     """All responses so far."""
     member.run()
-    return [r.WatchResponse.FromString(one) for one in stream.take_all()]
+    return [r.WatchResponse.FromString(message) for message in stream.take_all()]
 
 
-def test_bytes_that_are_no_request_end_the_stream(member: FakeMember) -> None:
+def test_malformed_request_ends_stream(member: FakeMember) -> None:
     """Malformed bytes fail the stream with INVALID_ARGUMENT and end its watchers."""
     stream = open_watch(member)
     push(stream, make(b"a"))
@@ -56,7 +56,7 @@ def test_bytes_that_are_no_request_end_the_stream(member: FakeMember) -> None:
 
 
 def test_half_close_keeps_the_watchers(member: FakeMember) -> None:
-    """A client that sends no more still gets events, as from etcd."""
+    """A half-closed stream still receives events, as in etcd."""
     stream = open_watch(member)
     push(stream, make(b"a"))
     stream.half_close()
@@ -66,8 +66,8 @@ def test_half_close_keeps_the_watchers(member: FakeMember) -> None:
     assert not member.hub.active
 
 
-def test_a_slow_client_catches_up(member: FakeMember) -> None:
-    """A stream without room stops getting events and misses none."""
+def test_slow_client_catches_up(member: FakeMember) -> None:
+    """Delivery to a full stream pauses without losing events."""
     stream = open_watch(member, room=4)
     push(stream, make(b"a"))
     for _ in range(50):
@@ -81,10 +81,10 @@ def test_a_slow_client_catches_up(member: FakeMember) -> None:
     assert got == list(range(2, 52))
 
 
-def test_answers_that_nobody_reads_are_bounded(
+def test_unread_responses_are_bounded(
     member: FakeMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A client that sends requests for ever and never reads is cut off."""
+    """A client that keeps sending requests but never reads is disconnected."""
     monkeypatch.setattr(watch_api, "UNREAD_ANSWERS_MAX", 10)
     stream = open_watch(member, room=3)
     for _ in range(13):
@@ -116,30 +116,29 @@ def token(member: FakeMember) -> str:
     [
         (b"a", b""),
         (b"k", b"m"),
-        # GHSA-xg4h-6gfc-h4m8: an open end once passed for an empty one.
+        # GHSA-xg4h-6gfc-h4m8: an open range end was treated as empty.
         (b"k", b"\0"),
         (b"", b""),
         (b"\0", b"\0"),
     ],
 )
-def test_a_watch_needs_read_permission(
+def test_watch_needs_read_permission(
     member: FakeMember, token: str, key: bytes, range_end: bytes
 ) -> None:
-    """Without it the stream answers created and canceled with Go's text of the error."""
+    """A denied watch is created and canceled, with Go's error message."""
     stream = open_watch(member, {"token": token})
     push(stream, make(key, range_end))
-    (answer,) = take(member, stream)
-    assert answer.cancel_reason.startswith("rpc error: code = PermissionDenied")
+    (response,) = take(member, stream)
+    assert response.cancel_reason.startswith("rpc error: code = PermissionDenied")
     assert not stream.over
     assert not member.hub.active
     push(stream, make(b"k", b"l"))
-    assert [one.created for one in take(member, stream)] == [True]
+    assert [message.created for message in take(member, stream)] == [True]
     assert member.hub.active
 
 
-def test_permission_is_asked_once(member: FakeMember, token: str) -> None:
-    """A permission that is taken away refuses the next create request, and does not
-    stop a watcher that exists, as in etcd."""
+def test_permission_is_checked_only_on_create(member: FakeMember, token: str) -> None:
+    """Revoking a permission blocks new watchers but not existing ones, as in etcd."""
     stream = open_watch(member, {"token": token})
     push(stream, make(b"k", b"l"))
     root = member.log_in("root", "rp")
@@ -147,14 +146,14 @@ def test_permission_is_asked_once(member: FakeMember, token: str) -> None:
     member.do("Auth/RoleRevokePermission", revoke, root)
     push(stream, make(b"k"))
     member.do("KV/Put", r.PutRequest(key=b"k"), root)
-    created, refusal, event = take(member, stream)
+    created, rejection, event = take(member, stream)
     assert created.created
-    assert refusal.cancel_reason.startswith("rpc error: code = PermissionDenied")
+    assert rejection.cancel_reason.startswith("rpc error: code = PermissionDenied")
     assert event.events[0].kv.key == b"k"
 
 
 def test_go_spelling_of_codes() -> None:
-    """Codes are spelled as Go spells them, whatever their names are here."""
+    """Status codes use Go's spelling."""
     names = [
         watch_api.status_text(ApiError(code, "x")).split()[4] for code in errors.Code
     ]

@@ -165,7 +165,7 @@ class Pair:
 def pair(
     request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[Pair]:
-    """Yield two members for which a few keys are many; the parameter is the seed."""
+    """Yield two members with tiny size thresholds; the parameter is the seed."""
     for module in (layers, store_module, system, write):
         monkeypatch.setattr(module, "PAGE_ROWS", 2)
     monkeypatch.setattr(write, "BLOCK_ROWS", 2)

@@ -1,4 +1,4 @@
-"""Entries that a member would not propose, and what every member makes of them."""
+"""Applying malformed, oversized and deeply nested entries."""
 
 from __future__ import annotations
 
@@ -27,23 +27,23 @@ PUT_DEEP = length_field(2, length_field(2, length_field(1, b"deep")))
 @pytest.fixture
 def shell(tmp_path: Path) -> VirtualShell:
     """A member with one key."""
-    made = VirtualShell()
-    made.open(tmp_path)
-    made.settle()
-    made.put(b"a", b"1")
-    made.settle()
-    return made
+    shell = VirtualShell()
+    shell.open(tmp_path)
+    shell.settle()
+    shell.put(b"a", b"1")
+    shell.settle()
+    return shell
 
 
 @pytest.mark.parametrize("depth", [0, 48, 49, 50, 97, 98, 99, TXN_DEPTH_MAX])
-def test_the_log_takes_any_transaction_that_the_api_takes(depth: int) -> None:
-    """A transaction parses alike from the call and from the entry, at every depth."""
+def test_log_and_api_accept_same_transactions(depth: int) -> None:
+    """A transaction parses the same from a request and from an entry, at any depth."""
     payload = nested_txn(depth, PUT_DEEP, 2)
     request = parse_txn(payload)
     entry = entries.decode(entries.RequestEncoder(1).encode(Tag.TXN, payload))
     assert entry.request == payload
-    found = PARSERS[entry.tag](entry.request)
-    assert found == request
+    parsed = PARSERS[entry.tag](entry.request)
+    assert parsed == request
     levels = 0
     while request.success[0].HasField("request_txn"):
         request = request.success[0].request_txn
@@ -52,7 +52,7 @@ def test_the_log_takes_any_transaction_that_the_api_takes(depth: int) -> None:
     assert request.success[0].request_put.key == b"deep"
 
 
-def test_deeper_transactions_are_refused_as_in_etcd() -> None:
+def test_deeper_transactions_are_rejected_as_in_etcd() -> None:
     """Each level counts as an operation, so there are too many."""
     with pytest.raises(ApiError, match="too many operations"):
         parse_txn(nested_txn(TXN_DEPTH_MAX + 1, b"", 2))
@@ -61,7 +61,7 @@ def test_deeper_transactions_are_refused_as_in_etcd() -> None:
 
 
 def test_all_fields_survive_deep_parsing() -> None:
-    """What lies beside a deep transaction is parsed as ever."""
+    """Sibling fields of a deeply nested transaction are parsed normally."""
     request = rpc_pb2.TxnRequest()
     request.compare.add(key=b"k", target=rpc_pb2.Compare.VALUE, value=b"v")
     request.success.add().request_put.key = b"p"
@@ -70,14 +70,14 @@ def test_all_fields_survive_deep_parsing() -> None:
     request.success.add().request_txn.SetInParent()
     raw = request.SerializeToString()
     deep = length_field(3, length_field(4, nested_txn(70, b"", 3)))
-    found = parse_txn(raw + deep)
-    assert found.failure[2].request_txn.failure[0].HasField("request_txn")
-    del found.failure[2]
-    assert found == request
+    parsed = parse_txn(raw + deep)
+    assert parsed.failure[2].request_txn.failure[0].HasField("request_txn")
+    del parsed.failure[2]
+    assert parsed == request
 
 
 def skipped(shell: VirtualShell, data: bytes) -> ApiError:
-    """Why a member skips an entry; it must leave no trace and stop nobody."""
+    """Return why an entry was skipped; check that it had no effect on the member."""
     replica = shell.replica
     before = replica.store.hash_kv(0)
     replica.consensus.propose([data])
@@ -86,16 +86,16 @@ def skipped(shell: VirtualShell, data: bytes) -> ApiError:
     assert isinstance(result, ApiError)
     assert not replica.stopped
     assert replica.store.hash_kv(0) == before
-    answer = shell.put(b"later")
+    response = shell.put(b"later")
     shell.settle()
-    assert isinstance(answer[0], ApplyResult)
+    assert isinstance(response[0], ApplyResult)
     return result
 
 
-def test_a_log_with_entries_of_no_use_starts(
+def test_member_starts_despite_invalid_entries(
     shell: VirtualShell, tmp_path: Path
 ) -> None:
-    """An entry that is unreadable, or more than a backend stores, is skipped."""
+    """Entries that are unreadable or too large for a backend are skipped."""
     encoder = entries.RequestEncoder(1)
     too_deep = nested_txn(TXN_DEPTH_MAX + 1, PUT_DEEP, 2)
     long_key = rpc_pb2.PutRequest(key=bytes(sizes.USER_KEY_BYTES_MAX + 1))
@@ -114,8 +114,8 @@ def test_a_log_with_entries_of_no_use_starts(
     assert shell.replica.store.hash_kv(0) == before
 
 
-def test_a_membership_change_that_is_unreadable_changes_nothing() -> None:
-    """The same entry is nothing to every member."""
+def test_unreadable_membership_change_is_ignored() -> None:
+    """Every member treats the entry as a no-op."""
     for kind, data in (
         (EntryType.CONF_CHANGE, b"\xff"),
         (EntryType.CONF_CHANGE, b"\x22\x01{"),
@@ -125,19 +125,19 @@ def test_a_membership_change_that_is_unreadable_changes_nothing() -> None:
         assert decode_conf_change(Entry(1, 1, data, kind)) == NO_CHANGE
 
 
-def test_a_bug_in_applying_stops_no_member(
+def test_apply_bug_does_not_stop_member(
     shell: VirtualShell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A request that fails half way is undone and has an error for an answer."""
+    """A request that fails halfway is rolled back and returns an error."""
     before = shell.replica.store.hash_kv(0)
     request = rpc_pb2.TxnRequest()
     request.success.add().request_put.key = b"a"
     request.success.add().request_delete_range.key = b"b"
     with monkeypatch.context() as patched:
         patched.setattr(txn, "delete_range", lambda *_, **__: 1 // 0)
-        answer = shell.propose(Tag.TXN, request)
+        response = shell.propose(Tag.TXN, request)
         shell.settle()
-    assert "ZeroDivisionError" in str(answer[0])
+    assert "ZeroDivisionError" in str(response[0])
     store = shell.replica.store
     assert store.hash_kv(0) == before
     assert kv.apply_range(store, rpc_pb2.RangeRequest(key=b"a")).body
@@ -147,46 +147,46 @@ def test_a_bug_in_applying_stops_no_member(
     assert store.revision == 3
 
 
-def test_a_failing_disk_stops_the_member(
+def test_failing_disk_stops_the_member(
     shell: VirtualShell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A storage error is no property of the entry: the member stops."""
+    """A storage error is not caused by the entry, so the member stops."""
 
     def fail(*_: object) -> None:
         raise StorageError("the disk is gone")
 
     monkeypatch.setattr(Store, "begin", fail)
-    answer = shell.put(b"b")
+    response = shell.put(b"b")
     shell.settle()
-    assert "the disk is gone" in str(answer[0])
+    assert "the disk is gone" in str(response[0])
     assert shell.replica.stopped
 
 
 @pytest.mark.parametrize(
     "tag", [Tag.PUT, Tag.TXN, Tag.AUTH_USER_ADD, Tag.AUTH_ROLE_ADD]
 )
-def test_keys_and_names_that_no_backend_has_to_store(tag: Tag) -> None:
-    """The limit is named, and it is the same whatever the request is."""
+def test_oversized_keys_and_names(tag: Tag) -> None:
+    """All request types share one limit, and the error states it."""
     longest = "k" * sizes.USER_KEY_BYTES_MAX
-    for key, refused in ((longest, False), (longest + "k", True)):
-        made = {
+    for key, rejected in ((longest, False), (longest + "k", True)):
+        requests = {
             Tag.PUT: rpc_pb2.PutRequest(key=key.encode()),
             Tag.TXN: rpc_pb2.TxnRequest(),
             Tag.AUTH_USER_ADD: rpc_pb2.AuthUserAddRequest(name=key),
             Tag.AUTH_ROLE_ADD: rpc_pb2.AuthRoleAddRequest(name=key),
         }
-        txn = made[Tag.TXN]
+        txn = requests[Tag.TXN]
         assert isinstance(txn, rpc_pb2.TxnRequest)
         txn.failure.add().request_txn.success.add().request_put.key = key.encode()
-        error = sizes.size_refusal(tag, made[tag], len(key) + 100)
-        assert (error is not None) == refused
+        error = sizes.size_refusal(tag, requests[tag], len(key) + 100)
+        assert (error is not None) == rejected
         assert error is None or str(sizes.USER_KEY_BYTES_MAX) in error.message
     plain = PlainPuts([(longest.encode() + b"k", b"", 0)])
     assert sizes.size_refusal(Tag.TXN, plain, len(plain.payload)) is not None
 
 
-def test_the_largest_request() -> None:
-    """Beyond what a backend stores as one value, no setting helps."""
+def test_largest_request() -> None:
+    """No setting allows a request larger than the backend's value limit."""
     request = rpc_pb2.PutRequest(key=b"k")
     assert sizes.size_refusal(Tag.PUT, request, sizes.REQUEST_BYTES_MAX) is None
     error = sizes.size_refusal(Tag.PUT, request, sizes.REQUEST_BYTES_MAX + 1)

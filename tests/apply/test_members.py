@@ -1,4 +1,4 @@
-"""Members that leave, through a joint phase and without one."""
+"""Member removal, with and without joint consensus."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from revstore_memory.backend import MemoryBackend
 def cluster() -> Cluster:
     """Two members."""
     store = Store(MemoryBackend(tables.KEYSPACES), StoreOptions())
-    found = Cluster(store)
+    cluster = Cluster(store)
     for number in (1, 2):
         member = membership_pb2.Member(
             ID=number,
@@ -31,18 +31,18 @@ def cluster() -> Cluster:
             ),
         )
         step = ConfChangeSingle(ConfChangeType.ADD_NODE, number)
-        found.apply_change(ConfChange((step,), context=member_context(member)))
-    found.set_conf_state(ConfState(voters=(1, 2)))
-    return found
+        cluster.apply_change(ConfChange((step,), context=member_context(member)))
+    cluster.set_conf_state(ConfState(voters=(1, 2)))
+    return cluster
 
 
-def test_who_decides_in_a_joint_phase_is_known_until_its_end(cluster: Cluster) -> None:
-    """A removed voter is no member any more, but its URLs are kept that long."""
+def test_outgoing_voter_is_kept_during_joint_consensus(cluster: Cluster) -> None:
+    """A removed voter is no longer a member, but its URLs are kept until the end."""
     remove = ConfChangeSingle(ConfChangeType.REMOVE_NODE, 2)
     cluster.apply_change(ConfChange((remove,)))
     cluster.set_conf_state(ConfState(voters=(1,), voters_outgoing=(1, 2)))
-    assert [one.ID for one in cluster.members()] == [1]
-    assert [one.raft_attributes.peer_urls[0] for one in cluster.leaving()] == [
+    assert [member.ID for member in cluster.members()] == [1]
+    assert [member.raft_attributes.peer_urls[0] for member in cluster.leaving()] == [
         "http://m2"
     ]
     assert cluster.is_removed(2)
@@ -50,8 +50,8 @@ def test_who_decides_in_a_joint_phase_is_known_until_its_end(cluster: Cluster) -
     assert cluster.leaving() == []
 
 
-def test_a_simple_removal_leaves_nobody_behind(cluster: Cluster) -> None:
-    """Without a joint phase the removed member is forgotten at once."""
+def test_simple_removal_is_immediate(cluster: Cluster) -> None:
+    """Without joint consensus, the removed member is dropped immediately."""
     remove = ConfChangeSingle(ConfChangeType.REMOVE_NODE, 2)
     cluster.apply_change(ConfChange((remove,)))
     cluster.set_conf_state(ConfState(voters=(1,)))

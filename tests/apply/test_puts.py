@@ -40,41 +40,41 @@ def in_txn(put: r.PutRequest) -> r.TxnRequest:
 
 @given(PUTS, st.integers(0, 12), st.none() | st.integers(0, 255))
 @example(r.PutRequest(key=b"k", value=b"v" * 128), 3, 0x80)
-def test_what_is_read_is_what_the_parser_reads(
+def test_fast_path_matches_parser(
     put: r.PutRequest, place: int, byte: int | None
 ) -> None:
-    """Whatever the bytes are, a plain put is that of the parser, or it is left to it."""
+    """For any input, the fast path agrees with the parser or falls back to it."""
     for tag, request in ((Tag.PUT, put), (Tag.TXN, in_txn(put))):
         data = bytearray(request.SerializeToString())
         if byte is not None and place < len(data):
             data[place] = byte
-        found = READERS[tag](bytes(data))
+        decoded = READERS[tag](bytes(data))
         try:
             parsed = PARSERS[tag](bytes(data))
         except DecodeError:
-            assert found is None
+            assert decoded is None
             continue
-        assert found is None or found.message() == parsed
+        assert decoded is None or decoded.message() == parsed
         plain = 0 < len(put.key) < 128 and put.value and not (put.lease or put.prev_kv)
-        assert byte is not None or (found is not None) == bool(plain)
+        assert byte is not None or (decoded is not None) == bool(plain)
 
 
 def propose(shell: VirtualShell, tag: Tag, request: Any, plain: bool) -> list[Any]:
     """Propose a request as the API does, or always as a message."""
-    found = (
+    decoded = (
         READERS[tag](request.SerializeToString()) if plain and tag in READERS else None
     )
-    if found is None:
+    if decoded is None:
         return shell.propose(tag, request)
-    answers: list[ApplyResult | ApiError] = []
+    responses: list[ApplyResult | ApiError] = []
     payload = request.SerializeToString()
-    shell.replica.propose(tag, payload, found, answers.append)
-    return answers
+    shell.replica.propose(tag, payload, decoded, responses.append)
+    return responses
 
 
 def requests(random: Random, count: int) -> list[tuple[Tag, Any]]:
-    """Mostly plain puts of few keys, and what may stand between them."""
-    made: list[tuple[Tag, Any]] = []
+    """Generate mostly plain puts on a few keys, mixed with other requests."""
+    generated: list[tuple[Tag, Any]] = []
     for number in range(count):
         key = b"%d" % random.randrange(9)
         put = r.PutRequest(key=key, value=b"v%d" % number)
@@ -85,16 +85,16 @@ def requests(random: Random, count: int) -> list[tuple[Tag, Any]]:
             (Tag.PUT, r.PutRequest(key=key, value=b"v", lease=7)),
             (Tag.ALARM, alarm),
         ]
-        made.append(
+        generated.append(
             random.choice([(Tag.PUT, put), (Tag.TXN, in_txn(put))])
             if random.random() < 0.9
             else random.choice(others)
         )
-    return made
+    return generated
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_group_is_applied_like_its_puts_one_by_one(tmp_path: Path, seed: int) -> None:
+def test_grouped_puts_match_individual_puts(tmp_path: Path, seed: int) -> None:
     """Another member applies the same entries from the log, and must not differ."""
     outcomes = []
     for plain in (True, False):
@@ -102,7 +102,7 @@ def test_a_group_is_applied_like_its_puts_one_by_one(tmp_path: Path, seed: int) 
         shell.open(tmp_path / str(plain))
         shell.settle()
         shell.propose(Tag.LEASE_GRANT, r.LeaseGrantRequest(ID=7, TTL=1000))
-        answers = [
+        responses = [
             propose(shell, tag, request, plain)
             for tag, request in requests(Random(seed), 400)
         ]
@@ -110,15 +110,15 @@ def test_a_group_is_applied_like_its_puts_one_by_one(tmp_path: Path, seed: int) 
         store = shell.replica.store
         events = store.events(2, 1000, 1 << 20)[0]
         state = (store.hash_kv(), store.applied_index, events)
-        outcomes.append(([repr(answer) for answer in answers], state))
+        outcomes.append(([repr(response) for response in responses], state))
         shell.close()
     assert outcomes[0] == outcomes[1]
 
 
-def test_a_put_that_fails_does_not_take_its_group_along(
+def test_failed_put_does_not_fail_its_group(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """An internal error has the same effect on members that group the puts otherwise."""
+    """An internal error has the same effect however a member groups the puts."""
     shell = VirtualShell()
     shell.open(tmp_path)
     shell.settle()
@@ -133,19 +133,17 @@ def test_a_put_that_fails_does_not_take_its_group_along(
     monkeypatch.setattr("revstore.state.mvcc.write.FIELDS", broken)
     keys = [b"a", b"a", b"bad", b"b", b"a"]
     puts = [r.PutRequest(key=key, value=b"2") for key in keys]
-    answers = [propose(shell, Tag.PUT, put, True) for put in puts]
+    responses = [propose(shell, Tag.PUT, put, True) for put in puts]
     shell.settle()
-    failed = [isinstance(answer[0], ApiError) for answer in answers]
+    failed = [isinstance(response[0], ApiError) for response in responses]
     assert failed == [False, False, True, False, False]
     assert shell.replica.store.revision == 2 + 4
     shell.close()
 
 
 @given(PUTS, st.integers(0, 12), st.none() | st.integers(0, 255))
-def test_entries_are_read_alike(
-    put: r.PutRequest, place: int, byte: int | None
-) -> None:
-    """A plain put is found in the entry of any member, also of etcd's."""
+def test_plain_put_detection(put: r.PutRequest, place: int, byte: int | None) -> None:
+    """Plain puts are recognized in entries from any member, including etcd."""
     for tag, request in ((Tag.PUT, put), (Tag.TXN, in_txn(put))):
         payload = bytearray(request.SerializeToString())
         if byte is not None and place < len(payload):

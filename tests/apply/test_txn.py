@@ -23,11 +23,11 @@ from revstore_memory.backend import MemoryBackend
 @pytest.fixture
 def store() -> Iterator[Store]:
     """A store with keys a and b."""
-    made = Store(MemoryBackend(KEYSPACES))
+    store = Store(MemoryBackend(KEYSPACES))
     for key in (b"a", b"b"):
-        kv.apply_put(made, rpc_pb2.PutRequest(key=key, value=b"1"))
-    yield made
-    made.close()
+        kv.apply_put(store, rpc_pb2.PutRequest(key=key, value=b"1"))
+    yield store
+    store.close()
 
 
 def put(key: bytes, value: bytes = b"x", **fields: int) -> rpc_pb2.RequestOp:
@@ -80,10 +80,10 @@ def state(store: Store) -> tuple[int, int, int]:
     ],
 )
 @pytest.mark.parametrize("deep", [False, True])
-def test_an_error_leaves_nothing_behind(
+def test_error_rolls_back_transaction(
     store: Store, bad: rpc_pb2.RequestOp, error: ApiError, deep: bool
 ) -> None:
-    """Whatever fails, at whatever depth, the store is as before and goes on.
+    """A failure at any depth leaves the store unchanged and usable.
 
     etcd panicked or applied one half when an operation failed after the first write
     (issues 14110, 14211, 18799, 20059), and missed the checks of nested puts (pull
@@ -102,15 +102,15 @@ def test_an_error_leaves_nothing_behind(
     assert store.revision == 4
 
 
-def test_a_put_on_its_own_looks_for_its_lease_first(store: Store) -> None:
-    """In a transaction it looks for its key first, both as in etcd."""
+def test_standalone_put_checks_lease_first(store: Store) -> None:
+    """A put in a transaction checks its key first instead; both match etcd."""
     with pytest.raises(ApiError) as caught:
         kv.apply_put(store, put(b"c", b"", ignore_value=1, lease=99).request_put)
     assert caught.value == errors.LEASE_NOT_FOUND
 
 
-def test_all_members_decide_alike_on_compacted_revisions(store: Store) -> None:
-    """The outcome is the same for a member that has deleted the rows and one that not.
+def test_members_agree_on_compacted_revisions(store: Store) -> None:
+    """The outcome does not depend on whether the rows were physically deleted.
 
     etcd up to 3.6 lets the proposer fail such a transaction and the others apply it
     (issue 18667).
@@ -145,10 +145,10 @@ def test_all_members_decide_alike_on_compacted_revisions(store: Store) -> None:
 def test_negative_revisions_are_pinned(
     store: Store, revision: int, compacted: bool, error: ApiError | None
 ) -> None:
-    """A range in a transaction takes -1 for "now" until the first compaction.
+    """A range in a transaction treats -1 as "now" until the first compaction.
 
-    etcd compares with the compact revision, which is -1 before the first one, and says
-    nothing about it (issue 13871). A range of its own takes any negative number.
+    etcd compares with the compact revision, which is -1 before the first one, and does
+    not document it (issue 13871). A standalone range accepts any negative number.
     """
     if compacted:
         store.compact(3)
@@ -163,8 +163,8 @@ def test_negative_revisions_are_pinned(
     assert kv.apply_range(store, alone).body
 
 
-def test_plain_puts_take_the_short_way_with_the_same_answer(store: Store) -> None:
-    """A list of plain puts answers byte for byte as the general way does."""
+def test_put_fast_path_matches_general_path(store: Store) -> None:
+    """Both paths return identical bytes for a list of plain puts."""
     ops = [put(b"a"), put(b"n"), put(b"o", b"")]
     short = whole(txn.apply_txn(store, rpc_pb2.TxnRequest(success=ops)))
     twin = Store(MemoryBackend(KEYSPACES))
@@ -188,8 +188,8 @@ def test_plain_puts_take_the_short_way_with_the_same_answer(store: Store) -> Non
     twin.close()
 
 
-def test_read_only_means_ranges_at_the_top(store: Store) -> None:
-    """Nesting or any write makes a write; both branches count."""
+def test_read_only_means_top_level_ranges(store: Store) -> None:
+    """Nesting or a write in either branch makes it a write transaction."""
     reads = rpc_pb2.TxnRequest(success=[get(b"a")], failure=[get(b"b")])
     assert txn.is_read_only(reads)
     assert txn.is_read_only(rpc_pb2.TxnRequest())
@@ -198,12 +198,14 @@ def test_read_only_means_ranges_at_the_top(store: Store) -> None:
     assert not txn.is_serializable(reads)
     local = get(b"a", serializable=True)
     assert txn.is_serializable(rpc_pb2.TxnRequest(success=[local], failure=[local]))
-    body = b"".join(finish(store.read(lambda one: txn.read_txn(one, reads))))
+    body = b"".join(
+        finish(store.read(lambda txn_request: txn.read_txn(txn_request, reads)))
+    )
     assert body == whole(txn.apply_txn(store, reads)).body
 
 
-def test_a_wide_comparison_stops_at_the_first_key_that_fails(store: Store) -> None:
-    """Every key of a compared range must hold; an empty range is one absent key."""
+def test_range_compare_stops_at_first_mismatch(store: Store) -> None:
+    """Every key in the range must match; an empty range counts as one missing key."""
 
     def holds(end: bytes, **fields: int) -> bool:
         compare = rpc_pb2.Compare(key=b"a", range_end=end, **fields)  # type: ignore[arg-type]  # numbers for enums
@@ -219,7 +221,7 @@ def test_a_wide_comparison_stops_at_the_first_key_that_fails(store: Store) -> No
 
 
 def test_keeping_value_or_lease(store: Store) -> None:
-    """ignore_value and ignore_lease take from the old row what they do not get."""
+    """ignore_value and ignore_lease keep the previous value and lease."""
     store.system_put(LEASE, lease_key_prefix(7), b"")
     kv.apply_put(store, rpc_pb2.PutRequest(key=b"a", value=b"kept", lease=7))
     kv.apply_put(store, rpc_pb2.PutRequest(key=b"a", value=b"new", ignore_lease=True))
@@ -234,9 +236,9 @@ def test_keeping_value_or_lease(store: Store) -> None:
 
 @pytest.mark.parametrize("seed", range(5))
 def test_unchecked_requests_do_no_harm(seed: int) -> None:
-    """Requests that no validation has seen give an answer or an ApiError, never more.
+    """Unvalidated requests either succeed or raise ApiError.
 
-    Unknown enum numbers and absent parts trapped etcd 3.4 (Range with sort_target 9).
+    Unknown enum values and missing fields crashed etcd 3.4 (Range with sort_target 9).
     """
     random = Random(seed)
     make = Generator(random, [b"", b"a", b"b", b"c"])
@@ -246,8 +248,8 @@ def test_unchecked_requests_do_no_harm(seed: int) -> None:
         for op in request.success:
             op.request_range.sort_target = random.choice([0, 9])  # type: ignore[assignment]  # out of range on purpose
         for compare in request.compare:
-            compare.target = random.choice([0, 9, -1])  # type: ignore[assignment]  # the same
-            compare.result = random.choice([0, 9])  # type: ignore[assignment]  # the same
+            compare.target = random.choice([0, 9, -1])  # type: ignore[assignment]  # as above
+            compare.result = random.choice([0, 9])  # type: ignore[assignment]  # as above
         if random.random() < 0.2:
             request.success.add()
         before = state(store)

@@ -1,4 +1,4 @@
-"""The checks that need no store."""
+"""Stateless request validation."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ def txn(success: Sequence[Op] = (), failure: Sequence[Op] = ()) -> Op:
     return Op(request_txn=rpc_pb2.TxnRequest(success=success, failure=failure))
 
 
-def refusal(op: Op, max_ops: int = 128) -> ApiError | None:
-    """What the transaction inside an op is refused with."""
+def rejection(op: Op, max_ops: int = 128) -> ApiError | None:
+    """Return the validation error for the transaction in an op."""
     try:
         validate.check_txn_request(op.request_txn, max_ops)
     except ApiError as exc:
@@ -43,7 +43,7 @@ def nest(depth: int) -> Op:
 
 
 @pytest.mark.parametrize(
-    ("op", "refused"),
+    ("op", "rejected"),
     [
         (txn([put(b"a"), put(b"a")]), True),
         (txn([put(b"a")], [put(b"a")]), False),
@@ -66,24 +66,24 @@ def nest(depth: int) -> Op:
         (txn([txn([put(b"a")]), txn([delete(b"a")])]), True),
     ],
 )
-def test_a_key_is_put_once_and_not_deleted(op: Op, refused: bool) -> None:
-    """In what may run together a key is put once, and not where it is deleted."""
-    assert refusal(op) == (errors.DUPLICATE_KEY if refused else None)
+def test_duplicate_keys(op: Op, rejected: bool) -> None:
+    """One execution path may not put a key twice, or put and delete it."""
+    assert rejection(op) == (errors.DUPLICATE_KEY if rejected else None)
 
 
-def test_the_number_of_operations_is_bounded_through_nesting() -> None:
-    """Each level may have what the levels above have left."""
+def test_operation_limit_spans_nesting() -> None:
+    """Each level gets the budget left over from the levels above."""
     many = [put(b"%d" % number) for number in range(5)]
-    assert refusal(txn(many), 5) is None
-    assert refusal(txn(many), 4) == errors.TOO_MANY_OPS
-    assert refusal(txn([], many), 4) == errors.TOO_MANY_OPS
-    assert refusal(txn([txn(many)]), 6) is None
-    assert refusal(txn([txn(many)]), 5) == errors.TOO_MANY_OPS
-    assert refusal(nest(3), 4) is None
-    assert refusal(nest(3), 3) == errors.TOO_MANY_OPS
+    assert rejection(txn(many), 5) is None
+    assert rejection(txn(many), 4) == errors.TOO_MANY_OPS
+    assert rejection(txn([], many), 4) == errors.TOO_MANY_OPS
+    assert rejection(txn([txn(many)]), 6) is None
+    assert rejection(txn([txn(many)]), 5) == errors.TOO_MANY_OPS
+    assert rejection(nest(3), 4) is None
+    assert rejection(nest(3), 3) == errors.TOO_MANY_OPS
     compares = [rpc_pb2.Compare(key=b"a")] * 3
     crowded = Op(request_txn=rpc_pb2.TxnRequest(compare=compares))
-    assert refusal(crowded, 2) == errors.TOO_MANY_OPS
+    assert rejection(crowded, 2) == errors.TOO_MANY_OPS
 
 
 @pytest.mark.parametrize(
@@ -113,14 +113,14 @@ def test_the_number_of_operations_is_bounded_through_nesting() -> None:
     ],
 )
 def test_operations_are_checked_at_every_depth(op: Op, error: ApiError) -> None:
-    """A nested operation is refused with what its own call would be refused with."""
-    assert refusal(txn([op])) == error
-    assert refusal(txn([], [op])) == error
-    assert refusal(txn([txn([txn([], [op])])])) == error
+    """A nested operation gets the same error as a standalone request."""
+    assert rejection(txn([op])) == error
+    assert rejection(txn([], [op])) == error
+    assert rejection(txn([txn([txn([], [op])])])) == error
 
 
 def test_comparisons_need_a_key() -> None:
-    """A comparison without a key is refused, nested ones too."""
+    """A comparison without a key is rejected, nested ones too."""
     bare = Op(request_txn=rpc_pb2.TxnRequest(compare=[rpc_pb2.Compare()]))
-    assert refusal(bare) == errors.EMPTY_KEY
-    assert refusal(txn([bare])) == errors.EMPTY_KEY
+    assert rejection(bare) == errors.EMPTY_KEY
+    assert rejection(txn([bare])) == errors.EMPTY_KEY

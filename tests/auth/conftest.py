@@ -1,4 +1,4 @@
-"""The member of the tests of the API."""
+"""Reuses the member fixture from the API tests."""
 
 from tests.api.conftest import member
 

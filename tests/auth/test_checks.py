@@ -1,4 +1,4 @@
-"""Who may do what: every kind of request, at every depth of a transaction."""
+"""Permission checks for every request type, at every transaction depth."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ from revstore.state.auth.checks import AUTH_STATUS
 READ, WRITE, BOTH = Permission.READ, Permission.WRITE, Permission.READWRITE
 
 MINE, THEIRS = b"m", b"t"
-"""Keys that the user ``u`` may write and read, and may not."""
+"""Keys to which user ``u`` has full access and no access."""
 
 WRITABLE, READABLE = b"w", b"r"
-"""Keys that ``u`` may only write, and only read."""
+"""Keys that are write-only and read-only for ``u``."""
 
 MY_LEASE, THEIR_LEASE, UNKNOWN_LEASE = 1, 2, 3
 
@@ -39,13 +39,13 @@ def guarded(member: FakeMember) -> FakeMember:
     )
     member.add_user("u", "p", "some")
     for key, lease in ((MINE, MY_LEASE), (WRITABLE, MY_LEASE), (THEIRS, THEIR_LEASE)):
-        member.refusal("Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(ID=lease, TTL=9))
+        member.rejection("Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(ID=lease, TTL=9))
         member.put(key, lease=lease)
     member.enable_auth()
     return member
 
 
-def refusal(check: Callable[[], None]) -> ApiError | None:
+def rejection(check: Callable[[], None]) -> ApiError | None:
     """The error of a check, None if it passes."""
     try:
         check()
@@ -98,7 +98,7 @@ OPS = [
 
 
 def nest(op: Op, path: str) -> rpc_pb2.TxnRequest:
-    """The operation in a transaction, branch by branch (s or f) down ``path``."""
+    """Nest an operation along ``path``: s for the success branch, f for failure."""
     for branch in reversed(path):
         harmless = put(MINE)
         ops = [harmless, op]
@@ -121,23 +121,25 @@ def test_operations_at_every_depth(
     txn = nest(op, path)
     info = guarded.info("u")
     expected = None if allowed else errors.PERMISSION_DENIED
-    assert refusal(lambda: guarded.auth.check_txn(info, txn)) == expected
-    assert refusal(lambda: guarded.auth.check_apply(info, Tag.TXN, txn)) == expected
+    assert rejection(lambda: guarded.auth.check_txn(info, txn)) == expected
+    assert rejection(lambda: guarded.auth.check_apply(info, Tag.TXN, txn)) == expected
     root = guarded.info("root")
-    assert refusal(lambda: guarded.auth.check_txn(root, txn)) is None
+    assert rejection(lambda: guarded.auth.check_txn(root, txn)) is None
 
 
 @pytest.mark.parametrize(("op", "allowed"), OPS[:-1])
-def test_operations_on_their_own(guarded: FakeMember, op: Op, allowed: bool) -> None:
-    """The top-level requests need what the operations need."""
+def test_standalone_operations(guarded: FakeMember, op: Op, allowed: bool) -> None:
+    """Standalone requests need the same permissions as transaction operations."""
     kind = op.WhichOneof("request")
     assert kind is not None
     tag = {"request_put": Tag.PUT, "request_delete_range": Tag.DELETE_RANGE}.get(
         kind, 3
     )
     request = getattr(op, kind)
-    found = refusal(lambda: guarded.auth.check_apply(guarded.info("u"), tag, request))
-    assert found == (None if allowed else errors.PERMISSION_DENIED)
+    actual = rejection(
+        lambda: guarded.auth.check_apply(guarded.info("u"), tag, request)
+    )
+    assert actual == (None if allowed else errors.PERMISSION_DENIED)
 
 
 @pytest.mark.parametrize("path", ["", "s", "f", "sf", "ffs"])
@@ -152,57 +154,59 @@ def test_compares_at_every_depth(guarded: FakeMember, path: str) -> None:
         txn = nest(Op(request_txn=inner), path) if path else inner
         expected = None if allowed else errors.PERMISSION_DENIED
         check = partial(guarded.auth.check_txn, guarded.info("u"), txn)
-        found = refusal(check)
-        assert found == expected, f"{key!r} {end!r} at {path!r}"
+        actual = rejection(check)
+        assert actual == expected, f"{key!r} {end!r} at {path!r}"
 
 
-def test_nobody_stale_and_unknown(guarded: FakeMember) -> None:
-    """No user, a stale token and a deleted user are told apart, in this order."""
+def test_anonymous_stale_and_unknown_users(guarded: FakeMember) -> None:
+    """No user, a stale token and a deleted user get distinct errors, in that order."""
     auth = guarded.auth
     request = rpc_pb2.PutRequest(key=MINE)
     old = AuthInfo("u", auth.revision - 1)
-    assert refusal(lambda: auth.check_put(None, request)) == errors.USER_EMPTY
+    assert rejection(lambda: auth.check_put(None, request)) == errors.USER_EMPTY
     assert (
-        refusal(lambda: auth.check_put(AuthInfo("", 9), request)) == errors.USER_EMPTY
+        rejection(lambda: auth.check_put(AuthInfo("", 9), request)) == errors.USER_EMPTY
     )
-    assert refusal(lambda: auth.check_put(old, request)) == errors.AUTH_OLD_REVISION
+    assert rejection(lambda: auth.check_put(old, request)) == errors.AUTH_OLD_REVISION
     gone = guarded.info("gone")
-    assert refusal(lambda: auth.check_put(gone, request)) == errors.PERMISSION_DENIED
-    assert refusal(lambda: auth.check_authenticated(None)) == errors.USER_EMPTY
-    assert refusal(lambda: auth.check_authenticated(old)) == errors.AUTH_OLD_REVISION
-    assert refusal(lambda: auth.check_authenticated(guarded.info("u"))) is None
+    assert rejection(lambda: auth.check_put(gone, request)) == errors.PERMISSION_DENIED
+    assert rejection(lambda: auth.check_authenticated(None)) == errors.USER_EMPTY
+    assert rejection(lambda: auth.check_authenticated(old)) == errors.AUTH_OLD_REVISION
+    assert rejection(lambda: auth.check_authenticated(guarded.info("u"))) is None
 
 
-def test_root_too_must_be_current_for_keys(guarded: FakeMember) -> None:
-    """A stale token of root is refused for keys, like anybody's."""
+def test_stale_root_token_cannot_access_keys(guarded: FakeMember) -> None:
+    """Key access rejects stale tokens, even for root."""
     old = AuthInfo("root", guarded.auth.revision - 1)
     request = rpc_pb2.PutRequest(key=MINE)
-    found = refusal(lambda: guarded.auth.check_put(old, request))
-    assert found == errors.AUTH_OLD_REVISION
+    actual = rejection(lambda: guarded.auth.check_put(old, request))
+    assert actual == errors.AUTH_OLD_REVISION
 
 
 def test_lease_checks(guarded: FakeMember) -> None:
-    """Ending a lease needs write on all its keys, seeing its keys needs read."""
+    """Revoking a lease needs write permission on its keys; listing them needs read."""
     auth, user = guarded.auth, guarded.info("u")
     denied = errors.PERMISSION_DENIED
-    assert refusal(lambda: auth.check_lease_revoke(user, MY_LEASE)) is None
-    assert refusal(lambda: auth.check_lease_revoke(user, THEIR_LEASE)) == denied
-    assert refusal(lambda: auth.check_lease_revoke(user, UNKNOWN_LEASE)) is None
-    assert refusal(lambda: auth.check_lease_revoke(None, MY_LEASE)) == errors.USER_EMPTY
-    assert refusal(lambda: auth.check_lease_ttl(user, MY_LEASE)) == denied
+    assert rejection(lambda: auth.check_lease_revoke(user, MY_LEASE)) is None
+    assert rejection(lambda: auth.check_lease_revoke(user, THEIR_LEASE)) == denied
+    assert rejection(lambda: auth.check_lease_revoke(user, UNKNOWN_LEASE)) is None
+    assert (
+        rejection(lambda: auth.check_lease_revoke(None, MY_LEASE)) == errors.USER_EMPTY
+    )
+    assert rejection(lambda: auth.check_lease_ttl(user, MY_LEASE)) == denied
     for key, lease in ((WRITABLE, 0), (READABLE, MY_LEASE)):
         request = rpc_pb2.PutRequest(key=key, lease=lease)
         guarded.apply(Tag.PUT, request, guarded.info("root"))
-    assert refusal(lambda: auth.check_lease_ttl(user, MY_LEASE)) is None
-    assert refusal(lambda: auth.check_leases(user, [MY_LEASE])) is None
-    assert refusal(lambda: auth.check_leases(user, [MY_LEASE, THEIR_LEASE])) == denied
-    assert refusal(lambda: auth.check_leases(None, [])) == errors.USER_EMPTY
+    assert rejection(lambda: auth.check_lease_ttl(user, MY_LEASE)) is None
+    assert rejection(lambda: auth.check_leases(user, [MY_LEASE])) is None
+    assert rejection(lambda: auth.check_leases(user, [MY_LEASE, THEIR_LEASE])) == denied
+    assert rejection(lambda: auth.check_leases(None, [])) == errors.USER_EMPTY
     root = guarded.info("root")
-    assert refusal(lambda: auth.check_leases(root, [MY_LEASE, THEIR_LEASE])) is None
-    assert refusal(lambda: auth.check_lease_revoke(root, THEIR_LEASE)) is None
+    assert rejection(lambda: auth.check_leases(root, [MY_LEASE, THEIR_LEASE])) is None
+    assert rejection(lambda: auth.check_lease_revoke(root, THEIR_LEASE)) is None
 
 
-def test_members_end_leases_whatever_changes_meanwhile(guarded: FakeMember) -> None:
+def test_lease_expiry_ignores_auth_changes(guarded: FakeMember) -> None:
     """An expired lease's entry is applied even if users changed after it was made."""
     info = guarded.auth.internal_info()
     request = rpc_pb2.LeaseRevokeRequest(ID=THEIR_LEASE)
@@ -210,8 +214,10 @@ def test_members_end_leases_whatever_changes_meanwhile(guarded: FakeMember) -> N
         Tag.AUTH_ROLE_ADD, rpc_pb2.AuthRoleAddRequest(name="x"), guarded.info("root")
     )
     assert info.revision < guarded.auth.revision
-    found = refusal(lambda: guarded.auth.check_apply(info, Tag.LEASE_REVOKE, request))
-    assert found is None
+    actual = rejection(
+        lambda: guarded.auth.check_apply(info, Tag.LEASE_REVOKE, request)
+    )
+    assert actual is None
 
 
 ADMIN_ONLY = [
@@ -237,27 +243,33 @@ ADMIN_ONLY = [
 
 @pytest.mark.parametrize(("tag", "request_"), ADMIN_ONLY)
 def test_root_only(guarded: FakeMember, tag: int, request_: Any) -> None:
-    """Everything but keys and leases needs root, also what this version does not know;
-    a stale token of root will do, since its role is looked up as it is now."""
+    """All requests except key and lease requests need root, including unknown ones.
+
+    A stale root token is accepted, because the check uses the current roles.
+    """
     auth = guarded.auth
-    nobody = refusal(lambda: auth.check_apply(None, tag, request_))
-    user = refusal(lambda: auth.check_apply(guarded.info("u"), tag, request_))
-    root = refusal(lambda: auth.check_apply(AuthInfo("root", 1), tag, request_))
-    assert (nobody, user, root) == (errors.USER_EMPTY, errors.PERMISSION_DENIED, None)
+    anonymous = rejection(lambda: auth.check_apply(None, tag, request_))
+    user = rejection(lambda: auth.check_apply(guarded.info("u"), tag, request_))
+    root = rejection(lambda: auth.check_apply(AuthInfo("root", 1), tag, request_))
+    assert (anonymous, user, root) == (
+        errors.USER_EMPTY,
+        errors.PERMISSION_DENIED,
+        None,
+    )
 
 
-def test_what_needs_no_user(guarded: FakeMember) -> None:
-    """The question for the switch, and a transaction that names no key at any depth."""
+def test_anonymous_requests(guarded: FakeMember) -> None:
+    """AuthStatus and transactions without keys at any depth need no user."""
     auth = guarded.auth
     auth.check_apply(None, AUTH_STATUS, rpc_pb2.AuthStatusRequest())
     auth.check_txn(None, rpc_pb2.TxnRequest())
-    hollow = rpc_pb2.RequestOp(request_txn=rpc_pb2.TxnRequest())
-    auth.check_txn(None, rpc_pb2.TxnRequest(success=[hollow], failure=[hollow]))
+    keyless = rpc_pb2.RequestOp(request_txn=rpc_pb2.TxnRequest())
+    auth.check_txn(None, rpc_pb2.TxnRequest(success=[keyless], failure=[keyless]))
     for full in (
         rpc_pb2.TxnRequest(compare=[rpc_pb2.Compare(key=b"a")]),
         nest(put(b"a"), "sf"),
     ):
-        assert refusal(partial(auth.check_txn, None, full)) == errors.USER_EMPTY
+        assert rejection(partial(auth.check_txn, None, full)) == errors.USER_EMPTY
 
 
 def test_own_user_and_own_role(guarded: FakeMember) -> None:
@@ -266,25 +278,29 @@ def test_own_user_and_own_role(guarded: FakeMember) -> None:
     own_user = rpc_pb2.AuthUserGetRequest(name="u")
     own_role = rpc_pb2.AuthRoleGetRequest(role="some")
     auth = guarded.auth
-    assert refusal(lambda: auth.check_apply(info, Tag.AUTH_USER_GET, own_user)) is None
-    assert refusal(lambda: auth.check_apply(info, Tag.AUTH_ROLE_GET, own_role)) is None
+    assert (
+        rejection(lambda: auth.check_apply(info, Tag.AUTH_USER_GET, own_user)) is None
+    )
+    assert (
+        rejection(lambda: auth.check_apply(info, Tag.AUTH_ROLE_GET, own_role)) is None
+    )
     empty = rpc_pb2.AuthUserGetRequest()
-    found = refusal(lambda: auth.check_apply(None, Tag.AUTH_USER_GET, empty))
-    assert found == errors.USER_EMPTY
+    actual = rejection(lambda: auth.check_apply(None, Tag.AUTH_USER_GET, empty))
+    assert actual == errors.USER_EMPTY
 
 
-def test_what_members_propose_is_not_checked(guarded: FakeMember) -> None:
+def test_internal_proposals_are_not_checked(guarded: FakeMember) -> None:
     """Alarms, lease checkpoints and cluster attributes come from members."""
     for tag in (Tag.ALARM, Tag.LEASE_CHECKPOINT, Tag.CLUSTER_VERSION_SET):
         guarded.auth.check_apply(None, tag, rpc_pb2.AlarmRequest())
 
 
 def test_lease_grant_needs_any_user(guarded: FakeMember) -> None:
-    """Any user may make a lease, nobody may not."""
+    """Any user can grant a lease; anonymous clients cannot."""
     request = rpc_pb2.LeaseGrantRequest()
     auth = guarded.auth
-    found = refusal(lambda: auth.check_apply(None, Tag.LEASE_GRANT, request))
-    assert found == errors.USER_EMPTY
+    actual = rejection(lambda: auth.check_apply(None, Tag.LEASE_GRANT, request))
+    assert actual == errors.USER_EMPTY
     auth.check_apply(guarded.info("u"), Tag.LEASE_GRANT, request)
 
 
@@ -304,13 +320,13 @@ def test_everything_passes_while_auth_is_off(member: FakeMember) -> None:
 
 
 def test_permissions_follow_every_change(guarded: FakeMember) -> None:
-    """A grant or a revocation counts for the next check, also through a role."""
+    """Grants and revocations affect the next check, including through a role."""
     auth = guarded.auth
     root = guarded.log_in("root", "rp")
 
     def may_read() -> bool:
         info = guarded.info("u")
-        return refusal(lambda: auth.check_range(info, THEIRS, b"")) is None
+        return rejection(lambda: auth.check_range(info, THEIRS, b"")) is None
 
     assert not may_read()
     guarded.add_role("more", (READ, THEIRS, b""), token=root)

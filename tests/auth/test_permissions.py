@@ -1,4 +1,4 @@
-"""The union of granted ranges against a naive twin."""
+"""Compares the union of granted ranges with a naive implementation."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def inside(point: bytes, start: bytes, end: bytes | None) -> bool:
 
 
 @given(granted=st.lists(st.tuples(KEYS, ENDS), max_size=6), key=KEYS, end=ENDS)
-def test_covered_is_every_point_granted(
+def test_coverage_matches_pointwise_check(
     granted: list[tuple[bytes, bytes]], key: bytes, end: bytes
 ) -> None:
     """A range is covered exactly if each point of it lies in some granted range."""
@@ -58,7 +58,7 @@ def test_covered_is_every_point_granted(
 
 
 def test_open_end_needs_infinity() -> None:
-    """An open-ended request is refused unless one grant reaches infinity."""
+    """An open-ended request is rejected unless one grant reaches infinity."""
     finite = RangeSet([(b"a", b"\xff" * 40)])
     open_ended = RangeSet([(b"a", b"c"), (b"b", None)])
     assert not finite.covers(*request_range(b"a", OPEN_END))
@@ -66,8 +66,8 @@ def test_open_end_needs_infinity() -> None:
     assert not open_ended.covers(*request_range(b"\0", OPEN_END))
 
 
-def test_touching_ranges_join_and_gaps_do_not() -> None:
-    """Two grants that touch cover a request across them, a gap of one key does not."""
+def test_adjacent_ranges_merge() -> None:
+    """Adjacent grants cover a request that spans both; a one-key gap breaks that."""
     assert RangeSet([(b"a", b"b"), (b"b", b"c")]).covers(b"a", b"c")
     assert not RangeSet([(b"a", b"b"), (b"b\0", b"c")]).covers(b"a", b"c")
     point = request_range(b"b", b"")
@@ -82,7 +82,7 @@ def test_empty_request_needs_its_key() -> None:
 
 
 def test_types_fill_the_right_sets() -> None:
-    """READ, WRITE and READWRITE grant what they say and nothing else."""
+    """READ, WRITE and READWRITE grant exactly the named access."""
     permissions = UserPermissions(
         False,
         [
@@ -97,7 +97,7 @@ def test_types_fill_the_right_sets() -> None:
     assert writable == [b"w", b"x"]
 
 
-def test_what_may_be_granted() -> None:
+def test_permission_validation() -> None:
     """A permission needs a key, a known type and a range that is not empty."""
     assert is_grantable(Permission(key=b"a"))
     assert is_grantable(Permission(key=b"b", range_end=OPEN_END))

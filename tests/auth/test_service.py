@@ -1,4 +1,4 @@
-"""The Auth service: passwords, log-in under changes, stale members, bounds."""
+"""The Auth service: passwords, login during changes, stale members, limits."""
 
 from __future__ import annotations
 
@@ -26,15 +26,15 @@ from revstore.state.auth.passwords import (
 SECRET = "correct horse"
 
 
-def start_log_in(member: FakeMember, name: str, password: str) -> DirectCall:
-    """A log-in that has not come to the end of its first hash."""
+def start_login(member: FakeMember, name: str, password: str) -> DirectCall:
+    """Start a login, leaving its first hash pending."""
     request = rpc_pb2.AuthenticateRequest(name=name, password=password)
     return member.begin("Auth/Authenticate", request)
 
 
 def outcome(member: FakeMember, name: str, password: str) -> object:
-    """What a log-in ends with."""
-    call = start_log_in(member, name, password)
+    """Return the result of a login attempt."""
+    call = start_login(member, name, password)
     member.run()
     return call.outcome
 
@@ -43,19 +43,19 @@ def change_password(member: FakeMember, name: str, password: str) -> None:
     """Apply a password change that another member proposed."""
     hashed = to_wire(hash_password(password, 4))
     request = rpc_pb2.AuthUserChangePasswordRequest(name=name, hashedPassword=hashed)
-    found = member.apply(Tag.AUTH_USER_CHANGE_PASSWORD, request, member.info("root"))
-    assert not isinstance(found, ApiError)
+    result = member.apply(Tag.AUTH_USER_CHANGE_PASSWORD, request, member.info("root"))
+    assert not isinstance(result, ApiError)
 
 
-def test_all_methods_are_there(member: FakeMember) -> None:
-    """The service has the 17 methods of etcd, all unary."""
-    found = [one for path, one in member.services.items() if auth_api.SERVICE in path]
-    assert len(found) == 17
-    assert all(method.unary is not None for method in found)
+def test_all_methods_are_registered(member: FakeMember) -> None:
+    """The service implements all 17 etcd methods, all unary."""
+    methods = [one for path, one in member.services.items() if auth_api.SERVICE in path]
+    assert len(methods) == 17
+    assert all(method.unary is not None for method in methods)
 
 
 def test_no_password_in_the_log(member: FakeMember) -> None:
-    """What is proposed has a hash and never the password itself."""
+    """Proposals contain a hash, never the plaintext password."""
     member.add_user("u", SECRET)
     root = member.enable_auth()
     change = rpc_pb2.AuthUserChangePasswordRequest(name="u", password=SECRET)
@@ -71,37 +71,37 @@ def test_no_password_in_the_log(member: FakeMember) -> None:
     assert verify_password(SECRET, from_wire(hashed.hashedPassword) or b"")
 
 
-def test_a_hash_from_the_client_is_taken(member: FakeMember) -> None:
-    """A client may hash the password itself; something else is refused."""
+def test_accepts_prehashed_password(member: FakeMember) -> None:
+    """A client may send a hash; anything that is not a valid hash is rejected."""
     hashed = to_wire(hash_password(SECRET, 4))
     member.do(
         "Auth/UserAdd", rpc_pb2.AuthUserAddRequest(name="u", hashedPassword=hashed)
     )
     bad = rpc_pb2.AuthUserAddRequest(name="v", hashedPassword=to_wire(b"clear"))
-    assert member.refusal("Auth/UserAdd", bad) == errors.INVALID_AUTH_MGMT
+    assert member.rejection("Auth/UserAdd", bad) == errors.INVALID_AUTH_MGMT
     member.enable_auth()
     assert member.log_in("u", SECRET)
 
 
-def test_an_empty_password_is_a_password(member: FakeMember) -> None:
-    """A user with an empty password logs in with it and with no other."""
+def test_empty_password_is_valid(member: FakeMember) -> None:
+    """A user with an empty password can log in only with the empty password."""
     member.add_user("u", "")
     member.enable_auth()
     assert member.log_in("u", "")
     assert outcome(member, "u", "x") == errors.AUTH_FAILED
 
 
-def test_a_long_password_is_refused(member: FakeMember) -> None:
-    """bcrypt looks at 72 bytes, so a longer password is refused, not cut."""
+def test_rejects_long_password(member: FakeMember) -> None:
+    """bcrypt uses only 72 bytes, so longer passwords are rejected, not truncated."""
     request = rpc_pb2.AuthUserAddRequest(name="u", password="\u20ac" * 25)
-    assert member.refusal("Auth/UserAdd", request) == auth_api.PASSWORD_TOO_LONG
+    assert member.rejection("Auth/UserAdd", request) == auth_api.PASSWORD_TOO_LONG
     member.add_user("u", "x" * 72)
     member.enable_auth()
     assert member.log_in("u", "x" * 72)
 
 
-def test_hashes_are_told_apart() -> None:
-    """Only bcrypt hashes of a cost that can be checked count as hashes."""
+def test_hash_detection() -> None:
+    """Only bcrypt hashes with a supported cost count as hashes."""
     good = hash_password("p", 4)
     assert is_hash(good)
     assert is_hash(decoy_hash(10))
@@ -117,9 +117,8 @@ def test_hashes_are_told_apart() -> None:
     ("name", "password"),
     [("u", "wrong"), ("nobody", SECRET), ("", ""), ("u", "x" * 80)],
 )
-def test_failed_log_ins(member: FakeMember, name: str, password: str) -> None:
-    """Whatever is wrong with name or password, the answer is the same, and nothing is
-    proposed."""
+def test_failed_logins(member: FakeMember, name: str, password: str) -> None:
+    """Any bad username or password returns the same error and proposes nothing."""
     member.add_user("u", SECRET)
     member.enable_auth()
     before = len(member.proposals)
@@ -127,43 +126,45 @@ def test_failed_log_ins(member: FakeMember, name: str, password: str) -> None:
     assert len(member.proposals) == before
 
 
-def test_an_unknown_user_costs_a_hash_too(member: FakeMember) -> None:
-    """An unknown user is verified as well, so that time does not tell names."""
+def test_unknown_user_still_hashes(member: FakeMember) -> None:
+    """Unknown users are verified too, so timing does not leak usernames."""
     member.enable_auth()
-    call = start_log_in(member, "nobody", SECRET)
+    call = start_login(member, "nobody", SECRET)
     assert call.outcome is None
     member.turn()
     assert call.outcome == errors.AUTH_FAILED
 
 
-def test_log_in_needs_auth(member: FakeMember) -> None:
-    """Log-in is refused while auth is off."""
+def test_login_requires_auth_enabled(member: FakeMember) -> None:
+    """Login is rejected when auth is disabled."""
     assert outcome(member, "u", "p") == errors.AUTH_NOT_ENABLED
 
 
 def test_password_changed_while_verifying(member: FakeMember) -> None:
-    """A password that was right when asked but is not when verified gets no token."""
+    """No token is issued if the password changes during verification."""
     member.add_user("u", SECRET)
     member.enable_auth()
-    call = start_log_in(member, "u", SECRET)
+    call = start_login(member, "u", SECRET)
     change_password(member, "u", "other")
     member.run()
     assert call.outcome == errors.AUTH_FAILED
 
 
 def test_password_changed_while_proposing(member: FakeMember) -> None:
-    """The entry of a log-in is refused if the password changed before it is applied:
-    the old password leaves no token on any member."""
+    """A login entry is rejected if the password changes before it is applied.
+
+    No member issues a token for the old password.
+    """
     member.add_user("u", SECRET)
     member.enable_auth()
     known = len(member.auth.tokens)  # type: ignore[arg-type]  # SimpleTokens
     member.before_propose = lambda: change_password(member, "u", "other")
     assert outcome(member, "u", SECRET) == errors.AUTH_FAILED
-    assert len(member.auth.tokens) == known  # type: ignore[arg-type]  # the same
+    assert len(member.auth.tokens) == known  # type: ignore[arg-type]  # as above
 
 
 def test_other_changes_while_proposing(member: FakeMember) -> None:
-    """A log-in goes through although something else changed, with one hash only."""
+    """Login succeeds despite an unrelated change, and hashes only once."""
     member.add_user("u", SECRET)
     member.enable_auth()
     add = rpc_pb2.AuthRoleAddRequest(name="r")
@@ -171,7 +172,7 @@ def test_other_changes_while_proposing(member: FakeMember) -> None:
         member.apply(Tag.AUTH_ROLE_ADD, add, member.info("root")),
         None,
     )[1]
-    call = start_log_in(member, "u", SECRET)
+    call = start_login(member, "u", SECRET)
     member.turn()
     assert isinstance(call.outcome, bytes)
     proposed = [entry for entry in member.proposals if entry.tag == Tag.AUTHENTICATE]
@@ -181,30 +182,30 @@ def test_other_changes_while_proposing(member: FakeMember) -> None:
     ]
 
 
-def test_endless_changes_end_a_log_in(member: FakeMember) -> None:
-    """A log-in that finds a change at each attempt gives up after a bound."""
+def test_login_gives_up_after_max_attempts(member: FakeMember) -> None:
+    """A login that hits a conflict on every attempt gives up at the retry limit."""
     member.add_user("u", SECRET)
     member.enable_auth()
     count = 0
 
-    def disturb() -> None:
+    def inject_change() -> None:
         nonlocal count
         count += 1
         add = rpc_pb2.AuthRoleAddRequest(name=f"r{count}")
         member.apply(Tag.AUTH_ROLE_ADD, add, member.info("root"))
-        member.before_propose = disturb
+        member.before_propose = inject_change
 
-    member.before_propose = disturb
+    member.before_propose = inject_change
     assert outcome(member, "u", SECRET) == errors.AUTH_OLD_REVISION
     assert count == auth_api.LOGIN_ATTEMPTS_MAX - 1
 
 
 def test_hashing_is_one_at_a_time_and_bounded(member: FakeMember) -> None:
-    """One hash is with the thread, a bounded number waits, the rest is refused."""
+    """One hash runs at a time, a limited number are queued, the rest are rejected."""
     member.add_user("u", SECRET)
     member.enable_auth()
     calls = [
-        start_log_in(member, "u", "wrong") for _call in range(HASHES_WAITING_MAX + 2)
+        start_login(member, "u", "wrong") for _call in range(HASHES_WAITING_MAX + 2)
     ]
     assert len(member.waiting) == 1
     assert calls[-1].outcome == errors.TOO_MANY_REQUESTS
@@ -215,8 +216,8 @@ def test_hashing_is_one_at_a_time_and_bounded(member: FakeMember) -> None:
     assert member.log_in("u", SECRET)
 
 
-def test_strangers_cost_no_hash(member: FakeMember) -> None:
-    """Setting a password is refused before it is hashed to all but root."""
+def test_unauthorized_requests_skip_hashing(member: FakeMember) -> None:
+    """Non-root callers are rejected before the password is hashed."""
     member.add_user("u", SECRET)
     member.enable_auth()
     token = member.log_in("u", SECRET)
@@ -229,9 +230,11 @@ def test_strangers_cost_no_hash(member: FakeMember) -> None:
     assert not member.waiting
 
 
-def test_a_member_behind_does_not_refuse(member: FakeMember) -> None:
-    """A refusal on old state is asked again behind a read barrier: here auth was turned
-    off elsewhere, and this member had not heard of it."""
+def test_lagging_member_does_not_reject(member: FakeMember) -> None:
+    """A rejection based on stale state is rechecked after a read barrier.
+
+    Here, auth was disabled elsewhere and this member has not seen that yet.
+    """
     member.enable_auth()
     member.held_reads = []
     request = rpc_pb2.AuthUserAddRequest(name="n", password="p")
@@ -242,8 +245,8 @@ def test_a_member_behind_does_not_refuse(member: FakeMember) -> None:
     assert isinstance(call.outcome, bytes)
 
 
-def test_a_new_token_on_a_member_behind(member: FakeMember) -> None:
-    """A token whose entry is not applied here yet is looked up behind a barrier."""
+def test_new_token_on_lagging_member(member: FakeMember) -> None:
+    """A token that is not applied locally yet is looked up after a read barrier."""
     member.enable_auth()
     member.held_reads = []
     add = rpc_pb2.AuthRoleAddRequest(name="r")
@@ -252,22 +255,22 @@ def test_a_new_token_on_a_member_behind(member: FakeMember) -> None:
     member.release_reads()
     assert isinstance(call.outcome, bytes)
     member.held_reads = []
-    refusal = member.refusal("Auth/RoleAdd", add, "no such form")
-    assert refusal == errors.INVALID_AUTH_TOKEN
+    rejection = member.rejection("Auth/RoleAdd", add, "malformed token")
+    assert rejection == errors.INVALID_AUTH_TOKEN
 
 
-def test_the_caller_travels_with_the_entry(member: FakeMember) -> None:
-    """A change is proposed in the name of the token's user; the entry decides."""
+def test_entry_includes_caller_identity(member: FakeMember) -> None:
+    """A change is proposed on behalf of the token's user and checked at apply time."""
     member.add_user("u", SECRET)
     member.enable_auth()
     token = member.log_in("u", SECRET)
     add = rpc_pb2.AuthRoleAddRequest(name="r")
-    assert member.refusal("Auth/RoleAdd", add, token) == errors.PERMISSION_DENIED
+    assert member.rejection("Auth/RoleAdd", add, token) == errors.PERMISSION_DENIED
     assert member.proposals[-1].info == member.info("u")
 
 
-def test_questions_are_not_proposed(member: FakeMember) -> None:
-    """Status, gets and lists are answered behind a read barrier, without an entry."""
+def test_reads_are_not_proposed(member: FakeMember) -> None:
+    """Status, get and list are served after a read barrier, without a log entry."""
     root = {"token": member.enable_auth()}
     before = len(member.proposals)
     member.held_reads = []
@@ -275,17 +278,17 @@ def test_questions_are_not_proposed(member: FakeMember) -> None:
     users = member.begin("Auth/UserList", rpc_pb2.AuthUserListRequest(), root)
     assert status.outcome is users.outcome is None
     member.release_reads()
-    answer = rpc_pb2.AuthStatusResponse.FromString(status.result())
-    assert (answer.enabled, answer.authRevision) == (True, member.auth.revision)
+    response = rpc_pb2.AuthStatusResponse.FromString(status.result())
+    assert (response.enabled, response.authRevision) == (True, member.auth.revision)
     listed = rpc_pb2.AuthUserListResponse.FromString(users.result())
     assert list(listed.users) == ["root"]
     assert len(member.proposals) == before
 
 
-def test_a_failing_thread_is_an_internal_error(
+def test_failing_thread_is_an_internal_error(
     member: FakeMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """If hashing itself fails the caller hears so, without the password."""
+    """If hashing fails, the caller gets an error that does not leak the password."""
 
     def broken(password: str, cost: int) -> bytes:
         raise RuntimeError(password)

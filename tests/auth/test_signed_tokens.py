@@ -40,23 +40,23 @@ def make(member: FakeMember, wall: ManualClock, options: str) -> TokenProvider:
     return make_tokens(f"jwt,{options}", member.clock, Random(1), 300, wall.now)
 
 
-def test_round_trip_and_end(
+def test_round_trip_and_expiry(
     member: FakeMember, wall: ManualClock, secret: Path
 ) -> None:
-    """A token names its user until its time is over."""
+    """A token identifies its user until it expires."""
     tokens = make(member, wall, f"sign-method=HS256,priv-key={secret},ttl=1m")
     token = tokens.assign("u", "", 1, 5)
-    found = tokens.find(token, 5)
-    assert found is not None
-    assert (found.username, found.revision) == ("u", 5)
+    info = tokens.find(token, 5)
+    assert info is not None
+    assert (info.username, info.revision) == ("u", 5)
     wall.time += 61
     assert tokens.find(token, 5) is None
 
 
-def test_older_than_the_newest_change(
+def test_rejects_stale_token(
     member: FakeMember, wall: ManualClock, secret: Path
 ) -> None:
-    """A token from before the newest change is refused for everything."""
+    """A token from before the newest change is rejected for everything."""
     tokens = make(member, wall, f"sign-method=HS256,priv-key={secret}")
     token = tokens.assign("u", "", 1, 5)
     with pytest.raises(ApiError) as caught:
@@ -65,10 +65,10 @@ def test_older_than_the_newest_change(
 
 
 @pytest.mark.parametrize("algorithm", ["none", "HS512"])
-def test_the_method_is_ours(
+def test_rejects_other_signing_methods(
     member: FakeMember, wall: ManualClock, secret: Path, algorithm: str
 ) -> None:
-    """A token signed by another method, or by none, is nobody's."""
+    """A token is invalid if it is unsigned or signed with another method."""
     tokens = make(member, wall, f"sign-method=HS256,priv-key={secret}")
     claims = {"username": "root", "revision": 9, "exp": int(wall.time) + 60}
     key = None if algorithm == "none" else SECRET * 2
@@ -89,17 +89,17 @@ def test_the_method_is_ours(
 def test_claims_are_checked(
     member: FakeMember, wall: ManualClock, secret: Path, claims: dict[str, Any]
 ) -> None:
-    """A signed token without user, revision or end is nobody's."""
+    """A token without a user, revision or expiry is invalid."""
     tokens = make(member, wall, f"sign-method=HS256,priv-key={secret}")
     token = jwt.encode(claims, SECRET, algorithm="HS256")
     assert tokens.find(token, 5) is None
     assert tokens.find("garbage", 5) is None
 
 
-def test_public_key_only_checks(
+def test_public_key_only_verifies(
     member: FakeMember, wall: ManualClock, tmp_path: Path
 ) -> None:
-    """With only a public key tokens of others are known, and none are made."""
+    """With only a public key, tokens can be verified but not issued."""
     base, reason = "cryptography.hazmat.primitives", "cryptography is not installed"
     serialization: Any = pytest.importorskip(f"{base}.serialization", reason=reason)
     ed25519: Any = pytest.importorskip(f"{base}.asymmetric.ed25519", reason=reason)
@@ -131,7 +131,7 @@ METHODS = {
     "ES256": "p256", "ES384": "p384", "EdDSA": "ed25519",
     "HS256": "secret", "HS512": "secret",
 }  # fmt: skip
-"""The kind of key of each method."""
+"""Key type by signing method."""
 
 
 @pytest.fixture(scope="module")
@@ -166,11 +166,10 @@ def keys(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.parametrize("method", METHODS)
-def test_every_method_takes_its_own_keys_alone(
+def test_methods_accept_only_matching_keys(
     member: FakeMember, wall: ManualClock, keys: Path, method: str
 ) -> None:
-    """Of all pairs of files only those work in which nobody who reads a public key can
-    sign, and which belong together."""
+    """Key files must match, and must not allow signing with a public key."""
     files = [None, *sorted(path.name for path in keys.iterdir())]
     own = METHODS[method]
     accepted = set()
@@ -209,6 +208,6 @@ def test_every_method_takes_its_own_keys_alone(
 def test_unusable_options(
     member: FakeMember, wall: ManualClock, secret: Path, options: str
 ) -> None:
-    """What cannot work is a configuration error that names the setting."""
+    """Invalid options raise a configuration error that names the setting."""
     with pytest.raises(ConfigError, match="auth-token jwt"):
         make(member, wall, options.format(secret=secret))

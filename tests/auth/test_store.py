@@ -24,25 +24,25 @@ OTHER_HASH = to_wire(b"$2a$04$" + b"b" * 53)
 
 
 def outcome(member: FakeMember, tag: int, request: Any) -> ApiError | None:
-    """The error of applying a request as the log's, None if it is applied."""
-    found = member.apply(tag, request, member.info("root"))
-    return found if isinstance(found, ApiError) else None
+    """Apply a request as a log entry; return the error, or None on success."""
+    result = member.apply(tag, request, member.info("root"))
+    return result if isinstance(result, ApiError) else None
 
 
 def rows(member: FakeMember) -> list[tuple[bytes, bytes]]:
-    """What the store holds of users, roles and the switch."""
+    """Return the stored users, roles and enabled flag."""
     return member.store.system_scan(AUTH)
 
 
-def test_every_request_of_the_log_has_a_function() -> None:
+def test_every_auth_request_has_a_handler() -> None:
     """Each auth field of InternalRaftRequest can be applied, and nothing else."""
     fields = raft_internal_pb2.InternalRaftRequest.DESCRIPTOR.fields
     auth_fields = {field.number for field in fields if field.name.startswith("auth")}
     assert set(AUTH_APPLY) == auth_fields
 
 
-def test_revision_moves_with_changes_only(member: FakeMember) -> None:
-    """A change moves the revision by one; an error and a repetition do not."""
+def test_only_changes_increment_revision(member: FakeMember) -> None:
+    """A change increments the revision; errors and no-ops do not."""
     auth = member.auth
     assert auth.revision == 1
     member.add_user("u", "p")
@@ -132,7 +132,7 @@ ERRORS = [
 def test_errors_change_nothing(
     member: FakeMember, tag: int, request_: Any, error: ApiError
 ) -> None:
-    """A refused change leaves rows and revision as they were."""
+    """A rejected change leaves rows and revision as they were."""
     member.add_role("r")
     member.add_user("u", "p")
     member.enable_auth()
@@ -142,13 +142,13 @@ def test_errors_change_nothing(
 
 
 def test_no_token_while_auth_is_off(member: FakeMember) -> None:
-    """Authenticate is refused while auth is off."""
+    """Authenticate is rejected while auth is off."""
     request = raft_internal_pb2.InternalAuthenticateRequest(name="u")
     assert outcome(member, Tag.AUTHENTICATE, request) == errors.AUTH_NOT_ENABLED
 
 
-def test_root_can_be_taken_apart_while_auth_is_off(member: FakeMember) -> None:
-    """The protection of root holds only while auth is on."""
+def test_root_is_unprotected_while_auth_is_off(member: FakeMember) -> None:
+    """Root is protected only while auth is enabled."""
     member.add_user("root", "p", "root")
     member.add_role("root")
     for tag, request in (
@@ -174,37 +174,37 @@ def test_permissions_are_sorted_and_replaced(member: FakeMember) -> None:
         (Permission.WRITE, b"a", b"z"),
     )
     request = rpc_pb2.AuthRoleGetRequest(role="r")
-    found = member.call("Auth/RoleGet", request, rpc_pb2.AuthRoleGetResponse)
-    assert [(perm.key, perm.range_end, perm.permType) for perm in found.perm] == [
+    response = member.call("Auth/RoleGet", request, rpc_pb2.AuthRoleGetResponse)
+    assert [(perm.key, perm.range_end, perm.permType) for perm in response.perm] == [
         (b"a", b"c", Permission.READ),
         (b"a", b"z", Permission.WRITE),
         (b"b", b"", Permission.READ),
     ]
 
 
-def test_deleting_a_role_takes_it_from_users(member: FakeMember) -> None:
-    """No user keeps a deleted role, so a new role of that name starts with nobody."""
+def test_deleting_role_revokes_it_from_users(member: FakeMember) -> None:
+    """No user keeps a deleted role, so a recreated role starts with no users."""
     member.add_role("r")
     member.add_role("s")
     member.add_user("u", "p", "s", "r")
     member.do("Auth/RoleDelete", rpc_pb2.AuthRoleDeleteRequest(role="r"))
     request = rpc_pb2.AuthUserGetRequest(name="u")
-    found = member.call("Auth/UserGet", request, rpc_pb2.AuthUserGetResponse)
-    assert list(found.roles) == ["s"]
+    response = member.call("Auth/UserGet", request, rpc_pb2.AuthUserGetResponse)
+    assert list(response.roles) == ["s"]
 
 
-def test_the_role_root_shows_everything(member: FakeMember) -> None:
-    """The role root, once made, is shown as read and write on all keys."""
+def test_root_role_reports_full_access(member: FakeMember) -> None:
+    """Once created, the root role is listed with read and write access to all keys."""
     member.add_role("root")
     request = rpc_pb2.AuthRoleGetRequest(role="root")
-    found = member.call("Auth/RoleGet", request, rpc_pb2.AuthRoleGetResponse)
-    assert [(p.permType, p.key, p.range_end) for p in found.perm] == [
+    response = member.call("Auth/RoleGet", request, rpc_pb2.AuthRoleGetResponse)
+    assert [(p.permType, p.key, p.range_end) for p in response.perm] == [
         (Permission.READWRITE, b"", b"\0")
     ]
 
 
-def test_a_user_without_password_stays_without(member: FakeMember) -> None:
-    """Changing the password of a password-less user gives it none."""
+def test_passwordless_user_stays_passwordless(member: FakeMember) -> None:
+    """Changing a passwordless user's password does not set one."""
     options = UserAddOptions(no_password=True)
     request = rpc_pb2.AuthUserAddRequest(name="n", options=options)
     member.do("Auth/UserAdd", request)
@@ -212,11 +212,11 @@ def test_a_user_without_password_stays_without(member: FakeMember) -> None:
     member.do("Auth/UserChangePassword", change)
     member.enable_auth()
     log_in = rpc_pb2.AuthenticateRequest(name="n", password="x")
-    assert member.refusal("Auth/Authenticate", log_in) == errors.NO_PASSWORD_USER
+    assert member.rejection("Auth/Authenticate", log_in) == errors.NO_PASSWORD_USER
 
 
 def test_reload_gives_the_same_state(member: FakeMember) -> None:
-    """What is in memory is a function of the rows."""
+    """The in-memory state depends only on the stored rows."""
     member.add_role("r", (Permission.READ, b"a", b"\0"))
     member.add_user("u", "p", "r")
     token = member.enable_auth()
@@ -228,16 +228,16 @@ def test_reload_gives_the_same_state(member: FakeMember) -> None:
     assert auth.authenticate({"token": token}) == member.info("root")
 
 
-def test_off_stays_off(member: FakeMember) -> None:
-    """Auth that was turned off is off for a store that reads the rows again."""
+def test_auth_stays_disabled_after_reload(member: FakeMember) -> None:
+    """Disabling auth survives a reload."""
     root = member.enable_auth()
     member.do("Auth/AuthDisable", rpc_pb2.AuthDisableRequest(), root)
     member.auth.reload()
     assert not member.auth.enabled
 
 
-def test_a_deleted_user_may_nothing(member: FakeMember) -> None:
-    """What was known of a deleted user's permissions is forgotten with it."""
+def test_deleted_user_has_no_permissions(member: FakeMember) -> None:
+    """Deleting a user drops its cached permissions."""
     member.add_user("other", "p", "root")
     root = member.enable_auth()
     member.auth.check_admin(member.info("other"))
@@ -248,7 +248,7 @@ def test_a_deleted_user_may_nothing(member: FakeMember) -> None:
 
 
 def test_reload_forgets_tokens_of_changed_passwords(member: FakeMember) -> None:
-    """A snapshot that holds a password change or a deletion ends those tokens."""
+    """A snapshot with a password change or user deletion invalidates those tokens."""
     for name in ("same", "changed", "gone"):
         member.add_user(name, name)
     root = member.enable_auth()
@@ -279,7 +279,7 @@ def test_reload_into_disabled_forgets_all_tokens(member: FakeMember) -> None:
     assert len(member.auth.tokens) == 0  # type: ignore[arg-type]  # SimpleTokens
 
 
-def test_the_cost_is_checked(member: FakeMember) -> None:
+def test_cost_is_checked(member: FakeMember) -> None:
     """A bcrypt cost outside 4..31 is a configuration error."""
     for cost in (3, 32):
         with pytest.raises(ConfigError, match=r"4\.\.31"):
@@ -294,107 +294,107 @@ HASHES = st.sampled_from([HASH, OTHER_HASH, ""])
 TYPES = st.sampled_from([Permission.READ, Permission.WRITE, Permission.READWRITE])
 
 
-def entries_of(tag: int, kind: Any, **fields: Any) -> st.SearchStrategy[Any]:
+def entry_strategy(tag: int, kind: Any, **fields: Any) -> st.SearchStrategy[Any]:
     """Entries of a kind with any of the values."""
     return st.tuples(st.just(tag), st.builds(kind, **fields))
 
 
 PERMISSIONS = st.builds(Permission, permType=TYPES, key=KEYS, range_end=KEYS)
 REQUESTS = st.one_of(
-    entries_of(Tag.AUTH_ENABLE, rpc_pb2.AuthEnableRequest),
-    entries_of(Tag.AUTH_DISABLE, rpc_pb2.AuthDisableRequest),
-    entries_of(
+    entry_strategy(Tag.AUTH_ENABLE, rpc_pb2.AuthEnableRequest),
+    entry_strategy(Tag.AUTH_DISABLE, rpc_pb2.AuthDisableRequest),
+    entry_strategy(
         Tag.AUTH_USER_ADD, rpc_pb2.AuthUserAddRequest, name=NAMES, hashedPassword=HASHES
     ),
-    entries_of(Tag.AUTH_USER_DELETE, rpc_pb2.AuthUserDeleteRequest, name=NAMES),
-    entries_of(
+    entry_strategy(Tag.AUTH_USER_DELETE, rpc_pb2.AuthUserDeleteRequest, name=NAMES),
+    entry_strategy(
         Tag.AUTH_USER_CHANGE_PASSWORD,
         rpc_pb2.AuthUserChangePasswordRequest,
         name=NAMES,
         hashedPassword=HASHES,
     ),
-    entries_of(
+    entry_strategy(
         Tag.AUTH_USER_GRANT_ROLE,
         rpc_pb2.AuthUserGrantRoleRequest,
         user=NAMES,
         role=NAMES,
     ),
-    entries_of(
+    entry_strategy(
         Tag.AUTH_USER_REVOKE_ROLE,
         rpc_pb2.AuthUserRevokeRoleRequest,
         name=NAMES,
         role=NAMES,
     ),
-    entries_of(Tag.AUTH_ROLE_ADD, rpc_pb2.AuthRoleAddRequest, name=NAMES),
-    entries_of(Tag.AUTH_ROLE_DELETE, rpc_pb2.AuthRoleDeleteRequest, role=NAMES),
-    entries_of(
+    entry_strategy(Tag.AUTH_ROLE_ADD, rpc_pb2.AuthRoleAddRequest, name=NAMES),
+    entry_strategy(Tag.AUTH_ROLE_DELETE, rpc_pb2.AuthRoleDeleteRequest, role=NAMES),
+    entry_strategy(
         Tag.AUTH_ROLE_GRANT_PERMISSION,
         rpc_pb2.AuthRoleGrantPermissionRequest,
         name=NAMES,
         perm=PERMISSIONS,
     ),
-    entries_of(
+    entry_strategy(
         Tag.AUTH_ROLE_REVOKE_PERMISSION,
         rpc_pb2.AuthRoleRevokePermissionRequest,
         role=NAMES,
         key=KEYS,
         range_end=KEYS,
     ),
-    entries_of(
+    entry_strategy(
         Tag.AUTHENTICATE,
         raft_internal_pb2.InternalAuthenticateRequest,
         name=NAMES,
         simple_token=st.just("t"),
     ),
 )
-ASKERS = st.sampled_from([None, "root", "a", "stale"])
+CALLERS = st.sampled_from([None, "root", "a", "stale"])
 
 
 @settings(max_examples=60, deadline=None)
-@given(entries=st.lists(st.tuples(REQUESTS, ASKERS), max_size=25), data=st.data())
+@given(entries=st.lists(st.tuples(REQUESTS, CALLERS), max_size=25), data=st.data())
 def test_same_entries_same_rows(
     entries: list[tuple[tuple[int, Any], str | None]], data: st.DataObject
 ) -> None:
-    """Members that apply the same entries have the same rows, answers and errors, also
-    if one of them rebuilt its memory from its rows anywhere in between."""
-    with FakeMember() as one, FakeMember() as other:
-        for each in (one, other):
+    """Members that apply the same entries get the same rows, responses and errors.
+
+    This holds even if one of them reloads from its rows at any point.
+    """
+    with FakeMember() as first, FakeMember() as other:
+        for member in (first, other):
             add = rpc_pb2.AuthUserAddRequest(name="root", hashedPassword=HASH)
             grant = rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root")
-            each.apply(Tag.AUTH_USER_ADD, add, None)
-            each.apply(Tag.AUTH_USER_GRANT_ROLE, grant, None)
+            member.apply(Tag.AUTH_USER_ADD, add, None)
+            member.apply(Tag.AUTH_USER_GRANT_ROLE, grant, None)
         reload_at = data.draw(st.integers(0, max(len(entries) - 1, 0)))
-        for position, ((tag, request), asker) in enumerate(entries):
+        for position, ((tag, request), caller) in enumerate(entries):
             info = None
-            if asker is not None:
-                info = AuthInfo(asker, one.auth.revision - (asker == "stale"))
+            if caller is not None:
+                info = AuthInfo(caller, first.auth.revision - (caller == "stale"))
             if position == reload_at:
                 other.auth.reload()
-            assert one.apply(tag, request, info) == other.apply(tag, request, info)
-        assert rows(one) == rows(other)
-        assert one.auth.revision == other.auth.revision
-        assert one.auth.enabled == other.auth.enabled
+            assert first.apply(tag, request, info) == other.apply(tag, request, info)
+        assert rows(first) == rows(other)
+        assert first.auth.revision == other.auth.revision
+        assert first.auth.enabled == other.auth.enabled
         other.auth.reload()
-        assert one.auth.revision == other.auth.revision
-        assert one.auth.enabled == other.auth.enabled
+        assert first.auth.revision == other.auth.revision
+        assert first.auth.enabled == other.auth.enabled
 
 
-def test_a_role_grows_up_to_what_can_be_stored(
-    member: FakeMember, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """One permission too many is refused with the limit, and nothing has changed."""
+def test_role_size_limit(member: FakeMember, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A grant over the limit changes nothing, and the error states the limit."""
     monkeypatch.setattr(state, "ROW_BYTES_MAX", 200)
     member.add_role("r")
-    found = None
+    error = None
     for number in range(40):
         before = member.auth.revision
         permission = Permission(key=b"key/%d" % number)
         grant = rpc_pb2.AuthRoleGrantPermissionRequest(name="r", perm=permission)
-        found = outcome(member, Tag.AUTH_ROLE_GRANT_PERMISSION, grant)
-        if found is not None:
+        error = outcome(member, Tag.AUTH_ROLE_GRANT_PERMISSION, grant)
+        if error is not None:
             break
-    assert found is not None
-    assert "the limit is 200" in found.message
+    assert error is not None
+    assert "the limit is 200" in error.message
     assert member.auth.revision == before
     member.auth.reload()
-    assert outcome(member, Tag.AUTH_ROLE_GRANT_PERMISSION, grant) == found
+    assert outcome(member, Tag.AUTH_ROLE_GRANT_PERMISSION, grant) == error

@@ -1,4 +1,4 @@
-"""Simple tokens: form, life and end."""
+"""Simple tokens: format, TTL and invalidation."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ def make(member: FakeMember, **options: int) -> SimpleTokens:
 
 
 def owner(tokens: SimpleTokens, token: str) -> str | None:
-    """Whose token this is."""
-    found = tokens.find(token, 7)
-    return None if found is None else found.username
+    """Return the token's user."""
+    info = tokens.find(token, 7)
+    return None if info is None else info.username
 
 
-def test_form(member: FakeMember) -> None:
+def test_format(member: FakeMember) -> None:
     """A token is 16 letters, a dot and the index of its entry."""
     member.enable_auth()
     first = member.log_in("root", "rp")
@@ -40,8 +40,8 @@ def test_form(member: FakeMember) -> None:
     assert not looks_simple("a" * 16)
 
 
-def test_life_slides(member: FakeMember) -> None:
-    """Each use gives a token its whole life again; unused it ends."""
+def test_sliding_expiry(member: FakeMember) -> None:
+    """Each use resets a token's TTL; an unused token expires."""
     tokens = make(member, ttl_s=300)
     token = tokens.assign("u", tokens.make_prefix(), 1, 1)
     for _use in range(3):
@@ -52,8 +52,8 @@ def test_life_slides(member: FakeMember) -> None:
     assert len(tokens) == 0
 
 
-def test_expired_tokens_leave_the_table(member: FakeMember) -> None:
-    """Tokens that nobody uses do not pile up, whatever the order of use."""
+def test_expired_tokens_are_evicted(member: FakeMember) -> None:
+    """Unused tokens do not accumulate, regardless of access order."""
     tokens = make(member, ttl_s=10)
     early = tokens.assign("a", "a", 1, 1)
     member.clock.time += 5
@@ -67,8 +67,8 @@ def test_expired_tokens_leave_the_table(member: FakeMember) -> None:
     assert len(tokens) == 1
 
 
-def test_the_table_is_bounded(member: FakeMember) -> None:
-    """Beyond the bound the token that was not used for longest goes."""
+def test_table_is_bounded(member: FakeMember) -> None:
+    """At the limit, the least recently used token is evicted."""
     tokens = make(member, tokens_max=2)
     one, two = (tokens.assign("u", prefix, 1, 1) for prefix in "ab")
     assert owner(tokens, one) == "u"
@@ -76,12 +76,12 @@ def test_the_table_is_bounded(member: FakeMember) -> None:
     assert [owner(tokens, token) for token in (one, two, three)] == ["u", None, "u"]
 
 
-def test_a_token_has_the_revision_of_now(member: FakeMember) -> None:
-    """A simple token is not made old by a change; its owner acts at the newest."""
+def test_token_uses_current_revision(member: FakeMember) -> None:
+    """A simple token never goes stale; it always has the current auth revision."""
     root = member.enable_auth()
     member.add_user("u", "p", token=root)
-    found = member.auth.authenticate({"token": root})
-    assert found == member.info("root")
+    info = member.auth.authenticate({"token": root})
+    assert info == member.info("root")
 
 
 @pytest.mark.parametrize(
@@ -93,22 +93,22 @@ def test_a_token_has_the_revision_of_now(member: FakeMember) -> None:
         ("authorization", "Bearer {}"),
     ],
 )
-def test_where_a_token_is_looked_for(member: FakeMember, name: str, form: str) -> None:
-    """Both names, with and without the word Bearer."""
+def test_token_metadata_keys(member: FakeMember, name: str, form: str) -> None:
+    """Both metadata keys work, with and without the Bearer prefix."""
     token = member.enable_auth()
-    found = member.auth.authenticate({name: form.format(token)})
-    assert found == member.info("root")
+    info = member.auth.authenticate({name: form.format(token)})
+    assert info == member.info("root")
 
 
-def test_token_goes_before_authorization() -> None:
-    """If both are sent, ``token`` counts; no token is not an empty one."""
+def test_token_overrides_authorization() -> None:
+    """If both are sent, ``token`` wins; a missing token differs from an empty one."""
     assert token_of({"token": "a", "authorization": "b"}) == "a"
     assert token_of({"token": ""}) == ""
     assert token_of({}) is None
 
 
 def test_unknown_and_absent(member: FakeMember) -> None:
-    """An unknown token is an error, none is nobody, and with auth off all is nobody."""
+    """An unknown token is an error; without a token or auth, a client is anonymous."""
     assert member.auth.authenticate({"token": "x"}) is None
     member.enable_auth()
     assert member.auth.authenticate({}) is None
@@ -118,27 +118,32 @@ def test_unknown_and_absent(member: FakeMember) -> None:
         assert caught.value == errors.INVALID_AUTH_TOKEN
 
 
-def test_a_certificate_names_its_user(member: FakeMember) -> None:
-    """Without a token a client is who its verified certificate names; a token counts
-    more, and what a gateway passes on is not the gateway's. Where certificates are not
-    asked to name users they do not."""
-    shown = {":client-common-name": "alice"}
+def test_certificate_identifies_user(member: FakeMember) -> None:
+    """If certificate auth is enabled, a verified certificate identifies the client.
+
+    A token takes precedence, and proxied requests do not get the gateway's identity.
+    """
+    cert_metadata = {":client-common-name": "alice"}
     token = member.enable_auth()
-    assert member.auth.authenticate(shown) is None
+    assert member.auth.authenticate(cert_metadata) is None
     member.auth._certificate_users = True
-    found = member.auth.authenticate(shown)
-    assert found is not None
-    assert (found.username, found.revision) == ("alice", member.auth.revision)
-    assert member.auth.authenticate({**shown, "token": token}) == member.info("root")
+    info = member.auth.authenticate(cert_metadata)
+    assert info is not None
+    assert (info.username, info.revision) == ("alice", member.auth.revision)
+    assert member.auth.authenticate({**cert_metadata, "token": token}) == member.info(
+        "root"
+    )
     with pytest.raises(ApiError) as caught:
-        member.auth.authenticate({**shown, "token": "x"})
+        member.auth.authenticate({**cert_metadata, "token": "x"})
     assert caught.value == errors.INVALID_AUTH_TOKEN
-    assert member.auth.authenticate({**shown, "grpcgateway-accept": "*/*"}) is None
+    assert (
+        member.auth.authenticate({**cert_metadata, "grpcgateway-accept": "*/*"}) is None
+    )
     assert member.auth.authenticate({":client-common-name": ""}) is None
 
 
-def test_ends_of_tokens(member: FakeMember) -> None:
-    """A changed password, a deleted user and turning auth off end tokens."""
+def test_token_invalidation(member: FakeMember) -> None:
+    """Changing a password, deleting a user and disabling auth invalidate tokens."""
     for name in ("a", "b", "c"):
         member.add_user(name, "p")
     root = member.enable_auth()
@@ -158,13 +163,13 @@ def test_ends_of_tokens(member: FakeMember) -> None:
     "spec", ["", "fancy", "simple,ttl=5", "jwt", "jwt,sign-method=none", "jwt,a,b"]
 )
 def test_unusable_kinds(member: FakeMember, spec: str) -> None:
-    """A kind that cannot be had is a configuration error."""
+    """An unavailable token type is a configuration error."""
     with pytest.raises(ConfigError, match="auth-token"):
         make_tokens(spec, member.clock, Random(1), 300, lambda: 0.0)
 
 
-def test_unusable_life(member: FakeMember) -> None:
-    """Tokens need a life and room."""
+def test_invalid_ttl_and_capacity(member: FakeMember) -> None:
+    """The TTL and table size must be positive."""
     with pytest.raises(ConfigError):
         make(member, ttl_s=0)
     with pytest.raises(ConfigError):

@@ -1,4 +1,4 @@
-"""A lessor over the real store, with time that moves when told to."""
+"""A lessor over the real store, with a manual clock."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from tests.lease.support import Leases
 @pytest.fixture
 def leases() -> Iterator[Leases]:
     """A primary without leases."""
-    made = Leases()
-    made.lessor.promote(0)
-    yield made
-    made.store.close()
+    leases = Leases()
+    leases.lessor.promote(0)
+    yield leases
+    leases.store.close()
 
 
 @pytest.fixture
 def checkpointed() -> Iterator[Leases]:
     """A primary that checkpoints."""
-    made = Leases(checkpoints=True)
-    made.lessor.promote(0)
-    yield made
-    made.store.close()
+    leases = Leases(checkpoints=True)
+    leases.lessor.promote(0)
+    yield leases
+    leases.store.close()

@@ -33,12 +33,12 @@ class Leases:
         )
 
     def grant(self, lease_id: int, ttl: int) -> int:
-        """Grant; returns the time to live that the answer names."""
+        """Grant a lease and return the granted TTL."""
         request = rpc_pb2.LeaseGrantRequest(ID=lease_id, TTL=ttl)
         result = apply_grant(self.store, self.lessor, request)
-        answer = rpc_pb2.LeaseGrantResponse.FromString(result.body)
-        assert lease_id == answer.ID
-        return answer.TTL
+        response = rpc_pb2.LeaseGrantResponse.FromString(result.body)
+        assert lease_id == response.ID
+        return response.TTL
 
     def revoke(self, lease_id: int) -> ApplyResult:
         request = rpc_pb2.LeaseRevokeRequest(ID=lease_id)
@@ -56,7 +56,7 @@ class Leases:
         txn.commit()
 
     def rows(self) -> dict[int, tuple[int, int]]:
-        """Time to live and remainder by id, as stored."""
+        """Return the stored TTL and remaining TTL by lease ID."""
         rows = [LeaseRow.FromString(row) for _, row in self.store.system_scan(LEASE)]
         return {row.ID: (row.TTL, row.RemainingTTL) for row in rows}
 

@@ -1,4 +1,4 @@
-"""Grants, revocations and checkpoints, and what is left of them in the store."""
+"""Effects of grants, revocations and checkpoints on the store."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from revstore.errors import ApiError
 from tests.lease.support import Leases
 
 
-def test_a_grant_is_a_row_and_moves_no_revision(leases: Leases) -> None:
+def test_grant_is_stored_without_new_revision(leases: Leases) -> None:
     """A lease is stored with its time to live; the revision stays."""
     assert leases.grant(42, 100) == 100
     assert leases.rows() == {42: (100, 0)}
@@ -18,14 +18,14 @@ def test_a_grant_is_a_row_and_moves_no_revision(leases: Leases) -> None:
 
 
 @pytest.mark.parametrize("asked", [0, -5, 1, 2])
-def test_the_least_time_to_live(leases: Leases, asked: int) -> None:
-    """What is below the minimum, also nothing and negative, is raised and returned."""
+def test_minimum_ttl(leases: Leases, asked: int) -> None:
+    """A TTL below the minimum, including zero or negative, is raised to the minimum."""
     assert leases.grant(1, asked) == 2
     assert leases.rows() == {1: (2, 0)}
 
 
 def test_negative_ids(leases: Leases) -> None:
-    """etcd 14239: a negative id is an id like any other, in rows, keys and answers."""
+    """Negative IDs work in rows, keys and responses (etcd 14239)."""
     assert leases.grant(-3, 100) == 100
     leases.put(b"a", -3)
     assert leases.store.lease_keys(-3) == [b"a"]
@@ -36,8 +36,8 @@ def test_negative_ids(leases: Leases) -> None:
     assert not leases.store.lease_exists(-3)
 
 
-def test_refused_grants_change_nothing(leases: Leases) -> None:
-    """Id 0, an id in use and too long a time are errors of their own."""
+def test_rejected_grants_change_nothing(leases: Leases) -> None:
+    """ID 0, a duplicate ID and an excessive TTL each get a distinct error."""
     leases.grant(1, 100)
     for lease_id, ttl, error in (
         (0, 100, errors.LEASE_NOT_FOUND),
@@ -52,9 +52,11 @@ def test_refused_grants_change_nothing(leases: Leases) -> None:
     assert leases.grant(2, 9_000_000_000) == 9_000_000_000
 
 
-def test_a_revocation_deletes_its_keys_in_order(leases: Leases) -> None:
-    """All keys go in one revision, sorted; the row goes with them (etcd 13205: leases
-    leaked when row and keys were not changed together)."""
+def test_revocation_deletes_its_keys_in_order(leases: Leases) -> None:
+    """All keys are deleted in order in one revision, together with the lease row.
+
+    etcd 13205: leases leaked when the row and keys were not changed atomically.
+    """
     leases.grant(1, 100)
     leases.grant(2, 100)
     for key in (b"c", b"a", b"b"):
@@ -64,7 +66,9 @@ def test_a_revocation_deletes_its_keys_in_order(leases: Leases) -> None:
     leases.store.drain_events()
     assert leases.revoke(1).revision == 7
     events = leases.store.drain_events()
-    assert [(one.key, one.revision, one.sub, one.deleted) for one in events] == [
+    assert [
+        (event.key, event.revision, event.sub, event.deleted) for event in events
+    ] == [
         (b"a", 7, 0, True),
         (b"c", 7, 1, True),
     ]
@@ -73,7 +77,7 @@ def test_a_revocation_deletes_its_keys_in_order(leases: Leases) -> None:
     assert leases.lessor.time_to_live(1) is None
 
 
-def test_revoking_without_keys_moves_no_revision(leases: Leases) -> None:
+def test_revoking_empty_lease_keeps_revision(leases: Leases) -> None:
     """A lease without keys leaves no trace; a second revocation finds nothing."""
     leases.grant(1, 100)
     leases.revoke(1)
@@ -86,9 +90,11 @@ def test_revoking_without_keys_moves_no_revision(leases: Leases) -> None:
     assert leases.lessor.time_to_live(1) == (50, 50)
 
 
-def test_a_checkpoint_is_stored(leases: Leases) -> None:
-    """etcd 13508, 13491: the remaining time is part of the row, survives a restart and
-    is what a new primary gives; 0 takes it back. Unknown leases are passed over."""
+def test_checkpoint_is_stored(leases: Leases) -> None:
+    """The remaining TTL survives a restart and is used by a new primary.
+
+    A value of 0 clears it, and unknown leases are skipped. See etcd 13508, 13491.
+    """
     leases.grant(1, 1000)
     leases.checkpoint((99, 5), (1, 400))
     assert leases.rows() == {1: (1000, 400)}
@@ -102,18 +108,18 @@ def test_a_checkpoint_is_stored(leases: Leases) -> None:
     assert other.time_to_live(1) == (1000, 1000)
 
 
-def test_members_that_are_not_primary_apply_alike(leases: Leases) -> None:
-    """Deadlines do not show in the store: a follower ends with the same rows."""
+def test_followers_store_same_rows(leases: Leases) -> None:
+    """Deadlines are not stored, so a follower ends up with the same rows."""
     other = Leases()
-    for one in (leases, other):
-        one.grant(1, 10)
-        one.grant(2, 10)
-        one.put(b"a", 1)
+    for member in (leases, other):
+        member.grant(1, 10)
+        member.grant(2, 10)
+        member.put(b"a", 1)
     leases.pass_time(1000)
     assert leases.lessor.expired() == [1, 2]
-    for one in (leases, other):
-        one.checkpoint((2, 3))
-        one.revoke(1)
+    for member in (leases, other):
+        member.checkpoint((2, 3))
+        member.revoke(1)
     assert leases.rows() == other.rows() == {2: (10, 3)}
     assert leases.store.hash_kv() == other.store.hash_kv()
     other.store.close()

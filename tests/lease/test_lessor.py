@@ -1,4 +1,4 @@
-"""Deadlines of the primary."""
+"""Lease expiry on the primary."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from tests.lease.support import Leases
 
 
 def drain(leases: Leases) -> list[int]:
-    """Revoke all that has expired, as a shell does; the ids in their order."""
+    """Revoke all expired leases, as a shell does; return their IDs in order."""
     revoked = []
     for _ in range(10_000):
-        found = leases.lessor.expired()
-        for lease_id in found:
+        expired = leases.lessor.expired()
+        for lease_id in expired:
             leases.revoke(lease_id)
-        revoked += found
+        revoked += expired
         deadline = leases.lessor.next_deadline()
         if deadline is None or deadline > leases.clock.time:
             return revoked
@@ -26,7 +26,7 @@ def drain(leases: Leases) -> list[int]:
 
 
 def test_remaining_time_is_rounded_down(leases: Leases) -> None:
-    """A lease of 100 s has 99 whole seconds left at once after it was granted."""
+    """A 100 s lease reports 99 s remaining right after the grant."""
     leases.grant(1, 100)
     leases.pass_time(0.001)
     assert leases.lessor.time_to_live(1) == (99, 100)
@@ -37,8 +37,8 @@ def test_remaining_time_is_rounded_down(leases: Leases) -> None:
     assert leases.lessor.time_to_live(9) is None
 
 
-def test_a_lease_expires_once_its_time_is_up(leases: Leases) -> None:
-    """Not before, and it is handed out once."""
+def test_lease_expires_at_deadline(leases: Leases) -> None:
+    """A lease never expires early, and is reported only once."""
     leases.grant(1, 10)
     assert leases.lessor.next_deadline() == 1010.0
     leases.pass_time(9.999)
@@ -49,8 +49,8 @@ def test_a_lease_expires_once_its_time_is_up(leases: Leases) -> None:
     assert leases.lessor.next_deadline() is None
 
 
-def test_a_renewal_starts_the_time_anew(leases: Leases) -> None:
-    """A renewed lease lives its full time from then on."""
+def test_renewal_resets_ttl(leases: Leases) -> None:
+    """A renewed lease gets its full TTL again."""
     leases.grant(1, 10)
     leases.pass_time(9)
     assert leases.lessor.renew(1) == 10
@@ -61,9 +61,11 @@ def test_a_renewal_starts_the_time_anew(leases: Leases) -> None:
     assert leases.lessor.expired() == [1]
 
 
-def test_a_dead_lease_cannot_be_renewed(leases: Leases) -> None:
-    """etcd 20615: success was reported for a lease that was being revoked; here 0 is
-    the answer as soon as the time is up, also after a revocation that failed."""
+def test_dead_lease_cannot_be_renewed(leases: Leases) -> None:
+    """Renewing an expired lease returns 0, even after a failed revocation.
+
+    etcd 20615: success was reported for a lease that was being revoked.
+    """
     assert leases.lessor.renew(1) == 0
     leases.grant(1, 10)
     leases.pass_time(10)
@@ -76,8 +78,8 @@ def test_a_dead_lease_cannot_be_renewed(leases: Leases) -> None:
     assert leases.lessor.renew(1) == 0
 
 
-def test_a_failed_revocation_is_tried_again(leases: Leases) -> None:
-    """After three seconds, not at once."""
+def test_failed_revocation_is_retried(leases: Leases) -> None:
+    """The retry is delayed by three seconds."""
     leases.grant(1, 10)
     leases.pass_time(10)
     assert leases.lessor.expired() == [1]
@@ -91,8 +93,8 @@ def test_a_failed_revocation_is_tried_again(leases: Leases) -> None:
     assert leases.lessor.next_deadline() is None
 
 
-def test_only_so_many_are_revoked_at_once(leases: Leases) -> None:
-    """No more than 16 are out; each that is done makes room for another."""
+def test_concurrent_revocations_are_limited(leases: Leases) -> None:
+    """At most 16 revocations are in flight; each completion frees a slot."""
     for lease_id in range(1, 41):
         leases.grant(lease_id, 10)
     leases.pass_time(10)
@@ -106,8 +108,8 @@ def test_only_so_many_are_revoked_at_once(leases: Leases) -> None:
     assert len(leases.lessor.expired()) == 1
 
 
-def test_only_so_many_are_revoked_per_round(leases: Leases) -> None:
-    """500 per half second, however quickly the revocations come about."""
+def test_revocations_are_rate_limited(leases: Leases) -> None:
+    """At most 500 revocations start per half second, however fast they complete."""
     for lease_id in range(1, 1202):
         leases.grant(lease_id, 10)
     leases.pass_time(10)
@@ -122,7 +124,7 @@ def test_only_so_many_are_revoked_per_round(leases: Leases) -> None:
 
 
 def test_renewing_does_not_fill_the_queue(leases: Leases) -> None:
-    """Keeping many leases alive for long needs no more memory, and none expires."""
+    """Repeated renewals keep many leases alive in bounded memory."""
     for lease_id in range(1, 101):
         leases.grant(lease_id, 10)
     for _ in range(500):
@@ -133,9 +135,8 @@ def test_renewing_does_not_fill_the_queue(leases: Leases) -> None:
     assert len(leases.lessor._queue) == 100
 
 
-def test_leases_that_come_and_go_do_not_fill_the_queue(leases: Leases) -> None:
-    """Revoked leases with far deadlines are forgotten; an id used again is its own
-    lease."""
+def test_lease_churn_does_not_fill_queue(leases: Leases) -> None:
+    """Revoked leases with distant deadlines are dropped; a reused ID is a new lease."""
     for _ in range(2000):
         leases.grant(1, 100_000)
         leases.revoke(1)
@@ -149,9 +150,11 @@ def test_leases_that_come_and_go_do_not_fill_the_queue(leases: Leases) -> None:
     assert leases.lessor.expired() == [1]
 
 
-def test_others_than_the_primary_expire_nothing(leases: Leases) -> None:
-    """etcd 15247: a member that no longer leads stops revoking at once; what it had
-    handed out is forgotten, and it renews nothing."""
+def test_only_primary_expires_leases(leases: Leases) -> None:
+    """A demoted member stops revoking and renewing immediately (etcd 15247).
+
+    It also drops its in-flight revocations.
+    """
     leases.grant(1, 10)
     leases.grant(2, 10)
     leases.pass_time(10)
@@ -167,8 +170,8 @@ def test_others_than_the_primary_expire_nothing(leases: Leases) -> None:
     assert leases.lessor.expired() == []
 
 
-def test_a_new_primary_gives_full_time_and_more(leases: Leases) -> None:
-    """A lease may live longer than granted over a change of leader, never shorter."""
+def test_new_primary_extends_leases(leases: Leases) -> None:
+    """A leader change can extend a lease but never shortens it."""
     leases.grant(1, 10)
     leases.grant(2, 60)
     leases.pass_time(9)
@@ -184,8 +187,8 @@ def test_a_new_primary_gives_full_time_and_more(leases: Leases) -> None:
     assert leases.lessor.renew(1) == 10
 
 
-def test_leases_are_loaded_again(leases: Leases) -> None:
-    """A restarted member and one that installed a snapshot know all leases."""
+def test_leases_are_reloaded(leases: Leases) -> None:
+    """All leases are restored after a restart or snapshot install."""
     leases.grant(1, 10)
     leases.grant(2, 60)
     other = leases.open_lessor()
@@ -200,7 +203,7 @@ def test_leases_are_loaded_again(leases: Leases) -> None:
 
 
 def test_leases_are_listed_by_expiry(leases: Leases) -> None:
-    """Those that expire first come first."""
+    """The lease that expires first is listed first."""
     leases.grant(1, 30)
     leases.grant(2, 10)
     leases.grant(3, 20)
@@ -213,14 +216,13 @@ def test_leases_are_listed_by_expiry(leases: Leases) -> None:
 
 
 @pytest.mark.parametrize(("count", "spread"), [(998, False), (1500, True)])
-def test_a_pile_is_spread(leases: Leases, count: int, spread: bool) -> None:
-    """When more would expire together than can be revoked, a new primary spreads them
-    to 750 per second, none earlier than it would have been."""
+def test_mass_expiry_is_staggered(leases: Leases, count: int, spread: bool) -> None:
+    """A new primary spreads a burst of expiries to 750 per second, only by delaying."""
     for lease_id in range(1, count + 1):
         leases.grant(lease_id, 10)
     leases.grant(count + 1, 100)
     leases.lessor.promote(1)
-    deadlines = sorted(one.deadline for one in leases.lessor._leases.values())
+    deadlines = sorted(lease.deadline for lease in leases.lessor._leases.values())
     assert deadlines[0] == 1011.0
     assert deadlines[-1] == 1101.0
     piled = deadlines[:-1]
@@ -232,14 +234,14 @@ def test_a_pile_is_spread(leases: Leases, count: int, spread: bool) -> None:
 
 
 def test_ids_are_positive_and_unused(leases: Leases) -> None:
-    """Ids made here fit in 63 bits, are not 0 and not in use."""
+    """Generated IDs fit in 63 bits, and are nonzero and unused."""
 
-    answers = [0, 7, 8]
+    responses = [0, 7, 8]
 
     class Scripted(Random):
         def getrandbits(self, bits: int, /) -> int:
             assert bits == 63
-            return answers.pop(0)
+            return responses.pop(0)
 
     leases.grant(7, 10)
     lessor = Lessor(leases.store, leases.clock, random=Scripted())
@@ -249,8 +251,7 @@ def test_ids_are_positive_and_unused(leases: Leases) -> None:
 def test_work_per_call_is_bounded(
     leases: Leases, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Renewed leases that come up early are looked at in parts; the next deadline says
-    that there is more."""
+    """Stale deadlines are handled in batches; the next deadline signals more work."""
     monkeypatch.setattr(lessor_module, "EXAMINED_MAX", 10)
     for lease_id in range(1, 26):
         leases.grant(lease_id, 10)
@@ -258,36 +259,39 @@ def test_work_per_call_is_bounded(
     for lease_id in range(1, 25):
         leases.lessor.renew(lease_id)
     leases.pass_time(5)
-    found = []
+    expired = []
     for _ in range(2):
-        found += leases.lessor.expired()
+        expired += leases.lessor.expired()
         deadline = leases.lessor.next_deadline()
         assert deadline is not None
         assert deadline <= leases.clock.time
-    found += leases.lessor.expired()
-    assert found == [25]
+    expired += leases.lessor.expired()
+    assert expired == [25]
 
 
 # Checkpoints.
 
 
 def test_long_leases_are_checkpointed(checkpointed: Leases) -> None:
-    """Every five minutes, with what is left rounded up; short leases never."""
+    """Long leases save their remaining TTL, rounded up, every five minutes.
+
+    Short leases are never checkpointed.
+    """
     leases = checkpointed
     leases.grant(1, 1000)
     leases.grant(2, 300)
     assert leases.lessor.checkpoints() == []
     assert leases.lessor.next_deadline() == 1300.0
     leases.pass_time(300.25)
-    (found,) = leases.lessor.checkpoints()
-    assert (found.ID, found.remaining_TTL) == (1, 700)
+    (expired,) = leases.lessor.checkpoints()
+    assert (expired.ID, expired.remaining_TTL) == (1, 700)
     assert leases.lessor.checkpoints() == []
     leases.pass_time(300)
-    (found,) = leases.lessor.checkpoints()
-    assert (found.ID, found.remaining_TTL) == (1, 400)
+    (expired,) = leases.lessor.checkpoints()
+    assert (expired.ID, expired.remaining_TTL) == (1, 400)
 
 
-def test_checkpoints_go_on_after_a_renewal(checkpointed: Leases) -> None:
+def test_checkpoints_resume_after_renewal(checkpointed: Leases) -> None:
     """A lease that was nearly over and is renewed is checkpointed again later."""
     leases = checkpointed
     leases.grant(1, 600)
@@ -295,8 +299,8 @@ def test_checkpoints_go_on_after_a_renewal(checkpointed: Leases) -> None:
         leases.pass_time(299)
         assert leases.lessor.renew(1) == 600
         leases.pass_time(1)
-        (found,) = leases.lessor.checkpoints()
-        assert found.remaining_TTL == 599
+        (expired,) = leases.lessor.checkpoints()
+        assert expired.remaining_TTL == 599
 
 
 def test_checkpoints_are_off_by_default(leases: Leases) -> None:
@@ -307,8 +311,8 @@ def test_checkpoints_are_off_by_default(leases: Leases) -> None:
     assert leases.lessor.next_deadline() == 2000.0
 
 
-def test_checkpoints_come_in_portions(checkpointed: Leases) -> None:
-    """One request has a bounded number of them."""
+def test_checkpoints_are_batched(checkpointed: Leases) -> None:
+    """Each request holds a limited number of checkpoints."""
     leases = checkpointed
     for lease_id in range(1, 26):
         leases.grant(lease_id, 1000)
@@ -316,30 +320,34 @@ def test_checkpoints_come_in_portions(checkpointed: Leases) -> None:
     assert [len(leases.lessor.checkpoints(10)) for _ in range(4)] == [10, 10, 5, 0]
 
 
-def test_a_renewal_waits_for_its_checkpoint(checkpointed: Leases) -> None:
-    """An old checkpoint, applied or on its way, would give a renewed lease too little
-    time on the next primary; until a newer one of 0 is applied the renewal must wait.
+def test_renewal_waits_for_its_checkpoint(checkpointed: Leases) -> None:
+    """A renewal waits until a checkpoint of 0 is applied.
+
+    Otherwise an older checkpoint, applied or in flight, would shorten the renewed lease
+    on the next primary.
     """
     leases = checkpointed
     leases.grant(1, 1000)
     assert not leases.lessor.must_checkpoint(1)
     leases.pass_time(300)
-    (found,) = leases.lessor.checkpoints()
+    (expired,) = leases.lessor.checkpoints()
     assert leases.lessor.must_checkpoint(1)
-    leases.checkpoint((1, found.remaining_TTL))
+    leases.checkpoint((1, expired.remaining_TTL))
     assert leases.lessor.must_checkpoint(1)
     leases.checkpoint((1, 0))
     assert not leases.lessor.must_checkpoint(1)
     assert not leases.lessor.must_checkpoint(99)
 
 
-# All together.
+# Randomized test.
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_no_lease_dies_early_or_lives_for_ever(seed: int) -> None:
-    """Random grants, renewals, failures and changes of leader: a lease is handed out
-    only after its full time since the last renewal or promotion, and soon after that.
+def test_leases_expire_on_time(seed: int) -> None:
+    """A lease expires soon after a full TTL since its last renewal or promotion.
+
+    It never expires earlier, under random grants, renewals, failures and leader
+    changes.
     """
     random = Random(seed)
     leases = Leases(checkpoints=random.random() < 0.5)
@@ -349,7 +357,7 @@ def test_no_lease_dies_early_or_lives_for_ever(seed: int) -> None:
     ttls: dict[int, int] = {}
     out: set[int] = set()
     next_id = 1
-    note = f"replay: .venv/bin/pytest -n 0 tests/lease/test_lessor.py -k 'early and {seed}'"
+    note = f"replay: pytest -n 0 tests/lease/test_lessor.py -k 'on_time and {seed}'"
     for _ in range(600):
         now = leases.clock.time
         action = random.random()
@@ -369,10 +377,10 @@ def test_no_lease_dies_early_or_lives_for_ever(seed: int) -> None:
             else:
                 assert now >= earliest[lease_id], note
         elif action < 0.6:
-            for found in lessor.checkpoints():
-                leases.checkpoint((found.ID, found.remaining_TTL))
+            for checkpoint in lessor.checkpoints():
+                leases.checkpoint((checkpoint.ID, checkpoint.remaining_TTL))
         elif action < 0.62:
-            remaining = {one: rest for one, (_, rest) in leases.rows().items()}
+            remaining = {lease: rest for lease, (_, rest) in leases.rows().items()}
             lessor.promote(1.0)
             out.clear()
             for lease_id, ttl in ttls.items():

@@ -1,1 +1,1 @@
-"""Tests of what Prometheus reads."""
+"""Tests for Prometheus metrics."""

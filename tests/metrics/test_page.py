@@ -1,4 +1,4 @@
-"""``/metrics`` of a real member beside that of a real etcd."""
+"""Compares ``/metrics`` from a real member and a real etcd."""
 
 from __future__ import annotations
 
@@ -26,39 +26,39 @@ Families = dict[str, Metric]
 
 
 def scrape(url: str) -> Families:
-    """The families of a member by name."""
+    """Return a member's metric families by name."""
     connection = HTTPConnection(url.partition("://")[2], timeout=20)
     connection.request("GET", "/metrics")
-    answer = connection.getresponse()
-    text = answer.read().decode()
+    response = connection.getresponse()
+    text = response.read().decode()
     connection.close()
-    assert answer.status == 200, text
+    assert response.status == 200, text
     return {family.name: family for family in text_string_to_metric_families(text)}
 
 
 def value(families: Families, name: str) -> float:
     """The value of the only sample with this name."""
-    (found,) = [
+    (result,) = [
         sample.value
         for family in families.values()
         for sample in family.samples
         if sample.name == name
     ]
-    return float(found)
+    return float(result)
 
 
 def call_gateway(url: str, name: str) -> None:
     """Make a call of the KV service through the JSON gateway."""
     connection = HTTPConnection(url.partition("://")[2], timeout=20)
     connection.request("POST", f"/v3/kv/{name}", json.dumps({"key": "a2V5"}))
-    answer = connection.getresponse()
-    assert answer.status == 200, answer.read()
+    response = connection.getresponse()
+    assert response.status == 200, response.read()
     connection.close()
 
 
 @pytest.fixture(params=["grpc", "grpcio"])
 def urls(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[list[str]]:
-    """Where the metrics of a revstore and of an etcd are, after the same calls."""
+    """Provide the metrics URLs of revstore and etcd after making the same calls."""
     binary = tool("etcd")
     if binary is None:
         pytest.skip(NO_TOOLS)
@@ -91,8 +91,8 @@ def urls(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[list[str]]:
         yield [json.loads(line)["addresses"][0], theirs.url]
 
 
-def test_names_types_and_labels_are_those_of_etcd(urls: list[str]) -> None:
-    """What has a name of etcd is the same thing: its type and its labels are equal."""
+def test_names_types_and_labels_match_etcd(urls: list[str]) -> None:
+    """A metric with an etcd name has the same type and labels as in etcd."""
     ours, theirs = map(scrape, urls)
     for name, family in ours.items():
         if name.startswith(OWN):
@@ -105,7 +105,7 @@ def test_names_types_and_labels_are_those_of_etcd(urls: list[str]) -> None:
 
 
 def test_calls_are_counted_by_method_and_status(urls: list[str]) -> None:
-    """The same calls are in the same counters, those that failed, too."""
+    """The same calls increment the same counters, including failed calls."""
     ours, theirs = (
         {
             tuple(sorted(sample.labels.items())): sample.value
@@ -119,7 +119,7 @@ def test_calls_are_counted_by_method_and_status(urls: list[str]) -> None:
     assert any(("grpc_code", "OutOfRange") in labels for labels in ours)
 
 
-def test_durations_of_calls(urls: list[str]) -> None:
+def test_call_durations(urls: list[str]) -> None:
     """With ``--metrics=extensive`` the durations of unary calls are measured."""
     ours, theirs = (
         {
@@ -135,8 +135,8 @@ def test_durations_of_calls(urls: list[str]) -> None:
     assert ours["Put"] >= 5
 
 
-def test_figures_are_those_of_etcd(urls: list[str]) -> None:
-    """The same calls give the same figures."""
+def test_values_match_etcd(urls: list[str]) -> None:
+    """The same calls produce the same metric values."""
     ours, theirs = map(scrape, urls)
     for name in (
         "etcd_mvcc_put_total",

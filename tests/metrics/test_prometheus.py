@@ -39,15 +39,15 @@ def mixin_rules() -> dict[str, Any]:
     """The alert rules of the etcd release that ``make tools`` has built."""
     if GO is None:
         pytest.skip("etcd's mixin comes with its source, which needs Go")
-    found = subprocess.run(
+    result = subprocess.run(
         [GO, "list", "-m", "-f", "{{.Dir}}", "go.etcd.io/etcd/v3"],
         cwd=TOOLS,
         capture_output=True,
         text=True,
         check=False,
     )
-    mixin = Path(found.stdout.strip()) / "contrib" / "mixin"
-    if not found.stdout.strip() or not mixin.exists():
+    mixin = Path(result.stdout.strip()) / "contrib" / "mixin"
+    if not result.stdout.strip() or not mixin.exists():
         pytest.skip("the source of etcd is not here; make tools fetches it")
     parts = [f"(import '{mixin / name}')" for name in ("config.libsonnet", ALERTS)]
     text = jsonnet.evaluate_snippet("rules", f"({' + '.join(parts)}).prometheusAlerts")
@@ -56,7 +56,7 @@ def mixin_rules() -> dict[str, Any]:
 
 
 def dashboard_queries() -> list[str]:
-    """What the dashboard asks for, with its variables filled in."""
+    """Return the dashboard's queries with variables substituted."""
     panels = json.loads(DASHBOARD.read_text())["panels"]
     return [
         target["expr"].replace("$job", "etcd").replace("$__rate_interval", "1m")
@@ -89,24 +89,24 @@ class Prometheus(LoggingProcess):
         super().__init__(command, path / "log", None)
 
     def ask(self, path: str) -> Any:
-        """The data of an answer of its API; None while it does not serve."""
+        """Query the Prometheus API; return None if it is not up yet."""
         connection = HTTPConnection(self.host, 9090, timeout=20)
         try:
             connection.request("GET", f"/api/v1/{path}")
-            answer = json.loads(connection.getresponse().read())
+            response = json.loads(connection.getresponse().read())
         except (OSError, ValueError):
             return None
         finally:
             connection.close()
-        return answer.get("data")
+        return response.get("data")
 
     def count(self, name: str) -> int:
-        """How many series a metric has now."""
+        """Return a metric's current number of series."""
         data = self.ask(f"query?query={quote(name)}")
         return len(data["result"]) if data else 0
 
     def has(self, name: str, count: int) -> bool:
-        """Whether a metric has so many series."""
+        """Return True if a metric has the given number of series."""
         return self.count(name) >= count
 
     def alerts(self) -> list[dict[str, Any]]:
@@ -115,23 +115,20 @@ class Prometheus(LoggingProcess):
         return [rule for group in groups for rule in group["rules"]]
 
     def states(self) -> dict[str, str]:
-        """States by the names of the rules."""
+        """Return alert states by rule name."""
         return {rule["name"]: rule["state"] for rule in self.alerts()}
 
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    """Three members that serve."""
+    """A running three-member cluster."""
     with Cluster(tmp_path) as made:
         made.start()
         yield made
 
 
-def test_alert_rules_of_etcd_hold_for_a_cluster(
-    cluster: Cluster, tmp_path: Path
-) -> None:
-    """Every metric of the rules and of the dashboard is there, and a lost quorum raises
-    its alerts."""
+def test_etcd_alert_rules(cluster: Cluster, tmp_path: Path) -> None:
+    """All rule and dashboard metrics exist, and quorum loss fires its alerts."""
     rules = mixin_rules()
     text = json.dumps(rules)
     names = set(re.findall(r"\b(?:etcd|grpc)_\w+(?={)", text)) - EXTENSIVE

@@ -26,9 +26,9 @@ def make_backend(
 @pytest.fixture
 def harness(tmp_path: Path) -> Iterator[Harness]:
     """A store in memory with its model."""
-    made = Harness(lambda: open_backend("memory", tmp_path), Random(1))
-    yield made
-    made.close()
+    harness = Harness(lambda: open_backend("memory", tmp_path), Random(1))
+    yield harness
+    harness.close()
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""Random requests that share few keys, so that they meet."""
+"""Random requests over a small key set, so that they conflict."""
 
 from __future__ import annotations
 

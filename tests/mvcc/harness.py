@@ -1,4 +1,4 @@
-"""A store with its model beside it: every answer is compared, crashes are replayed."""
+"""Runs a store alongside its model, comparing responses and replaying after crashes."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def open_backend(name: str, directory: Path) -> Backend:
 
 
 class Harness:
-    """Feeds entries to store and model alike."""
+    """Feeds the same entries to the store and the model."""
 
     def __init__(
         self,
@@ -77,9 +77,9 @@ class Harness:
         self.job: FlushJob | None = None
         self.drained: list[tuple[int, int, bool, bytes]] = []
         self.readers: list[tuple[Steps[bytes], rpc_pb2.RangeResponse]] = []
-        """Ranges in progress, each with what it must come to."""
+        """Ranges in progress, with their expected results."""
         self.jobs: list[tuple[HashJob, int]] = []
-        """Hashes in progress, each with what it must come to."""
+        """Hashes in progress, with their expected results."""
 
     def close(self) -> None:
         self.readers.clear()
@@ -90,7 +90,7 @@ class Harness:
     # Entries
 
     def apply(self, kind: str, request: Any) -> Outcome:
-        """Apply an entry to both and compare what they answer."""
+        """Apply an entry to both and compare the responses."""
         entry = (kind, request)
         self.entries.append(entry)
         expected = self._expected(entry)
@@ -129,11 +129,11 @@ class Harness:
             store.set_applied(index, 1)
 
     def _apply_in_steps(self, steps: Steps[Applied]) -> ApplyResult:
-        """Between the steps the store reads as before them, and is not flushed."""
+        """Between steps, reads see the old state and nothing is flushed."""
         store = self.store
         before = store.range(ALL)
         leases = {lease: store.lease_keys(lease) for lease in self.model.leases}
-        # There are some while entries are applied again.
+        # These exist during replay.
         store.drain_events()
         try:
             while True:
@@ -167,8 +167,8 @@ class Harness:
             if kind == "put":
                 model.check_put(request)
             function = {"put": model.put, "delete": model.delete, "txn": model.txn}
-            answer: Any = function[kind](request)  # type: ignore[operator]  # by kind
-            return model.commit(), answer
+            response: Any = function[kind](request)  # type: ignore[operator]  # by kind
+            return model.commit(), response
         except ApiError as exc:
             return exc
 
@@ -178,7 +178,7 @@ class Harness:
             for event in self.store.drain_events()
         ]
 
-    # The life of a store
+    # Store lifecycle
 
     def begin_flush(self) -> None:
         if self.job is None:
@@ -195,7 +195,7 @@ class Harness:
         self.store.flush()
 
     def crash(self, *, reopen: bool = False) -> None:
-        """Lose what is not in the backend, then apply it again from the log."""
+        """Drop unflushed changes, then replay them from the log."""
         if self.job is not None and self.random.random() < 0.5:
             self.job.run()
         self.job = None
@@ -247,7 +247,7 @@ class Harness:
         assert result.revision == head
 
     def start_reader(self, request: rpc_pb2.RangeRequest) -> None:
-        """Begin a range that goes on in small steps while other things happen."""
+        """Start a range that runs in small steps, interleaved with other operations."""
         try:
             expected = self.model.range(request)
         except ApiError:
@@ -267,7 +267,7 @@ class Harness:
         return range_body(RangeResult(rows, more, keys, 0))
 
     def step_reader(self, number: int | None = None) -> None:
-        """Take one of the ranges in progress a step further."""
+        """Advance one of the ranges in progress."""
         if self.readers:
             if number is None:
                 number = self.random.randrange(len(self.readers))
@@ -282,7 +282,7 @@ class Harness:
                 self.readers.remove(reader)
 
     def start_job(self) -> None:
-        """Begin a hash that goes on while other things happen."""
+        """Start a hash that is interleaved with other operations."""
         first = max(self.model.compact_revision, 1)
         revision = self.random.randint(first, self.model.revision)
         job = self.store.hash_kv_job(revision)
@@ -292,7 +292,7 @@ class Harness:
         self.jobs.append((job, expected))
 
     def step_job(self) -> None:
-        """Take one of the hashes in progress a step further."""
+        """Advance one of the hashes in progress."""
         if self.jobs:
             job, expected = entry = self.random.choice(self.jobs)
             if job.step(3):
@@ -307,7 +307,7 @@ class Harness:
             self.step_job()
 
     def check_chunks(self, revision: int, rows: int) -> None:
-        """A range in chunks gives what one range gives."""
+        """Check that a chunked range matches a single range."""
         query = RangeQuery(b"\x00", b"\x00", revision=revision)
         got: list[bytes] = []
         for chunk in self.store.range_chunks(query, rows):
@@ -317,7 +317,7 @@ class Harness:
         assert not chunk.more
 
     def check_history(self) -> None:
-        """The log, whole revisions at a time, is the model's."""
+        """Check that the history, read in whole revisions, matches the model."""
         first = max(self.model.compact_revision, 1)
         rows = [(*row[:3], row[3].SerializeToString()) for row in self.model.events(1)]
         assert self.drained == rows, "drained events"
@@ -341,7 +341,7 @@ class Harness:
             compact = self.model.compact_revision
             cached = result.compact_revision != compact
             if cached:
-                # The hash of a compaction: with the compaction before it.
+                # A compaction's hash uses the previous compact revision.
                 compact = result.compact_revision
                 assert (compact, revision) in self.model.compactions
             expected = self.model.hash_kv(revision, compact, cached)
@@ -372,9 +372,9 @@ class Harness:
             def table(name: str) -> dict[bytes, bytes]:
                 return dict(p for part in snapshot.scan(name, b"", None) for p in part)
 
-            found = [pair for part in StoreView(snapshot).log_rows() for pair in part]
-            assert found == sorted(found)
-            assert {split_log_key(key): row for key, row in found} == log
+            actual = [pair for part in StoreView(snapshot).log_rows() for pair in part]
+            assert actual == sorted(actual)
+            assert {split_log_key(key): row for key, row in actual} == log
             assert len(table(CHANGES)) == len(log)
             assert table(REPLACED) == replaced
             assert set(table(VERSIONS)) == versions
@@ -386,7 +386,7 @@ class Harness:
             assert set(table(LEASE_KEY)) == leases
 
     def check_leases(self) -> None:
-        """Every lease knows its keys, sorted."""
+        """Check each lease's sorted keys."""
         live = self.model.now()
         for lease in self.model.leases:
             assert self.store.lease_exists(lease)
@@ -401,5 +401,5 @@ class Harness:
             state = self.model.state(revision)
             for key in keys:
                 row = self.store.get(key, revision)
-                found = None if row is None else KeyValue.FromString(row)
-                assert found == state.get(key), (key, revision)
+                actual = None if row is None else KeyValue.FromString(row)
+                assert actual == state.get(key), (key, revision)

@@ -1,7 +1,7 @@
-"""etcd's store told as simply as possible: every version of every key in a list.
+"""Reference model of etcd's store: a list of every version of every key.
 
-The truth that the real store is compared with. Nothing here is fast, bounded or clever;
-whoever doubts a rule should be able to read it off.
+The real store is compared against it. It favors readability over speed and memory use,
+so that each rule is evident from the code.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ for _number in range(256):
 
 
 def crc32c(data: bytes, crc: int = 0) -> int:
-    """CRC-32C, bit by bit in all but name."""
+    """Compute CRC-32C naively."""
     crc ^= 0xFFFFFFFF
     for byte in data:
         crc = CRC_TABLE[(crc ^ byte) & 0xFF] ^ (crc >> 8)
@@ -30,7 +30,7 @@ def crc32c(data: bytes, crc: int = 0) -> int:
 
 
 def in_range(key: bytes, lo: bytes, end: bytes) -> bool:
-    """etcd's pair of key and range_end."""
+    """Test a key against an etcd (key, range_end) pair."""
     if not end:
         return key == lo
     return key >= lo and (end == b"\x00" or key < end)
@@ -52,14 +52,14 @@ class Model:
 
     def state(self, revision: int) -> dict[bytes, KeyValue]:
         """The live pairs at a revision, by key in order."""
-        found: dict[bytes, KeyValue] = {}
+        pairs: dict[bytes, KeyValue] = {}
         for main, _, deleted, kv in self.rows:
             if main <= revision:
                 if deleted:
-                    found.pop(kv.key, None)
+                    pairs.pop(kv.key, None)
                 else:
-                    found[kv.key] = kv
-        return dict(sorted(found.items()))
+                    pairs[kv.key] = kv
+        return dict(sorted(pairs.items()))
 
     def now(self) -> dict[bytes, KeyValue]:
         """The live pairs, the running transaction's changes included."""
@@ -78,15 +78,15 @@ class Model:
         if 0 < request.revision < self.compact_revision:
             raise errors.COMPACTED.fresh()
         pairs = self.now() if request.revision <= 0 else self.state(request.revision)
-        found = [
+        matched = [
             kv
             for key, kv in pairs.items()
             if in_range(key, request.key, request.range_end)
         ]
-        answer = rpc_pb2.RangeResponse(count=len(found))
-        answer.header.revision = head
+        response = rpc_pb2.RangeResponse(count=len(matched))
+        response.header.revision = head
         if request.count_only:
-            return answer
+            return response
         filters = (
             request.min_mod_revision,
             request.max_mod_revision,
@@ -95,11 +95,11 @@ class Model:
         )
         limit = max(request.limit, 0)
         if limit and request.sort_order == 0 and not any(filters):
-            found = found[: limit + 1]
+            matched = matched[: limit + 1]
         min_mod, max_mod, min_create, max_create = filters
-        found = [
+        matched = [
             kv
-            for kv in found
+            for kv in matched
             if not (min_mod and kv.mod_revision < min_mod)
             and not (max_mod and kv.mod_revision > max_mod)
             and not (min_create and kv.create_revision < min_create)
@@ -107,15 +107,15 @@ class Model:
         ]
         name = ["key", "version", "create_revision", "mod_revision", "value"]
         field = name[request.sort_target]
-        found.sort(key=lambda kv: getattr(kv, field), reverse=request.sort_order == 2)
-        if limit and len(found) > limit:
-            found = found[:limit]
-            answer.more = True
-        for kv in found:
-            answer.kvs.add().CopyFrom(kv)
+        matched.sort(key=lambda kv: getattr(kv, field), reverse=request.sort_order == 2)
+        if limit and len(matched) > limit:
+            matched = matched[:limit]
+            response.more = True
+        for kv in matched:
+            response.kvs.add().CopyFrom(kv)
             if request.keys_only:
-                answer.kvs[-1].value = b""
-        return answer
+                response.kvs[-1].value = b""
+        return response
 
     def check_put(self, request: rpc_pb2.PutRequest, in_txn: bool = False) -> None:
         keeps_part = request.ignore_value or request.ignore_lease
@@ -139,26 +139,26 @@ class Model:
             kv.lease = old.lease
         self.rows.append((main, self.changed, False, kv))
         self.changed += 1
-        answer = rpc_pb2.PutResponse()
-        answer.header.revision = main
+        response = rpc_pb2.PutResponse()
+        response.header.revision = main
         if old and request.prev_kv:
-            answer.prev_kv.CopyFrom(old)
-        return answer
+            response.prev_kv.CopyFrom(old)
+        return response
 
     def delete(
         self, request: rpc_pb2.DeleteRangeRequest
     ) -> rpc_pb2.DeleteRangeResponse:
-        answer = rpc_pb2.DeleteRangeResponse()
+        response = rpc_pb2.DeleteRangeResponse()
         for key, kv in self.now().items():
             if in_range(key, request.key, request.range_end):
                 row = (self.revision + 1, self.changed, True, KeyValue(key=key))
                 self.rows.append(row)
                 self.changed += 1
-                answer.deleted += 1
+                response.deleted += 1
                 if request.prev_kv:
-                    answer.prev_kvs.add().CopyFrom(kv)
-        answer.header.revision = self.revision + bool(self.changed)
-        return answer
+                    response.prev_kvs.add().CopyFrom(kv)
+        response.header.revision = self.revision + bool(self.changed)
+        return response
 
     def commit(self) -> int:
         self.revision += bool(self.changed)
@@ -201,10 +201,10 @@ class Model:
         return plan
 
     def run(self, request: rpc_pb2.TxnRequest, path: list[bool]) -> rpc_pb2.TxnResponse:
-        answer = rpc_pb2.TxnResponse(succeeded=path.pop(0))
-        answer.header.SetInParent()
-        for op in request.success if answer.succeeded else request.failure:
-            response = answer.responses.add()
+        txn_response = rpc_pb2.TxnResponse(succeeded=path.pop(0))
+        txn_response.header.SetInParent()
+        for op in request.success if txn_response.succeeded else request.failure:
+            response = txn_response.responses.add()
             if op.HasField("request_range"):
                 response.response_range.CopyFrom(self.range(op.request_range))
             elif op.HasField("request_put"):
@@ -214,17 +214,17 @@ class Model:
                 response.response_delete_range.CopyFrom(deleted)
             else:
                 response.response_txn.CopyFrom(self.run(op.request_txn, path))
-        return answer
+        return txn_response
 
     def holds(self, compare: rpc_pb2.Compare) -> bool:
-        found = [
+        pairs = [
             kv
             for key, kv in self.state(self.revision).items()
             if in_range(key, compare.key, compare.range_end)
         ]
-        if not found:
+        if not pairs:
             return compare.target != 3 and self.holds_for(compare, KeyValue())
-        return all(self.holds_for(compare, kv) for kv in found)
+        return all(self.holds_for(compare, kv) for kv in pairs)
 
     def holds_for(self, compare: rpc_pb2.Compare, kv: KeyValue) -> bool:
         names = ["version", "create_revision", "mod_revision", "value", "lease"]
@@ -279,7 +279,7 @@ class Model:
         return crc
 
     def rows_after_compaction(self, revision: int) -> list[Row]:
-        """What a physical compaction at a revision leaves."""
+        """Return the rows that remain after a physical compaction."""
         newest: dict[bytes, Row] = {}
         for row in self.rows:
             if row[0] <= revision:

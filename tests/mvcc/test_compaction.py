@@ -1,4 +1,4 @@
-"""Compaction: what it forgets, what it keeps, and what it costs."""
+"""Compaction: correctness and cost."""
 
 from __future__ import annotations
 
@@ -76,8 +76,8 @@ class CountingSnapshot(Snapshot):
         self.inner.close()
 
 
-def test_a_compacted_revision_is_refused_at_once(store: Store) -> None:
-    """From the moment of compaction, reads below it answer COMPACTED, at it they work."""
+def test_compacted_revision_is_rejected_immediately(store: Store) -> None:
+    """Reads below the compact revision fail with COMPACTED; reads at it succeed."""
     put(store, b"a")
     put(store, b"a", value=b"2")
     put(store, b"a", value=b"3")
@@ -101,7 +101,7 @@ def test_a_compacted_revision_is_refused_at_once(store: Store) -> None:
 def test_compactions_are_checked(
     store: Store, revision: int, error: str | None
 ) -> None:
-    """A fresh store refuses -1 and what is to come, and takes 0 and the head."""
+    """A fresh store rejects -1 and future revisions, and accepts 0 and the current."""
     for _ in range(3):
         put(store, b"a")
     if error is None:
@@ -113,7 +113,7 @@ def test_compactions_are_checked(
     assert caught.value == getattr(errors, error)
 
 
-def test_a_deletion_at_the_compacted_revision_stays_for_watchers(
+def test_deletion_at_the_compacted_revision_stays_for_watchers(
     make_backend: Callable[[], Backend],
 ) -> None:
     """A watch from the compacted revision must see the DELETE there.
@@ -139,7 +139,7 @@ def test_a_deletion_at_the_compacted_revision_stays_for_watchers(
     backend.close()
 
 
-def test_the_revision_never_goes_back(make_backend: Callable[[], Backend]) -> None:
+def test_revision_never_goes_back(make_backend: Callable[[], Backend]) -> None:
     """A crash while compacting everything leaves the revision where it was.
 
     etcd before 3.5.13 took the newest remaining row for the current revision (issues
@@ -164,7 +164,7 @@ def test_the_revision_never_goes_back(make_backend: Callable[[], Backend]) -> No
     backend.close()
 
 
-def test_an_unfinished_compaction_goes_on_after_a_crash(tmp_path: Path) -> None:
+def test_compaction_resumes_after_crash(tmp_path: Path) -> None:
     """Steps already flushed are kept, the rest is done after reopening."""
     harness = Harness(
         lambda: open_backend("lmdb", tmp_path),
@@ -213,8 +213,8 @@ def test_work_is_bounded_by_what_changed(
     assert log_rows(harness.backend) == 3000
 
 
-def test_a_step_is_bounded(tmp_path: Path) -> None:
-    """One step looks at no more rows than the batch limit says."""
+def test_step_is_bounded(tmp_path: Path) -> None:
+    """A step reads no more rows than the batch limit."""
     backend = open_backend("memory", tmp_path)
     store = Store(backend, StoreOptions(compaction_batch_limit=10))
     for number in range(100):
@@ -229,8 +229,8 @@ def test_a_step_is_bounded(tmp_path: Path) -> None:
     backend.close()
 
 
-def test_a_reader_keeps_what_it_needs(store: Store, harness: Harness) -> None:
-    """A range in progress gets its revision to the end although that is compacted."""
+def test_reader_pins_its_revision(store: Store, harness: Harness) -> None:
+    """A range in progress completes even if its revision is compacted."""
     for key in (b"a", b"b", b"c", b"d"):
         put(store, key, value=b"old")
     chunks = store.range_chunks(ALL, rows=1)
@@ -250,8 +250,8 @@ def test_a_reader_keeps_what_it_needs(store: Store, harness: Harness) -> None:
     assert log_rows(harness.backend) == 4
 
 
-def test_an_abandoned_reader_does_not_block_compaction(store: Store) -> None:
-    """Closing the iterator, or dropping it, gives its protection up."""
+def test_abandoned_reader_does_not_block_compaction(store: Store) -> None:
+    """Closing or dropping the iterator unpins its revision."""
     put(store, b"a", b"b")
     chunks = store.range_chunks(ALL, rows=1)
     next(chunks)
@@ -265,19 +265,19 @@ def test_an_abandoned_reader_does_not_block_compaction(store: Store) -> None:
     finish(store)
 
 
-def test_many_versions_of_one_key_are_left_by_seeking(store: Store) -> None:
-    """A key with thousands of versions reads right at old revisions, beside others."""
+def test_scan_seeks_past_many_versions(store: Store) -> None:
+    """Old revisions read correctly when one of the keys has thousands of versions."""
     put(store, b"a", b"z")
     for number in range(2500):
         put(store, b"m", value=b"%d" % number)
     delete(store, b"m")
     store.flush()
     for revision in (2, 3, 1500, 2502, 2503):
-        found = store.range(RangeQuery(b"\x00", b"\x00", revision=revision))
-        values = {row[2:3]: row[row.rindex(b"*") + 2 :] for row in found.kvs}
+        result = store.range(RangeQuery(b"\x00", b"\x00", revision=revision))
+        values = {row[2:3]: row[row.rindex(b"*") + 2 :] for row in result.kvs}
         middle = b"%d" % (revision - 3)
         expected = {b"a": b"v", b"m": middle, b"z": b"v"}
         if revision in (2, 2503):
             del expected[b"m"]
         assert values == expected, revision
-        assert found.count == len(expected)
+        assert result.count == len(expected)

@@ -1,4 +1,4 @@
-"""HashKV: the vectors of etcd, and what it may not cost."""
+"""HashKV: etcd's test vectors and cost limits."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ FRESH = {
     7: 40959660,
     8: 2203869934,
 }
-"""By revision, before any compaction, as answered by etcd 3.4.23."""
+"""Hashes from etcd 3.4.23 by revision, before any compaction."""
 
 COMPACTED = {
     (4, 5): 533074032,
@@ -66,10 +66,8 @@ def finish_compaction(store: Store) -> None:
 
 
 @pytest.mark.parametrize("flush", [False, True])
-def test_hashes_are_those_of_etcd(
-    make_backend: Callable[[], Backend], flush: bool
-) -> None:
-    """All vectors come out, from memory and from each engine, around compactions."""
+def test_hashes_match_etcd(make_backend: Callable[[], Backend], flush: bool) -> None:
+    """All vectors match, in memory and on each backend, before and after compaction."""
     backend = make_backend()
     store = Store(backend)
     write_history(store)
@@ -90,15 +88,15 @@ def test_hashes_are_those_of_etcd(
     backend.close()
 
 
-def test_zero_asks_for_the_head(store: Store) -> None:
-    """HashKV of revision 0 is that of the current revision and says so."""
+def test_zero_means_current_revision(store: Store) -> None:
+    """HashKV at revision 0 hashes and reports the current revision."""
     write_history(store)
     result = store.hash_kv()
     assert (result.hash, result.hash_revision) == (FRESH[8], 8)
 
 
 def test_revisions_are_checked(store: Store) -> None:
-    """A future revision and a compacted one are refused, the compacted at is not."""
+    """Future and compacted revisions are rejected; the compact revision is accepted."""
     write_history(store)
     store.compact(5)
     store.hash_kv(5)
@@ -110,11 +108,11 @@ def test_revisions_are_checked(store: Store) -> None:
     assert caught.value == errors.FUTURE_REV
 
 
-def test_the_hash_of_a_compaction_is_kept(store: Store) -> None:
-    """HashKV at a compacted revision answers what it was before, for ten compactions.
+def test_compaction_hash_is_kept(store: Store) -> None:
+    """HashKV still returns the hashes of the last ten compactions.
 
-    Members compare these hashes to find out whether they hold the same data; that
-    works only if a member that compacted earlier still knows the answer.
+    Members compare these hashes to detect divergence, so a member that compacted
+    earlier must still have them.
     """
     for number in range(14):
         txn = store.begin()
@@ -130,7 +128,7 @@ def test_the_hash_of_a_compaction_is_kept(store: Store) -> None:
         store.hash_kv(3)
 
 
-def test_the_hash_of_a_compaction_can_be_left_out(
+def test_compaction_hash_can_be_disabled(
     make_backend: Callable[[], Backend],
 ) -> None:
     """With ``compaction_hashes`` off a compaction reads only what changed."""
@@ -145,8 +143,8 @@ def test_the_hash_of_a_compaction_can_be_left_out(
     backend.close()
 
 
-def test_a_job_is_not_disturbed(store: Store) -> None:
-    """A hash taken in steps is that of its start, whatever happens in between."""
+def test_hash_job_is_isolated(store: Store) -> None:
+    """A hash computed in steps ignores changes made after it started."""
     write_history(store)
     job = store.hash_kv_job(7)
     while not job.step(1):
@@ -159,11 +157,11 @@ def test_a_job_is_not_disturbed(store: Store) -> None:
     assert job.result.hash == FRESH[7]
 
 
-def test_a_compaction_keeps_its_own_deletions_in_mind(harness: Harness) -> None:
-    """With nothing alive at R, the kept hash of R leaves out what its deletions hide.
+def test_compaction_hash_accounts_for_tombstones(harness: Harness) -> None:
+    """With no live keys at R, its saved hash omits rows hidden by deletions at R.
 
     etcd's set of kept revisions then holds the deletions at R while it compacts, and is
-    empty, which means "take all", when HashKV is asked before.
+    empty, which means "take all", when HashKV is called earlier.
     """
     store, model = harness.store, harness.model
     harness.apply("put", rpc_pb2.PutRequest(key=b"a", value=b"v"))
@@ -177,7 +175,7 @@ def test_a_compaction_keeps_its_own_deletions_in_mind(harness: Harness) -> None:
     assert model.hash_kv(3, 2) != model.hash_kv(3, 2, compacting=True)
 
 
-def test_deletes_on_their_way_do_not_count(store: Store) -> None:
+def test_unflushed_compaction_does_not_change_hash(store: Store) -> None:
     """Between the last step of a compaction and its flush the hash stays the same."""
     for key in (b"a", b"a", b"b", b"b"):
         txn = store.begin()
@@ -193,8 +191,8 @@ def test_deletes_on_their_way_do_not_count(store: Store) -> None:
     assert store.hash_kv(5) == expected
 
 
-def test_the_hash_of_everything_sees_every_table(store: Store) -> None:
-    """Maintenance.Hash changes with a key and with a row of another part."""
+def test_full_hash_covers_every_keyspace(store: Store) -> None:
+    """Maintenance.Hash reflects both keys and system rows."""
     seen = {hash_all(store)}
     write_history(store)
     seen.add(hash_all(store))

@@ -19,7 +19,7 @@ STEPS = 250
 
 
 def step(harness: Harness, make: Generator, random: Random) -> None:
-    """One random thing that can happen to a store."""
+    """Run one random operation on the store."""
     model = harness.model
     choice = random.randrange(100)
     if choice < 30:
@@ -67,16 +67,16 @@ def step(harness: Harness, make: Generator, random: Random) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
-def test_any_history_reads_as_the_model_says(
+def test_random_history_matches_model(
     make_backend: Callable[[], Backend], seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whatever is put, deleted, flushed, compacted and crashed, all reads agree."""
+    """Reads match the model across puts, deletes, flushes, compactions and crashes."""
     if seed % 2:
         # Every second version is indexed, and no event keeps a deleted row.
         monkeypatch.setattr(write, "INDEX_MASK", 1)
         monkeypatch.setattr(write, "_PREV_BYTES_MAX", -1)
         monkeypatch.setattr(flush, "_AHEAD_BYTES", 20)
-        # So few keys a step that every range takes several.
+        # Use tiny steps, so that every range needs several.
         monkeypatch.setattr(layers, "COUNT_KEYS", 2)
         monkeypatch.setattr(layers, "PAGE_ROWS", 3)
         monkeypatch.setattr(write, "PAGE_ROWS", 2)
@@ -102,7 +102,7 @@ def test_any_history_reads_as_the_model_says(
 
 
 def check_all(harness: Harness, random: Random) -> None:
-    """The dear comparisons."""
+    """Run the expensive comparisons."""
     harness.check_history()
     harness.check_leases()
     harness.check_hashes()

@@ -1,4 +1,4 @@
-"""Changed keys are kept and written in order, however they came."""
+"""Changed keys are kept and written in sorted order, regardless of arrival order."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from revstore.state.mvcc.overlay import Overlay
 from revstore.state.mvcc.tables import CURRENT
 
 
-def test_an_overlay_sorts_its_keys() -> None:
-    """Single keys, neighbours and scattered keys all find their place."""
+def test_overlay_sorts_its_keys() -> None:
+    """Single, adjacent and scattered keys all end up sorted."""
     random = Random(1)
     overlay = Overlay()
     left = [b"%05d" % number for number in range(5000)]
@@ -28,10 +28,10 @@ def test_an_overlay_sorts_its_keys() -> None:
         assert overlay.keys_in(b"", None) == sorted(expected)
 
 
-def test_a_flush_writes_each_key_once_and_in_order(
+def test_flush_writes_each_key_once_and_in_order(
     harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Engines take sorted keys fastest."""
+    """Backends write sorted keys fastest."""
     random = Random(1)
     for _ in range(3000):
         txn = harness.store.begin()

@@ -20,7 +20,7 @@ ODD_KEY = st.lists(st.sampled_from([0, 1, 97, 254, 255]), max_size=5).map(bytes)
 
 
 @given(KEY, I64, I64, I64, VALUE, LEASE)
-def test_rows_are_what_protobuf_writes(
+def test_rows_match_protobuf(
     key: bytes, create: int, mod: int, version: int, value: bytes, lease: int
 ) -> None:
     """A row equals the serialized message and every field is read back from it."""
@@ -42,7 +42,7 @@ def test_rows_are_what_protobuf_writes(
 
 
 @given(KEY)
-def test_a_tombstone_is_the_key_alone(key: bytes) -> None:
+def test_tombstone_is_the_key_alone(key: bytes) -> None:
     """The row of a deletion is a KeyValue with nothing but the key."""
     row = records.encode_tombstone(key)
     assert row == KeyValue(key=key).SerializeToString()
@@ -54,10 +54,10 @@ REVISION = st.integers(0, 2**62)
 
 
 @given(REVISION, st.integers(1, 2**40), ODD_KEY, REVISION, st.booleans())
-def test_changes_are_read_back(
+def test_changes_round_trip(
     main: int, sub: int, key: bytes, replaced: int, flag: bool
 ) -> None:
-    """Puts and deletions survive the trip through CHANGES."""
+    """Puts and deletions round-trip through CHANGES."""
     before = varint(replaced)
     row_key = tables.put_key(main, key)
     put = changes.decode_change(row_key, changes.put_value(before, sub, flag))
@@ -81,16 +81,14 @@ def test_changes_sort_by_revision(rows: list[tuple[int, bool, bytes]]) -> None:
 
 @given(st.lists(st.tuples(ODD_KEY, st.integers(0, 2**63 - 1)), max_size=20))
 def test_versions_sort_by_key_then_revision(pairs: list[tuple[bytes, int]]) -> None:
-    """Whatever bytes keys hold, rows of VERSIONS sort as (key, revision) does."""
+    """VERSIONS rows sort by (key, revision) for arbitrary key bytes."""
     rows = sorted(tables.version_key(key, main) for key, main in pairs)
     assert [tables.split_version_key(row) for row in rows] == sorted(pairs)
 
 
 @given(ODD_KEY, ODD_KEY, st.integers(0, 2**63 - 1))
-def test_a_version_bound_parts_smaller_from_larger_keys(
-    key: bytes, other: bytes, main: int
-) -> None:
-    """Rows of ``other`` lie at or behind the bound of ``key`` iff other >= key."""
+def test_version_bound_separates_keys(key: bytes, other: bytes, main: int) -> None:
+    """Rows of ``other`` sort at or after the bound of ``key`` iff other >= key."""
     behind = tables.version_key(other, main) >= tables.version_bound(key)
     assert behind == (other >= key)
 
@@ -103,7 +101,7 @@ def test_lease_prefixes_sort_as_ids(leases: list[int]) -> None:
 
 
 @pytest.mark.parametrize("lease", [-(2**63), -1, 0, 2**63 - 1])
-def test_the_keys_of_a_lease_are_a_range(lease: int) -> None:
+def test_keys_of_a_lease_are_a_range(lease: int) -> None:
     """The range of a lease holds its rows and those of no other lease."""
     lo, hi = tables.lease_key_bounds(lease)
     row = tables.lease_key_prefix(lease) + b"\xff" * 9
@@ -113,7 +111,7 @@ def test_the_keys_of_a_lease_are_a_range(lease: int) -> None:
         assert hi == tables.lease_key_prefix(lease + 1)
 
 
-def test_log_keys_are_those_of_etcd() -> None:
+def test_log_keys_match_etcd() -> None:
     """8 bytes main, an underscore, 8 bytes sub, and a t for a deletion."""
     key = tables.log_key(5, 2000, True)
     assert key == bytes(7) + b"\x05_" + bytes(6) + b"\x07\xd0t"
@@ -131,7 +129,7 @@ def test_log_keys_are_those_of_etcd() -> None:
         (b"a", b"a", None),
     ],
 )
-def test_etcds_pairs_name_ranges(
+def test_range_end_conventions(
     key: bytes, end: bytes, expected: tuple[bytes, bytes | None] | None
 ) -> None:
     """Empty end: one key; zero byte: to the end; end not beyond the key: nothing."""

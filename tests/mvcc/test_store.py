@@ -1,4 +1,4 @@
-"""The store's own promises: revisions, transactions, flushing, recovery."""
+"""Store guarantees: revisions, transactions, flushing, recovery."""
 
 from __future__ import annotations
 
@@ -42,14 +42,14 @@ def put(store: Store, key: bytes, value: bytes = b"v", lease: int = 0) -> int:
     return txn.commit()
 
 
-def test_a_fresh_store_is_at_revision_one(store: Store) -> None:
+def test_fresh_store_is_at_revision_one(store: Store) -> None:
     """The first change gets revision 2, and compaction never happened."""
     assert (store.revision, store.compact_revision) == (1, -1)
     assert put(store, b"a") == 2
 
 
-def test_a_row_tells_its_life(store: Store) -> None:
-    """Creation and version begin anew after a deletion."""
+def test_key_lifecycle(store: Store) -> None:
+    """The create revision and version reset after a deletion."""
     for value in (b"1", b"2"):
         put(store, b"a", value)
     txn = store.begin()
@@ -67,8 +67,8 @@ def test_a_row_tells_its_life(store: Store) -> None:
     assert store.get(b"a", 4) is None
 
 
-def test_a_step_of_a_range_is_bounded_in_bytes(store: Store) -> None:
-    """Large values that are not flushed yet come in several steps, as all others do."""
+def test_range_step_is_bounded_in_bytes(store: Store) -> None:
+    """Large unflushed values are read in several steps, like flushed ones."""
     value = bytes(PAGE_BYTES // 4)
     for number in range(40):
         put(store, b"%02d" % number, value)
@@ -82,8 +82,8 @@ def test_a_step_of_a_range_is_bounded_in_bytes(store: Store) -> None:
     assert max(sum(map(len, rows)) for rows in steps) <= 2 * PAGE_BYTES
 
 
-def test_versions_count_beyond_a_byte(store: Store) -> None:
-    """The version is right where its varint grows."""
+def test_multibyte_versions(store: Store) -> None:
+    """The version stays correct when its varint grows."""
     for _ in range(300):
         put(store, b"a")
     row = store.get(b"a")
@@ -99,8 +99,8 @@ def test_nothing_changed_means_no_revision(store: Store) -> None:
     assert txn.commit() == 1
 
 
-def test_a_transaction_shares_one_revision(store: Store) -> None:
-    """Changes count their subs from 0; the events carry what was there before."""
+def test_transaction_shares_one_revision(store: Store) -> None:
+    """Sub-revisions start at 0, and events carry the previous pair."""
     put(store, b"b", b"old")
     store.drain_events()
     txn = store.begin()
@@ -117,7 +117,7 @@ def test_a_transaction_shares_one_revision(store: Store) -> None:
 
 
 def test_events_wait_to_be_drained(store: Store) -> None:
-    """Events not fetched before a flush are there after it, in order, once."""
+    """Undrained events survive a flush and are returned once, in order."""
     put(store, b"a")
     store.drain_events()
     put(store, b"b")
@@ -133,7 +133,7 @@ def test_events_wait_to_be_drained(store: Store) -> None:
 
 
 @pytest.mark.parametrize("flushed", [False, True])
-def test_an_aborted_transaction_leaves_nothing(store: Store, flushed: bool) -> None:
+def test_aborted_transaction_leaves_nothing(store: Store, flushed: bool) -> None:
     """After abort every read is as before: rows, leases, counts and events."""
     store.system_put(LEASE, lease_key_prefix(7), b"")
     store.system_put(LEASE, lease_key_prefix(8), b"")
@@ -160,11 +160,13 @@ def test_an_aborted_transaction_leaves_nothing(store: Store, flushed: bool) -> N
 
 @pytest.mark.parametrize("exists", [True, False])
 @pytest.mark.parametrize("puts_last", [True, False])
-def test_the_last_change_of_a_revision_counts(
+def test_last_change_in_revision_wins(
     store: Store, exists: bool, puts_last: bool
 ) -> None:
-    """A key that one transaction deletes and puts, as members of etcd allow it, has its
-    last state; the log has every change until the revision is compacted."""
+    """A key deleted and put in one transaction, as etcd allows, keeps its last state.
+
+    The history has every change until the revision is compacted.
+    """
     put(store, b"a" if exists else b"b")
     txn = store.begin()
     for _ in range(2):
@@ -187,8 +189,8 @@ def test_the_last_change_of_a_revision_counts(
     assert store.system_scan(SUPERSEDED, b"", None) == []
 
 
-def test_the_empty_key_is_a_key(store: Store) -> None:
-    """A store below the API's checks takes the empty key, too."""
+def test_empty_key_is_valid(store: Store) -> None:
+    """Unlike the API, the store accepts the empty key."""
     put(store, b"", b"1")
     put(store, b"", b"2")
     store.flush()
@@ -200,8 +202,8 @@ def test_the_empty_key_is_a_key(store: Store) -> None:
     assert store.get(b"") is None
 
 
-def test_long_deletes_do_not_keep_what_they_removed(store: Store) -> None:
-    """Events of a range delete carry old rows up to a megabyte; the rest is looked up."""
+def test_large_deletes_do_not_retain_old_rows(store: Store) -> None:
+    """Range delete events carry up to 1 MB of old rows; the rest are looked up."""
     for number in range(40):
         put(store, b"%02d" % number, b"v" * 100_000)
     store.drain_events()
@@ -215,8 +217,8 @@ def test_long_deletes_do_not_keep_what_they_removed(store: Store) -> None:
     assert store.get(b"39", revision - 1) is not None
 
 
-def test_revisions_to_come_are_refused(store: Store) -> None:
-    """Reads beyond the head answer FUTURE_REV."""
+def test_rejects_future_revisions(store: Store) -> None:
+    """Reads beyond the current revision fail with FUTURE_REV."""
     put(store, b"a")
     for read in (
         lambda: store.get(b"a", 3),
@@ -228,13 +230,13 @@ def test_revisions_to_come_are_refused(store: Store) -> None:
         assert caught.value == errors.FUTURE_REV
 
 
-def test_effects_and_applied_index_are_one(
+def test_data_and_applied_index_are_atomic(
     make_backend: Callable[[], Backend], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whatever flush a crash goes back to, applied index and data belong together.
+    """After any crash, the applied index is consistent with the data.
 
-    etcd 3.5.0 to 3.5.2 committed them apart (issue 13766): after a crash entries were
-    applied twice or never, and members diverged.
+    etcd 3.5.0 to 3.5.2 committed them separately (issue 13766): after a crash entries
+    were applied twice or never, and members diverged.
     """
     backend = make_backend()
     store = Store(backend)
@@ -262,8 +264,8 @@ def test_effects_and_applied_index_are_one(
     backend.close()
 
 
-def test_a_flush_runs_beside_reads_and_writes(store: Store) -> None:
-    """What is frozen stays readable, new writes go on, the result is the sum."""
+def test_reads_and_writes_continue_during_flush(store: Store) -> None:
+    """Frozen changes stay readable, and are merged with new writes."""
     put(store, b"a", b"1")
     put(store, b"b", b"1")
     job = store.begin_flush()
@@ -288,8 +290,8 @@ def test_a_flush_runs_beside_reads_and_writes(store: Store) -> None:
     assert [decode_kv(row).key for row in expected] == [b"a", b"c"]
 
 
-def test_flushes_are_asked_for(harness: Harness) -> None:
-    """A flush is due after enough events, enough bytes, or a while; not without work."""
+def test_flush_triggers(harness: Harness) -> None:
+    """Event count, size or age triggers a flush, but only if there are changes."""
     options = StoreOptions(
         flush_events=3,
         flush_bytes=10_000,
@@ -326,7 +328,7 @@ def test_flushes_are_asked_for(harness: Harness) -> None:
 
 
 def test_bookkeeping_counts_for_overload_only(harness: Harness) -> None:
-    """A flush is due by bytes of rows; overloaded means all that is held in memory."""
+    """The flush threshold counts row bytes; overload counts all memory."""
     options = StoreOptions(flush_bytes=1000, overlay_bytes_max=1000)
     store = Store(harness.backend, options)
     for _ in range(5):
@@ -337,7 +339,7 @@ def test_bookkeeping_counts_for_overload_only(harness: Harness) -> None:
 
 
 def test_durable_means_synced(make_backend: Callable[[], Backend]) -> None:
-    """The durable index follows synced flushes only, and only engines that keep data."""
+    """The durable index advances only on synced flushes to a persistent backend."""
     backend = make_backend()
     persistent = backend.capabilities.persistent
     store = Store(backend)
@@ -358,10 +360,10 @@ def test_durable_means_synced(make_backend: Callable[[], Backend]) -> None:
     backend.close()
 
 
-def test_a_failed_flush_poisons_the_store(
+def test_failed_flush_poisons_the_store(
     store: Store, harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """After a failed write reads go on, and no write is tried again until reopened."""
+    """After a failed write, reads still work but writes stop until a reopen."""
 
     def broken(batch: WriteBatch, durability: Durability) -> None:
         raise StorageError("no space left")
@@ -378,7 +380,7 @@ def test_a_failed_flush_poisons_the_store(
 
 
 def test_only_the_running_job_can_be_ended(store: Store) -> None:
-    """A job is ended once, and flush refuses to overtake it."""
+    """A job can end only once, and no other flush can start before that."""
     put(store, b"a")
     job = store.begin_flush()
     assert job is not None
@@ -390,7 +392,7 @@ def test_only_the_running_job_can_be_ended(store: Store) -> None:
         store.end_flush(job)
 
 
-def test_newer_formats_and_damage_are_refused(harness: Harness) -> None:
+def test_newer_formats_and_damage_are_rejected(harness: Harness) -> None:
     """META of a newer revstore gives FormatError, anything else CorruptionError."""
     for row, error in (
         (b'{"format": 99, "shape": []}', FormatError),
@@ -407,8 +409,8 @@ def test_newer_formats_and_damage_are_refused(harness: Harness) -> None:
     harness.backend.write(batch, Durability.VOLATILE)
 
 
-def test_rows_of_other_parts_are_layered_too(store: Store) -> None:
-    """System rows are visible at once, through flushes, and sorted with deletions."""
+def test_system_rows_use_overlay(store: Store) -> None:
+    """System rows are visible immediately, survive flushes, and merge with deletes."""
     store.system_put(LEASE, b"b", b"1")
     store.flush()
     store.system_put(LEASE, b"a", b"2")
@@ -449,7 +451,7 @@ def test_leases_follow_their_keys(store: Store) -> None:
 
 
 def test_history_comes_in_whole_revisions(store: Store) -> None:
-    """Events are cut at revision borders only, whether in memory or in the engine."""
+    """Events are split only between revisions, both in memory and in the backend."""
     for _ in range(4):
         txn = store.begin()
         txn.put_all([(b"%d" % number, b"v" * 50, 0) for number in range(5)])

@@ -1,4 +1,4 @@
-"""A store's content, taken out of one backend and put into another."""
+"""Copying a store's contents between backends."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ STEPS = 120
 
 
 def move(harness: Harness, target: Backend) -> None:
-    """Go on with a copy of the store in another backend."""
+    """Continue with a copy of the store in another backend."""
     harness.finish_readers()
     harness.flush()
     with harness.backend.snapshot() as snapshot:
@@ -44,11 +44,10 @@ def move(harness: Harness, target: Backend) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
-def test_a_copy_goes_on_as_the_original(
+def test_copy_behaves_like_original(
     make_backend: Callable[[], Backend], tmp_path: Path, seed: int
 ) -> None:
-    """A copy of any history, compacted or in the middle of it, reads as the model says,
-    then and after further changes."""
+    """A copy matches the model before and after more writes, even mid-compaction."""
     random = Random(seed)
     make = Generator(random)
     harness = Harness(lambda: open_backend("memory", tmp_path), random)
@@ -72,7 +71,7 @@ def test_a_copy_goes_on_as_the_original(
         harness.close()
 
 
-def test_a_key_that_etcd_changed_twice_in_a_revision(
+def test_key_that_etcd_changed_twice_in_a_revision(
     make_backend: Callable[[], Backend],
 ) -> None:
     """The history has every change, and the last one determines the state."""
@@ -107,8 +106,8 @@ def test_a_key_that_etcd_changed_twice_in_a_revision(
     backend.close()
 
 
-def test_rows_out_of_order_are_refused(tmp_path: Path) -> None:
-    """A log that goes back is damage, not history."""
+def test_rows_out_of_order_are_rejected(tmp_path: Path) -> None:
+    """Out-of-order history is treated as corruption."""
     row_key = (2).to_bytes(8, "big") + b"_" + bytes(8)
     backend = open_backend("memory", tmp_path)
     loader = LogLoader(backend)

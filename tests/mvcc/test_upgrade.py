@@ -41,8 +41,8 @@ def check(store: Store) -> None:
     first, head = OLD["compact_revision"], OLD["revision"]
     assert (store.compact_revision, store.revision) == (first, head)
     for revision in range(first, head + 1):
-        found = store.range(RangeQuery(b"\x00", b"\x00", revision=revision))
-        assert crc32(b"".join(found.kvs)) == OLD["ranges"][str(revision)], revision
+        result = store.range(RangeQuery(b"\x00", b"\x00", revision=revision))
+        assert crc32(b"".join(result.kvs)) == OLD["ranges"][str(revision)], revision
     for revision in range(first + 1, head + 1):
         assert store.hash_kv(revision).hash == OLD["hashes"][str(revision)], revision
     events, _ = store.events(first, 10**6, 10**9)
@@ -53,8 +53,8 @@ def check(store: Store) -> None:
     assert crc32(text) == OLD["events"]
 
 
-def test_an_old_store_reads_as_before(make_backend: Callable[[], Backend]) -> None:
-    """Ranges, events and hashes at every revision, also after its compaction ended."""
+def test_old_store_reads_as_before(make_backend: Callable[[], Backend]) -> None:
+    """Ranges, events and hashes match at every revision, even after compaction."""
     backend = make_backend()
     fill(backend)
     with backend.snapshot() as snapshot, pytest.raises(FormatError, match="convert"):
@@ -73,10 +73,10 @@ def test_an_old_store_reads_as_before(make_backend: Callable[[], Backend]) -> No
     backend.close()
 
 
-def test_an_interrupted_conversion_begins_again(
+def test_interrupted_conversion_restarts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whichever write is the last before a crash, the next opening converts all."""
+    """After a crash at any write, the next open completes the conversion."""
     monkeypatch.setattr(upgrade, "BATCH_ROWS", 20)
     writes = 0
     while True:

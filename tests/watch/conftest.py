@@ -25,5 +25,5 @@ def member(history: History) -> Member:
 
 @pytest.fixture
 def make_member(history: History) -> MakeMember:
-    """Makes a member with options of its own."""
+    """Return a factory for members with custom options."""
     return lambda options: Member(history, options)

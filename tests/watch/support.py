@@ -1,4 +1,4 @@
-"""A hub over a store, with streams whose room is set by hand."""
+"""A hub over a store, with manually controlled stream capacity."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ Op = tuple[bytes, bytes | None]
 
 
 class History(Store):
-    """A store that keeps what the hub was told."""
+    """A store that holds the history for the hub."""
 
     def __init__(self) -> None:
         super().__init__(MemoryBackend(KEYSPACES))
@@ -58,7 +58,7 @@ class History(Store):
 
 
 class Sink:
-    """Keeps what a stream got; has room for ``room`` responses, None: any number."""
+    """Records responses; accepts up to ``room`` of them, or any number if None."""
 
     def __init__(self, room: int | None = None) -> None:
         self.room = room
@@ -78,14 +78,14 @@ class Sink:
         return [response for _, response in self.take_with_headers()]
 
     def take_with_headers(self) -> list[tuple[int, rpc_pb2.WatchResponse]]:
-        """The same, with the revisions of their headers."""
+        """Like ``take``, but include the header revisions."""
         taken = self.got[self.taken :]
         self.taken = len(self.got)
         return taken
 
 
 class Member:
-    """A store, its hub and what a shell does with them."""
+    """A store and its hub, driven as a shell would drive them."""
 
     def __init__(
         self, history: History, options: WatchOptions | None = None, seed: int = 1
@@ -100,9 +100,9 @@ class Member:
         self.woken += 1
 
     def write(self, *ops: Op) -> None:
-        """A transaction, applied and told to the hub."""
+        """Apply a transaction and notify the hub."""
         self.history.write(ops)
-        self.tell()
+        self.notify()
 
     def put(self, key: bytes, value: bytes = b"") -> None:
         self.write((key, value))
@@ -110,8 +110,8 @@ class Member:
     def delete(self, key: bytes) -> None:
         self.write((key, None))
 
-    def tell(self) -> None:
-        """Give the hub all that was written since the last time."""
+    def notify(self) -> None:
+        """Notify the hub of all writes since the last call."""
         self.hub.notify(self.history.drain_events())
 
     def run(self) -> int:
@@ -154,8 +154,8 @@ def create(
     )
 
 
-def story(responses: Sequence[rpc_pb2.WatchResponse]) -> list[str]:
-    """Responses in a few words: ``created``, ``canceled``, ``k@5``, ``-k@6``."""
+def summarize(responses: Sequence[rpc_pb2.WatchResponse]) -> list[str]:
+    """Summarize responses as ``created``, ``canceled``, ``k@5`` or ``-k@6``."""
     words = []
     for response in responses:
         parts = []

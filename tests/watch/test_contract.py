@@ -1,8 +1,8 @@
-"""The promises of a watch, checked over random histories.
+"""Watch guarantees, checked over random histories.
 
-Each seed makes random transactions, compactions, jumps of the store, streams that come,
-stall and go, and watchers of every kind; what every watcher got is then compared with
-the whole history of the store.
+Each seed generates transactions, compactions, revision jumps, all kinds of watchers,
+and streams that open, stall and close. Each watcher's events are then compared with the
+store's full history.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ NODELETE = rpc_pb2.WatchCreateRequest.NODELETE
 
 
 class Expected:
-    """A watcher as its client knows it."""
+    """The client's view of a watcher."""
 
     def __init__(self, request: rpc_pb2.WatchCreateRequest, start: int) -> None:
         self.request = request
@@ -33,9 +33,9 @@ class Expected:
         self.got: list[tuple[int, int, bytes]] = []
         self.values: list[bytes | None] = []
         self.promised = 0
-        """Everything up to here has been delivered, says a report of progress."""
+        """Revision up to which a progress notification confirmed delivery."""
         self.compacted = 0
-        self.in_series = False
+        self.in_fragments = False
         """In the middle of a series of fragments."""
         self.ended = False
 
@@ -78,7 +78,7 @@ class Client:
         self.asked_for[created.watch_id] = Expected(request, start)
 
     def read(self) -> None:
-        """Take all responses, check each, and let the server go on."""
+        """Take all responses, check each, and let the server continue."""
         taken = self.sink.take_with_headers()
         for header, response in taken:
             self.check(header, response)
@@ -95,7 +95,7 @@ class Client:
             self.asked = False
             for watcher in self.watchers.values():
                 watcher.promised = max(watcher.promised, header)
-            self.check_promises(self.watchers)
+            self.check_progress(self.watchers)
             return
         watcher = self.watchers[response.watch_id]
         if response.canceled:
@@ -106,14 +106,14 @@ class Client:
             return
         if not response.events:
             watcher.promised = max(watcher.promised, header)
-            self.check_promises([response.watch_id])
+            self.check_progress([response.watch_id])
             return
         first = response.events[0].kv.mod_revision
         last = response.events[-1].kv.mod_revision
         assert header >= last
-        if watcher.got and not watcher.in_series:
+        if watcher.got and not watcher.in_fragments:
             assert first > watcher.got[-1][0], "a revision was separated"
-        watcher.in_series = response.fragment
+        watcher.in_fragments = response.fragment
         assert not response.fragment or watcher.request.fragment
         for event in response.events:
             revision = event.kv.mod_revision
@@ -122,8 +122,8 @@ class Client:
             previous = event.prev_kv.value if event.HasField("prev_kv") else None
             watcher.values.append(previous)
 
-    def check_promises(self, ids: object) -> None:
-        """What progress promised must be there already."""
+    def check_progress(self, ids: object) -> None:
+        """Check that all events covered by a progress notification have arrived."""
         assert isinstance(ids, dict | list)
         for watch_id in ids:
             watcher = self.watchers[watch_id]
@@ -136,11 +136,11 @@ class Client:
             for event in self.member.history.log
             if event.revision <= upto and watcher.wants(event)
         ]
-        got = [one for one in watcher.got if one[0] <= upto]
+        got = [item for item in watcher.got if item[0] <= upto]
         assert got == wanted
 
     def compare_previous(self, watcher: Expected) -> None:
-        """Previous pairs are right, and left out only if their revision is compacted."""
+        """Previous pairs match, and are omitted only if compacted."""
         history = self.member.history
         before: dict[tuple[int, int, bytes], bytes | None] = {}
         newest: dict[bytes, tuple[int, bytes | None]] = {}
@@ -171,7 +171,7 @@ class Client:
         if all(watcher.start <= head + 1 for watcher in self.watchers.values()):
             assert not self.asked, "progress was never answered"
         for watcher in self.watchers.values():
-            assert not watcher.in_series
+            assert not watcher.in_fragments
             self.compare(watcher, head)
             self.compare_previous(watcher)
         for watcher in self.ended:
@@ -179,7 +179,7 @@ class Client:
             self.compare(watcher, got_upto)
             self.compare_previous(watcher)
             if watcher.compacted:
-                # Right only if it could still have wanted what may be gone.
+                # Valid only if the watcher may have needed compacted events.
                 assert watcher.start < watcher.compacted
                 assert got_upto < watcher.compacted
                 assert watcher.promised + 1 < watcher.compacted
@@ -212,12 +212,12 @@ class Run:
             for key in keys
         ]
         if self.random.random() < 0.2:
-            # As members of etcd do it: put and delete a key, or the other way round.
+            # Like etcd, put and delete the same key in either order.
             ops += [(key, self.value() if old is None else None) for key, old in ops]
             self.repeated.add(self.member.history.revision + 1)
         self.member.history.write(ops)
         if self.random.random() < 0.7:
-            self.member.tell()
+            self.member.notify()
 
     def value(self) -> bytes:
         size = self.random.choice((0, 10, 100))
@@ -262,7 +262,7 @@ class Run:
             client.stream.close()
             before = len(client.sink.got)
             self.write()
-            self.member.tell()
+            self.member.notify()
             self.member.hub.step()
             assert len(client.sink.got) == before
 
@@ -276,7 +276,7 @@ class Run:
         history = self.member.history
         if self.random.random() < 0.3 and history.revision > history.compact_revision:
             # Compaction is an entry like any other, applied after what came before.
-            self.member.tell()
+            self.member.notify()
             lowest = max(history.compact_revision + 1, 1)
             revision = self.random.randint(lowest, history.revision)
             # At the compacted revision only the last change of a key remains.
@@ -284,7 +284,7 @@ class Run:
                 history.compact(revision)
 
     def jump(self) -> None:
-        """Events that the hub is not told, as when a snapshot is installed."""
+        """Write without notifying the hub, as a snapshot install does."""
         if self.random.random() < 0.2:
             for _ in range(self.random.randint(0, 5)):
                 self.member.history.write([(self.random.choice(KEYS), b"j")])
@@ -320,7 +320,7 @@ class Run:
         for _ in range(steps):
             self.random.choice(actions)()
         self.member.history.write([(b"a", b"last")])
-        self.member.tell()
+        self.member.notify()
         self.member.run()
         for client in self.clients:
             client.finish()
@@ -330,8 +330,11 @@ class Run:
 
 @pytest.mark.parametrize("seed", range(60))
 def test_watch_contract(history: History, seed: int) -> None:
-    """Ordered, unique, complete, atomic per revision, and sound progress, whatever
-    happens; a watcher is canceled only when history that it needs was compacted."""
+    """Events are ordered, unique, complete and atomic per revision.
+
+    Progress notifications are accurate, and a watcher is canceled only if history it
+    needs was compacted.
+    """
     try:
         Run(history, seed).go(250)
     except AssertionError as exc:

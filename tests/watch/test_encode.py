@@ -15,8 +15,7 @@ IDS = st.integers(-(2**63), 2**63 - 1)
 
 @given(IDS, st.integers(1, 2**62), st.text(max_size=200))
 def test_control_fields(watch_id: int, revision: int, reason: str) -> None:
-    """Every field that is put together by hand reads back as what it was made of, and
-    is what protobuf itself would write."""
+    """Hand-encoded fields round-trip and match protobuf's encoding."""
     body = b"".join(
         (
             encode.id_field(watch_id),
@@ -81,8 +80,11 @@ def test_events(
 def test_pieces_and_fragments(
     revisions: list[list[int]], fragment: bool, piece_bytes: int, fragment_bytes: int
 ) -> None:
-    """Cutting loses and doubles nothing, never separates a revision but into fragments,
-    and keeps fragments below their bound unless one event is larger."""
+    """Splitting neither loses nor duplicates events.
+
+    Only fragments split a revision, and they stay within the size limit unless a single
+    event exceeds it.
+    """
     history = History()
     for sizes in revisions:
         history.write([(b"k%d" % n, b"x" * size) for n, size in enumerate(sizes)])
@@ -116,12 +118,12 @@ def test_pieces_and_fragments(
             assert len(part) < fragment_bytes or count == 1
 
 
-def test_a_compacted_previous_pair_is_left_out() -> None:
-    """At the compacted revision there is no previous pair, even if it is still known."""
+def test_compacted_previous_pair_is_left_out() -> None:
+    """Events at the compact revision omit the previous pair, even if it is known."""
     old = kv_pb2.KeyValue(key=b"a", create_revision=2, mod_revision=2, version=1)
     new = kv_pb2.KeyValue(key=b"a", create_revision=2, mod_revision=3, version=2)
     newer = kv_pb2.KeyValue(key=b"a", create_revision=2, mod_revision=4, version=3)
-    rows = [one.SerializeToString() for one in (old, new, newer)]
+    rows = [event.SerializeToString() for event in (old, new, newer)]
     events = [
         Event(3, 0, b"a", rows[1], False, rows[0]),
         Event(4, 0, b"a", rows[2], False, None),

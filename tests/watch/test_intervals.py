@@ -1,4 +1,4 @@
-"""The interval index against a list that is searched from end to end."""
+"""Compares the interval index with a linear search."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ KEYS = st.binary(max_size=2) | st.sampled_from([b"a", b"b", b"c", b"a\0", b"\xff
 
 
 class IndexMachine(RuleBasedStateMachine):
-    """Adds and removes at will; both must find the same."""
+    """Adds and removes random intervals; both implementations must agree."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -55,8 +55,8 @@ TestIndex = IndexMachine.TestCase
 
 
 @pytest.mark.parametrize("order", ["ascending", "descending", "nested", "random"])
-def test_the_tree_stays_flat(order: str) -> None:
-    """No order of adding makes searching slow: the depth grows with the logarithm."""
+def test_tree_stays_balanced(order: str) -> None:
+    """The depth is logarithmic for any insertion order."""
     count = 2000
     ranges = [(b"%06d" % number, b"%06d" % (number + 3)) for number in range(count)]
     if order == "descending":
@@ -78,7 +78,7 @@ def test_the_tree_stays_flat(order: str) -> None:
     assert not index
 
 
-def test_removing_what_is_not_there_is_an_error() -> None:
+def test_removing_missing_interval_is_an_error() -> None:
     """The caller's book-keeping is checked."""
     index: IntervalIndex[int] = IntervalIndex(Random(1))
     index.add(b"a", b"b", 1)

@@ -1,9 +1,9 @@
-"""Reports of progress: on request, and periodically for idle watchers."""
+"""Progress notifications: on request, and periodically for idle watchers."""
 
 from __future__ import annotations
 
 from revstore.state.watch.hub import WatchOptions
-from tests.watch.support import MakeMember, Member, create, story
+from tests.watch.support import MakeMember, Member, create, summarize
 
 NOTIFY = WatchOptions(notify_interval_s=100.0, notify_jitter=0.1)
 
@@ -11,18 +11,20 @@ NOTIFY = WatchOptions(notify_interval_s=100.0, notify_jitter=0.1)
 # On request.
 
 
-def test_without_watchers_progress_is_answered_at_once(member: Member) -> None:
+def test_progress_is_immediate_without_watchers(member: Member) -> None:
     """A stream without watchers misses nothing."""
     stream, sink = member.open()
     member.put(b"a")
     stream.progress()
     assert sink.got[0][0] == 2
-    assert story(sink.take()) == ["#-1"]
+    assert summarize(sink.take()) == ["#-1"]
 
 
 def test_progress_waits_for_history(member: Member) -> None:
-    """etcd 15220: progress ran ahead of events not yet delivered; here it is held until
-    all watchers of the stream have everything up to the revision it names."""
+    """Progress is held until all of the stream's watchers have reached its revision.
+
+    etcd 15220: progress overtook undelivered events.
+    """
     for _ in range(3):
         member.put(b"a")
     stream, sink = member.open()
@@ -30,77 +32,79 @@ def test_progress_waits_for_history(member: Member) -> None:
     stream.create(create(b"b"))
     stream.progress()
     stream.progress()
-    assert story(sink.take()) == ["created", "#1 created"]
+    assert summarize(sink.take()) == ["created", "#1 created"]
     member.run()
-    assert story(sink.take()) == ["a@2 a@3 a@4", "#-1"]
+    assert summarize(sink.take()) == ["a@2 a@3 a@4", "#-1"]
     assert sink.got[-1][0] == 4
 
 
-def test_progress_is_answered_without_events(member: Member) -> None:
-    """etcd 17507, 17557: progress was never answered for a watcher without events of
-    its own; history that has none counts too."""
+def test_progress_is_sent_without_events(member: Member) -> None:
+    """Progress is sent even if the history has no matching events.
+
+    etcd 17507, 17557: a watcher without events never got a response.
+    """
     for _ in range(3):
         member.put(b"a")
     stream, sink = member.open()
     stream.create(create(b"z", start=2))
     stream.progress()
     member.run()
-    assert story(sink.take()) == ["created", "#-1"]
+    assert summarize(sink.take()) == ["created", "#-1"]
 
 
 def test_progress_waits_for_room(member: Member) -> None:
-    """A slow stream hears of progress after the events that it still has to get."""
+    """A slow stream receives progress after its pending events."""
     stream, sink = member.open(room=2)
     stream.create(create(b"a"))
     for _ in range(3):
         member.put(b"a")
     stream.progress()
     member.run()
-    assert story(sink.take()) == ["created", "a@2"]
+    assert summarize(sink.take()) == ["created", "a@2"]
     stream.on_writable()
     member.run()
-    assert story(sink.take()) == ["a@3 a@4", "#-1"]
+    assert summarize(sink.take()) == ["a@3 a@4", "#-1"]
     assert sink.got[-1][0] == 4
 
 
 def test_progress_waits_for_a_full_stream(member: Member) -> None:
-    """A report is not put into a stream without room, though nothing is missing."""
+    """Progress is not sent to a full stream, even if it is caught up."""
     stream, sink = member.open(room=1)
     stream.create(create(b"a"))
     stream.progress()
     member.run()
-    assert story(sink.take()) == ["created"]
+    assert summarize(sink.take()) == ["created"]
     woken = member.woken
     stream.on_writable()
     assert member.woken > woken
     member.run()
-    assert story(sink.take()) == ["#-1"]
+    assert summarize(sink.take()) == ["#-1"]
 
 
-def test_progress_waits_for_events_not_yet_told(member: Member) -> None:
-    """Between a write and its delivery nothing is promised about it."""
+def test_progress_waits_for_pending_events(member: Member) -> None:
+    """Progress does not cover a write until it is delivered."""
     stream, sink = member.open()
     stream.create(create(b"a"))
     member.history.write([(b"a", b"")])
     stream.progress()
-    member.tell()
-    assert story(sink.take()) == ["created", "a@2", "#-1"]
+    member.notify()
+    assert summarize(sink.take()) == ["created", "a@2", "#-1"]
 
 
 def test_progress_waits_for_a_future_start(member: Member) -> None:
-    """A watcher that starts in the future would be set back by a report from before."""
+    """An earlier progress revision would rewind a watcher that starts in the future."""
     stream, sink = member.open()
     stream.create(create(b"a", start=4))
     stream.progress()
     member.put(b"b")
-    assert story(sink.take()) == ["created"]
+    assert summarize(sink.take()) == ["created"]
     member.put(b"b")
-    assert story(sink.take()) == ["#-1"]
+    assert summarize(sink.take()) == ["#-1"]
     assert sink.got[-1][0] == 3
 
 
-def test_cancelling_the_last_late_watcher_frees_progress(member: Member) -> None:
-    """Progress that waited for a watcher does not wait for ever."""
+def test_canceling_last_lagging_watcher_releases_progress(member: Member) -> None:
+    """Held progress is sent once the watcher that blocked it is canceled."""
     member.put(b"a")
     stream, sink = member.open()
     stream.create(create(b"a", start=99))
@@ -109,11 +113,11 @@ def test_cancelling_the_last_late_watcher_frees_progress(member: Member) -> None
     stream.cancel(0)
     assert member.woken > woken
     member.run()
-    assert story(sink.take()) == ["created", "canceled", "#-1"]
+    assert summarize(sink.take()) == ["created", "canceled", "#-1"]
 
 
-def test_a_closed_stream_is_forgotten(member: Member) -> None:
-    """A held report of a closed stream is dropped."""
+def test_closed_stream_is_forgotten(member: Member) -> None:
+    """Closing a stream drops its held progress notification."""
     member.put(b"a")
     stream, sink = member.open()
     stream.create(create(b"a", start=2))
@@ -126,9 +130,11 @@ def test_a_closed_stream_is_forgotten(member: Member) -> None:
 # Periodically.
 
 
-def test_idle_watchers_are_told_their_progress(make_member: MakeMember) -> None:
-    """A watcher with progress_notify hears the head once per interval, under its own
-    id, and only if nothing else was sent."""
+def test_idle_watchers_get_progress(make_member: MakeMember) -> None:
+    """With progress_notify, a watcher gets the current revision once per interval.
+
+    The notification has the watcher's ID and is skipped if anything else was sent.
+    """
     member = make_member(NOTIFY)
     assert member.hub.next_deadline() is None
     stream, sink = member.open()
@@ -143,23 +149,23 @@ def test_idle_watchers_are_told_their_progress(make_member: MakeMember) -> None:
     assert len(sink.take()) == 2
     member.clock.time = first
     member.hub.tick()
-    assert [(rev, story([one])) for rev, one in sink.take_with_headers()] == [
-        (2, ["#3"])
-    ]
+    assert [
+        (rev, summarize([response])) for rev, response in sink.take_with_headers()
+    ] == [(2, ["#3"])]
     member.put(b"a")
     second = member.hub.next_deadline()
     assert second is not None
     assert abs(second - first - (first - 1000.0)) < 1e-9
     member.clock.time = second
     member.hub.tick()
-    assert story(sink.take()) == ["#3 a@3", "#4 a@3"]
+    assert summarize(sink.take()) == ["#3 a@3", "#4 a@3"]
     member.clock.time += first - 1000.0
     member.hub.tick()
-    assert story(sink.take()) == ["#3"]
+    assert summarize(sink.take()) == ["#3"]
 
 
 def test_jitter_differs_between_streams(make_member: MakeMember) -> None:
-    """Streams opened at the same time are not all told at the same time."""
+    """Streams opened together are not all notified at the same time."""
     member = make_member(NOTIFY)
     periods = {member.open()[0].notify_period for _ in range(20)}
     assert len(periods) == 20
@@ -167,7 +173,7 @@ def test_jitter_differs_between_streams(make_member: MakeMember) -> None:
 
 
 def test_no_periodic_progress_while_behind(make_member: MakeMember) -> None:
-    """A watcher that reads history, has no room or starts later is not told."""
+    """Watchers that are catching up, blocked or not yet started are not notified."""
     member = make_member(NOTIFY)
     for _ in range(3):
         member.put(b"a")
@@ -184,18 +190,18 @@ def test_no_periodic_progress_while_behind(make_member: MakeMember) -> None:
     member.hub.tick()
     for sink in (behind_sink, blocked_sink, future_sink, late_sink):
         assert len(sink.got) == 1
-    member.tell()
+    member.notify()
     member.run()
     for _ in range(2):
         member.clock.time += 111
         member.hub.tick()
-    assert story(behind_sink.take())[-1] == "progress"
-    assert story(late_sink.take())[-1] == "progress"
+    assert summarize(behind_sink.take())[-1] == "progress"
+    assert summarize(late_sink.take())[-1] == "progress"
     assert len(future_sink.got) == len(blocked_sink.got) == 1
 
 
 def test_closed_streams_leave_no_deadline_behind(make_member: MakeMember) -> None:
-    """Streams that come and go do not fill the queue of deadlines."""
+    """Stream churn does not fill the deadline queue."""
     member = make_member(NOTIFY)
     for _ in range(1000):
         stream, _ = member.open()
