@@ -72,7 +72,8 @@ STRICTER = {
 """Values that etcd replaces with its default, or that make a server unusable."""
 
 NEEDS_MORE = re.compile(
-    "set together|needs (peer-)?trusted-ca-file|has a URL without TLS|is not supported: "
+    "set together|needs (peer-)?trusted-ca-file|has a URL without TLS"
+    "|is not supported: "
     "|there is no cipher suite|use 'simple' or 'jwt|not of the form name="
     "|needs at least one URL|must not be empty|or a duration like|mutually exclusive"
 )
