@@ -201,7 +201,6 @@ def test_methods_accept_only_matching_keys(
         "sign-method=HS256,priv-key=/nowhere/at/all",
         "sign-method=HS256,priv-key={secret},ttl=soon",
         "sign-method=RS256,priv-key={secret}",
-        "sign-method=HS256,priv-key={secret},ttl=-5m",
         "sign-method=none,priv-key={secret}",
     ],
 )

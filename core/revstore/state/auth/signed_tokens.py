@@ -248,9 +248,10 @@ def _read(options: Mapping[str, str], name: str) -> bytes | None:
 def _ttl_s(text: str) -> float:
     """Parse a duration such as ``5m`` or ``1h30m``."""
     try:
-        found = parse_seconds(text) if text else TTL_DEFAULT_S
+        ttl_s = parse_seconds(text) if text else TTL_DEFAULT_S
     except ValueError as exc:
         raise ConfigError(f"auth-token jwt: ttl: {exc}") from exc
-    if found <= 0:
-        raise ConfigError(f"auth-token jwt: ttl={text} must be above 0")
-    return found
+    if ttl_s <= 0:
+        # etcd starts with such a setting, too.
+        logs.get(__name__).warn("auth-token jwt: every token will be expired", ttl=text)
+    return ttl_s
