@@ -5,15 +5,20 @@ from __future__ import annotations
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from revstore import errors
 from revstore.proto import rpc_pb2 as r
+from revstore.replica.applier import DEFERRED_MAX
 from revstore.requests import Tag
+from revstore.state.mvcc import write
 from revstore.state.mvcc.query import RangeQuery
+from revstore.state.mvcc.view import MidTxnView
 from revstore.types import ApplyResult
 from tests.replica.virtual import VirtualShell
+from tests.watch.support import Sink
 
 KEYS = 5000
 COUNT_ALL = RangeQuery(b"\0", b"\0", count_only=True)
@@ -107,6 +112,55 @@ def test_a_put_does_not_wait_for_postponed_work(shell: VirtualShell, name: str) 
     assert (results[0].revision, later[0].revision) == (revision + 1, revision + 2)
     assert not store.expanding
     assert not replica.busy()
+
+
+def test_a_compaction_waits_for_the_events_of_a_deletion(shell: VirtualShell) -> None:
+    """A live watcher gets the previous pairs, although a compaction follows at once."""
+    replica, sink = shell.replica, Sink()
+    replica.hub.open_stream(sink).create(r.WatchCreateRequest(**ALL_KEYS, prev_kv=True))
+    begin(shell, Tag.DELETE_RANGE, DELETE)
+    request = r.CompactionRequest(revision=replica.store.revision)
+    compacted = begin(shell, Tag.COMPACTION, request)
+    while not compacted:
+        shell.run_next()
+        replica.pump()
+    shell.settle()
+    assert sum(event.HasField("prev_kv") for event in sink.take()[-1].events) == KEYS
+
+
+def test_repeated_deletions_do_not_prevent_flushes(shell: VirtualShell) -> None:
+    """A flush starts, although another large deletion is always waiting."""
+    for _ in range(40):
+        shell.put(b"a")
+        results = begin(shell, Tag.DELETE_RANGE, DELETE)
+    shell.replica.flusher.sync_soon()
+    while not shell.replica.flusher.running:
+        shell.run_next()
+        shell.replica.pump()
+    assert shell.replica.applier.entries
+    assert not results
+
+
+def test_deferred_results_are_limited(shell: VirtualShell) -> None:
+    """Further entries wait, so the usual timeout and limit of proposals apply."""
+    for _ in range(2 * DEFERRED_MAX):
+        begin(shell, *POSTPONED["sorts"][:2])
+    assert len(shell.replica.applier.deferred) == DEFERRED_MAX
+
+
+def test_deferred_ranges_copy_few_changes(
+    shell: VirtualShell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Memory does not grow with the product of a transaction's puts and ranges."""
+    views = Mock(wraps=MidTxnView)
+    monkeypatch.setattr(write, "MidTxnView", views)
+    count = r.RequestOp(request_range=r.RangeRequest(**ALL_KEYS, count_only=True))
+    request = r.TxnRequest(success=[*NESTED.success, *[count] * 30])
+    results = begin(shell, Tag.TXN, request)
+    shell.settle()
+    assert 0 < views.call_count <= 10
+    responses = r.TxnResponse.FromString(results[0].body).responses[-30:]
+    assert {response.response_range.count for response in responses} == {KEYS + 2000}
 
 
 def test_a_range_tombstone_is_stored_at_shutdown(tmp_path: Path) -> None:

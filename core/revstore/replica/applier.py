@@ -5,7 +5,8 @@ Invariants:
 1. The result of an entry is returned after the whole entry is in the store.
 2. After ``use_steps``, a long request is applied in steps. Meanwhile, later entries
    wait, reads return the previous revision, and messages between members are processed.
-3. Later entries do not wait for deferred results or for range tombstones.
+3. Later entries do not wait for deferred results or for range tombstones, within the
+   limits of ``_must_wait``.
 4. After an internal error, no more entries are applied.
 """
 
@@ -23,7 +24,9 @@ from revstore.replica.proposals import Proposal, Proposals
 from revstore.replica.read_scheduler import ReadScheduler
 from revstore.replica.slow_requests import warn_of_apply
 from revstore.replica.view import ReplicaView
+from revstore.requests import Tag
 from revstore.state.apply.dispatch import NOTHING, Outcome, StateMachine, Unfinished
+from revstore.state.apply.entries import FIELD_TAGS
 from revstore.state.apply.responses import Applied, DeferredResult
 from revstore.types import ApplyResult, Entry, EntryType
 
@@ -35,6 +38,7 @@ GROUP_MAX = 64
 """Maximum number of puts that are applied together."""
 GROUP_BYTES_MAX = 1 << 20
 STEPS_PER_ITERATION = 4
+DEFERRED_MAX = 64
 
 
 class _PartialEntry:
@@ -75,6 +79,8 @@ class Applier:
         self.deferred: dict[Proposal, None] = {}
         """Applied proposals whose result is still being read."""
         self._in_steps = False
+        self._expansion_overdue = False
+        """True if a long entry has kept the range tombstones from being expanded."""
         self._expansion_scheduled = False
         self._partial: _PartialEntry | None = None
         self.slow = 0
@@ -99,6 +105,8 @@ class Applier:
         replica.apply_sequence += 1
         started_at = perf_counter()
         while entries and count < BATCH_MAX and not store.overloaded():
+            if self._in_steps and self._must_wait(entries[0]):
+                break
             applied = self._apply_puts(started_at)
             count += applied or 1
             if not applied and not self._apply(entries.popleft(), started_at):
@@ -114,6 +122,16 @@ class Applier:
             replica.hub.notify(store.drain_events())
         if entries and self._partial is None and not store.overloaded():
             replica.shell.request_pump()
+
+    def _must_wait(self, entry: Entry) -> bool:
+        """Return whether the postponed work of earlier entries has to go first."""
+        expanding = self._replica.store.expanding
+        self._expansion_overdue &= expanding
+        if self._expansion_overdue or len(self.deferred) >= DEFERRED_MAX:
+            return True
+        # Watchers may still need the rows that the deletions have replaced.
+        undelivered = expanding or self._replica.hub.delivering
+        return undelivered and entry.data.startswith(FIELD_TAGS[Tag.COMPACTION])
 
     def _apply_puts(self, started_at: float) -> int:
         """Apply the puts at the head of the queue together; return their number.
@@ -248,6 +266,7 @@ class Applier:
         replica, store = self._replica, self._replica.store
         # ``_finish`` continues after the partially applied entry.
         if replica.stopped or self._partial is not None:
+            self._expansion_overdue = True
             return
         try:
             before = store.history_revision

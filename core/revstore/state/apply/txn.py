@@ -285,7 +285,7 @@ class _Execution:
         for op in request.success if taken else request.failure:
             kind = op.WhichOneof("request")
             if kind == "request_range":
-                parts += deferred_field(3, self._range(op.request_range))
+                parts += deferred_field(3, (yield from self._range(op.request_range)))
             elif kind == "request_txn":
                 inner = yield from self.run(op.request_txn)
                 parts += deferred_field(3, deferred_field(4, [_EMPTY_HEADER, *inner]))
@@ -298,12 +298,11 @@ class _Execution:
             else:
                 parts += field(3, [_put(txn, op.request_put) if kind else b""])
             self._ops += 1
-            froze = self._defers and kind == "request_range"
-            if txn.pause_due() or froze or not self._ops % STEP_OPS:
+            if txn.pause_due() or not self._ops % STEP_OPS:
                 yield
         return parts
 
-    def _range(self, request: rpc_pb2.RangeRequest) -> Parts:
+    def _range(self, request: rpc_pb2.RangeRequest) -> Steps[Parts]:
         """Read a range now if that takes a single step, otherwise after the commit."""
         txn = self._txn
         if not self._defers or not request.range_end:
@@ -312,7 +311,9 @@ class _Execution:
             except StopIteration as end:
                 return [*end.value]
         self._defers = True
-        return [_range(txn.freeze(), txn.head, request)]
+        if view := txn.maybe_freeze():
+            return [_range(view, txn.head, request)]
+        return [*(yield from _range(txn.view, txn.head, request))]
 
 
 def _range(view: View, head: int, request: rpc_pb2.RangeRequest) -> Steps[list[bytes]]:

@@ -41,6 +41,7 @@ class Overlay:
         "records",
         "size",
         "system",
+        "tombstones_added",
         "unkept",
     )
 
@@ -63,6 +64,8 @@ class Overlay:
         """Estimated size of the new rows, which a flush adds to the backend."""
         self.moved = 0
         """Size of the replaced rows, which a flush moves to REPLACED."""
+        self.tombstones_added = 0
+        """Number of range tombstones, including those that were expanded."""
         self.dirty = False
         """True if there is anything to flush, including a new applied index."""
         self._sorted: list[bytes] = []

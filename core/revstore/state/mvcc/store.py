@@ -641,11 +641,12 @@ class Store:
             raise errors.INSTALLING.fresh()
         # Keys behind a range tombstone are still listed under their lease.
         view = self.view() if self.expanding else None
+        count = 0
         with self.pin(self.revision):
             for keys in lease_key_pages(self._layers, self._backend, lease):
                 take(list(filter(view.get, keys)) if view else keys)
-                # A few keys are usually the last ones.
-                if not 0 < len(keys) < PAGE_ROWS:
+                count += len(keys)
+                if count >= PAGE_ROWS or not keys:
                     yield
 
     def lease_exists(self, lease: int) -> bool:

@@ -57,7 +57,9 @@ INDEX_MASK = INDEX_EVERY - 1
 _PREV_BYTES_MAX = 1 << 20
 """Maximum size of replaced rows that a range deletion keeps in its events."""
 _TOMBSTONES_MAX = 16
-"""Maximum number of range tombstones, because reads check each row against all."""
+"""Maximum number of range tombstones per flush, because each of them delays it."""
+_FROZEN_EVENTS_MAX = 20_000
+"""Maximum number of changes that all frozen views of a transaction copy together."""
 
 Put = tuple[bytes, bytes, int]
 """Key, value and lease."""
@@ -68,6 +70,7 @@ class WriteTxn:
 
     __slots__ = (
         "_deletes",
+        "_frozen_events",
         "_layers",
         "_lease_keys",
         "_main",
@@ -98,6 +101,7 @@ class WriteTxn:
         self._lease_keys: dict[bytes, bytes | None] | None = None
         """Changed rows of LEASE_KEY; not visible to others before ``commit``."""
         self._paused = self._start
+        self._frozen_events = 0
 
     def pause_due(self) -> bool:
         """Return whether the current step should end, because it has made many changes.
@@ -117,10 +121,14 @@ class WriteTxn:
         """View of the store with the transaction's own changes."""
         return View(self._layers, lambda: None)
 
-    def freeze(self) -> View:
-        """Return a view like ``view`` that later changes do not affect."""
-        events = self._layers.active.events[self._start :]
-        return MidTxnView(self._layers, self.revision, events)
+    def maybe_freeze(self) -> View | None:
+        """Return a view like ``view`` that later changes do not affect; None if that
+        would take too much memory."""
+        events = self._layers.active.events
+        self._frozen_events += 1 + len(events) - self._start
+        if self._frozen_events > _FROZEN_EVENTS_MAX:
+            return None
+        return MidTxnView(self._layers, self.revision, events[self._start :])
 
     @property
     def head(self) -> int:
@@ -318,8 +326,9 @@ class WriteTxn:
                 rows, position = layers.page(position, hi, before, PAGE_ROWS)
                 yield rows
 
-        view = self.freeze()
-        self._hide(lambda key, _: contains(lo, hi, key), pages(lo))
+        view = self.maybe_freeze()
+        if view is not None:
+            self._hide(lambda key, _: contains(lo, hi, key), pages(lo))
         return view
 
     def delete_lease_keys(self, lease: int) -> Steps[None]:
@@ -346,12 +355,13 @@ class WriteTxn:
                 yield
 
     def _may_hide(self) -> bool:
-        has_room = len(self._layers.tombstones) < _TOMBSTONES_MAX
+        has_room = self._layers.active.tombstones_added < _TOMBSTONES_MAX
         return has_room and self._store.uses_range_tombstones
 
     def _hide(self, matches: Matches, pages: Pages) -> None:
         tombstone = RangeTombstone(self._layers.active, self.revision, matches, pages)
         self._layers.tombstones.append(tombstone)
+        self._layers.active.tombstones_added += 1
         self.changed = True
 
     def _delete_rows(self, rows: list[bytes], keep: bool) -> None:

@@ -132,6 +132,11 @@ class WatchHub:
         return self._watchers > 0
 
     @property
+    def delivering(self) -> bool:
+        """True while a large batch is delivered in steps."""
+        return self._delivery is not None
+
+    @property
     def watcher_count(self) -> int:
         """Number of all watchers."""
         return self._watchers
