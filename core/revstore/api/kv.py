@@ -183,11 +183,13 @@ class KvService:
         replica = self._replica
         try:
             key = only_key(message)
-            if key and not replica.auth.enabled and replica.can_read_now():
+            if key and not replica.auth.enabled:
                 # Most reads ask for one key and nothing else. Parsing and validating
                 # such a request would take a third of the time.
-                row = replica.store.get(key)
-                call.reply(replica.header() + single_body(row))
+                if replica.can_read_now():
+                    call.reply(replica.header() + single_body(replica.store.get(key)))
+                else:
+                    replica.read(partial(self._read_key, call, key))
                 return
             request = _parse_range(message)
             check_range_request(request)
@@ -203,6 +205,20 @@ class KvService:
                 self._read_range(call, request, info, None)
             else:
                 replica.read(partial(self._read_range, call, request, info))
+
+    def _read_key(self, call: Call, key: bytes, error: ApiError | None) -> None:
+        """Read one key after the barrier."""
+        replica = self._replica
+        # Authentication may have been enabled during the barrier.
+        if error is not None or replica.auth.enabled:
+            self._read_range(call, rpc_pb2.RangeRequest(key=key), None, error)
+            return
+        try:
+            row = replica.store.get(key)
+        except ApiError as failure:
+            call.fail(failure)
+        else:
+            call.reply(replica.header() + single_body(row))
 
     def _read_range(
         self,
@@ -311,12 +327,32 @@ class KvService:
             call.fail(error)
             return
         if not is_read_only(request):
-            done = partial(self._answer, call)
-            replica.propose(TXN, message, request, done, info)
+            self._propose_txn(call, message, request, info)
         elif is_serializable(request):
             self._read_txn(call, request, info, None)
         else:
             replica.read(partial(self._read_txn, call, request, info))
+
+    def _propose_txn(
+        self,
+        call: Call,
+        message: bytes,
+        request: rpc_pb2.TxnRequest,
+        info: AuthInfo | None,
+    ) -> None:
+        replica = self._replica
+
+        def propose(_: object = None) -> None:
+            replica.propose(TXN, message, request, partial(self._answer, call), info)
+
+        if any(compare.range_end for compare in request.compare):
+            # The scan only saves time later, so its errors are ignored.
+            scan = partial(replica.machine.prescans.scan, request.compare)
+            replica.read_scheduler.run(
+                replica.store.read(scan), propose, call.cancelled
+            )
+        else:
+            propose()
 
     def _read_txn(
         self,

@@ -25,6 +25,7 @@ from revstore.requests import Tag
 from revstore.state.apply import entries, kv, txn
 from revstore.state.apply.alarms import RANGE, Alarms
 from revstore.state.apply.cluster import Cluster
+from revstore.state.apply.comparisons import Prescans
 from revstore.state.apply.puts import PlainPut, PlainPuts
 from revstore.state.apply.requests import PARSERS
 from revstore.state.apply.responses import Applied, DeferredResult
@@ -73,6 +74,7 @@ class StateMachine:
         self.auth = auth
         self.alarms = alarms
         self.cluster = cluster
+        self.prescans = Prescans(store)
         self._functions: dict[int, Apply] = {
             RANGE: lambda request: kv.apply_range(store, request),
             Tag.PUT: lambda request: kv.apply_put(store, request),
@@ -104,7 +106,7 @@ class StateMachine:
     def _apply_txn(self, request: Any) -> ApplyResult | Steps[Applied]:
         if type(request) is PlainPuts:
             return txn.apply_puts(self.store, request.items)
-        return txn.apply_txn(self.store, request)
+        return txn.apply_txn(self.store, request, self.prescans)
 
     def _set_version(self, request: Any) -> ApplyResult:
         self.cluster.set_version(request.ver)

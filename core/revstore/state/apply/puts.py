@@ -43,12 +43,15 @@ class PlainPut(msgspec.Struct, frozen=True, gc=False):
         """Return the result of the request, applied at a revision."""
         if not self.in_txn:
             return ApplyResult(revision)
-        number = varint(revision)
-        size = len(number)
-        # TxnResponse: succeeded, and ResponseOp > PutResponse > header > revision.
-        parts = b"\x10\x01\x1a%c\x12%c\x0a%c\x18%b"
-        body = parts % (size + 5, size + 3, size + 1, number)
-        return ApplyResult(revision, body)
+        return ApplyResult(revision, b"\x10\x01" + put_response(revision))
+
+
+def put_response(revision: int) -> bytes:
+    """Encode the response to a plain put as an element of ``TxnResponse.responses``."""
+    number = varint(revision)
+    size = len(number)
+    # ResponseOp > PutResponse > header > revision.
+    return b"\x1a%c\x12%c\x0a%c\x18%b" % (size + 5, size + 3, size + 1, number)
 
 
 def read_put(data: bytes, start: int = 0, *, in_txn: bool = False) -> PlainPut | None:

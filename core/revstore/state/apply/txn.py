@@ -12,16 +12,15 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections import deque
+from collections.abc import Iterable, Iterator
 from functools import cached_property
-from itertools import repeat
-from operator import attrgetter, eq, gt, lt, ne
-from typing import Any
 
 from revstore.common.steps import Steps
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2
 from revstore.proto.varint import varint
+from revstore.state.apply.comparisons import ROWS_MANY, Prescans, all_hold
 from revstore.state.apply.kv import (
     check_txn_put,
     delete_range,
@@ -30,6 +29,7 @@ from revstore.state.apply.kv import (
     query_of,
     single_body,
 )
+from revstore.state.apply.puts import put_response
 from revstore.state.apply.responses import (
     Applied,
     Parts,
@@ -38,43 +38,23 @@ from revstore.state.apply.responses import (
     result_of,
 )
 from revstore.state.apply.validate import changes_keys_once
-from revstore.state.mvcc.query import bounds, totals_body
+from revstore.state.mvcc.query import totals_body
 from revstore.state.mvcc.ranges import read_range
-from revstore.state.mvcc.records import decode_kv, messages_field
+from revstore.state.mvcc.records import messages_field
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.view import ReadTxn, View
 from revstore.state.mvcc.write import Put, WriteTxn
 from revstore.types import ApplyResult
 
-Txn = ReadTxn | WriteTxn
-
-ROWS_MANY = 64
-"""Number of rows after which a range ends a step; there may be a hundred ranges."""
 STEP_OPS, STEP_TXNS = 130, 8
 """Number of operations, or of nested transactions, after which a step ends."""
 
 _SUCCEEDED = b"\x10\x01"
 _EMPTY_HEADER = b"\x0a\x00"
 
-_Compare = rpc_pb2.Compare
-_TARGETS = {
-    _Compare.VERSION: "version",
-    _Compare.CREATE: "create_revision",
-    _Compare.MOD: "mod_revision",
-    _Compare.VALUE: "value",
-    _Compare.LEASE: "lease",
-}
-"""Name of the compared field, which is the same in KeyValue and in Compare."""
-_RESULTS: dict[int, Callable[[Any, Any], bool]] = {
-    _Compare.EQUAL: eq,
-    _Compare.GREATER: gt,
-    _Compare.LESS: lt,
-    _Compare.NOT_EQUAL: ne,
-}
-
 
 def apply_txn(
-    store: Store, request: rpc_pb2.TxnRequest
+    store: Store, request: rpc_pb2.TxnRequest, prescans: Prescans | None = None
 ) -> ApplyResult | Steps[Applied]:
     """Execute a transaction: at once if it only puts keys, otherwise in steps.
 
@@ -84,31 +64,9 @@ def apply_txn(
             changes undone.
         StorageError: the engine failed.
     """
-    txn = store.begin()
-    if not request.compare:
-        result = _put_all(txn, request)
-        if result is not None:
-            return result
-    return _apply(store, txn, request)
-
-
-def _apply(store: Store, txn: WriteTxn, request: rpc_pb2.TxnRequest) -> Steps[Applied]:
-    path: list[bool] = []
-    puts: list[rpc_pb2.PutRequest] = []
-    ranges: list[rpc_pb2.RangeRequest] = []
-    yield from _plan(txn, request, path, puts, ranges)
-    for count, put_request in enumerate(puts, 1):
-        check_txn_put(store, txn, put_request)
-        if not count % STEP_OPS:
-            yield
-    for range_request in ranges:
-        txn.check_revision(range_request.revision)
-    try:
-        parts = yield from _Execution(txn, request, iter(path)).run(request)
-    except ApiError:
-        txn.abort()
-        raise
-    return result_of(store, txn.commit(), parts)
+    if not request.compare and (items := _plain_puts(request.success)):
+        return apply_puts(store, items)
+    return _Execution(store.begin(), request, prescans).apply(store)
 
 
 def read_txn(txn: ReadTxn, request: rpc_pb2.TxnRequest) -> Steps[list[bytes]]:
@@ -118,7 +76,7 @@ def read_txn(txn: ReadTxn, request: rpc_pb2.TxnRequest) -> Steps[list[bytes]]:
         ApiError: COMPACTED or FUTURE_REV.
         StorageError: the engine failed.
     """
-    taken = yield from _all_hold(txn, request.compare)
+    taken = yield from all_hold(txn.view, request.compare)
     ops = request.success if taken else request.failure
     for op in ops:
         txn.check_revision(op.request_range.revision)
@@ -150,17 +108,17 @@ def _ops(request: rpc_pb2.TxnRequest) -> Iterator[rpc_pb2.RequestOp]:
     yield from request.failure
 
 
-def _put_all(txn: WriteTxn, request: rpc_pb2.TxnRequest) -> ApplyResult | None:
-    """Execute a transaction of plain puts; return None if it has anything else."""
+def _plain_puts(ops: Iterable[rpc_pb2.RequestOp]) -> list[Put]:
+    """Return the puts of a branch, or nothing unless all are plain puts."""
     items: list[Put] = []
-    for op in request.success:
+    for op in ops:
         if not op.HasField("request_put"):
-            return None
+            return []
         plain = op.request_put
         if plain.lease or plain.prev_kv or plain.ignore_value or plain.ignore_lease:
-            return None
+            return []
         items.append((plain.key, plain.value, 0))
-    return _put_items(txn, items) if items else None
+    return items
 
 
 def apply_puts(store: Store, items: list[Put]) -> ApplyResult:
@@ -172,104 +130,31 @@ def apply_puts(store: Store, items: list[Put]) -> ApplyResult:
         StorageError: the engine failed.
     """
     txn = store.begin()
-    if items:
-        return _put_items(txn, items)
-    return ApplyResult(txn.commit(), _SUCCEEDED)
-
-
-def _put_items(txn: WriteTxn, items: list[Put]) -> ApplyResult:
     try:
-        txn.put_all(items)
+        responses = _put_all(txn, items)
     except ApiError:
         txn.abort()
         raise
-    response = _response(2, _header(txn.revision))
-    each = messages_field(3, [response])
-    return ApplyResult(txn.commit(), _SUCCEEDED + each * len(items))
+    return ApplyResult(txn.commit(), _SUCCEEDED + responses)
 
 
-def _plan(
-    txn: Txn,
-    request: rpc_pb2.TxnRequest,
-    path: list[bool],
-    puts: list[rpc_pb2.PutRequest],
-    ranges: list[rpc_pb2.RangeRequest],
-) -> Steps[None]:
-    """Collect the branch that each transaction takes, depth first, and the puts and
-    ranges that will run."""
-    taken = yield from _all_hold(txn, request.compare)
-    path.append(taken)
-    if not len(path) % STEP_TXNS:
-        yield
-    for op in request.success if taken else request.failure:
-        kind = op.WhichOneof("request")
-        if kind == "request_put":
-            puts.append(op.request_put)
-        elif kind == "request_range":
-            ranges.append(op.request_range)
-        elif kind == "request_txn":
-            yield from _plan(txn, op.request_txn, path, puts, ranges)
-
-
-def _all_hold(txn: Txn, compares: Iterable[rpc_pb2.Compare]) -> Steps[bool]:
-    for compare in compares:
-        if not compare.range_end:
-            row = txn.get(compare.key)
-            holds = _is_so(compare, [row]) if row else _is_so_if_absent(compare)
-        else:
-            holds = yield from _holds_in_range(txn, compare)
-        if not holds:
-            return False
-    return True
-
-
-def _holds_in_range(txn: Txn, compare: rpc_pb2.Compare) -> Steps[bool]:
-    """Return whether the comparison holds for all keys in a range.
-
-    If the range is empty, it is evaluated for an absent key.
-    """
-    span = bounds(compare.key, compare.range_end)
-    position, hi = span or (None, None)
-    empty = True
-    while position is not None:
-        rows, position = txn.view.page(position, hi)
-        if not _is_so(compare, rows):
-            return False
-        empty = empty and not rows
-        if position is not None or len(rows) >= ROWS_MANY:
-            yield
-    return not empty or _is_so_if_absent(compare)
-
-
-def _is_so(compare: rpc_pb2.Compare, rows: Iterable[bytes]) -> bool:
-    """Return whether the comparison holds for these rows.
-
-    As in etcd, an unknown operator always holds.
-    """
-    result = _RESULTS.get(compare.result)
-    if result is None:
-        return True
-    name = _TARGETS.get(compare.target)
-    if name is None:
-        return result(0, 0)
-    found = map(attrgetter(name), map(decode_kv, rows))
-    return all(map(result, found, repeat(getattr(compare, name))))
-
-
-def _is_so_if_absent(compare: rpc_pb2.Compare) -> bool:
-    """Return whether it holds for an absent key: no value, and all numbers are 0."""
-    if compare.target == _Compare.VALUE:
-        return False
-    return _is_so(compare, [b""])
+def _put_all(txn: WriteTxn, items: list[Put]) -> bytes:
+    """Execute plain puts; return the field ``responses``."""
+    txn.put_all(items)
+    return put_response(txn.revision) * len(items)
 
 
 class _Execution:
-    """Executes the operations of a write transaction."""
+    """One write transaction that is being applied."""
 
     def __init__(
-        self, txn: WriteTxn, request: rpc_pb2.TxnRequest, path: Iterator[bool]
+        self, txn: WriteTxn, request: rpc_pb2.TxnRequest, prescans: Prescans | None
     ) -> None:
-        self._txn, self._request, self._path = txn, request, path
+        self._txn, self._request, self._prescans = txn, request, prescans
+        self._branches: deque[bool] = deque()
+        """The branch that each transaction takes, depth first."""
+        self._puts_to_check: list[rpc_pb2.PutRequest] = []
+        self._revisions_to_check: list[int] = []
         self._ops = 0
         self._defers = False
         """True after the first long range."""
@@ -278,16 +163,50 @@ class _Execution:
     def _may_hide(self) -> bool:
         return changes_keys_once(self._request)
 
-    def run(self, request: rpc_pb2.TxnRequest) -> Steps[Parts]:
-        """Execute one branch; return the response without its header."""
-        txn, taken = self._txn, next(self._path)
-        parts: Parts = [_SUCCEEDED] if taken else []
+    def apply(self, store: Store) -> Steps[Applied]:
+        """Compare, check and execute (invariant 1)."""
+        txn = self._txn
+        yield from self._plan(self._request)
+        for count, request in enumerate(self._puts_to_check, 1):
+            check_txn_put(store, txn, request)
+            if not count % STEP_OPS:
+                yield
+        for revision in self._revisions_to_check:
+            txn.check_revision(revision)
+        try:
+            parts = yield from self._run(self._request)
+        except ApiError:
+            txn.abort()
+            raise
+        return result_of(store, txn.commit(), parts)
+
+    def _plan(self, request: rpc_pb2.TxnRequest) -> Steps[None]:
+        taken = yield from all_hold(self._txn.view, request.compare, self._prescans)
+        self._branches.append(taken)
+        if not len(self._branches) % STEP_TXNS:
+            yield
         for op in request.success if taken else request.failure:
+            kind = op.WhichOneof("request")
+            if kind == "request_put":
+                self._puts_to_check.append(op.request_put)
+            elif kind == "request_range":
+                self._revisions_to_check.append(op.request_range.revision)
+            elif kind == "request_txn":
+                yield from self._plan(op.request_txn)
+
+    def _run(self, request: rpc_pb2.TxnRequest) -> Steps[Parts]:
+        """Execute one branch; return the response without its header."""
+        txn, taken = self._txn, self._branches.popleft()
+        parts: Parts = [_SUCCEEDED] if taken else []
+        ops = request.success if taken else request.failure
+        if items := _plain_puts(ops):
+            return [*parts, _put_all(txn, items)]
+        for op in ops:
             kind = op.WhichOneof("request")
             if kind == "request_range":
                 parts += deferred_field(3, (yield from self._range(op.request_range)))
             elif kind == "request_txn":
-                inner = yield from self.run(op.request_txn)
+                inner = yield from self._run(op.request_txn)
                 parts += deferred_field(3, deferred_field(4, [_EMPTY_HEADER, *inner]))
             elif kind == "request_delete_range":
                 delete = op.request_delete_range

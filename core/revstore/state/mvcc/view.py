@@ -99,10 +99,6 @@ class ReadTxn:
         """The current revision at the start of the transaction."""
         self._compacted = compacted
 
-    def get(self, key: bytes) -> bytes | None:
-        """Return the row of a key. Raises: StorageError."""
-        return self.view.get(key)
-
     def check_revision(self, revision: int) -> None:
         """See ``check_revision``. Raises: ApiError."""
         check_revision(revision, self.head, self._compacted)

@@ -1,0 +1,140 @@
+"""Evaluates the comparisons of transactions.
+
+Later writes wait while a write transaction compares a range. So the proposing member
+scans the range beforehand, as a read, and the entry compares only the keys that have
+changed since. Other members scan the whole range, with the same result.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from itertools import repeat
+from operator import attrgetter, eq, gt, lt, ne
+from typing import Any
+
+from revstore.common.steps import Steps
+from revstore.proto import rpc_pb2
+from revstore.state.mvcc.layers import PAGE_ROWS
+from revstore.state.mvcc.query import bounds, contains
+from revstore.state.mvcc.records import decode_kv, key_of
+from revstore.state.mvcc.store import Store
+from revstore.state.mvcc.view import ReadTxn, View
+
+ROWS_MANY = 64
+"""Number of rows after which a range ends a step; there may be a hundred ranges."""
+PRESCANS_MAX = 256
+_COMPARE_BYTES_MAX = 4096
+"""Maximum size of a comparison whose scan is kept."""
+_CHANGES_LIMITS = 20 * PAGE_ROWS, 1 << 20
+"""Revisions and bytes of changes above which the range is scanned again."""
+
+_Compare = rpc_pb2.Compare
+_TARGETS = {
+    _Compare.VERSION: "version",
+    _Compare.CREATE: "create_revision",
+    _Compare.MOD: "mod_revision",
+    _Compare.VALUE: "value",
+    _Compare.LEASE: "lease",
+}
+"""Name of the compared field, which is the same in KeyValue and in Compare."""
+_RESULTS: dict[int, Callable[[Any, Any], bool]] = {
+    _Compare.EQUAL: eq,
+    _Compare.GREATER: gt,
+    _Compare.LESS: lt,
+    _Compare.NOT_EQUAL: ne,
+}
+
+
+class Prescans:
+    """The results of recent scans. They are facts about past revisions."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._results: dict[bytes, tuple[int, bytes, bool]] = {}
+        """By serialized comparison: the revision, and the result of ``_scan``."""
+
+    def scan(self, compares: Iterable[rpc_pb2.Compare], txn: ReadTxn) -> Steps[None]:
+        """Scan the ranges of a transaction that is about to be proposed."""
+        for compare in compares:
+            name = compare.SerializeToString()
+            if compare.range_end and len(name) <= _COMPARE_BYTES_MAX:
+                witness, holds = yield from _scan(txn.view, compare)
+                self._results[name] = txn.head, witness, holds
+                if len(self._results) > PRESCANS_MAX:
+                    del self._results[next(iter(self._results))]
+
+    def decide(self, view: View, compare: rpc_pb2.Compare) -> Steps[bool | None]:
+        """Evaluate a comparison at the current revision; None if it needs a scan."""
+        store, span = self._store, bounds(compare.key, compare.range_end)
+        name = compare.SerializeToString()
+        revision, witness, held = self._results.get(name, (0, b"", False))
+        row = view.get(witness) if witness else None
+        if row is None or span is None:
+            return None
+        if not _holds_for(compare, [row]):
+            return False
+        if not held or revision < store.compact_revision:
+            return None
+        events, end = yield from store.read_events(revision + 1, *_CHANGES_LIMITS)
+        if end <= store.revision:
+            return None
+        newest = {event.key: event for event in events if contains(*span, event.key)}
+        return _holds_for(compare, (e.kv for e in newest.values() if not e.deleted))
+
+
+def all_hold(
+    view: View, compares: Iterable[rpc_pb2.Compare], prescans: Prescans | None = None
+) -> Steps[bool]:
+    """Return whether all comparisons hold. Raises: StorageError."""
+    for compare in compares:
+        holds = None
+        if not compare.range_end:
+            row = view.get(compare.key)
+            holds = _holds_for(compare, [row]) if row else _holds_if_absent(compare)
+        elif prescans is not None:
+            holds = yield from prescans.decide(view, compare)
+        if holds is None:
+            _, holds = yield from _scan(view, compare)
+        if not holds:
+            return False
+    return True
+
+
+def _scan(view: View, compare: rpc_pb2.Compare) -> Steps[tuple[bytes, bool]]:
+    """Return a witness, and whether the comparison holds for all keys in its range.
+
+    The witness is a key for which it fails, or else any key of the range. An empty
+    range has none, and is compared like an absent key.
+    """
+    position, hi = bounds(compare.key, compare.range_end) or (None, None)
+    last = None
+    while position is not None:
+        rows, position = view.page(position, hi)
+        if not _holds_for(compare, rows):
+            return next(key_of(r) for r in rows if not _holds_for(compare, [r])), False
+        last = rows[-1] if rows else last
+        if position is not None or len(rows) >= ROWS_MANY:
+            yield
+    return (key_of(last), True) if last else (b"", _holds_if_absent(compare))
+
+
+def _holds_for(compare: rpc_pb2.Compare, rows: Iterable[bytes]) -> bool:
+    """Return whether the comparison holds for these rows.
+
+    As in etcd, an unknown operator always holds.
+    """
+    result = _RESULTS.get(compare.result)
+    if result is None:
+        return True
+    name = _TARGETS.get(compare.target)
+    if name is None:
+        return all(result(0, 0) for _ in rows)
+    values = map(attrgetter(name), map(decode_kv, rows))
+    return all(map(result, values, repeat(getattr(compare, name))))
+
+
+def _holds_if_absent(compare: rpc_pb2.Compare) -> bool:
+    """Return whether it holds for an absent key: no value, and all numbers are 0."""
+    if compare.target == _Compare.VALUE:
+        return False
+    return _holds_for(compare, [b""])
