@@ -94,22 +94,21 @@ def test_snapshot_needs_root(member: FakeMember) -> None:
 
 
 def test_clients_cannot_use_up_the_read_views(member: FakeMember) -> None:
-    """Calls beyond the limit are rejected until others have ended or were canceled.
+    """Calls beyond the limit wait until others have ended or were canceled.
 
     Regression: 2,100 concurrent Hash calls left LMDB no reader for a flush, which
     stopped the member.
     """
-    fill(member, 2000, 10)
+    fill(member, 2000, 100)
     path, request = "Maintenance/Snapshot", r.SnapshotRequest()
-    for _ in range(2):
-        half = range(READ_VIEWS_MAX // 2)
-        streams = [member.stream(path, request) for _ in half]
-        calls = [member.begin("Maintenance/Hash", r.HashRequest()) for _ in half]
-        assert member.stream(path, request).error == errors.TOO_MANY_REQUESTS
-        for stream in streams:
-            assert stream.error is None
-            stream.cancel()
-        for call in calls[:-1]:
-            call.cancel()
-        member.run()
-        assert calls[-1].result()
+    many = range(READ_VIEWS_MAX)
+    for call in [member.begin("Maintenance/Hash", r.HashRequest()) for _ in many]:
+        call.cancel()
+    streams = [member.stream(path, request, queue_messages_max=1) for _ in many]
+    waiting = member.begin("Maintenance/Hash", r.HashRequest())
+    member.run()
+    assert all(stream.queue for stream in streams)
+    assert waiting.outcome is None
+    streams[0].cancel()
+    member.run()
+    assert waiting.result()

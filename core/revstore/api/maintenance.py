@@ -150,7 +150,7 @@ class MaintenanceService:
         except ApiError as error:
             call.fail(error)
             return
-        self._views.open(partial(self._hash_snapshot, call))
+        self._views.open(call, partial(self._hash_snapshot, call))
 
     def _hash_snapshot(self, call: Call, snapshot: Snapshot | ApiError) -> None:
         if isinstance(snapshot, ApiError):

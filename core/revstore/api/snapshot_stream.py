@@ -56,7 +56,7 @@ class SnapshotStreamer(StreamHandler):
         except ApiError as error:
             self._fail(error)
             return
-        self._views.open(self._opened)
+        self._views.open(self._stream, self._opened)
 
     def on_cancel(self) -> None:
         """Release the resources of a canceled stream."""
