@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Generic, NamedTuple, TypeVar, cast
+from typing import Any, Generic, TypeVar, cast
+
+import msgspec
 
 from revstore.api.messages import answer_to
 from revstore.api.quota import PUT_COST
@@ -21,7 +23,7 @@ from revstore.library.values import PutResult
 from revstore.proto import rpc_pb2
 from revstore.replica.replica import Replica
 from revstore.requests import Tag
-from revstore.state.apply.puts import PlainPuts, check_puts
+from revstore.state.apply.puts import PlainPut, PlainPuts, check_puts
 from revstore.state.apply.validate import check_txn_request
 from revstore.state.mvcc.write import Put
 from revstore.types import ApplyResult
@@ -32,7 +34,7 @@ Begin = Callable[[Replica, Answer], None]
 """The part of a job that runs on the store's thread; it replies at once or later."""
 
 
-class Job(NamedTuple, Generic[T]):
+class Job(msgspec.Struct, Generic[T], frozen=True):
     """A job for the store's thread."""
 
     begin: Begin
@@ -66,7 +68,7 @@ class Caller:
 
     def job(self, call: Call[T]) -> Job[T]:
         """Return the job for a call of etcd's API."""
-        method, request, decode = call
+        method, request, decode = call.method, call.request, call.decode
         payload = request.SerializeToString()
         if method is methods.PUT and not cast(rpc_pb2.PutRequest, request).prev_kv:
             return Job(self._propose(method, payload, request, plain=True), _put_result)
@@ -75,6 +77,12 @@ class Caller:
         else:
             begin = self._serve(method, payload)
         return Job(begin, lambda message: decode(method.response.FromString(message)))
+
+    def put(self, key: bytes, value: bytes) -> Job[PutResult]:
+        """Put a key without a lease; saves creating and reading a message."""
+        request = PlainPut(key, value)
+        begin = self._propose(methods.PUT, request.encode(), request, plain=True)
+        return Job(begin, _put_result)
 
     def put_all(self, items: list[Put]) -> Job[int]:
         """Put several keys in one transaction."""

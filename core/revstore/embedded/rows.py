@@ -28,6 +28,8 @@ def decode_pair(key: bytes, row: bytes) -> KeyValue:
 
 def decode_pairs(rows: Sequence[bytes]) -> list[KeyValue]:
     """Decode stored rows; faster than ``decode_pair`` for each."""
+    # Parsing into one message saves allocating an arena for each row.
+    pair = kv_pb2.KeyValue()
     return [
         KeyValue(
             pair.key,
@@ -37,5 +39,5 @@ def decode_pairs(rows: Sequence[bytes]) -> list[KeyValue]:
             pair.version,
             pair.lease,
         )
-        for pair in map(_parse, rows)
+        for _ in map(pair.ParseFromString, rows)
     ]

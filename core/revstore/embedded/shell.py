@@ -23,7 +23,6 @@ import shutil
 import time
 from _thread import get_ident, start_new_thread
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from math import inf
 from queue import Empty, SimpleQueue
@@ -340,19 +339,22 @@ class EmbeddedShell:
         """Deliver results, wait for jobs or a timer, and process them."""
         wait_s = 0.0 if self._pump_wanted else self._wait_s
         if self.ready:
-            # Directly before the wait: a caller that wakes needs the interpreter, which
-            # this thread gives up only there.
             self._arrive()
         jobs = self._jobs
-        with suppress(Empty):
+        try:
             self._begin(replica, *jobs.get(True, wait_s))
             left = JOBS_A_TURN_MAX
             while left and not jobs.empty():
                 left -= 1
                 self._begin(replica, *jobs.get())
+        except Empty:
+            pass
         if self._pump_wanted:
             self._pump_wanted = False
-            replica.pump()
+            replica.pump(background=False)
+            # The rest of this iteration runs while the callers' threads wake up.
+            self._arrive()
+            replica.run_background_work()
         now = self.clock.now()
         while self._due and self._due[0][0] <= now:
             heapq.heappop(self._due)[2]()

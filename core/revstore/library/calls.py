@@ -6,8 +6,9 @@ A connection sends them to a server or to the thread of an embedded store.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Generic, NamedTuple, SupportsIndex, TypeVar
+from typing import Any, Generic, SupportsIndex, TypeVar
 
+import msgspec
 from google.protobuf.message import Message
 
 from revstore.errors import UsageError
@@ -18,6 +19,7 @@ from revstore.library.numbers import to_number
 from revstore.library.spans import Span
 from revstore.library.txn import (
     Compare,
+    Get,
     Operation,
     Txn,
     delete_result,
@@ -41,7 +43,7 @@ from revstore.proto import rpc_pb2
 T = TypeVar("T")
 
 
-class Call(NamedTuple, Generic[T]):
+class Call(msgspec.Struct, Generic[T], frozen=True):
     """A request, and the function that decodes its response."""
 
     method: Method[Any]
@@ -111,9 +113,9 @@ def txn(
     converter: Converter[T],
 ) -> Call[TxnResult[T]]:
     """Run a transaction. One that only reads may be retried like any other read."""
+    success, failure = tuple(success), tuple(failure)
     request = make_txn(Txn(compare, success, failure), converter)
-    operations = [*request.success, *request.failure]
-    is_read = all(op.WhichOneof("request") == "request_range" for op in operations)
+    is_read = {*map(type, success), *map(type, failure)} <= {Get}
     return Call(
         methods.READ_TXN if is_read else methods.TXN,
         request,

@@ -139,53 +139,55 @@ def make_txn(txn: Txn[Any], converter: Converter[Any]) -> rpc_pb2.TxnRequest:
         UsageError: an operation is invalid or has no key.
         CodecError: the store's codec cannot encode a value.
     """
-    return rpc_pb2.TxnRequest(
-        compare=[_make_compare(compare, converter) for compare in txn.compare],
-        success=[_make_op(op, converter) for op in txn.success],
-        failure=[_make_op(op, converter) for op in txn.failure],
-    )
+    request = rpc_pb2.TxnRequest()
+    _fill_txn(request, txn, converter)
+    return request
 
 
-def _make_compare(compare: Compare[Any], converter: Converter[Any]) -> rpc_pb2.Compare:
-    operand, field = compare.operand, compare.field
-    operand = converter.dump(operand) if field == "value" else to_number(operand, field)
-    message = rpc_pb2.Compare(
-        key=to_key(compare.key),
-        result=OPERATORS[compare.operator],
-        target=TARGETS[field],
-    )
-    setattr(message, field, operand)
-    return message
+def _fill_txn(
+    request: rpc_pb2.TxnRequest, txn: Txn[Any], converter: Converter[Any]
+) -> None:
+    # Messages are filled in place, because protobuf copies those passed as arguments.
+    for compare in txn.compare:
+        operand, field = compare.operand, compare.field
+        operand = (
+            converter.dump(operand) if field == "value" else to_number(operand, field)
+        )
+        message = request.compare.add()
+        message.key = to_key(compare.key)
+        message.result, message.target = OPERATORS[compare.operator], TARGETS[field]
+        setattr(message, field, operand)
+    for op in txn.success:
+        _fill_op(request.success.add(), op, converter)
+    for op in txn.failure:
+        _fill_op(request.failure.add(), op, converter)
 
 
-def _make_op(op: Operation[Any], converter: Converter[Any]) -> rpc_pb2.RequestOp:
+def _fill_op(
+    message: rpc_pb2.RequestOp, op: Operation[Any], converter: Converter[Any]
+) -> None:
     if isinstance(op, Put):
-        put = rpc_pb2.PutRequest(
-            key=to_key(op.key),
-            value=converter.dump(op.value),
-            lease=to_number(op.lease, "lease"),
-            prev_kv=op.prev_kv,
+        put = message.request_put
+        put.key, put.value = to_key(op.key), converter.dump(op.value)
+        put.lease, put.prev_kv = to_number(op.lease, "lease"), op.prev_kv
+    elif isinstance(op, Txn):
+        message.request_txn.SetInParent()
+        _fill_txn(message.request_txn, op, converter)
+    elif isinstance(op, Delete):
+        delete = message.request_delete_range
+        delete.key, delete.range_end = make_explicit_span(
+            op.key, op.prefix, op.start, op.end
         )
-        return rpc_pb2.RequestOp(request_put=put)
-    if isinstance(op, Txn):
-        return rpc_pb2.RequestOp(request_txn=make_txn(op, converter))
-    if isinstance(op, Get | Delete):
-        key, end = make_explicit_span(op.key, op.prefix, op.start, op.end)
-        if isinstance(op, Delete):
-            delete = rpc_pb2.DeleteRangeRequest(
-                key=key, range_end=end, prev_kv=op.prev_kv
-            )
-            return rpc_pb2.RequestOp(request_delete_range=delete)
-        get = rpc_pb2.RangeRequest(
-            key=key,
-            range_end=end,
-            limit=to_number(op.limit, "limit"),
-            revision=to_number(op.revision, "revision"),
+        delete.prev_kv = op.prev_kv
+    elif isinstance(op, Get):
+        get = message.request_range
+        get.key, get.range_end = make_explicit_span(op.key, op.prefix, op.start, op.end)
+        get.limit = to_number(op.limit, "limit")
+        get.revision = to_number(op.revision, "revision")
+    else:
+        raise UsageError(
+            f"{op!r} is not an operation; use Put, Get, Delete or Txn from revstore"
         )
-        return rpc_pb2.RequestOp(request_range=get)
-    raise UsageError(
-        f"{op!r} is not an operation; use Put, Get, Delete or Txn from revstore"
-    )
 
 
 def put_result(

@@ -256,9 +256,13 @@ class BaseStore(View[V], Closing, Generic[V, W]):
         tuples: list[Any] = list(pairs.items() if isinstance(pairs, Mapping) else pairs)
         if not {*map(type, tuples)} <= {tuple, list}:
             raise UsageError("put_many takes a dict, or tuples of a key and its value")
-        dump = self._converter.dump
+        dump, raw = self._converter.dump, self._converter.codec is None
         items = [
-            (key if type(key) is bytes else to_bytes(key), dump(value), 0)
+            (
+                key if type(key) is bytes else to_bytes(key),
+                value if raw and type(value) is bytes else dump(value),
+                0,
+            )
             for key, value in tuples
         ]
         return PutResult(self._connection.put_all(items))

@@ -13,6 +13,8 @@ from __future__ import annotations
 
 from bisect import bisect
 from collections.abc import Iterator
+from itertools import islice
+from operator import lt
 from time import perf_counter, sleep
 
 from revstore.errors import CorruptionError
@@ -203,6 +205,8 @@ class FlushJob:
 
 def _sorted_keys(keys: list[bytes]) -> list[bytes]:
     """Return the distinct keys in order. Other threads can run in between."""
+    if all(map(lt, keys, islice(keys, 1, None))):
+        return keys
     borders = sorted(keys[::_PART_KEYS])
     parts: list[set[bytes]] = [set() for _ in range(len(borders) + 1)]
     for key in keys:
