@@ -174,22 +174,22 @@ class FlushJob:
     def _replaced_rows(self, deletions: list[Event]) -> Iterator[list[Pair]]:
         """Return the rows that these deletions replaced, in lists of limited size."""
         # Rows put since the last flush are in the overlay, all others in the backend.
-        keys = {event.key for event in deletions}
-        own: dict[bytes, list[Event]] = {}
-        for event in self.overlay.events:
-            if event.key in keys:
-                own.setdefault(event.key, []).append(event)
+        unkept = set(self.overlay.unkept)
+        newest: dict[bytes, bytes] = {}
+        unflushed: list[bytes | None] = []
+        for position, event in enumerate(self.overlay.events):
+            if position in unkept:
+                unflushed.append(newest.get(event.key))
+            elif not event.deleted:
+                newest[event.key] = event.kv
         pairs: list[Pair] = []
         size = 0
         with self._backend.snapshot() as snapshot:
             for start in range(0, len(deletions), _AHEAD_ROWS):
                 part = deletions[start : start + _AHEAD_ROWS]
                 below = snapshot.get_many(CURRENT, [event.key for event in part])
-                for event, row in zip(part, below, strict=True):
-                    changes = own[event.key]
-                    at = changes.index(event)
-                    if at:
-                        row = changes[at - 1].kv
+                for offset, event in enumerate(part):
+                    row = unflushed[start + offset] or below[offset]
                     if row is None:
                         raise CorruptionError(
                             f"the deleted row of key {event.key!r} is missing"

@@ -90,9 +90,11 @@ def _snapshot_page(
     events: list[Event] = []
     ends: list[int] = []
     size = 0
+    # Each page of a large revision reads all its changes, so use at most eight pages.
+    rows = max(rows, len(changes) // 8)
     for first in range(0, len(changes), _ROWS_READ):
         part = changes[first : first + _ROWS_READ]
-        if size >= _PAGE_BYTES_MAX:
+        if size >= _PAGE_BYTES_MAX or first >= rows:
             return LogPage(events, ends, (part[0].main, part[0].sub))
         for change, (row, _, end) in zip(part, rows_of(snapshot, part), strict=True):
             kv = encode_tombstone(change.key) if row is None else row

@@ -69,7 +69,9 @@ class Overlay:
         self.dirty = False
         """True if there is anything to flush, including a new applied index."""
         self._sorted: list[bytes] = []
-        self._history: dict[bytes, list[Event]] = {}
+        self._history: dict[bytes, list[Event] | Event] = {}
+        """Changes by key. A single one has no list, because 100,000 new lists make the
+        garbage collector stop the process for 50 ms."""
         self._history_end = 0
 
     def keys_in(self, lo: bytes, hi: bytes | None) -> list[bytes]:
@@ -136,9 +138,21 @@ class Overlay:
             index = self._history
             for position in range(self._history_end, len(events)):
                 event = events[position]
-                index.setdefault(event.key, []).append(event)
+                earlier = index.setdefault(event.key, event)
+                if isinstance(earlier, list):
+                    earlier.append(event)
+                elif earlier is not event:
+                    index[event.key] = [earlier, event]
             self._history_end = len(events)
-        return self._history.get(key, [])
+        changes = self._history.get(key, [])
+        return changes if isinstance(changes, list) else [changes]
+
+    def _unindex(self, event: Event) -> None:
+        changes = self._history[event.key]
+        if isinstance(changes, list):
+            changes.remove(event)
+        else:
+            del self._history[event.key]
 
     def at(self, key: bytes, revision: int) -> Event | None:
         """Return the newest change of a key at or before a revision."""
@@ -161,7 +175,7 @@ class Overlay:
         if at < len(changes) and changes[at].revision == event.revision:
             return False
         changes.insert(at, event)
-        self._history[event.key] = changes
+        self._history[event.key] = changes if len(changes) > 1 else event
         return True
 
     def insert_deletions(
@@ -195,7 +209,7 @@ class Overlay:
         event = events[place]
         assert event.revision == revision
         if place < self._history_end:
-            self._history[key].remove(event)
+            self._unindex(event)
             self._history_end -= 1
         for positions in (self.indexed, self.unkept):
             positions[:] = [
@@ -207,7 +221,7 @@ class Overlay:
     def forget_from(self, position: int) -> None:
         """Remove the events from a position on, to undo a transaction."""
         for event in self.events[position : self._history_end]:
-            self._history[event.key].remove(event)
+            self._unindex(event)
         self._history_end = min(self._history_end, position)
         del self.events[position:]
         del self.preds[position:]
