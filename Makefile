@@ -57,19 +57,23 @@ vs-etcd: $(STAMP) ## the same loads on revstore and etcd 3.7 (ARGS="--minutes 5 
 	PATH="$(TOOLS):$$PATH" $(BIN)/revstore bench vs-etcd --out vs-etcd.parquet $(ARGS)
 
 RUNS := docs/runs
-LONG ?= 40
+LONG ?= 12
+LARGE_BATCHES := backend-batch-limit=100000,backend-batch-interval=2s
 
 bench-docs: $(STAMP) ## measure for docs/choosing-a-backend.md, on an idle machine (LONG=minutes)
 	$(BIN)/revstore bench compare lmdb rocksdb memory raw-lmdb raw-rocksdb raw-sqlite \
 	  --minutes $(LONG) --out $(RUNS)/embedded.parquet
 	$(BIN)/revstore bench compare raw-file lmdb rocksdb lmdb:wal.unsafe_no_fsync=true \
-	  --workload one-put --minutes 2 --out $(RUNS)/sync.parquet
+	  --workload one-put --minutes 0.7 --out $(RUNS)/sync.parquet
 	PATH="$(TOOLS):$$PATH" $(BIN)/revstore bench compare lmdb rocksdb etcd --as server \
 	  --minutes $(LONG) --out $(RUNS)/server.parquet
+	$(BIN)/revstore bench compare lmdb rocksdb rocksdb:$(LARGE_BATCHES) \
+	  --workload bulk-load --minutes 1.5 --out $(RUNS)/profiles.parquet
 	$(MAKE) choose
 
 choose: $(STAMP) ## write docs/choosing-a-backend.md from the runs in docs/runs
-	$(BIN)/revstore bench report $(RUNS)/*.parquet --guide docs/choosing-a-backend.md
+	$(BIN)/revstore bench report $(addprefix $(RUNS)/,embedded.parquet sync.parquet server.parquet) \
+	  --guide docs/choosing-a-backend.md
 
 soak: $(STAMP) ## the long crash, fault, fuzz and differential runs
 	$(BIN)/pytest -n auto --dist worksteal tests/crash tests/differential tests/faults tests/fuzz --long $(ARGS)

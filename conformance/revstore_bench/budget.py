@@ -25,8 +25,9 @@ import msgspec
 
 from revstore_bench import tables
 from revstore_bench.budget_server import HANDLERS, PATH, STAGES, WRITE, StageTimes
-from revstore_bench.measure import Task, fill, run_in_process
+from revstore_bench.measure import Task, fill
 from revstore_bench.operations import Generator
+from revstore_bench.processes import run_in_process
 from revstore_bench.remote import Clients, make_request
 from revstore_bench.servers import Cluster
 from revstore_bench.subjects import Subject

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 import click
 
-from revstore_bench import results, tables, verdict
+from revstore_bench import calibration, results, tables, verdict
 from revstore_bench.contests import WorkloadWork
 from revstore_bench.runner import Suite, run_all, show_contest
 from revstore_bench.subjects import EMBEDDED, LEVELS, parse_subjects
@@ -79,7 +79,10 @@ def compare(
     engines without revstore; etcd needs --as server. Ctrl-C shows the results so far.
     """
     subjects = parse_subjects(names, level)
-    works = [WorkloadWork(workload, level) for workload in find_workloads(workloads)]
+    selected = find_workloads(workloads)
+    if level != EMBEDDED and not workloads:
+        selected = [workload for workload in selected if not workload.is_embedded_only]
+    works = [WorkloadWork(workload, level) for workload in selected]
     entries = [(work, subjects) for work in works]
     run = run_all(entries, minutes, directory, show_contest)
     click.echo("\n" + "\n".join(verdict.summary(run)))
@@ -89,6 +92,35 @@ def compare(
     click.echo(
         f"All samples: {out}. HTML report: revstore bench report {out} --html page.html"
     )
+
+
+@bench.command()
+@click.argument("backend", default="lmdb")
+@click.option(
+    "--slow",
+    type=click.Choice(["get", "put", "range"]),
+    default="put",
+    show_default=True,
+    help="The operation to make 10 % slower.",
+)
+@click.option("--workload", "workloads", multiple=True, help="A name or a TOML file.")
+@minutes(10.0)
+@directory
+def calibrate(
+    backend: str,
+    slow: str,
+    workloads: tuple[str, ...],
+    minutes: float,
+    directory: Path | None,
+) -> None:
+    """Check that this machine is quiet enough for comparisons.
+
+    Compares a backend with itself, which should show no difference, and with a copy
+    that is deliberately slower.
+    """
+    subjects = calibration.subjects(parse_subjects([backend], EMBEDDED)[0], slow)
+    entries = [(WorkloadWork(w, EMBEDDED), subjects) for w in find_workloads(workloads)]
+    click.echo(calibration.report(run_all(entries, minutes, directory)))
 
 
 @bench.command()

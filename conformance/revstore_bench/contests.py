@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
@@ -10,26 +11,25 @@ from pathlib import Path
 
 import msgspec
 
-from revstore_bench.measure import (
-    MeasureError,
-    Sample,
-    Task,
-    fill,
-    measure,
-    run_in_process,
-    shrink,
-)
+from revstore.errors import UsageError
+from revstore_bench.measure import Sample, Task, fill, measure, shrink
 from revstore_bench.operations import Generator
+from revstore_bench.processes import (
+    Child,
+    MeasureError,
+    run_in_process,
+    run_in_turns,
+)
 from revstore_bench.results import Contest, Result
 from revstore_bench.servers import Cluster, disk_mb
 from revstore_bench.subjects import EMBEDDED, LEVELS, Subject
 from revstore_bench.workload import Workload, to_toml
 
 ROUNDS = 8
-"""Number of rounds, enough to outweigh a single disturbed one."""
+"""Number of rounds that are planned, enough to outweigh a single disturbed one."""
 ROUNDS_MIN = 3
 """These rounds run even if the time is over."""
-SAMPLE_MIN_S, SAMPLE_MAX_S = 0.1, 10.0
+SAMPLE_MIN_S = 0.1
 OPERATIONS_MAX = 20_000
 """Operations generated at a time; they are repeated if they are independent."""
 UNREPEATABLE = {"insert", "take", "compact"}
@@ -46,6 +46,8 @@ class Work(ABC):
     contest: Contest
     warm_ups = 1
     """Number of rounds that are discarded."""
+    sample_max_s, rounds_max = 10.0, ROUNDS
+    """If there is time for longer samples than this, more rounds run instead."""
 
     @abstractmethod
     def begin(self, subject: Subject, directory: Path) -> None:
@@ -53,6 +55,9 @@ class Work(ABC):
 
     def begin_round(self, seconds: float) -> None:  # noqa: B027 - optional
         """Choose the work of the next round, by the speed of the slowest subject."""
+
+    def run_together(self, subjects: Sequence[Subject]) -> None:  # noqa: B027 - optional
+        """Run a round for all subjects in short turns, ahead of ``sample``."""
 
     @abstractmethod
     def sample(self, subject: Subject) -> Sample:
@@ -91,15 +96,17 @@ def run_contest(
             _try(
                 by_name[subject.name], work.begin, subject, directory / _folder(subject)
             )
-        for number in range(-work.warm_ups, ROUNDS):
+        for number in range(-work.warm_ups, work.rounds_max):
             if number >= ROUNDS_MIN and budget.is_over():
                 break
-            show_progress(f"{title}: round {max(0, number) + 1} of {ROUNDS}")
+            show_progress(f"{title}: round {max(0, number) + 1}")
             working = [s for s in subjects if not by_name[s.name].problem]
-            with budget.round(len(working)) as seconds_each:
+            with budget.round(len(working), work.sample_max_s) as seconds_each:
                 work.begin_round(seconds_each)
                 # Alternate the order of the subjects between rounds.
-                for subject in working if number % 2 else reversed(working):
+                working = working if number % 2 else working[::-1]
+                work.run_together(working)
+                for subject in working:
                     sample = _try(by_name[subject.name], work.sample, subject)
                     if number >= 0 and sample:
                         by_name[subject.name].samples.append(sample)
@@ -116,20 +123,21 @@ class TimeBudget:
 
     def __init__(self, seconds: float, rounds: int) -> None:
         self._end = time.monotonic() + seconds
-        self._rounds = rounds
+        self._rounds, self._grace_s = rounds, seconds / 2
         self._overhead_s = 0.0
         """Time of a sample in addition to its load, as measured in the last round."""
 
     def is_over(self) -> bool:
-        return time.monotonic() > self._end
+        # Too few rounds give no verdict, so the planned ones may take a little longer.
+        return time.monotonic() > self._end + (self._grace_s if self._rounds > 1 else 0)
 
     @contextmanager
-    def round(self, subjects: int) -> Iterator[float]:
+    def round(self, subjects: int, sample_max_s: float) -> Iterator[float]:
         """Time a round; yields the seconds for each subject's load."""
         begin = time.monotonic()
         samples = max(1, subjects)
         share = (self._end - begin) / max(1, self._rounds) / samples
-        seconds = min(SAMPLE_MAX_S, max(SAMPLE_MIN_S, share - self._overhead_s))
+        seconds = min(sample_max_s, max(SAMPLE_MIN_S, share - self._overhead_s))
         yield seconds
         self._rounds -= 1
         took = (time.monotonic() - begin) / samples
@@ -195,6 +203,8 @@ class WorkloadWork(ServerWork):
         follower: bool = False,
     ) -> None:
         """With ``follower``, the load goes to a member that is not the leader."""
+        if level != EMBEDDED and workload.is_embedded_only:
+            raise UsageError(f"the workload {workload.name} needs --as embedded")
         contest = Contest(
             name=workload.name,
             title=workload.title or workload.name,
@@ -204,6 +214,13 @@ class WorkloadWork(ServerWork):
         )
         super().__init__(contest, flags, tls=tls)
         self._workload, self._follower = workload, follower
+        if level == EMBEDDED:
+            # Each round has new processes, which differ by a few percent. Bulk writes
+            # need time for flushes of the usual size.
+            self.sample_max_s, self.rounds_max = 2 if workload.batch > 1 else 0.5, 100
+        elif workload.clients < 100:
+            self.sample_max_s, self.rounds_max = 1, 100
+        self._children: dict[str, Child] = {}
         self._generator = Generator(workload)
         self._tasks: dict[str, Task] = {}
         self._rates: list[float] = []
@@ -243,7 +260,23 @@ class WorkloadWork(ServerWork):
             rate=rate / 2,
         )
 
+    def run_together(self, subjects: Sequence[Subject]) -> None:
+        if self.contest.level == EMBEDDED:
+            children = run_in_turns(measure, list(map(self._task, subjects)))
+            self._children = {
+                s.name: c for s, c in zip(subjects, children, strict=True)
+            }
+
     def sample(self, subject: Subject) -> Sample:
+        child = self._children.get(subject.name)
+        if child is None:
+            task = self._task(subject)
+            (child,) = run_in_turns(measure, [task], task.pids)
+        sample = child.result()
+        self._rates.append(sample["rate"] / self._workload.keys_per_operation)
+        return {**sample, "memory_mb": child.memory_mb}
+
+    def _task(self, subject: Subject) -> Task:
         task = self._tasks[subject.name]
         cluster = self.clusters.get(subject.name)
         if cluster and len(cluster.members) > 1:
@@ -255,10 +288,7 @@ class WorkloadWork(ServerWork):
             name: getattr(self._round, name)
             for name in ("operations", "repeat", "paced", "rate")
         }
-        task = msgspec.structs.replace(task, **round_fields)
-        sample, memory = run_in_process(measure, task, pids=task.pids)
-        self._rates.append(sample["rate"] / self._workload.keys_per_operation)
-        return {**sample, "memory_mb": memory}
+        return msgspec.structs.replace(task, **round_fields)
 
     def end(self, subject: Subject) -> Sample:
         task = self._tasks.pop(subject.name, None)
@@ -268,7 +298,8 @@ class WorkloadWork(ServerWork):
         # Measured once, because it does not depend on the number of rounds.
         sample = {"disk_mb": disk_mb(cluster.directory if cluster else task.directory)}
         super().end(subject)
-        if not cluster and self._workload.writes:
-            shrunk, _ = run_in_process(shrink, task)
+        # After Ctrl-C the user does not want to wait for this.
+        if not cluster and self._workload.shrinks and sys.exception() is None:
+            shrunk = run_in_process(shrink, task)
             sample |= {"shrunk_mb": disk_mb(task.directory)} if shrunk else {}
         return sample

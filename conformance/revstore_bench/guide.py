@@ -66,9 +66,9 @@ def render(run: Run) -> str:
     contests = run.contests()
     embedded = _at_level(contests, EMBEDDED)
     parts = [TITLE]
-    if "warning" in run.machine:
-        parts.append(f"**Preliminary results**: {run.machine['warning']}.\n")
     parts += [tables.markdown(_choices(embedded)), MORE]
+    if "warning" in run.machine:
+        parts.append(f"Note that {run.machine['warning']}.\n")
     memory = _compare(embedded, "`memory` is faster by", lambda name: name == IN_MEMORY)
     if memory[1:]:
         parts += [MEMORY, tables.markdown(memory)]

@@ -37,7 +37,8 @@ def describe(directory: Path) -> dict[str, str]:
         facts["etcd"] = etcd_version()
     if noise > NOISE_MAX:
         facts["warning"] = (
-            "other processes disturbed the measurements: the results are rough"
+            f"the speed of this machine varies by {noise:.0%}, so trust the ratios "
+            "more than the rates"
         )
     return facts
 

@@ -8,23 +8,23 @@ scheduled time, so a stalled store cannot hide its latency by slowing the load d
 from __future__ import annotations
 
 import gc
-import multiprocessing
 import os
-import signal
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import islice
-from multiprocessing.connection import Connection as Pipe
 from pathlib import Path
+from queue import SimpleQueue
 from tempfile import TemporaryDirectory
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 import psutil
 
 from revstore_bench.engines import Call, Revstore, open_engine
 from revstore_bench.operations import Generator, Operation
+from revstore_bench.processes import MeasureError, end_turn
 from revstore_bench.remote import (
     LEASE_S,
     Clients,
@@ -39,12 +39,13 @@ from revstore_bench.workload import WRITES, Workload
 
 FILL_TRANSACTIONS = 500
 """Transactions generated at a time."""
-MEMORY_POLL_S = 0.05
+TURN_S = 0.015
+"""Time after which the slowest embedded store lets the next one run."""
+TURN_CALLS_MIN = 4
 SPIN_S = 0.0002
 """Typical delay of a sleep beyond the requested time."""
 QUANTILES = {"p50_us": 0.5, "p99_us": 0.99, "p999_us": 0.999, "max_us": 1.0}
 
-T = TypeVar("T")
 Sample = dict[str, float]
 
 
@@ -69,15 +70,11 @@ class Task(msgspec.Struct, frozen=True, kw_only=True):
     """Rate of the paced operations, per second."""
 
 
-class MeasureError(RuntimeError):
-    """A measurement failed; the message gives the reason."""
-
-
 class EmbeddedDriver:
     """An embedded store with one caller."""
 
     def __init__(self, task: Task) -> None:
-        self._rows = task.workload.rows
+        self._rows, self._delays = task.workload.rows, task.subject.delays
         if task.workload.crash:
             # Import the driver first, so that it does not count as recovery time.
             with TemporaryDirectory() as path:
@@ -90,7 +87,12 @@ class EmbeddedDriver:
         self._held = self.engine.hold_range() if task.workload.held_range else None
 
     def prepare(self, operations: Sequence[Operation]) -> list[Call]:
-        return [self.engine.call(operation, self._rows) for operation in operations]
+        calls = []
+        for operation in operations:
+            call = self.engine.call(operation, self._rows)
+            share = self._delays.get(operation.kind)
+            calls.append(call if share is None else partial(_delay, call, share))
+        return calls
 
     def run(self, calls: Sequence[Call]) -> None:
         """Run the calls one after the other, at full speed."""
@@ -101,7 +103,11 @@ class EmbeddedDriver:
         """Run the calls at a fixed rate; return the latencies in microseconds."""
         clock = time.perf_counter
         first, latencies = clock(), []
+        per_turn = max(TURN_CALLS_MIN, int(rate * TURN_S))
         for number, call in enumerate(calls):
+            if not number % per_turn:
+                # A store that is behind the schedule stays behind.
+                first += end_turn()
             due = first + number / rate
             if (ahead := due - clock()) > 0:
                 if ahead > SPIN_S:
@@ -126,6 +132,16 @@ class EmbeddedDriver:
     def close(self) -> None:
         self._held = None
         self.engine.close()
+
+
+def _delay(call: Call, share: float) -> None:
+    """Make a call, then keep the processor busy for a share of its duration."""
+    clock = time.perf_counter
+    begin = clock()
+    call()
+    end = begin + (clock() - begin) * (1 + share)
+    while clock() < end:
+        pass
 
 
 class ServerDriver(Clients):
@@ -184,12 +200,7 @@ def measure(task: Task) -> Sample:
     # Flush writes that are left from opening, so that they are not counted.
     driver.settle()
     first_revision, usage = driver.revision(), Usage(task.pids)
-    begin = time.perf_counter()
-    for _ in range(task.repeat):
-        driver.run(calls)
-    if task.workload.writes:
-        driver.settle()
-    elapsed = time.perf_counter() - begin
+    elapsed = _time_calls(task, driver, calls)
     count = len(calls) * task.repeat
     keys = count * task.workload.keys_per_operation
     sample: Sample = {"rate": keys / elapsed, "cpu_us": usage.cpu_s() * 1e6 / keys}
@@ -208,6 +219,7 @@ def measure(task: Task) -> Sample:
         raise MeasureError(
             f"{writes} writes created {driver.revision() - first_revision} revisions"
         )
+    end_turn()
     if task.workload.crash and not task.port:
         return sample
     driver.close()
@@ -223,17 +235,34 @@ def measure(task: Task) -> Sample:
     return sample
 
 
+def _time_calls(task: Task, driver: Any, calls: Sequence[Any]) -> float:
+    """Run the calls at full speed; return the seconds, without the turns of others."""
+    # The paced rate is half of the slowest subject's throughput.
+    size = len(calls) if task.port else max(TURN_CALLS_MIN, int(2 * task.rate * TURN_S))
+    turns = [calls[first : first + size] for first in range(0, len(calls), size)]
+    begin = time.perf_counter()
+    for turn in turns * task.repeat:
+        begin += end_turn()
+        driver.run(turn)
+    if task.workload.writes:
+        driver.settle()
+    return time.perf_counter() - begin
+
+
 def shrink(task: Task) -> bool:
-    """Delete half of the keys and compact; return False if there is no history."""
+    """Delete half of the keys, compact and defragment; False for a raw engine."""
     engine = open_engine(task.subject, task.directory)
     if isinstance(engine, Revstore):
         store = engine.store
         half = list(store.range(limit=store.count() // 2 + 1, keys_only=True))
         store.delete(end=half[-1].key)
-        store.compact(store.revision)
-        while store.run(lambda replica: replica.store.compaction_pending()):
-            time.sleep(MEMORY_POLL_S)
+        # A compaction keeps the tombstones of the newest revision.
+        store.put("newest", "")
         store.sync()
+        store.compact(physical=True)
+        done: SimpleQueue[object] = SimpleQueue()
+        store.run(lambda replica: replica.defragment(done.put))
+        done.get()
     engine.close()
     return isinstance(engine, Revstore)
 
@@ -267,12 +296,6 @@ class Usage:
         return 0.0
 
 
-def anonymous_mb(pid: int) -> float:
-    """Return the memory of a process, without memory-mapped files."""
-    memory = psutil.Process(pid).memory_info()
-    return float(memory.rss - getattr(memory, "shared", 0)) / 1e6
-
-
 def drop_page_cache(directory: Path) -> None:
     """Drop files from the page cache, so that reads access the disk."""
     for path in directory.rglob("*"):
@@ -280,57 +303,3 @@ def drop_page_cache(directory: Path) -> None:
             with path.open("rb") as file:
                 os.fsync(file.fileno())
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-
-
-def run_in_process(
-    function: Callable[..., T], *arguments: object, pids: Sequence[int] = ()
-) -> tuple[T, float]:
-    """Run a function in a new process; return its result and memory use in MB.
-
-    With ``pids``, the memory is the total of those processes. Raises: MeasureError.
-    """
-    context = multiprocessing.get_context("forkserver")
-    context.set_forkserver_preload(["revstore_bench.preload"])
-    parent_pipe, child_pipe = context.Pipe()
-    process = context.Process(
-        target=_run_child, args=(child_pipe, function, arguments, not pids), daemon=True
-    )
-    process.start()
-    child_pipe.close()
-    pids_to_measure = list(pids) or [process.pid or 0]
-    peak = 0.0
-    try:
-        initial = 0.0 if pids else parent_pipe.recv()
-        while not parent_pipe.poll(MEMORY_POLL_S):
-            with suppress(psutil.Error):
-                peak = max(peak, sum(map(anonymous_mb, pids_to_measure)))
-        result = parent_pipe.recv()
-    except EOFError:
-        result = MeasureError("the process ended without a result")
-    except BaseException:
-        process.kill()
-        raise
-    finally:
-        process.join()
-    if isinstance(result, MeasureError):
-        raise result
-    return result, max(0.0, peak - initial)
-
-
-def _run_child(
-    pipe: Pipe,
-    function: Callable[..., object],
-    arguments: Sequence[object],
-    report_memory: bool,
-) -> None:
-    # Ctrl-C reaches all processes of the group; the parent handles it.
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
-    if report_memory:
-        pipe.send(anonymous_mb(os.getpid()))
-    try:
-        result = function(*arguments)
-    except Exception as exc:
-        result = MeasureError(f"{type(exc).__name__}: {exc}")
-    pipe.send(result)
-    # End without cleaning up, so that the next start includes recovery.
-    os.kill(os.getpid(), signal.SIGKILL)

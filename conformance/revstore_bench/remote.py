@@ -132,7 +132,8 @@ class Clients:
     ) -> None:
         """Raises: OSError."""
         self._clients = clients
-        self._poll = selectors.DefaultSelector()
+        # epoll rounds timeouts up to milliseconds, which would count as latency.
+        self._poll = selectors.SelectSelector()
         count = min(clients, CONNECTIONS_MAX)
         self.callers = [Caller(port, context) for _ in range(count)]
         for caller in self.callers:

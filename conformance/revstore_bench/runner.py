@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import shutil
 import signal
 import sys
 import tempfile
+import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
@@ -43,15 +45,17 @@ def run_all(
 
     Temporary data is stored in ``directory`` and removed at the end.
     """
+    # The reserve is for the last round, and for the report.
+    end = time.monotonic() + 60 * minutes * 0.96
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with tempfile.TemporaryDirectory(dir=directory, prefix="revstore-bench-") as path:
         root = Path(path)
         run = Run(host.describe(root))
         try:
-            for work, subjects in entries:
+            for done, (work, subjects) in enumerate(entries):
                 first = len(run.results)
                 contest_directory = root / work.contest.name
-                seconds = 60 * minutes / len(entries)
+                seconds = (end - time.monotonic()) / (len(entries) - done)
                 try:
                     run_contest(
                         work,
@@ -64,6 +68,7 @@ def run_all(
                 finally:
                     show_progress("")
                     on_result(work.contest, run.results[first:])
+                shutil.rmtree(contest_directory, ignore_errors=True)
         except KeyboardInterrupt:
             click.echo("\nstopped: these are the results so far", err=True)
     return run

@@ -44,6 +44,8 @@ class Subject(msgspec.Struct, frozen=True):
     """Options of the backend; those of the WAL start with ``wal.``."""
     more_flags: tuple[str, ...] = ()
     """Additional flags for ``revstore serve``."""
+    delays: dict[str, float] = {}
+    """Deliberate delay by kind of operation, as a share of its duration."""
 
     @property
     def durability(self) -> str:

@@ -10,7 +10,11 @@ from typing import Any
 from revstore.proto import rpc_pb2
 from revstore_bench.connection import Connection, LoadError
 from revstore_bench.contests import ServerWork, WorkloadWork
-from revstore_bench.measure import MeasureError, Sample, Task, fill, run_in_process
+from revstore_bench.measure import Sample, Task, fill
+from revstore_bench.processes import (
+    MeasureError,
+    run_in_process,
+)
 from revstore_bench.remote import PUT, put_op
 from revstore_bench.results import Contest
 from revstore_bench.runner import Entry, Suite

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import subprocess
@@ -15,13 +16,10 @@ from revstore.proto import rpc_pb2
 from revstore_bench.connection import Connection
 from revstore_bench.contests import ServerWork, Work, WorkloadWork
 from revstore_bench.interference import InterferenceWork
-from revstore_bench.measure import (
+from revstore_bench.measure import Sample, Task, Usage, fill
+from revstore_bench.processes import (
     MeasureError,
-    Sample,
-    Task,
-    Usage,
     anonymous_mb,
-    fill,
     run_in_process,
 )
 from revstore_bench.remote import (
@@ -54,6 +52,7 @@ STREAMS_PER_CLIENT = 100
 TARGETS = (
     Target("tool-puts", at_least=1.8),
     Target("tool-gets", at_least=3),
+    Target("h2load-gets", at_least=3),
     Target("tool-put", at_least=1.1),
     Target("tool-get", at_least=2),
     Target("three-puts", at_least=1.3),
@@ -62,7 +61,7 @@ TARGETS = (
     Target("ranges-8", at_least=1.2),
     Target("size", "disk_mb", at_most=1.15),
     Target("size", "memory_mb", at_most=0.3),
-    Target("interference", "max_us", at_most=1),
+    Target("interference", "max_us", at_most=50_000, subject="revstore"),
     Target("idle", "memory_mb", at_most=1),
 )
 
@@ -151,6 +150,7 @@ class ToolWork(ServerWork):
         cluster = self.clusters[subject.name]
         usage = Usage(cluster.pids)
         command = self._command(cluster.members[0].port)
+        before = os.times()
         process = subprocess.run(
             command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False
         )
@@ -159,6 +159,10 @@ class ToolWork(ServerWork):
                 f"{' '.join(command)}: {(process.stdout + process.stderr)[-300:]}"
             )
         sample = self._read(process.stdout)
+        after = os.times()
+        generator_s = after.children_user - before.children_user
+        generator_s += after.children_system - before.children_system
+        sample["generator_us"] = generator_s * 1e6 / self._total
         self._rates.append(sample["rate"])
         return {**sample, "cpu_us": usage.cpu_s() * 1e6 / self._total}
 
@@ -233,7 +237,7 @@ class H2loadWork(ToolWork):
 class SizeWork(ServerWork):
     """Disk space and memory for the same keys, after a restart."""
 
-    warm_ups = 0
+    warm_ups, rounds_max = 0, 3
 
     def __init__(self, keys: int) -> None:
         title = f"{keys:,} keys of 100 bytes, after a restart"

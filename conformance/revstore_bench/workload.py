@@ -58,6 +58,8 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     """Start with an empty page cache."""
     crash: bool = False
     """Kill the process first, so that opening the store includes recovery."""
+    shrinks: bool = False
+    """At the end, measure the space after deleting half of the keys."""
     decided_by: Literal["rate", "p50_us", "p99_us", "open_ms", "disk_mb"] = "rate"
     """The metric that determines the winner."""
 
@@ -88,6 +90,11 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     def writes(self) -> bool:
         """True if an operation creates a revision."""
         return not WRITES.isdisjoint(self.mix)
+
+    @property
+    def is_embedded_only(self) -> bool:
+        """True if the workload needs control over the store's process and files."""
+        return self.cold or self.crash or self.held_range
 
     @property
     def keys_per_operation(self) -> int:

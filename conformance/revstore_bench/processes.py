@@ -1,0 +1,142 @@
+"""Runs measurements in new processes, which can take turns.
+
+The speed of a shared machine changes from one second to the next. Processes that
+alternate every few milliseconds are all affected equally. A process is stopped between
+its turns, so its background threads work only while it is being timed.
+"""
+
+from __future__ import annotations
+
+import multiprocessing
+import os
+import signal
+import time
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, closing, suppress
+from multiprocessing.connection import Connection as Pipe
+from typing import Any
+
+import psutil
+
+MEMORY_POLL_S = 0.05
+
+_parent: Pipe | None = None
+"""The pipe to the parent; only set in a child."""
+
+
+class MeasureError(RuntimeError):
+    """A measurement failed; the message gives the reason."""
+
+
+def run_in_turns(
+    function: Callable[[Any], object], tasks: Sequence[object], pids: Sequence[int] = ()
+) -> list[Child]:
+    """Run a function for each task; the next process runs when one calls ``end_turn``.
+
+    With ``pids``, the memory of those processes is measured instead of the child's.
+    """
+    with ExitStack() as stack:
+        children = [
+            stack.enter_context(closing(Child(function, t, pids))) for t in tasks
+        ]
+        running = children
+        while running:
+            running = [child for child in running if child.run_turn()]
+        return children
+
+
+def run_in_process(function: Callable[[Any], object], task: object) -> Any:
+    """Run a function in a new process and return its result. Raises: MeasureError."""
+    return run_in_turns(function, [task])[0].result()
+
+
+def end_turn() -> float:
+    """Let the other processes run; return the seconds that this took."""
+    begin = time.perf_counter()
+    if _parent is not None:
+        _parent.send((False, None))
+        _parent.recv()
+    return time.perf_counter() - begin
+
+
+class Child:
+    """A process that runs one function."""
+
+    def __init__(
+        self, function: Callable[[Any], object], task: object, pids: Sequence[int]
+    ) -> None:
+        context = multiprocessing.get_context("forkserver")
+        context.set_forkserver_preload(["revstore_bench.preload"])
+        self._pipe, child_pipe = context.Pipe()
+        self._process = context.Process(
+            target=_run_child, args=(child_pipe, function, task), daemon=True
+        )
+        self._process.start()
+        child_pipe.close()
+        assert self._process.pid
+        self._pid = self._process.pid
+        self._pids = pids or [self._pid]
+        self._outcome: Any = MeasureError("the process ended without a result")
+        self._initial_mb = 0.0 if pids else None
+        self.memory_mb = 0.0
+        """Peak memory; for the child itself, beyond what it had at its start."""
+
+    def run_turn(self) -> bool:
+        """Let the process run until it ends its turn; return False if it is done."""
+        try:
+            os.kill(self._pid, signal.SIGCONT)
+            self._pipe.send(None)
+            while not self._pipe.poll(MEMORY_POLL_S):
+                self._measure_memory()
+            is_done, outcome = self._pipe.recv()
+            if is_done:
+                self._outcome = outcome
+                self._process.join()
+                return False
+            os.kill(self._pid, signal.SIGSTOP)
+        except (EOFError, OSError):
+            return False
+        if self._initial_mb is None:
+            self._initial_mb = anonymous_mb(self._pid)
+        self._measure_memory()
+        return True
+
+    def _measure_memory(self) -> None:
+        if self._initial_mb is not None:
+            with suppress(psutil.Error):
+                used = sum(map(anonymous_mb, self._pids)) - self._initial_mb
+                self.memory_mb = max(self.memory_mb, used)
+
+    def result(self) -> Any:
+        """Return the function's result. Raises: MeasureError."""
+        if isinstance(self._outcome, MeasureError):
+            raise self._outcome
+        return self._outcome
+
+    def close(self) -> None:
+        self._process.kill()
+        self._process.join()
+        self._pipe.close()
+
+
+def anonymous_mb(pid: int) -> float:
+    """Return the memory of a process, without memory-mapped files."""
+    memory = psutil.Process(pid).memory_info()
+    return float(memory.rss - getattr(memory, "shared", 0)) / 1e6
+
+
+def _run_child(pipe: Pipe, function: Callable[[Any], object], task: object) -> None:
+    global _parent
+    _parent = pipe
+    # Ctrl-C reaches all processes of the group; the parent handles it.
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    pipe.recv()
+    # The first turn is empty, so that all processes have started before one is timed.
+    end_turn()
+    try:
+        result = function(task)
+    except Exception as exc:
+        result = MeasureError(f"{type(exc).__name__}: {exc}")
+    pipe.send((True, result))
+    # End without cleaning up, so that the next start includes recovery.
+    os.kill(os.getpid(), signal.SIGKILL)
