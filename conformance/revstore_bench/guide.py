@@ -7,16 +7,27 @@ from collections.abc import Callable, Sequence
 from revstore_bench import tables
 from revstore_bench.results import Contest, Result, Run, show
 from revstore_bench.subjects import CLUSTER, EMBEDDED, SERVER
-from revstore_bench.verdict import find_winner, is_reference
+from revstore_bench.verdict import (
+    EITHER,
+    IN_MEMORY,
+    candidates,
+    find_winner,
+    is_reference,
+    lead_of,
+    recommendations,
+)
 
 Contests = Sequence[tuple[Contest, Sequence[Result]]]
 
-IN_MEMORY = "memory"
-"""The backend that holds all data in memory, so it is no choice for most users."""
+SPACE_WORKLOADS = ("ycsb-a", "kubernetes", "bulk-load")
 SYNCED_WRITE = "one-put"
 """The workload that shows the cost of a synced write."""
 
-TITLE = "# Choosing a backend\n"
+TITLE = """\
+# Choosing a backend
+
+The fastest backend for each workload, for a store inside your program:
+"""
 MORE = """\
 The lead is in throughput, or in the time that the workload names. For your own workload,
 run `revstore bench advise --workload mine.toml`; see [benchmarks](benchmarks.md). The
@@ -27,7 +38,7 @@ MEMORY = """\
 ## When all data fits in memory
 
 The backend `memory` reads its data from the log at each start. Use it for tests, and for
-small data that changes seldom. Compared with the best choice above:
+small data that rarely changes. It beats the best backend above in these workloads:
 """
 SYNC = """\
 ## The cost of a synced write
@@ -49,16 +60,23 @@ SERVERS = {
 ## As a server, compared with etcd
 
 A server is limited by the processor time of one thread: `python -m
-revstore_bench.budget` shows where it goes.
+revstore_bench.budget` shows where it goes. These loads have 16 clients;
+[performance](performance.md) has others.
 """,
     CLUSTER: "## As a cluster of three members\n",
 }
-FIGURES = "## All results inside a program\n"
+SPACE = """\
+## Disk space and wear
+
+Space after each workload, including its history and the write-ahead log. Values compress
+to half their size. The second figure is the bytes written to the disk per byte stored.
+"""
 MACHINE = """\
 ## The machine
 
 `make bench-docs` measures again, and `make choose` writes this page from the
-[samples](runs).
+[samples](runs). `revstore bench report docs/runs/embedded.parquet --html page.html`
+shows all metrics.
 """
 
 
@@ -69,21 +87,19 @@ def render(run: Run) -> str:
     parts += [tables.markdown(_choices(embedded)), MORE]
     if "warning" in run.machine:
         parts.append(f"Note that {run.machine['warning']}.\n")
-    memory = _compare(embedded, "`memory` is faster by", lambda name: name == IN_MEMORY)
-    if memory[1:]:
-        parts += [MEMORY, tables.markdown(memory)]
+    parts += [SPACE, tables.markdown(_space(embedded))]
+    memory = _compare(embedded, lambda name: name == IN_MEMORY)
+    parts += [MEMORY, tables.markdown(memory) if memory[1:] else "None.\n"]
     for contest, results in contests:
         if contest.name == SYNCED_WRITE and contest.level == EMBEDDED:
             parts += [SYNC, tables.markdown(_synced_write(results))]
     for level, introduction in SERVERS.items():
         if at_level := _at_level(contests, level):
-            parts += [introduction, tables.markdown(tables.winner_table(at_level))]
+            parts += [introduction, tables.markdown(_servers(at_level))]
     parts.append(ALTERNATIVES)
-    engines = _compare(embedded, "an engine alone is faster by", is_reference)
+    engines = _compare(embedded, is_reference)
     if engines[1:]:
         parts.append(tables.markdown(engines))
-    if embedded:
-        parts += [FIGURES, tables.markdown(tables.winner_table(embedded))]
     parts.append(MACHINE)
     parts.append(tables.markdown([["property", "value"], *run.machine.items()]))
     return "\n".join(parts)
@@ -93,42 +109,59 @@ def _at_level(contests: Contests, level: str) -> Contests:
     return [entry for entry in contests if entry[0].level == level]
 
 
-def _is_choice(result: Result) -> bool:
-    """Return True for durable backends with their default settings."""
-    name = result.subject
-    return not is_reference(name) and name != IN_MEMORY and ":" not in name
-
-
 def _choices(contests: Contests) -> Sequence[tables.Row]:
     """Return the best backend of each workload, grouped by backend."""
-    rows: dict[str, list[tables.Row]] = {}
-    for contest, results in contests:
-        verdict = find_winner(contest, list(filter(_is_choice, results)))
-        if verdict is None or not verdict.has_enough_rounds:
-            continue
-        if verdict.ratio and len(verdict.winners) == 1:
-            use, lead = f"**`{verdict.winners[0]}`**", f"{verdict.ratio.value:.1f} x"
-        else:
-            use, lead = "any", ""
-        rows.setdefault(use, []).append([contest.title, use, lead])
-    groups = sorted(rows.items(), key=lambda group: (group[0] == "any", -len(group[1])))
-    return [["your workload", "backend", "lead"], *[r for _, g in groups for r in g]]
-
-
-def _compare(
-    contests: Contests, heading: str, others: Callable[[str], bool]
-) -> Sequence[tables.Row]:
-    """Return the workloads in which another subject beats the best choice."""
-    rows: list[tables.Row] = [["workload", heading]]
-    for contest, results in contests:
-        verdict = find_winner(contest, list(filter(_is_choice, results)))
-        if verdict is None:
-            continue
-        pair = [r for r in results if others(r.subject) or r.subject in verdict.winners]
-        best = find_winner(contest, pair)
-        if best and best.ratio and best.has_enough_rounds and others(best.winners[0]):
-            rows.append([contest.title, f"{best.ratio.value:.1f} x"])
+    rows: list[tables.Row] = [["your workload", "backend", "lead"]]
+    for name, verdicts in recommendations(contests).items():
+        use = name if name == EITHER else f"**`{name}`**"
+        rows += [[verdict.contest.title, use, verdict.lead] for verdict in verdicts]
     return rows
+
+
+def _best(results: Sequence[Result]) -> Result | None:
+    verdict = find_winner(results[0].contest, results) if results else None
+    return next(
+        (r for r in results if verdict and r.subject == verdict.winners[0]), None
+    )
+
+
+def _compare(contests: Contests, others: Callable[[str], bool]) -> Sequence[tables.Row]:
+    """Return the workloads in which another subject beats the best backend."""
+    rows: list[tables.Row] = [["workload", "fastest", "lead"]]
+    for contest, results in contests:
+        ours = _best(candidates(results))
+        other = _best([result for result in results if others(result.subject)])
+        ratio = lead_of(other, ours) if ours and other else None
+        if other and ratio and ratio.differs and ratio.value > 1:
+            rows.append([contest.title, f"`{other.subject}`", f"{ratio.value:.2f} x"])
+    return rows
+
+
+def _space(contests: Contests) -> Sequence[tables.Row]:
+    rows: list[tables.Row] = [["workload"]]
+    for contest, results in contests:
+        if contest.name in SPACE_WORKLOADS:
+            backends = candidates(results)
+            rows[0] = ["workload", *(f"`{result.subject}`" for result in backends)]
+            cells = [
+                "; ".join(show(name, r.median(name)) for name in ("disk_mb", "written"))
+                for r in backends
+            ]
+            rows.append([contest.title, *cells])
+    return rows
+
+
+def _servers(contests: Contests) -> Sequence[tables.Row]:
+    """Return all results, and the ratio of the best backend to etcd."""
+    header, *rows = tables.winner_table(contests)
+    table: list[tables.Row] = [[*header[:-1], "best backend / etcd"]]
+    for row, (_, results) in zip(rows, contests, strict=True):
+        ours = _best(candidates(results))
+        etcd = _best([result for result in results if is_reference(result.subject)])
+        ratio = lead_of(ours, etcd) if ours and etcd else None
+        doubt = "" if ratio and ratio.differs else ", not significant"
+        table.append([*row[:-1], f"{ratio.value:.2f} x{doubt}" if ratio else "-"])
+    return table
 
 
 def _synced_write(results: Sequence[Result]) -> Sequence[tables.Row]:

@@ -11,7 +11,13 @@ from revstore_bench.comparison import changed_rows
 from revstore_bench.results import Contest, Result, Run, metric_of, show, subject_names
 from revstore_bench.subjects import CLUSTER, EMBEDDED, SERVER
 from revstore_bench.tables import Row, details
-from revstore_bench.verdict import find_winner, is_reference
+from revstore_bench.verdict import (
+    EITHER,
+    candidates,
+    find_winner,
+    is_reference,
+    recommendations,
+)
 
 COLOURS = ("#1668b8", "#c2491d", "#2c8a4b", "#8a3fa0", "#a07a00", "#5b6770")
 GREY = "#9aa0a6"
@@ -26,13 +32,12 @@ LEVELS = {
 def render(run: Run, old: Run | None = None) -> str:
     """Format the page; with an older run, it starts with the changes."""
     names = sorted(subject_names(run.results), key=is_reference)
+    chosen = {r.subject for _, results in run.contests() for r in candidates(results)}
     colours = {
-        name: GREY if is_reference(name) else COLOURS[number % len(COLOURS)]
+        name: COLOURS[number % len(COLOURS)] if name in chosen else GREY
         for number, name in enumerate(names)
     }
     parts = []
-    if "warning" in run.machine:
-        parts.append(f"<p><strong>{escape(run.machine['warning'])}</strong></p>")
     if old is not None:
         parts += ["<h2>Changes since the baseline</h2>", _table(changed_rows(old, run))]
     level = ""
@@ -40,6 +45,7 @@ def render(run: Run, old: Run | None = None) -> str:
         if contest.level != level:
             level = contest.level
             parts.append(f"<h2>{LEVELS[level]}</h2>")
+            parts.append(_overview(run, level, colours))
         parts.append(_contest_details(contest, results, colours))
     parts.append("<h2>How it was measured</h2>")
     parts.append(_table([["", "machine"], *run.machine.items()]))
@@ -51,6 +57,27 @@ def render(run: Run, old: Run | None = None) -> str:
     )
     text = (resources.files(__package__) / "page.html").read_text()
     return Template(text).substitute(body="\n".join(parts))
+
+
+def _overview(run: Run, level: str, colours: dict[str, str]) -> str:
+    """Format one card per backend, with the workloads that it wins."""
+    contests = [entry for entry in run.contests() if entry[0].level == level]
+    cards = []
+    for name, verdicts in recommendations(contests).items():
+        heading = "No significant difference" if name == EITHER else f"Use {name}"
+        items = "".join(
+            f"<li>{escape(v.contest.title)} <b>{v.lead}</b></li>" for v in verdicts
+        )
+        cards.append(
+            f"<section><h3 class=win style='background:{colours.get(name, '#777')}'>"
+            f"{escape(heading)}</h3><ul>{items}</ul></section>"
+        )
+    warning = run.machine.get("warning")
+    note = f" Note that {escape(warning)}." if warning else ""
+    return (
+        f"<div class=cards>{''.join(cards)}</div><p class=dim>Longer bars are better; "
+        f"grey bars are for comparison only. Click a line for all metrics.{note}</p>"
+    )
 
 
 def _contest_details(
@@ -83,9 +110,7 @@ def _contest_details(
 
 
 def _badge(contest: Contest, results: Sequence[Result], colours: dict[str, str]) -> str:
-    verdict = find_winner(
-        contest, [result for result in results if not is_reference(result.subject)]
-    )
+    verdict = find_winner(contest, candidates(results))
     if verdict is None:
         return "<span class='win even'>no results</span>"
     if len(verdict.winners) > 1:
@@ -99,7 +124,7 @@ def _badge(contest: Contest, results: Sequence[Result], colours: dict[str, str])
         )
         return f"<span class='win even'>{names}<small>{note}</small></span>"
     (name,) = verdict.winners
-    lead = f"{verdict.ratio.value:.1f} x better" if verdict.ratio else "only result"
+    lead = f"{verdict.lead} better" if verdict.ratio else "only result"
     return (
         f"<span class=win style='background:{colours[name]}'>{escape(name)}"
         f"<small>{lead}</small></span>"

@@ -9,7 +9,11 @@ import msgspec
 
 from revstore_bench.results import METRICS, Contest, Result, Run, show
 from revstore_bench.statistics import Ratio, paired_ratio
+from revstore_bench.subjects import DURABLE
 
+IN_MEMORY = "memory"
+"""The backend that holds all data in memory, which most users cannot choose."""
+EITHER = "any"
 BETTER = {
     "rate": "faster",
     "disk_mb": "smaller on disk",
@@ -35,17 +39,23 @@ class Verdict(msgspec.Struct, frozen=True):
     has_enough_rounds: bool = True
     """True if there were enough rounds for a significant result."""
 
+    @property
+    def lead(self) -> str:
+        """The winner's lead as text; empty if there is none."""
+        return f"{self.ratio.value:.2f} x" if self.ratio else ""
+
 
 def find_winner(contest: Contest, results: Sequence[Result]) -> Verdict | None:
-    """Return the verdict on one durability class, or None without measurements."""
+    """Return the verdict on the safest durability class; None without measurements."""
     metric = contest.decided_by
     more_is_better = METRICS[metric].more_is_better
     measured = [result for result in results if result.values(metric)]
+    measured = [r for r in measured if r.durability == DURABLE] or measured
     if not measured:
         return None
     measured.sort(key=lambda r: r.median(metric) or 0.0, reverse=more_is_better)
     best = measured[0]
-    ratios = {r.subject: _lead(best, r, metric, more_is_better) for r in measured[1:]}
+    ratios = {r.subject: lead_of(best, r) for r in measured[1:]}
     losers = {name: ratio for name, ratio in ratios.items() if ratio and ratio.differs}
     winners = [result.subject for result in measured if result.subject not in losers]
     lead = next(iter(losers.values()), None)
@@ -61,6 +71,29 @@ def find_winner(contest: Contest, results: Sequence[Result]) -> Verdict | None:
     else:
         text = f"{best.subject} is {_lead_text(lead, metric)}"
     return Verdict(contest, winners, lead, text, has_enough_rounds)
+
+
+def candidates(results: Sequence[Result]) -> list[Result]:
+    """Return the subjects to recommend; ``memory`` only if there is no other contest."""
+    backends = [result for result in results if not is_reference(result.subject)]
+    on_disk = [result for result in backends if result.subject != IN_MEMORY]
+    return on_disk if len(on_disk) > 1 else backends
+
+
+def recommendations(
+    contests: Sequence[tuple[Contest, Sequence[Result]]],
+) -> dict[str, list[Verdict]]:
+    """Group workloads by their winner, largest lead first; ties are under ``EITHER``."""
+    groups: dict[str, list[Verdict]] = {}
+    for contest, results in contests:
+        verdict = find_winner(contest, candidates(results))
+        if verdict and verdict.has_enough_rounds:
+            name = " or ".join(sorted(verdict.winners)) if verdict.ratio else EITHER
+            groups.setdefault(name, []).append(verdict)
+    for verdicts in groups.values():
+        verdicts.sort(key=lambda v: -v.ratio.value if v.ratio else 0)
+    # The exceptions come before the long list of the usual winner.
+    return dict(sorted(groups.items(), key=lambda g: (g[0] == EITHER, len(g[1]))))
 
 
 def find_winners(run: Run) -> list[Verdict]:
@@ -80,7 +113,7 @@ def summary(run: Run) -> list[str]:
     wins: dict[str, list[str]] = {}
     for verdict in verdicts:
         if len(verdict.winners) == 1 and verdict.ratio:
-            lead = f"{verdict.contest.name} ({verdict.ratio.value:.1f} x)"
+            lead = f"{verdict.contest.name} ({verdict.lead})"
             wins.setdefault(verdict.winners[0], []).append(lead)
     lines = [f"{name} wins {', '.join(leads)}." for name, leads in wins.items()]
     for text, has_enough_rounds in (
@@ -97,10 +130,10 @@ def summary(run: Run) -> list[str]:
     return lines
 
 
-def _lead(
-    best: Result, other: Result, metric: str, more_is_better: bool
-) -> Ratio | None:
-    """Return the ratio of two results in the rounds that both have."""
+def lead_of(best: Result, other: Result) -> Ratio | None:
+    """Return how many times better the first result is, in the rounds that both have."""
+    metric = best.contest.decided_by
+    more_is_better = METRICS[metric].more_is_better
     rounds = [
         (a[metric], b[metric])
         for a, b in zip(best.samples, other.samples, strict=False)

@@ -79,7 +79,7 @@ def run_of(**rates: float) -> Run:
 def test_summary_names_the_winner() -> None:
     """The summary shows the winner's lead, and ignores raw engines."""
     (line,) = summary(run_of(lmdb=2000, rocksdb=1000, raw_lmdb=9000))
-    assert line == "lmdb wins queue (2.0 x)."
+    assert line == "lmdb wins queue (2.00 x)."
     (line,) = summary(run_of(lmdb=1000, rocksdb=1000))
     assert line == "No significant difference at the top: queue."
 
@@ -89,7 +89,7 @@ def test_durability_classes_are_ranked_separately() -> None:
     run = run_of(lmdb=1000, relaxed=9000)
     run.results[1].durability = "not synced"
     assert summary(run) == []
-    verdict = find_winner(run.results[0].contest, run.results[:1])
+    verdict = find_winner(run.results[0].contest, run.results)
     assert verdict is not None
     assert verdict.winners == ["lmdb"]
 

@@ -1,0 +1,32 @@
+"""Measurements in separate processes take turns."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from revstore_bench.processes import MeasureError, run_in_turns
+
+PROGRAM = """
+import os
+from revstore_bench.processes import end_turn
+for letter in {letters!r}:
+    if letter == "!":
+        os._exit(1)
+    with open({path!r}, "a") as file:
+        file.write(letter)
+    end_turn()
+"""
+
+
+@pytest.mark.slow
+def test_processes_alternate(tmp_path: Path) -> None:
+    """They run strictly in turn, and one that dies does not affect the others."""
+    path = tmp_path / "turns"
+    programs = [PROGRAM.format(letters=s, path=str(path)) for s in ("aaa", "b!", "cc")]
+    first, dead, _ = run_in_turns(exec, programs)
+    assert path.read_text() == "abcaca"
+    assert first.result() is None
+    with pytest.raises(MeasureError, match="without a result"):
+        dead.result()
