@@ -1,4 +1,4 @@
-"""Options of the whole suite, and its ``async`` tests."""
+"""Suite-wide options and support for ``async`` tests."""
 
 from __future__ import annotations
 
@@ -15,36 +15,39 @@ from tests.support.virtual_loop import VirtualLoop
 
 pytest_plugins = ["revstore.testing"]
 
-# A busy machine is no failure.
+# A busy machine must not fail a test.
 hypothesis.settings.register_profile("revstore", deadline=None)
 hypothesis.settings.load_profile("revstore")
 
 
 TEST_TIMEOUT_S = 10_000.0
-"""Bounds ``async`` tests on virtual time; pytest-timeout bounds all others."""
+"""Timeout for ``async`` tests on virtual time; the others use pytest-timeout."""
 
 
 def pytest_configure() -> None:
-    """Take SIGINT, also in a run that a shell started in the background: such a run
-    ignores it, and so would every program that the tests start and interrupt."""
+    """Handle SIGINT even if a shell started pytest in the background.
+
+    Background jobs ignore SIGINT, and the programs that the tests interrupt would
+    inherit that.
+    """
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """``--long``: many more random operations and moments, and shrunk failures."""
+    """Add ``--long``: many more random operations and timings, with shrinking."""
     parser.addoption("--long", action="store_true", help="the long random runs")
 
 
 @pytest.fixture(scope="session")
 def long_run(request: pytest.FixtureRequest) -> bool:
-    """Whether ``--long`` was given."""
+    """True if ``--long`` was given."""
     return bool(request.config.getoption("--long"))
 
 
 @pytest.fixture
 def virtual_time() -> type[VirtualLoop]:
-    """``async`` tests that use this run on virtual time."""
+    """Run the requesting ``async`` test on virtual time."""
     return VirtualLoop
 
 

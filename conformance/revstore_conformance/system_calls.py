@@ -1,13 +1,13 @@
 """System calls of a process, recorded by strace and replayed on a simulated disk.
 
-All disk access of a process is visible in its system calls, whatever library it uses.
-So its files can be reconstructed at any point in time, and also after a power failure,
+All of a process's disk I/O is visible in its system calls, whatever library it uses.
+This lets us reconstruct its files at any point, including after a power failure,
 since ``SimulatedFiles`` knows what was synced.
 
 Approximations: a call that was interrupted by another thread is replayed when it
 returns, so a sync may include a write that happened while it ran. Writes to
-memory-mapped files are not visible. Among the backends, only LMDB's lock file uses
-them, which is not part of the data.
+memory-mapped files are not visible. Among the backends, this affects only LMDB's lock
+file, which holds no data.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class Call(msgspec.Struct, frozen=True):
         return self.name == "write" and self.args.startswith("1,")
 
     def strings(self) -> list[bytes]:
-        """Return the strings among the arguments, in order."""
+        """Return the string arguments, in order."""
         strings = []
         for text, is_truncated in _STRING.findall(self.args):
             assert not is_truncated, "strace has truncated a string"
@@ -64,7 +64,7 @@ class Call(msgspec.Struct, frozen=True):
         return strings
 
     def numbers(self) -> list[int]:
-        """Return the numbers among the arguments, without strings and structures."""
+        """Return the numeric arguments, ignoring strings and structs."""
         rest = re.sub(r"\[.*\]", "", _STRING.sub("", self.args))
         parts = (part.strip() for part in rest.split(","))
         return [int(part) for part in parts if re.fullmatch(r"-?\d+", part)]
@@ -120,7 +120,7 @@ def record(arguments: list[str], trace: Path, fault: str = "") -> None:
 
 
 def calls_of(trace: Path) -> Iterator[Call]:
-    """Yield the calls of a recording, in the order in which they returned."""
+    """Yield the calls in a trace, in the order in which they returned."""
     unfinished: dict[str, str] = {}
     with trace.open() as lines:
         for line in lines:
@@ -141,7 +141,7 @@ def calls_of(trace: Path) -> Iterator[Call]:
 
 
 def sync_boundaries(calls: Sequence[Call]) -> list[int]:
-    """Return the calls after which a power failure is most likely to show an error.
+    """Return the calls after which a power failure is most likely to expose a bug.
 
     These are the calls before each sync, those that wrote output, and the last one.
     """
@@ -155,7 +155,7 @@ def sync_boundaries(calls: Sequence[Call]) -> list[int]:
 
 
 def syncs_after_output(calls: Sequence[Call]) -> list[tuple[str, int]]:
-    """Return the name and the number of each sync after the first output."""
+    """Return the name and ordinal of each sync after the first output."""
     syncs, counts, has_output = list[tuple[str, int]](), Counter[str](), False
     for call in calls:
         has_output = has_output or call.is_output()
@@ -305,7 +305,7 @@ class Replay:
         if file is None:
             return
         if call.result < 0:
-            # The simulated disk drops the data of this sync; see SimulatedFiles.
+            # The simulated disk drops the data being synced; see SimulatedFiles.
             self.files.fail("fdatasync")
             with suppress(OSError):
                 self.files.fdatasync(file.handle)

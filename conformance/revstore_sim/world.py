@@ -13,8 +13,8 @@ STARTS = "starts:"
 """Prefix of the only transcript lines that contain member IDs."""
 
 
-class Violation(AssertionError):  # noqa: N818 - a result, not an error of the simulator
-    """A violated rule, found by a checker."""
+class Violation(AssertionError):  # noqa: N818 - a result, not a simulator error
+    """An invariant violation found by a checker."""
 
     def __init__(self, checker: str, text: str) -> None:
         super().__init__(f"{checker}: {text}")
@@ -31,7 +31,7 @@ class World:
         profile: Profile,
         write_line: Callable[[str], None] | None = None,
     ) -> None:
-        """``write_line`` gets the lines of the transcript; None disables it."""
+        """``write_line`` is called with each transcript line; None disables it."""
         self.seed = seed
         self.profile = profile
         self.loop = Loop()
@@ -44,7 +44,7 @@ class World:
         self.active_member = ""
         """The member that is currently active."""
         self.names: dict[int, str] = {}
-        """Names of members by id, for the transcript."""
+        """Member names by ID, for the transcript."""
         self.tracing = write_line is not None
         self._write_line = write_line
 
@@ -52,12 +52,13 @@ class World:
         return Random(f"{self.seed}/{purpose}")
 
     def trace(self, source: str, text: str) -> None:
-        """Write a line to the transcript; check ``tracing`` before long texts."""
+        """Write a line to the transcript; check ``tracing`` before building long
+        messages."""
         if self._write_line is not None:
             self._write_line(f"{self.loop.now:10.4f}  {source:<6} {self._named(text)}")
 
     def _named(self, text: str) -> str:
-        """Replace the ids of members by their names."""
+        """Replace member IDs with names."""
         if not text.startswith(STARTS):
             for member, name in self.names.items():
                 text = text.replace(f"{member:x}", name).replace(f"{member}", name)

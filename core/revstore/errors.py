@@ -1,31 +1,31 @@
-"""All errors of revstore, and below them each error of the etcd API.
+"""The exception hierarchy, followed by the etcd API errors.
 
 RevstoreError
 ├── UsageError                 the caller must change the call
 │   └── CodecError             a value does not fit the store's codec
 ├── ConfigError                the operator must change the configuration
-├── PluginError                a plugin is missing, doubled or breaks its contract
-├── ApiError                   an answer of the etcd API: gRPC code and etcd's text
+├── PluginError                a plugin is missing, duplicated or breaks its contract
+├── ApiError                   an etcd API error: gRPC code and etcd's message
 │   ├── CompactedError         the revision was compacted
 │   ├── FutureRevisionError    the store has not reached the revision yet
 │   ├── LeaseNotFoundError     the lease has expired or was revoked
 │   └── LimitError             the request exceeds a limit; says which setting it is
-├── JobLostError               a worker lost its claim on a job of a queue
+├── JobLostError               a worker lost its claim on a queued job
 ├── Unavailable                try again later (no leader, stopped, overloaded)
 │   └── ClosedError            the program has closed the store
 ├── StorageError               the disk or an engine failed
 │   ├── CorruptionError        bytes on disk are not what was written
-│   ├── PoisonedError          an earlier failure made the store refuse work
-│   ├── OutdatedError      the data lacks what the member promised to others
+│   ├── PoisonedError          an earlier failure made the store reject requests
+│   ├── OutdatedError          the data is missing acknowledged entries
 │   ├── LockedError            another process has the data directory open
 │   └── FormatError            the data was written by a newer revstore
 ├── TransportError             a peer or client connection failed
-└── InvariantViolation         a bug in revstore; never caught below the top
+└── InvariantViolation         a bug in revstore; only caught at the top level
 
-Clients recognise errors of the API by their text, so the texts are part of the
+Clients recognise API errors by their message, so the messages are part of the
 protocol. The codes are those of etcd 3.6; MEMBER_NOT_ENOUGH_STARTED and
 TOO_MANY_REQUESTS are UNKNOWN because etcd sends that.
-The constants are shared instances to compare with or to hand to ``Call.fail``. To raise
+The constants are shared instances to compare with or to pass to ``Call.fail``. To raise
 one, use ``raise errors.X.fresh()``: a shared instance would chain tracebacks.
 """
 
@@ -35,11 +35,11 @@ from enum import IntEnum
 
 
 class RevstoreError(Exception):
-    """Base of every error that revstore raises on purpose."""
+    """Base class for all errors that revstore raises deliberately."""
 
 
 class UsageError(RevstoreError):
-    """The caller passed something that can never work."""
+    """The call is invalid; retrying cannot help."""
 
 
 class CodecError(UsageError):
@@ -66,10 +66,10 @@ class ApiError(RevstoreError):
         self.code = code
         self.message = message
         self.advice = advice
-        """What to do about it."""
+        """A suggested fix."""
 
     def fresh(self) -> ApiError:
-        """A copy to raise: raising one shared instance would chain tracebacks for ever."""
+        """Return a copy to raise; a shared instance would accumulate tracebacks."""
         return type(self)(self.code, self.message, self.advice)
 
     def __eq__(self, other: object) -> bool:
@@ -85,7 +85,7 @@ class ApiError(RevstoreError):
 
 
 class CompactedError(ApiError):
-    """The history of the revision is forgotten."""
+    """The revision has been compacted."""
 
 
 class FutureRevisionError(ApiError):
@@ -101,7 +101,7 @@ class LimitError(ApiError):
 
 
 class Unavailable(RevstoreError):  # noqa: N818 - the field's own word
-    """The work cannot be done now and may be tried again."""
+    """The operation cannot be performed right now and may be retried."""
 
 
 class ClosedError(Unavailable):
@@ -109,9 +109,9 @@ class ClosedError(Unavailable):
 
 
 class JobLostError(RevstoreError):
-    """The claim on a job of a queue expired, so the job is done twice.
+    """The claim on a queued job expired, so the job is done twice.
 
-    The worker was paused or cut off for longer than the ``ttl_s`` of the queue.
+    The worker was paused or cut off for longer than the queue's ``ttl_s``.
     """
 
     def __init__(self, key: bytes) -> None:
@@ -130,11 +130,11 @@ class StorageError(RevstoreError):
 
 
 class CorruptionError(StorageError):
-    """Stored bytes fail their check; the message names file and offset."""
+    """Stored data failed verification; the message gives the file and offset."""
 
 
 class PoisonedError(StorageError):
-    """An earlier write or sync failed, so the store refuses work until reopened.
+    """An earlier write or sync failed, so the store rejects work until reopened.
 
     A failed fsync is never retried: the kernel may have dropped the dirty pages and
     would report success the second time.
@@ -142,9 +142,9 @@ class PoisonedError(StorageError):
 
 
 class OutdatedError(StorageError):
-    """The data is lost or an old copy: the member acknowledged entries that it lacks.
+    """The data is lost or stale: entries that the member acknowledged are missing.
 
-    It must not vote or acknowledge anything with it.
+    The member must not vote or acknowledge anything in this state.
     """
 
     def __init__(self, what: str) -> None:
@@ -165,11 +165,11 @@ class FormatError(StorageError):
 
 
 class TransportError(RevstoreError):
-    """A connection could not be made or kept."""
+    """A connection could not be established or was lost."""
 
 
 class InvariantViolation(RevstoreError):  # noqa: N818 - a bug report, not an error
-    """Something that must always hold does not; raised also under ``python -O``."""
+    """An invariant does not hold; raised even under ``python -O``."""
 
 
 class Code(IntEnum):
@@ -368,11 +368,11 @@ def apply_failed(error: Exception) -> ApiError:
 
 
 def storage_failure(error: StorageError) -> ApiError:
-    """What a client hears of a read that failed."""
+    """Return the client-facing error for a failed read."""
     return ApiError(Code.UNAVAILABLE, f"revstore: the read failed: {error}")
 
 
 def message_too_large(size: int, limit: int) -> ApiError:
-    """The refusal of a message over the transport's limit, in gRPC's own words."""
+    """Return gRPC's error for a message that exceeds the transport's limit."""
     text = f"grpc: received message larger than max ({size} vs. {limit})"
     return ApiError(Code.RESOURCE_EXHAUSTED, text)

@@ -21,7 +21,7 @@ OnApplied = Callable[[ApplyResult | ApiError], None]
 """Called once with the result of a proposal."""
 
 OnFinished = Callable[[ApiError | None], None]
-"""Called once with None, or with the error that prevented the work."""
+"""Called once with None on success, or the error on failure."""
 
 OnResponse = Callable[[bytes | ApiError], None]
 """Called once with a response body, without its header, or with an error."""
@@ -63,14 +63,14 @@ class Tag(IntEnum):
 
 
 class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """Result of ``Maintenance.Status``; unknown ids are 0, unknown texts empty."""
+    """Result of ``Maintenance.Status``; unknown ids are 0, unknown strings empty."""
 
     version: str
     db_size: int
     db_size_in_use: int
     leader: int
     raft_index: int
-    """Index of the newest committed entry."""
+    """Index of the last committed entry."""
     raft_term: int
     raft_applied_index: int
     errors: tuple[str, ...] = ()
@@ -100,7 +100,7 @@ class MemberChange(msgspec.Struct, frozen=True):
     peer_urls: tuple[str, ...] = ()
     is_learner: bool = False
     token: str = ""
-    """Auth token of the client. An etcd leader checks the permission itself."""
+    """The client's auth token. An etcd leader checks the permission itself."""
 
 
 def parse(parser: Callable[[bytes], M], message: bytes) -> M:

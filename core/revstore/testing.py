@@ -1,4 +1,4 @@
-"""Fixtures for pytest: put ``pytest_plugins = ["revstore.testing"]`` into conftest.py."""
+"""pytest fixtures: put ``pytest_plugins = ["revstore.testing"]`` into conftest.py."""
 
 from __future__ import annotations
 

@@ -1,10 +1,10 @@
-"""The vocabulary shared by all parts: terms, indexes, entries, events, results.
+"""Types shared by all components: terms, indexes, entries, events, results.
 
 Invariants:
 
 1. Values only: no behaviour beyond construction, no I/O, no clock.
 2. Shapes and numbers of log entries follow raftpb (etcd), so that a log written
-   here can be read by etcd's tools and the reverse.
+   here can be read by etcd's tools and vice versa.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ LeaseId = NewType("LeaseId", int)
 
 
 class EntryType(IntEnum):
-    """What a log entry carries (raftpb.EntryType)."""
+    """The type of a log entry (raftpb.EntryType)."""
 
     NORMAL = 0
     CONF_CHANGE = 1
@@ -51,7 +51,7 @@ class Entry(msgspec.Struct, frozen=True, gc=False):
 
 
 class HardState(msgspec.Struct, frozen=True, gc=False):
-    """What a member must remember across a restart (raftpb.HardState).
+    """State that must survive a restart (raftpb.HardState).
 
     Invariant: ``term`` and ``commit`` never decrease; ``vote`` changes only
     from 0 within one term.
@@ -73,7 +73,7 @@ class ConfState(msgspec.Struct, frozen=True):
 
 
 class SnapshotMeta(msgspec.Struct, frozen=True):
-    """Where in the log a snapshot stands, and the membership there."""
+    """A snapshot's log position, and the membership at that position."""
 
     index: int = 0
     term: int = 0
@@ -81,12 +81,12 @@ class SnapshotMeta(msgspec.Struct, frozen=True):
 
 
 class Event(msgspec.Struct, frozen=True, gc=False):
-    """One change of one key, as the log of events keeps it.
+    """A change to one key, as stored in the event log.
 
     ``kv`` is a serialized ``mvccpb.KeyValue``: the full new pair for a put; for a
     delete the stored tombstone, which has the key only (section 2.1 of etcd's data
     model). ``prev`` is the serialized pair before the change, None if there was none
-    or if whoever made the event did not look it up.
+    or if the event's producer did not look it up.
     """
 
     revision: int
@@ -98,7 +98,7 @@ class Event(msgspec.Struct, frozen=True, gc=False):
 
 
 class ApplyResult(msgspec.Struct, frozen=True, gc=False):
-    """What applying one request produced.
+    """The result of applying a request.
 
     ``body`` is the serialized response message without its ``header`` field;
     protobuf lets a writer put the header's bytes in front of it. ``revision`` goes

@@ -1,4 +1,4 @@
-"""Versions: of revstore, and of the etcd API that it speaks."""
+"""The revstore version and the etcd API version that it implements."""
 
 from __future__ import annotations
 
@@ -8,15 +8,16 @@ __version__: str
 ETCD_API_VERSION = "3.7.1"
 """The etcd release that revstore is compared with.
 
-Clients use features by it: Kubernetes reads from its cache if progress requests are
-reliable (3.5.13), and ``RangeStream`` exists since 3.7. A member of etcd 3.7 agrees
-with it on a cluster version, and ``etcdctl downgrade`` accepts one minor version less.
+Clients use it to detect features: Kubernetes reads from its cache if progress requests
+are reliable (3.5.13), and ``RangeStream`` exists since 3.7. An etcd 3.7 member agrees
+with it on a cluster version, and ``etcdctl downgrade`` accepts the previous minor
+version.
 """
 CLUSTER_VERSION = ETCD_API_VERSION.rpartition(".")[0] + ".0"
-"""Cluster versions have no patch number: etcd 3.7.1 does not join a cluster of 3.7.1."""
+"""Cluster versions have no patch number: etcd 3.7.1 will not join a 3.7.1 cluster."""
 
 DATA_FORMAT = 1
-"""Number of the data directory's layout."""
+"""Version of the data directory layout."""
 
 
 def revstore_version() -> str:
@@ -28,7 +29,7 @@ def revstore_version() -> str:
 
 
 def __getattr__(name: str) -> str:
-    """``__version__``, which takes a moment to find."""
+    """Look up ``__version__`` lazily, because the lookup is slow."""
     if name != "__version__":
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     return revstore_version()

@@ -1,4 +1,4 @@
-"""Registers the consensus plugin "solo"."""
+"""Registers the "solo" consensus plugin."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from revstore_solo.machine import CAPABILITIES, SoloConsensus
 
 
 def make(start: ConsensusStart, options: NoOptions) -> Consensus:
-    """Create the consensus. Raises: UsageError if there is more than one member."""
+    """Create the consensus module. Raises: UsageError if there is more than one
+    member."""
     return SoloConsensus(start)
 
 

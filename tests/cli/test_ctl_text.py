@@ -105,7 +105,7 @@ def test_usage_errors(
     arguments: list[str],
     message: str,
 ) -> None:
-    """Incorrect usage has the exit code 2 and a helpful message, and sends no request."""
+    """Incorrect usage exits with code 2 and a helpful message, and sends no request."""
 
     async def connect(*_: object, **__: object) -> object:
         return FakeClient()

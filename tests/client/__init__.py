@@ -1,1 +1,1 @@
-"""Tests of the client: its state machines, its I/O with fake members, and real servers."""
+"""Client tests: state machines, I/O with fake members, and real servers."""

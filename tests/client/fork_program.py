@@ -26,7 +26,7 @@ def report(name: str, call: Callable[[], object]) -> None:
 
 
 def main(url: str) -> None:
-    """Fork while watches and leases are open, then use the clients in both processes."""
+    """Fork while watches and leases are open, then use clients in both processes."""
     client = revstore.client.connect_sync(url, timeout_s=None)
     watcher, lease = client.watch("k"), client.lease(60, keep=True)
     loop = asyncio.new_event_loop()

@@ -35,7 +35,7 @@ def test_no_endpoint_is_picked_before_its_probe() -> None:
 
 
 def test_degraded_endpoints_are_the_fallback() -> None:
-    """A degraded endpoint is used only if none is healthy, and one that is down never."""
+    """Degraded endpoints are used only if none is healthy; down ones are never used."""
     balancer = probed_balancer("a", degraded=("b",))
     assert {balancer.pick() for _ in range(9)} == {"a"}
     balancer.mark_down("a", 1.0)
@@ -53,7 +53,7 @@ def test_retries_avoid_endpoints_that_failed() -> None:
 
 
 def test_probe_intervals_double_up_to_a_maximum() -> None:
-    """While an endpoint stays down, the interval between its probes doubles up to 1 s."""
+    """While an endpoint stays down, its probe interval doubles up to 1 s."""
     balancer = probed_balancer("b", "c")
     now, probe_times = 0.0, []
     for _ in range(8):

@@ -260,7 +260,7 @@ async def test_credentials_are_ignored_if_authentication_is_disabled() -> None:
 
 
 async def test_call_metadata() -> None:
-    """Calls have the API version as metadata, and "hasleader" if a leader is required."""
+    """Call metadata has the API version, and "hasleader" if a leader is required."""
     cluster = FakeCluster(1)
     cluster.respond("Range", range_response)
     async with await cluster.client() as client:

@@ -73,7 +73,7 @@ async def leader_of(client: AsyncClient, members: list[MemberProcess]) -> int:
 
 
 async def kill_members(cluster: Cluster, scheme: str) -> None:
-    """Kill the leader, then a follower, while a writer, a watch and a lease are active."""
+    """Kill the leader, then a follower, while a writer, watch and lease are active."""
     members = list(cluster.members.values())
     urls = [m.client_url if scheme == "http" else m.tcp_url for m in members]
     async with await revstore.client.connect(urls, timeout_s=WAIT_S) as client:

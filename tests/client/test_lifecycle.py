@@ -139,7 +139,7 @@ def test_an_event_loop_can_be_interrupted_at_every_line(
 
 @pytest.mark.filterwarnings("ignore:unclosed client:ResourceWarning")
 def test_opening_and_closing_interrupted_at_every_line(url: str) -> None:
-    """An interrupted ``connect`` leaves no thread, and ``close`` can be called again."""
+    """An interrupted ``connect`` leaves no thread, and ``close`` can be repeated."""
     before = client_threads()
     clients: list[Client] = []
 

@@ -53,7 +53,7 @@ class SharedStore:
     def put_handler(
         self, member: FakeMember
     ) -> Callable[[bytes, Mapping[str, str]], Response]:
-        """Return a member's put handler, which succeeds, rejects or loses the response."""
+        """Return a put handler that succeeds, rejects or loses the response."""
 
         def put(body: bytes, _: Mapping[str, str]) -> Response:
             if member.url in self.hanging:

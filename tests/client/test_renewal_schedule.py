@@ -61,7 +61,7 @@ def test_a_response_belongs_to_the_oldest_renewal() -> None:
 
 
 def test_a_lease_with_no_time_left_has_expired() -> None:
-    """A response with the time to live 0 means that the lease expired or was revoked."""
+    """A response with a TTL of 0 means that the lease expired or was revoked."""
     schedule = lease_schedule()
     schedule.take_due(3.0)
     assert schedule.handle_response(LEASE, 0) is LossReason.EXPIRED

@@ -144,7 +144,7 @@ def test_methods_have_the_policies_of_etcd() -> None:
 
 
 def test_streams_are_reopened_after_connection_errors() -> None:
-    """A stream is opened again after any connection error, but not if it was rejected."""
+    """A stream is reopened after any connection error, but not if it was rejected."""
     for error in (LOST, NOT_SENT, errors.NO_LEADER, ApiError(Code.INTERNAL, "reset")):
         action = decide_stream_retry(error, has_credentials=False, endpoint_count=1)
         assert action is RetryAction.RETRY
@@ -168,7 +168,7 @@ def test_streams_are_reopened_after_connection_errors() -> None:
 
 
 def test_errors_determine_the_health_of_the_endpoint() -> None:
-    """No connection means down, no leader means degraded, and a timeout causes a probe."""
+    """No connection means down, no leader means degraded; a timeout causes a probe."""
     assert health_after_call(NOT_SENT) is Health.DOWN
     assert health_after_call(LOST) is Health.DOWN
     assert health_after_call(errors.STOPPED) is Health.DOWN

@@ -1,4 +1,4 @@
-"""Tests of the client against real servers of revstore and etcd, over all transports."""
+"""Tests of the client against real revstore and etcd servers, over all transports."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tests of watch resumption: single cases, and a model server with random disconnects."""
+"""Watch resumption tests: single cases and a model server with random disconnects."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ def test_an_unacknowledged_watch_has_no_start_revision() -> None:
 
 
 def test_a_watch_resumes_after_its_last_event() -> None:
-    """The revision in the header is not used, since events before it may still follow."""
+    """The header revision is not used, since events before it may still follow."""
     session, _ = open_session(5)
     assert delivered_revisions(
         session.handle_message(response(revision=90, events=[5, 6, 6]))

@@ -1,4 +1,4 @@
-"""Virtual environments for clients whose requirements conflict with those of revstore."""
+"""Virtual environments for clients whose requirements conflict with revstore's."""
 
 from __future__ import annotations
 

@@ -196,7 +196,7 @@ def test_compaction(fresh_pair: ServerPair) -> None:
 
 
 def test_watch(pair: ServerPair) -> None:
-    """``watch`` prints past and new events in the same way, also in interactive mode."""
+    """``watch`` prints past and new events identically, also in interactive mode."""
     first = current_revision(pair) + 1
     for key, value in (("a", "1"), ("b", "2"), ("a", "3")):
         pair.ok("put", f"w/{key}", value)
@@ -296,7 +296,7 @@ def test_endpoint(pair: ServerPair) -> None:
 
 
 def test_maintenance(pair: ServerPair, tmp_path: Path) -> None:
-    """``defrag``, ``alarm`` and ``snapshot`` work, and etcdctl can read the snapshot."""
+    """``defrag``, ``alarm`` and ``snapshot`` work, and etcdctl reads the snapshot."""
     pair.ok("put", "m/a", "1")
     pair.ok("defrag")
     pair.ok("defrag", "--cluster")

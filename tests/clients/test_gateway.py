@@ -1,4 +1,4 @@
-"""Compares the JSON gateway with that of etcd 3.7: status, content type and all fields."""
+"""Compares the JSON gateway with etcd 3.7's: status, content type and all fields."""
 
 from __future__ import annotations
 

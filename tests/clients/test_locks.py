@@ -82,7 +82,7 @@ def unlock(client: RecordingClient, key: bytes) -> None:
 
 
 def locks(client: RecordingClient) -> None:
-    """Waiting clients get the lock in order, and a cancelled request leaves the queue."""
+    """Waiting clients get the lock in order; a cancelled request leaves the queue."""
     first, second, third = (client.lease(0x10 + number) for number in range(3))
     held = client.record(start_lock(client, first).result())
     client.record(start_lock(client, first).result())

@@ -1,4 +1,4 @@
-"""Runs a session with the npm client etcd3 and compares the results with those of etcd."""
+"""Runs a session with the npm client etcd3 and compares the results with etcd's."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Compares the health endpoints with those of etcd 3.7, in several states of a member."""
+"""Compares the health endpoints with those of etcd 3.7, in several member states."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """A store in a program that changes its directory; run by ``test_paths``.
 
-``python -m tests.directory.life BACKEND``, in an empty directory. Fails if Python opens,
-renames or removes anything by a relative path after the store is open.
+``python -m tests.directory.life BACKEND``, in an empty directory. Fails if Python
+opens, renames or removes anything by a relative path after the store is open.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""revstore as a library."""
+"""Tests for the embedded store."""

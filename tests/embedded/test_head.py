@@ -1,4 +1,4 @@
-"""Reads in the caller's thread, beside a thread that writes."""
+"""Tests for reads on the caller's thread during concurrent writes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ KEYS = [f"k{number}" for number in range(5)]
 
 @pytest.fixture
 def quick_switches() -> Iterator[None]:
-    """Let threads take turns after a few bytecodes."""
+    """Switch threads every few bytecodes."""
     before = sys.getswitchinterval()
     sys.setswitchinterval(1e-6)
     yield
@@ -28,10 +28,10 @@ def quick_switches() -> Iterator[None]:
 
 
 @pytest.mark.parametrize("backend", ["memory", "lmdb", "rocksdb"])
-def test_a_reader_never_sees_a_part_of_a_transaction(
+def test_reader_never_sees_partial_transaction(
     tmp_path: Path, backend: str, quick_switches: None
 ) -> None:
-    """Nor anything older than what it has seen, whatever is flushed meanwhile."""
+    """Reads are atomic and monotonic, even during flushes."""
     faults: list[object] = []
     over = threading.Event()
     with revstore.open(
@@ -49,10 +49,10 @@ def test_a_reader_never_sees_a_part_of_a_transaction(
             while not over.is_set():
                 for key in KEYS:
                     pair = store.get(key)
-                    found = int(pair.value) if pair else -1
-                    if found < newest:
-                        faults.append((key, found, newest))
-                    newest = max(newest, found)
+                    current = int(pair.value) if pair else -1
+                    if current < newest:
+                        faults.append((key, current, newest))
+                    newest = max(newest, current)
                 values = {pair.value for pair in store.range(prefix="k")}
                 if len(values) != 1 or int(values.pop()) < newest:
                     faults.append((values, newest))
@@ -69,11 +69,11 @@ def test_a_reader_never_sees_a_part_of_a_transaction(
     assert not faults, faults[:5]
 
 
-def test_a_read_in_the_midst_of_a_transaction_is_not_trusted(
+def test_read_during_transaction_is_deferred(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It is left to the store's thread, which answers after the transaction."""
-    found: list[bytes | None] = []
+    """The store's thread serves the read once the transaction has finished."""
+    results: list[bytes | None] = []
     with revstore.open(tmp_path / "data", backend="memory") as store:
         store.put("a", "old")
         assert store._head.get(b"a") is not ASK
@@ -81,24 +81,24 @@ def test_a_read_in_the_midst_of_a_transaction_is_not_trusted(
 
         def put_all(txn: WriteTxn, items: list[Put]) -> list[bytes | None]:
             before = change(txn, items)
-            found.append(store._head.get(b"a"))
+            results.append(store._head.get(b"a"))
             return before
 
         monkeypatch.setattr(WriteTxn, "put_all", put_all)
         store.txn(success=[revstore.Put("a", "new"), revstore.Put("b", "new")])
-        assert found
-        assert all(row is ASK for row in found)
+        assert results
+        assert all(row is ASK for row in results)
         assert store._head.get(b"a") is not ASK
 
 
 @pytest.mark.parametrize("backend", ["memory", "lmdb", "rocksdb"])
 def test_small_and_large_ranges_agree(tmp_path: Path, backend: str) -> None:
-    """Around the size from which on the store's thread reads, flushed or not."""
+    """Ranges near the size limit for direct reads are correct, flushed or not."""
     with revstore.open(tmp_path / "data", backend=backend) as store:
         keys = [b"%04d" % number for number in range(ROWS_MAX + 3)]
         store.put_many((key, key) for key in keys)
         for _ in range(2):
-            # The first one gives this thread a snapshot.
+            # The first read gives this thread a snapshot.
             for count in (0, 1, 2, *range(ROWS_MAX - 2, ROWS_MAX + 4)):
                 end = keys[count] if count < len(keys) else b"a"
                 assert [pair.key for pair in store.range(start=b"0", end=end)] == keys[
@@ -110,5 +110,5 @@ def test_small_and_large_ranges_agree(tmp_path: Path, backend: str) -> None:
             assert len(list(store.range())) == len(keys)
         store.put("0001", "new")
         store.delete("0002")
-        found = [(pair.key, pair.value) for pair in store.range(limit=3)]
-        assert found == [(b"0000", b"0000"), (b"0001", b"new"), (b"0003", b"0003")]
+        actual = [(pair.key, pair.value) for pair in store.range(limit=3)]
+        assert actual == [(b"0000", b"0000"), (b"0001", b"new"), (b"0003", b"0003")]

@@ -1,4 +1,4 @@
-"""The example of docs/locks.md."""
+"""Tests the example in docs/locks.md."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ PAGE = Path(__file__).parents[2] / "docs" / "locks.md"
 
 
 def test_fencing(tmp_path: Path) -> None:
-    """A write of a former holder fails, whoever holds the lock now."""
+    """A former holder's write fails, regardless of who holds the lock now."""
     (example,) = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)
     names: dict[str, Any] = {}
     exec(example, names)

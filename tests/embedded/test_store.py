@@ -1,4 +1,4 @@
-"""The embedded store, as a program uses it."""
+"""Tests for the embedded store's public API."""
 
 from __future__ import annotations
 
@@ -43,8 +43,8 @@ def store(tmp_path: Path, backend: str) -> Iterator[revstore.EmbeddedStore]:
         yield opened
 
 
-def test_everything_is_there_after_reopening(tmp_path: Path, backend: str) -> None:
-    """The backend is remembered, and revision, data and hash are the same."""
+def test_state_survives_reopening(tmp_path: Path, backend: str) -> None:
+    """Reopening preserves the backend, revision, data and hash."""
     with revstore.open(tmp_path / "d", backend=backend) as store:
         for number in range(100):
             store.put(f"k{number}", "v" * number)
@@ -56,8 +56,8 @@ def test_everything_is_there_after_reopening(tmp_path: Path, backend: str) -> No
         assert store.hash_kv() == wanted
 
 
-def test_one_member_on_raft_is_as_one_on_solo(tmp_path: Path) -> None:
-    """The consensus of a single member can be exchanged at each start."""
+def test_single_member_can_switch_consensus(tmp_path: Path) -> None:
+    """A single member can switch between raft and solo at every start."""
     for turn, consensus in enumerate(("raft", "solo", "raft", "raft", "solo")):
         with revstore.open(tmp_path / "d", consensus=consensus) as store:
             assert store.revision == 1 + 10 * turn
@@ -66,8 +66,8 @@ def test_one_member_on_raft_is_as_one_on_solo(tmp_path: Path) -> None:
             assert store.count() == 10
 
 
-def test_one_opener_at_a_time(tmp_path: Path) -> None:
-    """A second store on an open directory is refused, and says what to do."""
+def test_rejects_second_open(tmp_path: Path) -> None:
+    """Opening a directory twice fails with an actionable message."""
     with (
         revstore.open(tmp_path / "d"),
         pytest.raises(LockedError, match=r"in this process .*opened at .*test_store"),
@@ -76,8 +76,8 @@ def test_one_opener_at_a_time(tmp_path: Path) -> None:
     revstore.open(tmp_path / "d").close()
 
 
-def test_bad_arguments_say_what_to_do(tmp_path: Path) -> None:
-    """Unknown settings, backends and types are refused in words."""
+def test_rejects_invalid_arguments(tmp_path: Path) -> None:
+    """Unknown settings, backends and types are rejected with a clear message."""
     with pytest.raises(UsageError, match="unknown setting colour"):
         revstore.open(tmp_path / "a", colour="red")
     with pytest.raises(PluginError, match="lmbd"):
@@ -91,18 +91,18 @@ def test_bad_arguments_say_what_to_do(tmp_path: Path) -> None:
             store.get("")
 
 
-def test_a_rejected_store_in_memory_leaves_no_directory(
+def test_rejected_memory_store_leaves_no_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nothing is created before the settings are valid."""
+    """Nothing is created until the settings have been validated."""
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     with pytest.raises(UsageError, match="unknown setting"):
         revstore.open(":memory:", colour="blue")
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_newer_format_is_refused(tmp_path: Path) -> None:
-    """A directory of a newer revstore is not touched."""
+def test_rejects_newer_format(tmp_path: Path) -> None:
+    """A directory written by a newer version is left untouched."""
     revstore.open(tmp_path / "d").close()
     manifest = tmp_path / "d" / "revstore.json"
     manifest.write_text(manifest.read_text().replace('"format": 1', '"format": 99'))
@@ -110,8 +110,8 @@ def test_a_newer_format_is_refused(tmp_path: Path) -> None:
         revstore.open(tmp_path / "d")
 
 
-def test_a_directory_of_etcd_is_refused(tmp_path: Path) -> None:
-    """A folder that etcd made is not mistaken for an empty one."""
+def test_rejects_etcd_directory(tmp_path: Path) -> None:
+    """An etcd data directory is not mistaken for an empty one."""
     (tmp_path / "d" / "member" / "snap").mkdir(parents=True)
     with pytest.raises(ConfigError, match="not created by revstore"):
         revstore.open(tmp_path / "d")
@@ -133,10 +133,10 @@ store.close()
 """
 
 
-def test_a_forked_child_may_not_use_the_store(tmp_path: Path) -> None:
-    """A fork shares files but not locks, so the child is refused."""
-    # A process of its own: the threads of other libraries in this one (grpcio's) may
-    # hold locks that a forked child then waits for without end.
+def test_forked_child_cannot_use_store(tmp_path: Path) -> None:
+    """A fork shares files but not locks, so the child's calls are rejected."""
+    # Use a separate process: other libraries' threads (grpcio) may hold locks in this
+    # one, which would deadlock a forked child.
     command = [sys.executable, "-W", "ignore", "-c", _FORK, str(tmp_path / "d")]
     done = subprocess.run(
         command, capture_output=True, text=True, timeout=60, check=True
@@ -145,16 +145,16 @@ def test_a_forked_child_may_not_use_the_store(tmp_path: Path) -> None:
 
 
 def test_the_directory_is_private(tmp_path: Path) -> None:
-    """Only the owner may look into a data directory."""
+    """Only the owner can access a data directory."""
     revstore.open(tmp_path / "d").close()
     assert (tmp_path / "d").stat().st_mode & 0o777 == 0o700
     assert (tmp_path / "d" / "member").stat().st_mode & 0o777 == 0o700
 
 
-async def test_the_asyncio_store_keeps_no_watcher_that_is_closed(
+async def test_async_store_releases_closed_watchers(
     tmp_path: Path,
 ) -> None:
-    """Each watch that was ever opened stayed in memory until the store was closed."""
+    """Regression test: closed watchers stayed in memory until the store was closed."""
     async with await revstore_aio.open(tmp_path / "d", backend="memory") as store:
         async with store.watch("a") as watcher:
             gone = weakref.ref(watcher)
@@ -166,8 +166,8 @@ async def test_the_asyncio_store_keeps_no_watcher_that_is_closed(
         await kept.next_event()
 
 
-def test_an_entry_that_cannot_be_read_does_not_prevent_a_start(tmp_path: Path) -> None:
-    """It is skipped, and what lies around it is there."""
+def test_unreadable_entry_does_not_prevent_startup(tmp_path: Path) -> None:
+    """The entry is skipped, and the entries around it are applied."""
     with revstore.open(tmp_path / "data") as store:
         store.put(b"k", b"v")
     wal = SegmentWal(tmp_path / "data" / "member" / "wal", b"", threaded=False)
@@ -179,10 +179,10 @@ def test_an_entry_that_cannot_be_read_does_not_prevent_a_start(tmp_path: Path) -
             assert store.get(b"k") is not None
 
 
-def test_a_log_that_cannot_be_replayed_is_refused(
+def test_open_fails_if_replay_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A failure during the start ends the opening, and releases the directory."""
+    """A startup failure aborts ``open`` and unlocks the directory."""
 
     def fail(*_: object) -> None:
         raise StorageError("the engine is gone")

@@ -1,4 +1,4 @@
-"""What a reader of a watch holds in memory."""
+"""Tests for a watcher's memory usage."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from revstore.embedded.feeds import QUEUE_BYTES_MAX, QUEUE_MAX, WatchFeed
 from revstore.proto import rpc_pb2
 
 
-def test_a_feed_is_full_by_number_or_by_bytes() -> None:
-    """The bounds hold one by one."""
+def test_feed_is_limited_by_count_and_bytes() -> None:
+    """Each limit applies independently."""
     many = WatchFeed(rpc_pb2.WatchCreateRequest())
     for _ in range(QUEUE_MAX):
         assert many.writable()
@@ -22,11 +22,11 @@ def test_a_feed_is_full_by_number_or_by_bytes() -> None:
     assert not large.writable()
 
 
-def test_a_reader_of_long_history_never_holds_much_of_it(tmp_path: Path) -> None:
-    """The whole history of a store arrives in order through a bounded queue.
+def test_long_history_uses_bounded_memory(tmp_path: Path) -> None:
+    """The entire history arrives in order through a bounded queue.
 
-    The queue was bounded in responses only, of up to a megabyte each: watching a store
-    of 2 GB from its first revision took more than a gigabyte of memory.
+    Regression test: only the number of responses (up to 1 MB each) was limited, so
+    watching a 2 GB store from its first revision used over 1 GB of memory.
     """
     value = bytes(100_000)
     count = 150

@@ -1,1 +1,1 @@
-"""Stores in programs that interrupt, fork and forget them."""
+"""Tests for stores that are interrupted, forked or never closed."""

@@ -1,8 +1,8 @@
-"""Exceptions at a chosen point of a call.
+"""Injects an exception at a chosen point in a call.
 
-A signal handler can raise between two bytecodes of the main thread. So can a limit of
-memory or recursion. ``interrupted`` does it at exactly one of them. Only before a function
-returns the interpreter lets nothing in between.
+A signal handler, or a memory or recursion limit, can raise between any two bytecodes on
+the main thread, except just before a function returns. ``interrupted`` raises at
+exactly one of these points.
 """
 
 from __future__ import annotations
@@ -17,17 +17,17 @@ RETURN = opmap["RETURN_VALUE"]
 
 
 class Interrupt(KeyboardInterrupt):
-    """The exception; asyncio lets this kind leave a callback."""
+    """The injected exception; asyncio lets this type propagate from callbacks."""
 
 
 class Tracer:
-    """Raises ``Interrupt`` before the ``at``-th bytecode, or line, that is traced."""
+    """Raises ``Interrupt`` before the ``at``-th traced bytecode or line."""
 
     def __init__(self, at: int, *, lines: bool = False) -> None:
         self._left = at
         self._event = "line" if lines else "opcode"
         self.place = ""
-        """Where it was raised; empty: the call ended before."""
+        """Location of the interrupt; empty if the call finished first."""
         # One object for all frames: the interpreter does not keep it alive.
         self._hook = self._trace
 
@@ -37,8 +37,8 @@ class Tracer:
 
     def _trace(self, frame: FrameType, event: str, arg: Any) -> Any:
         if frame.f_globals["__name__"].startswith("asyncio."):
-            # An event loop that is interrupted in its own code may lose a task's turn,
-            # whatever the task waits for.
+            # An event loop interrupted in its own code may lose a task's wakeup, no
+            # matter what the task is waiting for.
             return None
         frame.f_trace_opcodes = self._event == "opcode"
         if event == self._event and frame.f_code.co_code[frame.f_lasti] != RETURN:
@@ -50,7 +50,7 @@ class Tracer:
 
 
 def interrupted(call: Callable[[], Any], at: int, *, lines: bool = False) -> str:
-    """Make a call with an interrupt; the place of it, empty if the call was shorter."""
+    """Interrupt a call and return the location; empty if the call finished first."""
     tracer = Tracer(at, lines=lines)
     tracer.start()
     try:

@@ -1,7 +1,7 @@
-"""A program that is interrupted by real signals at random moments, again and again.
+"""A program that is repeatedly interrupted by real signals at random times.
 
-Arguments: directory, backend, seed, number of interrupts. Each interrupt leaves a round
-of calls; the store is used on, and sometimes opened again.
+Arguments: directory, backend, seed, number of interrupts. Each interrupt aborts a round
+of calls; the program keeps using the store, and sometimes reopens it.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ HANG_S = 60.0
 
 
 def main() -> None:
-    """Be interrupted, and check what was acknowledged."""
+    """Write while being interrupted, and verify the acknowledged writes."""
     path, backend, seed, wanted = sys.argv[1], sys.argv[2], *map(int, sys.argv[3:5])
     random = Random(seed)
     faulthandler.dump_traceback_later(HANG_S + wanted / 10, exit=True)
@@ -42,13 +42,13 @@ def main() -> None:
         if interrupts % 50 == 0:
             store.close()
             store = revstore.open(path)
-        # The last put may take effect without an answer, until the next one returns.
+        # An unacknowledged put may still take effect until the next put returns.
         store.put("next", "x")
         pair = store.get("number")
-        found = 0 if pair is None else int(pair.value)
-        if found not in (acknowledged, acknowledged + 1):
-            sys.exit(f"{found} instead of {acknowledged}, before: {done}")
-        acknowledged = found
+        stored = 0 if pair is None else int(pair.value)
+        if stored not in (acknowledged, acknowledged + 1):
+            sys.exit(f"{stored} instead of {acknowledged}, before: {done}")
+        acknowledged = stored
     store.close()
     with revstore.open(path) as store:
         pair = store.get("number")

@@ -1,8 +1,8 @@
-"""An exception at every point of every call of an embedded store.
+"""Injects an exception at every point in every call to an embedded store.
 
-One store serves all points of a call, as in a notebook whose cells are interrupted again
-and again. After each interrupt it must go on working; in the end its directory opens
-with every write that was acknowledged.
+All points in a call share one store, like a notebook whose cells are interrupted
+repeatedly. The store must keep working after each interrupt, and must contain every
+acknowledged write when reopened.
 """
 
 from __future__ import annotations
@@ -35,8 +35,10 @@ pytestmark = [
 
 @pytest.fixture(autouse=True)
 def destructors_are_interrupted_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Such an exception is reported and goes no further. pytest would keep it, and with
-    it what was to be destroyed."""
+    """Tolerate interrupts in destructors, which are reported but do not propagate.
+
+    pytest would retain the exception, keeping the object alive.
+    """
     monkeypatch.setattr(sys, "unraisablehook", lambda _: None)
 
 
@@ -50,13 +52,13 @@ def watch_once(store: Store) -> None:
 
 
 def lease_once(store: Store) -> None:
-    """Grant a lease, renew it, end it."""
+    """Grant, renew and revoke a lease."""
     with store.lease(60) as lease:
         lease.keep_alive()
 
 
 def compact_once(store: Store) -> None:
-    """Compact what was written since the last time."""
+    """Compact the writes since the last compaction."""
     with suppress(ApiError):
         store.compact(store.revision)
 
@@ -82,7 +84,7 @@ CALLS: dict[str, Callable[[Store], Any]] = {
 
 
 def calls_after(store: Store, number: int, place: str) -> None:
-    """The session goes on: writes are acknowledged, and read."""
+    """Check that writes and reads still work."""
     assert store.put("acknowledged", str(number)).revision > 0, place
     pair = store.get("acknowledged")
     assert pair is not None, place
@@ -90,7 +92,7 @@ def calls_after(store: Store, number: int, place: str) -> None:
 
 
 def points(backend: str, long_run: bool) -> Iterator[int]:
-    """All points, or for a call that takes long a few, others for each backend."""
+    """Select all points, or a different sample per backend for slow calls."""
     if long_run:
         return count(1)
     return count(1 + BACKENDS.index(backend), 11)
@@ -98,14 +100,12 @@ def points(backend: str, long_run: bool) -> Iterator[int]:
 
 @pytest.mark.parametrize("backend", BACKENDS)
 @pytest.mark.parametrize("name", CALLS)
-def test_a_call_that_is_interrupted_anywhere(
-    tmp_path: Path, backend: str, name: str
-) -> None:
-    """The store goes on, and has every acknowledged write after it is opened again."""
+def test_interrupted_call(tmp_path: Path, backend: str, name: str) -> None:
+    """The store keeps working, and has every acknowledged write after reopening."""
     call = CALLS[name]
     store = revstore.open(tmp_path / "data", backend=backend, **OPTIONS)
     store.put("k", "old")
-    # What is imported at the first use is no part of the call.
+    # Keep lazy imports out of the traced call.
     call(store)
     for at in count(1):
         # Flushed rows are read from the engine, others from memory.
@@ -124,10 +124,8 @@ def test_a_call_that_is_interrupted_anywhere(
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
-def test_a_close_that_is_interrupted_anywhere(
-    tmp_path: Path, backend: str, long_run: bool
-) -> None:
-    """It goes on in the background; closing again waits for it."""
+def test_interrupted_close(tmp_path: Path, backend: str, long_run: bool) -> None:
+    """Closing continues in the background; a second ``close`` waits for it."""
     for at in points(backend, long_run):
         store = revstore.open(tmp_path / "data", backend=backend, **OPTIONS)
         store.put("acknowledged", str(at))
@@ -135,7 +133,7 @@ def test_a_close_that_is_interrupted_anywhere(
         if at % 2:
             store.close()
         else:
-            # Whoever forgets to close again can open again all the same.
+            # Reopening works even without a second ``close``.
             del store
         with revstore.open(tmp_path / "data", **OPTIONS) as again:
             pair = again.get("acknowledged")
@@ -146,10 +144,8 @@ def test_a_close_that_is_interrupted_anywhere(
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
-def test_an_opening_that_is_interrupted_anywhere(
-    tmp_path: Path, backend: str, long_run: bool
-) -> None:
-    """The directory is released, and opens at the next attempt."""
+def test_interrupted_open(tmp_path: Path, backend: str, long_run: bool) -> None:
+    """The directory is unlocked, and the next ``open`` succeeds."""
     path = tmp_path / "data"
     with revstore.open(path, backend=backend, **OPTIONS) as store:
         store.put("acknowledged", "1")
@@ -161,8 +157,8 @@ def test_an_opening_that_is_interrupted_anywhere(
             return
 
 
-def test_a_reader_that_is_interrupted_misses_no_change(tmp_path: Path) -> None:
-    """Changes arrive in order, each once, whatever call was interrupted before."""
+def test_interrupted_watcher_misses_no_events(tmp_path: Path) -> None:
+    """Events arrive in order and exactly once, wherever a call was interrupted."""
     with revstore.open(tmp_path / "data", backend="memory", **OPTIONS) as store:
         watcher = store.watch()
         for at in count(1):
@@ -193,7 +189,7 @@ async def all_rows(store: AsyncStore) -> None:
 
 
 async def lease(store: AsyncStore) -> None:
-    """Grant a lease, renew it, end it."""
+    """Grant, renew and revoke a lease."""
     async with await store.lease(60) as granted:
         await granted.keep_alive()
 
@@ -211,7 +207,7 @@ ASYNC_CALLS: dict[str, Callable[[AsyncStore], Coroutine[Any, Any, Any]]] = {
 
 
 def interrupted_task(call: Callable[[], Coroutine[Any, Any, Any]], at: int) -> str:
-    """As ``interrupted``, in an event loop of its own."""
+    """Like ``interrupted``, but in a new event loop."""
     tracer = Tracer(at, lines=True)
 
     async def traced() -> None:
@@ -227,7 +223,7 @@ def interrupted_task(call: Callable[[], Coroutine[Any, Any, Any]], at: int) -> s
 
 
 async def check(store: AsyncStore, number: int, place: str) -> None:
-    """The session goes on, in another event loop."""
+    """Check that the store still works in another event loop."""
     assert (await store.put("acknowledged", str(number))).revision > 0, place
     pair = await store.get("acknowledged")
     assert pair is not None, place
@@ -236,10 +232,8 @@ async def check(store: AsyncStore, number: int, place: str) -> None:
 
 @pytest.mark.parametrize("backend", BACKENDS)
 @pytest.mark.parametrize("name", ASYNC_CALLS)
-def test_a_task_that_is_interrupted_anywhere(
-    tmp_path: Path, backend: str, name: str
-) -> None:
-    """The store goes on in the next event loop, and closes from a third one."""
+def test_interrupted_task(tmp_path: Path, backend: str, name: str) -> None:
+    """The store works in a second event loop, and can be closed from a third."""
     call = ASYNC_CALLS[name]
 
     async def opened() -> AsyncStore:

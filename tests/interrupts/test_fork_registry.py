@@ -8,7 +8,7 @@ from revstore.common.fork import guard_forks
 
 
 class Guarded:
-    """Notes that it was disabled."""
+    """Records that it was disabled."""
 
     def __init__(self, *, fails: bool = False) -> None:
         self.fails = fails
@@ -21,14 +21,14 @@ class Guarded:
             raise RuntimeError("a fault of this object alone")
 
 
-def test_every_registered_object_is_disabled_in_the_child_only() -> None:
-    """Also where another one fails; the parent's objects stay as they are."""
+def test_objects_are_disabled_only_in_child() -> None:
+    """All objects are disabled even if one fails; the parent is unaffected."""
     guarded = [Guarded(fails=True), Guarded(), Guarded(fails=True), Guarded()]
-    for one in guarded:
-        guard_forks(one)
+    for instance in guarded:
+        guard_forks(instance)
     child = os.fork()
     if child == 0:
-        os._exit(sum(one.disabled for one in guarded))
+        os._exit(sum(instance.disabled for instance in guarded))
     _, status = os.waitpid(child, 0)
     assert os.waitstatus_to_exitcode(status) == len(guarded)
-    assert not any(one.disabled for one in guarded)
+    assert not any(instance.disabled for instance in guarded)

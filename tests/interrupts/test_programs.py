@@ -1,6 +1,6 @@
-"""Stores in programs that forget them, fork, exit, or stop from a signal handler.
+"""Tests for programs that leak a store, fork, exit, or stop in a signal handler.
 
-Each program is a process of its own.
+Each program runs in its own process.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from revstore.errors import LockedError, PoisonedError, Unavailable, UsageError
 
 
 def run(program: str, directory: Path, *arguments: str) -> str:
-    """Run a program, which must end well; returns what it printed."""
+    """Run a program, check that it succeeds, and return its output."""
     command = [sys.executable, "-W", "error::ResourceWarning", "-c", program]
     done = subprocess.run(
         [*command, str(directory), *arguments],
@@ -35,7 +35,7 @@ def run(program: str, directory: Path, *arguments: str) -> str:
 
 
 def test_a_dropped_store_is_closed(tmp_path: Path) -> None:
-    """The directory opens again at once, and a warning names the line of the opening."""
+    """The directory can be reopened at once; a warning points to the ``open`` call."""
     store = revstore.open(tmp_path / "data")
     store.put("a", "1")
     with pytest.warns(ResourceWarning, match=r"unclosed store .*test_programs.py:\d+"):
@@ -44,10 +44,10 @@ def test_a_dropped_store_is_closed(tmp_path: Path) -> None:
         assert again.get("a") is not None
 
 
-def test_a_store_in_a_dropped_cycle_is_closed_by_the_next_opening(
+def test_open_closes_store_in_unreachable_cycle(
     tmp_path: Path,
 ) -> None:
-    """As after an exception that holds a frame that holds the store."""
+    """Such a cycle arises when an exception's traceback references the store."""
     gc.disable()
     try:
         cycle: list[object] = [revstore.open(tmp_path / "data")]
@@ -59,8 +59,8 @@ def test_a_store_in_a_dropped_cycle_is_closed_by_the_next_opening(
         gc.enable()
 
 
-def test_what_reads_a_store_keeps_it_open(tmp_path: Path) -> None:
-    """A watcher and a lease go on when the program has nothing else of the store."""
+def test_watchers_and_leases_keep_store_open(tmp_path: Path) -> None:
+    """A watcher and a lease keep working without other references to the store."""
     store = revstore.open(tmp_path / "data", backend="memory")
     watcher, lease = store.watch(), store.lease(60)
     store.put("a", "1")
@@ -72,8 +72,8 @@ def test_what_reads_a_store_keeps_it_open(tmp_path: Path) -> None:
     left.close()
 
 
-def test_the_error_for_an_open_directory_names_the_line(tmp_path: Path) -> None:
-    """As for a notebook cell that is run twice."""
+def test_locked_error_points_to_open_call(tmp_path: Path) -> None:
+    """This happens when a notebook cell is run twice."""
     with (
         revstore.open(tmp_path / "data"),
         pytest.raises(LockedError, match=r"opened at .*test_programs.py"),
@@ -124,7 +124,7 @@ while True:
 
 @pytest.mark.parametrize("how", ["close", "put"])
 def test_a_signal_handler_can_use_the_store(tmp_path: Path, how: str) -> None:
-    """Also in the middle of a call of the same thread."""
+    """This works even if the signal interrupts a store call on the same thread."""
     run(HANDLER, tmp_path / "data", how)
     with revstore.open(tmp_path / "data") as store:
         assert (store.get("stopped") is not None) == (how == "put")
@@ -180,7 +180,7 @@ os.waitpid(worker, 0)
 
 @pytest.mark.parametrize("backend", ["lmdb", "rocksdb", "memory"])
 def test_every_call_fails_in_a_forked_child(tmp_path: Path, backend: str) -> None:
-    """At once and clearly; the parent goes on, and its lock is its own."""
+    """Calls fail fast with a clear error; the parent still works and owns the lock."""
     command = [sys.executable, "-W", "ignore", "-c", FORK, str(tmp_path / "data")]
     done = subprocess.run(
         [*command, backend],
@@ -193,8 +193,8 @@ def test_every_call_fails_in_a_forked_child(tmp_path: Path, backend: str) -> Non
     assert (done.returncode, done.stdout) == (0, "1\n"), done.stderr
 
 
-def test_everybody_who_waits_is_told_of_the_end(tmp_path: Path) -> None:
-    """A watcher gets a cancellation with the revision to go on from."""
+def test_close_wakes_all_waiters(tmp_path: Path) -> None:
+    """A watcher gets a cancellation with the revision to resume from."""
     store = revstore.open(tmp_path / "data", backend="memory")
     watcher = store.watch()
     store.put("a", "1")
@@ -219,10 +219,10 @@ def test_everybody_who_waits_is_told_of_the_end(tmp_path: Path) -> None:
         assert event.revision == 3
 
 
-def test_a_failure_reaches_every_kind_of_call(
+def test_failure_propagates_to_all_calls(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """With its cause, which is in the program's log too; closing and opening helps."""
+    """Errors include the cause, which is also logged; reopening recovers the store."""
     store = revstore.open(tmp_path / "data", backend="memory")
     watcher, lease = store.watch(), store.lease(60)
     store.run(lambda replica: replica.fail(OSError("the disk is gone")))
@@ -245,7 +245,7 @@ def test_a_failure_reaches_every_kind_of_call(
 
 
 def test_a_store_outlives_event_loops(tmp_path: Path) -> None:
-    """It is used from a second loop, and closed from a third, after a cancelled close."""
+    """A second loop can use it, and a third can close it after a cancelled close."""
 
     async def opened() -> revstore.aio.AsyncStore:
         store = await revstore.aio.open(tmp_path / "data", backend="memory")
@@ -276,8 +276,8 @@ def test_the_store_cannot_wait_for_itself(tmp_path: Path) -> None:
         assert store.put("a", "1").revision == 2
 
 
-def test_a_range_that_is_dropped_protects_no_revision(tmp_path: Path) -> None:
-    """Compaction does not wait for an iterator that nobody reads."""
+def test_dropped_range_unpins_revision(tmp_path: Path) -> None:
+    """Compaction does not wait for an abandoned iterator."""
     with revstore.open(tmp_path / "data", backend="memory") as store:
         for start in range(0, 3000, 100):
             store.put_many([(f"{start + n:05}", "x") for n in range(100)])

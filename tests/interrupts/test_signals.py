@@ -1,4 +1,4 @@
-"""Real signals at random moments; ``--long`` takes thousands of them."""
+"""Sends real signals at random times; thousands of them with ``--long``."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ INTERRUPTS_LONG = 3_000
 def test_nothing_acknowledged_is_lost(
     tmp_path: Path, backend: str, long_run: bool
 ) -> None:
-    """The store goes on after each interrupt, and its directory always opens."""
+    """The store keeps working after each interrupt, and can always be reopened."""
     wanted = INTERRUPTS_LONG if long_run else INTERRUPTS
     arguments = [str(tmp_path / "data"), backend, "1", str(wanted)]
     command = [sys.executable, "-m", signals.__name__, *arguments]

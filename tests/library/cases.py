@@ -133,7 +133,7 @@ async def invalid_selections_are_rejected(store: AsyncStore) -> None:
 
 
 async def ranges_are_consistent(store: AsyncStore) -> None:
-    """A range is read at one revision, although keys are changed during the iteration."""
+    """A range is read at one revision, even if keys change during iteration."""
     for first in range(0, 2500, 100):
         await store.put_many((f"{n:04}", b"old") for n in range(first, first + 100))
     rows = store.range()
@@ -355,7 +355,7 @@ async def watches_deliver_past_and_new_events(store: AsyncStore) -> None:
 
 
 async def watches_resume_after_any_event(store: AsyncStore) -> None:
-    """A watch can resume after any event, even between two events of one transaction."""
+    """A watch can resume after any event, even between events in one transaction."""
     first = (await store.put_many({"a": "1", "b": "1", "c": "1"})).revision
     await store.put("b", "2")
     await store.delete(prefix="")

@@ -104,7 +104,7 @@ def test_backup_and_restore(open_store: Open, tmp_path: Path) -> None:
 
 
 def test_invalid_settings_are_rejected(tmp_path: Path) -> None:
-    """``open`` and ``connect`` check all numeric options before they create anything."""
+    """``open`` and ``connect`` check all numeric options before creating anything."""
     numbers = {name for name, kind in TUNABLE.items() if "Meta" in repr(kind)}
     assert len(numbers) > 15
     for name in {"timeout_s", *numbers}:

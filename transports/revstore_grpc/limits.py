@@ -8,7 +8,7 @@ STREAM_QUEUE_BYTES_RESUME = STREAM_QUEUE_BYTES_FLOOR // 2
 """Low-water mark at which a blocked stream becomes writable again."""
 
 UNREAD_MESSAGE_BYTES_MAX = 256
-"""Largest message that a blocked stream keeps outside the connection's memory limits."""
+"""Largest message a blocked stream keeps outside the connection's memory limits."""
 
 UNFINISHED_BYTES_MAX = 16 * 1024 * 1024
 """Additional window for all large requests of a connection together. If it is used up,

@@ -1,10 +1,11 @@
-"""Encodes the header blocks of responses.
+"""Encodes response header blocks.
 
 Invariants:
 
 1. Every successful response contains ``content-type`` and ``grpc-status: 0``. Each of
-   them is inserted into the client's dynamic table once per connection, and is one byte
-   afterwards. Nothing else is inserted, so that their indexes never change.
+   them is inserted into the client's dynamic table once per connection, and is encoded
+   as a single byte from then on. Nothing else is inserted, so that their indexes never
+   change.
 2. If the client's table is smaller than the default, it is not used at all.
 3. Blocks must be sent in the order in which they are encoded.
 """
@@ -40,7 +41,7 @@ def _inserting(field: tuple[bytes, bytes]) -> bytes:
 
 
 class ResponseBlocks:
-    """Encodes the header blocks of one connection."""
+    """Encodes header blocks for a single connection."""
 
     __slots__ = (
         "_inserted",
@@ -57,7 +58,7 @@ class ResponseBlocks:
 
     def __init__(self) -> None:
         self._inserted = 0
-        """Number of the two fields that are in the client's table."""
+        """How many of the two fields are in the client's table."""
         self._plain = False
         self._prefix = b""
         """Bytes that the next block must start with."""
@@ -86,7 +87,7 @@ class ResponseBlocks:
         self.quick = False
 
     def plain(self, fields: Iterable[tuple[bytes, bytes]]) -> bytes:
-        """Encode any fields without using the table."""
+        """Encode arbitrary fields without using the table."""
         block = encode_plain(fields)
         if self._prefix:
             block, self._prefix = self._prefix + block, b""
@@ -118,7 +119,7 @@ class ResponseBlocks:
 
 
 def plain_ok() -> bytes:
-    """Encode successful trailers without using the table."""
+    """Encode OK-status trailers without using the table."""
     return encode_plain([STATUS_OK])
 
 

@@ -14,26 +14,26 @@ class Role:
     """Methods that client and server implement differently."""
 
     def setting_changed(self, key: int, value: int) -> None:
-        """Handle a parameter of SETTINGS that only one role uses."""
+        """Handle a SETTINGS parameter that only one role uses."""
 
     def check_ping(self) -> None:
-        """Check the rate of pings."""
+        """Check the ping rate."""
 
     def drain_answered(self) -> None:
-        """Handle the response to the ping of ``drain``."""
+        """Handle the ACK for the ping sent by ``drain``."""
 
     def going_away(self, last_stream_id: int, code: int, reason: str) -> None:
         """Handle GOAWAY: the remote side accepts no new streams."""
 
     def _begin(self, data: bytes, position: int) -> int:
-        """Process what precedes the first frame; return -1 if it is incomplete."""
+        """Process the connection preface; return -1 if it is incomplete."""
         return position
 
     @abstractmethod
     def _take_frames(self, data: bytes, position: int) -> int:
         """Process complete frames; return the position after them.
 
-        Stops also at a header block that continues in the next frame.
+        Also stops at a header block that continues in the next frame.
         """
 
     @abstractmethod
@@ -50,11 +50,11 @@ class Role:
 
     @abstractmethod
     def _call_fault(self, stream: Stream, fault: CallFault) -> None:
-        """End a call with a status generated here."""
+        """End a call with a locally generated status."""
 
     @abstractmethod
     def _stream_closed(self) -> None:
-        """Called after a stream was removed."""
+        """Called after a stream has been removed."""
 
     @abstractmethod
     def _idle(self, stream_id: int) -> bool:
@@ -65,4 +65,4 @@ class Role:
         return inf
 
     def _check_time(self, now: float) -> None:
-        """Check the timeouts of this role."""
+        """Check role-specific timeouts."""

@@ -1,4 +1,4 @@
-"""Encoding of the records' payloads: HELLO, OPEN, END and others.
+"""Record payload encoding: HELLO, OPEN, END and others.
 
 Invariants:
 
@@ -47,7 +47,7 @@ class GoAway(IntEnum):
     """Reason for closing a connection."""
 
     DRAIN = 0
-    """Running calls can finish; new ones must use another connection."""
+    """In-flight calls can finish; new ones must use another connection."""
     PROTOCOL = 1
     CLUSTER = 2
     MEMBER = 3
@@ -77,7 +77,7 @@ class Welcome(msgspec.Struct, frozen=True):
 
 
 class OpenHead(msgspec.Struct, frozen=True):
-    """The head of a call; its message starts at ``message_at`` in the payload."""
+    """A call header; its message starts at ``message_at`` in the payload."""
 
     timeout_ms: int
     path: bytes
@@ -118,7 +118,7 @@ def read_welcome(payload: bytes) -> Welcome:
 
 
 def write_metadata(metadata: Mapping[str, str]) -> bytes:
-    """Encode metadata as it is contained in OPEN."""
+    """Encode metadata for an OPEN record."""
     parts: list[bytes] = []
     for key, value in metadata.items():
         name = key.lower().encode("utf-8", "surrogateescape")
@@ -128,7 +128,7 @@ def write_metadata(metadata: Mapping[str, str]) -> bytes:
 
 
 def read_metadata(encoded: bytes) -> dict[str, str]:
-    """Decode metadata, with names in lower case; the first value of a repeated name.
+    """Decode metadata, lowercasing names; the first duplicate wins.
 
     Names that start with a colon are reserved for the transport and skipped.
 
@@ -161,7 +161,7 @@ def write_open(path: bytes, metadata: bytes, timeout_ms: int, message: bytes) ->
 
 
 def read_open(payload: bytes) -> OpenHead:
-    """Decode the head of OPEN, which must be complete in its first record.
+    """Decode the OPEN header, which must fit in the first record.
 
     Raises:
         ProtocolError: it is incomplete or too long.
@@ -188,7 +188,7 @@ def write_end(error: ApiError | None) -> bytes:
 
 
 def read_end(payload: bytes) -> bytes | ApiError:
-    """Decode END: the response of a call, or its error.
+    """Decode END: the call's response or error.
 
     Raises:
         ProtocolError: the payload is incomplete.

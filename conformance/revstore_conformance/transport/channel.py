@@ -140,8 +140,8 @@ class EchoHandler(StreamHandler):
     def __init__(self, stream: Stream) -> None:
         self.stream = stream
         self.ended = False
-        """True if the client has disconnected or half-closed the stream. grpcio's server
-        reports a cancelled idle stream as half-closed.
+        """True if the client has disconnected or half-closed the stream. grpcio's
+        server reports a cancelled idle stream as half-closed.
         """
         self.got: list[bytes] = []
         self._next = 0

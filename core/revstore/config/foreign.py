@@ -129,8 +129,8 @@ REMOVED: dict[str, str] = {
     "proxy-refresh-interval": _PROXY,
     "proxy-write-timeout": _PROXY,
 }
-"""Flags that etcd has removed. They are rejected on the command line, and ignored with a
-warning in the environment and in YAML files, where old settings may remain."""
+"""Flags that etcd has removed. They are rejected on the command line, and ignored with
+a warning in the environment and in YAML files, where old settings may remain."""
 
 ALWAYS = "always enabled"
 

@@ -1,4 +1,4 @@
-"""Results of jobs, on their way from the store's thread to a caller.
+"""Job results, passed from the store's thread to a caller.
 
 Invariants:
 

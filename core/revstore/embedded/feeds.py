@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 QUEUE_MAX = 1_000
 """Responses queued for a slow reader; later events are read from the history again."""
 QUEUE_BYTES_MAX = 4 << 20
-"""The same limit in bytes: one response from the history can have a megabyte."""
+"""The same limit in bytes: one response from the history can be up to 1 MB."""
 
 ROWS_A_CHUNK = 1_000
 
@@ -131,7 +131,7 @@ def decode_responses(responses: Sequence[Response], from_now: bool) -> list[Watc
 
 
 class RenewalFeed:
-    """Renews one lease, three times per time to live."""
+    """Renews one lease three times per TTL."""
 
     def __init__(self, lease_id: int) -> None:
         self._lease_id = lease_id
@@ -179,8 +179,8 @@ class RangeFeed:
     def read(self, replica: Replica, answer: Answer) -> None:
         """Answer with the next chunk."""
         if self._chunks is None:
-            found = replica.store.range_chunks(self._query, ROWS_A_CHUNK, count=False)
-            self._chunks = _Chunks(cast(Generator[RangeResult], found))
+            chunks = replica.store.range_chunks(self._query, ROWS_A_CHUNK, count=False)
+            self._chunks = _Chunks(cast(Generator[RangeResult], chunks))
             self._chunks.owner = self._shell.when_dropped(self, self._chunks.end)
         chunk = next(self._chunks.rest)
         self._rows += len(chunk.kvs)

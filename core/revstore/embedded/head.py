@@ -101,8 +101,8 @@ class HeadReader:
         rows: list[bytes] = []
         wanted = min(limit or ROWS_MAX + 1, ROWS_MAX + 1)
         try:
-            for _, found in own[1].scan_values(CURRENT, lo, hi, limit=wanted):
-                rows += found
+            for _, values in own[1].scan_values(CURRENT, lo, hi, limit=wanted):
+                rows += values
         except StorageError:
             return None
         if len(rows) > ROWS_MAX or replica.apply_sequence != changes:

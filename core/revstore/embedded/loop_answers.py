@@ -1,4 +1,4 @@
-"""Results of jobs for tasks of an event loop."""
+"""Job results for asyncio tasks."""
 
 from __future__ import annotations
 

@@ -32,21 +32,21 @@ stores: dict[EmbeddedShell, None] = {}
 
 def wait_for_closing(opening: EmbeddedShell) -> None:
     """Wait while another store of this process closes the same directory."""
-    found = _find(opening)
-    if found is not None and not found.ends:
+    older = _find(opening)
+    if older is not None and not older.ends:
         # The old store may have been dropped as part of a reference cycle.
         gc.collect()
-    while found is not None and found.ends:
-        _wait(found, None)
-        found = _find(opening)
+    while older is not None and older.ends:
+        _wait(older, None)
+        older = _find(opening)
 
 
 def explained(error: LockedError, opening: EmbeddedShell) -> LockedError:
     """Add the line of this process that has the directory open to the error."""
-    found = _find(opening)
-    if found is None:
+    older = _find(opening)
+    if older is None:
         return error
-    return LockedError(f"{error}; it was opened at {found.opened_at}")
+    return LockedError(f"{error}; it was opened at {older.opened_at}")
 
 
 def close_all() -> None:
@@ -62,11 +62,11 @@ def close_all() -> None:
 
 def _find(opening: EmbeddedShell) -> EmbeddedShell | None:
     """Return an older store of the same directory."""
-    for one in list(stores):
-        if one is opening:
+    for store in list(stores):
+        if store is opening:
             break
-        if one.directory == opening.directory:
-            return one
+        if store.directory == opening.directory:
+            return store
     return None
 
 

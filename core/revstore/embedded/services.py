@@ -45,5 +45,5 @@ class LocalCall(Call):
 def find_functions(replica: Replica) -> Mapping[str, UnaryFunction]:
     """Return the functions of the unary methods by path."""
     services = (kv, lease, maintenance)
-    methods = [one for service in services for one in service.methods(replica)]
-    return {one.path: one.unary for one in methods if one.unary is not None}
+    methods = [method for service in services for method in service.methods(replica)]
+    return {method.path: method.unary for method in methods if method.unary is not None}

@@ -72,7 +72,7 @@ def make_settings(
     """Make the settings; ``backend`` defaults to that of the existing directory.
 
     Raises:
-        UsageError: a setting is unknown, or its value is senseless.
+        UsageError: a setting is unknown, or its value is invalid.
         FormatError: the directory was written by a newer revstore.
     """
     if "read_only" in settings:

@@ -1,7 +1,7 @@
-"""The embedded shell: drives a member on a thread of its own.
+"""The embedded shell: drives a member on a dedicated thread.
 
 A program can be interrupted anywhere: by Ctrl-C, by ``sys.exit`` in a signal handler,
-by a recursion or memory limit. So the threads of the program own no state of the store.
+by a recursion or memory limit. So the program's threads own none of the store's state.
 
 Invariants:
 
@@ -143,7 +143,7 @@ class EmbeddedShell:
             )
         self._jobs.put((begin, answer))
         if self._ended:
-            self._refuse_jobs()
+            self._reject_jobs()
 
     def post_call(self, call: Callable[[], None]) -> None:
         """Call a function on the store's thread, if that is still running."""
@@ -166,7 +166,7 @@ class EmbeddedShell:
     def is_unclosed(self) -> bool:
         """True if the program could have closed the store and has not.
 
-        ``closing`` does not tell: it is also set when the handle is dropped.
+        ``closing`` is not enough: it is also set when the handle is dropped.
         """
         return not self._close_called and self.refusal in (None, _closed)
 
@@ -176,8 +176,8 @@ class EmbeddedShell:
         return self.closing or (self._handle is not None and self._handle() is None)
 
     def close_soon(self) -> None:
-        """Begin to close; jobs that were posted before are finished."""
-        # The queued job first, since an exception may come between the two statements.
+        """Start closing; jobs that are already queued still run."""
+        # Queue the job first: an exception may occur between the two statements.
         self._jobs.put((self._begin_closing, None))
         self.closing = self._close_called = True
 
@@ -191,7 +191,7 @@ class EmbeddedShell:
             raise _forked()
         self._jobs.put((None, answer))
         if self._ended:
-            self._refuse_jobs()
+            self._reject_jobs()
 
     def check_open(self) -> None:
         """Raises: Unavailable, PoisonedError: no jobs are accepted any more."""
@@ -237,10 +237,10 @@ class EmbeddedShell:
         self._works_left += 1
         self._works.put((work, done))
 
-    def _run_works(self) -> None:
+    def _run_worker(self) -> None:
         """Run the thread for flushes."""
-        while (found := self._works.get()) is not None:
-            work, done = found
+        while (task := self._works.get()) is not None:
+            work, done = task
             try:
                 result = work()
             except BaseException as exc:
@@ -270,7 +270,7 @@ class EmbeddedShell:
         running.stores[self] = None
         guard_forks(self)
         try:
-            Thread(target=self._run_works, name="revstore-flush", daemon=True).start()
+            Thread(target=self._run_worker, name="revstore-flush", daemon=True).start()
             if not self.closing:
                 self._drive(self._open_member())
         except BaseException as exc:
@@ -391,9 +391,11 @@ class EmbeddedShell:
         if len(ready) == 1:
             ready[0].arrive()
             return
-        kinds: set[type[Answer]] = {type(one) for one in ready}
+        kinds: set[type[Answer]] = {type(pending) for pending in ready}
         for kind in kinds:
-            kind.arrive_together([one for one in ready if type(one) is kind])
+            kind.arrive_together(
+                [pending for pending in ready if type(pending) is kind]
+            )
 
     # ----- closing
 
@@ -462,9 +464,9 @@ class EmbeddedShell:
             closer.reply(None)
         self._arrive()
         self._ended = True
-        self._refuse_jobs()
+        self._reject_jobs()
 
-    def _refuse_jobs(self) -> None:
+    def _reject_jobs(self) -> None:
         """Reject jobs that were posted too late; runs on any thread."""
         while True:
             try:

@@ -72,7 +72,7 @@ def _value_column(arrow: Any, values: list[Any], codec: object) -> Any:
 
 
 def _arrow_type(arrow: Any, declared: Any) -> Any:
-    """Convert a type of ``msgspec.inspect``. Raises: KeyError: there is no such type."""
+    """Convert a type of ``msgspec.inspect``. Raises: KeyError: unknown type."""
     types = msgspec.inspect
     match declared:
         case types.UnionType(types=(only, types.NoneType())):

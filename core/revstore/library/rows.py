@@ -23,13 +23,13 @@ class Rows(Closing, Iterator[T]):
 
     def __init__(self, blocks: Iterator[Sequence[T]]) -> None:
         self._blocks = blocks
-        # Read the first block now: this fixes the revision, and errors are raised here.
+        # Read the first block now: this pins the revision, and errors are raised here.
         first = next(blocks, ())
         self._head = first[: REPR_ROWS + 1]
         self._rows = chain(first, chain.from_iterable(blocks))
 
     def __iter__(self) -> Iterator[T]:
-        # The chain is faster than a call of ``__next__`` for each row.
+        # The chain is faster than calling ``__next__`` for each row.
         return self._rows
 
     def __next__(self) -> T:

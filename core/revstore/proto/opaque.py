@@ -12,7 +12,7 @@ from revstore.proto._pool import POOL
 
 
 def make_opaque(kinds: Sequence[Any], unparsed: Collection[str]) -> Any:
-    """The class of descriptor ``kinds[0]`` with the fields named in ``unparsed`` as bytes.
+    """Return the class for ``kinds[0]``, with the ``unparsed`` fields as bytes.
 
     The kinds refer to one another's new forms, and to all other messages as they are.
     """

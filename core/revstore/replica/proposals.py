@@ -1,8 +1,8 @@
-"""Proposals of one member, from the request to the result.
+"""Tracks a member's proposals from request to result.
 
 While the log syncs, new proposals are queued and become the next batch. Consensus drops
-proposals while too many entries are not applied yet, and during a leadership transfer.
-Both are short, so ``Backlog`` keeps these proposals and retries them.
+proposals when there are too many unapplied entries, and during a leadership transfer.
+Both conditions are short-lived, so ``Backlog`` keeps these proposals and retries them.
 
 Invariants:
 
@@ -10,8 +10,7 @@ Invariants:
    index has a different term, the proposal was lost. A proposal that was forwarded to
    the leader is identified by its request id.
 2. Every proposal gets exactly one result or error.
-3. A proposal that never reached consensus fails with an error after which clients can
-   retry.
+3. A proposal that never reached consensus fails with a retryable error.
 """
 
 from __future__ import annotations
@@ -37,7 +36,8 @@ from revstore.state.auth.permissions import ROOT
 from revstore.types import Entry, EntryType
 
 FULL_BATCH = 64
-"""Number of queued proposals that form a batch without waiting for a running sync."""
+"""Number of queued proposals that form a batch without waiting for an in-progress
+sync."""
 APPLY_LAG_MAX = 5_000
 """Maximum number of committed, unapplied entries. Above it, requests are rejected."""
 BACKLOG_BYTES_MAX = 256 << 20
@@ -46,11 +46,11 @@ separately to this member's proposals and to those that other members forwarded.
 
 
 class Proposal(msgspec.Struct, eq=False):
-    """A request that is not applied yet."""
+    """A request that has not been applied yet."""
 
     tag: int
     data: bytes
-    """Data of the entry."""
+    """The entry payload."""
     request: Any
     """The parsed request. Without it, the entry would be parsed again to be applied."""
     done: OnApplied
@@ -62,7 +62,7 @@ class Proposal(msgspec.Struct, eq=False):
 
 
 class Proposals:
-    """Proposals whose entry is not applied yet, by index or request id."""
+    """Proposals whose entries have not been applied yet, by index or request id."""
 
     def __init__(self) -> None:
         self._by_index: dict[int, Proposal] = {}
@@ -98,7 +98,7 @@ class Proposals:
         return self._forwarded.pop(request_id, None)
 
     def take(self, index: int, term: int) -> Proposal | None:
-        """Remove and return the proposal of an entry; None if it was not proposed
+        """Remove and return the proposal for an entry; None if it was not proposed
         here."""
         proposal = self._by_index.pop(index, None)
         if proposal is not None and proposal.term != term:
@@ -112,7 +112,8 @@ class Proposals:
     ) -> tuple[list[PlainPut], list[Proposal | None]]:
         """Return the plain puts at the beginning of these entries.
 
-        The second list has the proposal of each put; None if it was not proposed here.
+        The second list holds the proposal for each put; None if it was not proposed
+        here.
         """
         by_index = self._by_index
         puts: list[PlainPut] = []
@@ -139,7 +140,7 @@ class Proposals:
             self._by_index.pop(index, None)
 
     def by_deadline(self) -> Iterable[Proposal]:
-        """Return the proposals of entries in the log, oldest first."""
+        """Return the proposals that have log entries, oldest first."""
         return self._by_index.values()
 
     def expire(self, now: float, make_error: Callable[[float], ApiError]) -> None:
@@ -168,12 +169,12 @@ class Proposals:
 
 
 class Proposer:
-    """Passes the requests of one member to consensus, in batches."""
+    """Passes a member's requests to consensus, in batches."""
 
     def __init__(
         self, replica: ReplicaView, log_appender: LogAppender, seed: int
     ) -> None:
-        """``seed`` makes request ids differ between members and between starts."""
+        """``seed`` makes request ids unique across members and restarts."""
         self._replica = replica
         self._log_appender = log_appender
         self._encoder = entries.RequestEncoder(seed)
@@ -194,7 +195,7 @@ class Proposer:
     ) -> None:
         """Propose a request.
 
-        ``done`` is called once, on the loop, with an error or, after the entry was
+        ``done`` is called once, on the loop, with an error or, once the entry has been
         applied, with the result. ``tag`` is a ``Tag``. ``payload`` is the serialized
         request, usually the bytes that the client sent. ``request`` is the parsed
         request, or a ``PlainPut`` or ``PlainPuts``.
@@ -230,7 +231,7 @@ class Proposer:
     def propose_internal(
         self, tag: Tag, request: ProtoMessage, done: OnApplied
     ) -> None:
-        """Propose a request of this member, as root if auth is enabled."""
+        """Propose an internal request, as root if auth is enabled."""
         payload = request.SerializeToString()
         self.propose(tag, payload, request, done, self._root())
 
@@ -268,7 +269,8 @@ class Proposer:
         """Return whether to propose the queue now.
 
         During a sync it is better to wait: the log wakes the shell after the sync, and
-        all proposals that were queued by then share one batch, on the followers, too.
+        all proposals that were queued by then go into one batch, on both the leader and
+        the followers.
         """
         log_appender = self._log_appender
         return (
@@ -312,7 +314,7 @@ class Proposer:
 
 
 class Backlog:
-    """Dropped proposals of this member and others, which are retried."""
+    """Dropped proposals, local or forwarded, awaiting retry."""
 
     def __init__(self) -> None:
         self.since: float | None = None
@@ -348,7 +350,7 @@ class Backlog:
         return True
 
     def retry(self, step: Callable[[Message], None]) -> None:
-        """Pass the kept proposals to consensus until it drops one."""
+        """Pass the buffered proposals to consensus until it drops one."""
         while self._forwarded:
             try:
                 step(self._forwarded[0])

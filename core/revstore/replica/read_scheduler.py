@@ -7,8 +7,8 @@ Invariants:
    steps at most.
 2. Reads take turns after ``QUANTUM_STEPS`` steps. Responses of normal size are complete
    by then, so few are in memory at a time, and a very long read does not block others.
-3. At most ``STARTED_MAX`` reads take turns, because each may hold memory and a read view
-   of the backend. The others wait until one of them ends.
+3. At most ``STARTED_MAX`` reads take turns, because each may hold memory and a read
+   view of the backend. The others wait until one of them ends.
 """
 
 from __future__ import annotations

@@ -6,13 +6,13 @@ and ``pump`` applies them and returns the results.
 
 Invariants:
 
-1. A result is returned after its entry was applied, an entry is applied after it was
-   committed, and it is committed after it is durable on a quorum.
+1. A result is returned only after its entry has been applied, an entry is applied only
+   after it has been committed, and it is committed after it is durable on a quorum.
 2. Messages marked "after persist" are sent only when their batch is durable.
 3. Everything runs on the shell's loop. The one exception is the log's ``on_durable``
    callback, which records a number and wakes the loop.
-4. After a storage failure or an error during apply, the replica stops: the content of
-   the disk is unknown, or an entry is only partly applied. A restart applies that entry
+4. After a storage failure or an error during apply, the replica stops: the on-disk
+   state is unknown, or an entry is only partly applied. A restart applies that entry
    completely.
 """
 
@@ -78,7 +78,7 @@ class Replica(ReplicaView):
         """Messages to send when the batch with this sequence number is durable."""
         self._reported_sequence = 0
         self._deferred: list[Persist] = []
-        """Batches to append after the running snapshot installation."""
+        """Batches to append once the in-progress snapshot install finishes."""
         self._idle_callbacks: list[Callable[[], None]] = []
         self._pumping = False
         self.machine = StateMachine(
@@ -115,7 +115,7 @@ class Replica(ReplicaView):
             self.membership,
             self.read_scheduler,
         )
-        # Every request calls these, so avoid the cost of a method in between.
+        # Every request calls these, so avoid the overhead of a wrapper method.
         self.propose = self.proposer.propose
         self.can_read_now = self.reads.can_serve_now
         self.has_space = self.space.has_room
@@ -136,9 +136,10 @@ class Replica(ReplicaView):
         self.reads.read(done)
 
     def reject_for_space(self, fail: Callable[[ApiError], None]) -> None:
-        """Raise the NOSPACE alarm of this member, then call ``fail`` with NO_SPACE.
+        """Raise this member's NOSPACE alarm, then call ``fail`` with NO_SPACE.
 
-        In this order, a client that gets the error finds the alarm in the alarm list.
+        This ordering ensures that a client that gets the error sees the alarm in the
+        alarm list.
         """
         self.space.reject(fail)
 
@@ -156,8 +157,9 @@ class Replica(ReplicaView):
     ) -> None:
         """Forward a request that only the leader can serve.
 
-        ``name`` is a call of ``Leases.serve_forwarded``, ``message`` its request. The
-        request is retried while leadership changes, until the request timeout.
+        ``name`` is an RPC handled by ``Leases.serve_forwarded``, ``message`` its
+        request. The request is retried while leadership changes, until the request
+        timeout.
         """
         self.forwarding.forward(name, message, on_response)
 
@@ -214,7 +216,7 @@ class Replica(ReplicaView):
         self.flusher.open_snapshot(done)
 
     def schedule(self, work: Callable[[], None], delay_s: float = 0.0) -> None:
-        """Run ``work`` on the loop, not before ``delay_s``."""
+        """Run ``work`` on the loop, after at least ``delay_s`` seconds."""
         self.shell.schedule(work, delay_s)
 
     def run_in_thread(
@@ -242,8 +244,7 @@ class Replica(ReplicaView):
             if background and self.has_background_work:
                 self._after_apply()
         except Exception as exc:
-            # An entry may be partly processed, and continuing could skip its other
-            # part.
+            # An entry may be partly processed, and continuing could skip the rest.
             self.fail(exc)
         finally:
             self._pumping = False
@@ -347,8 +348,8 @@ class Replica(ReplicaView):
     def _install(self, persist: Persist, snapshot: Snapshot) -> None:
         """Replace the state with a snapshot.
 
-        The worker thread installs it after the running flush, if any. Meanwhile, the
-        member continues to exchange messages with its peers.
+        The worker thread installs it after any in-progress flush finishes. Meanwhile,
+        the member continues to exchange messages with its peers.
         """
         self.installing = True
         # The snapshot contains the effects of these entries, but not their results.

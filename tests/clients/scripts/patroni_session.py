@@ -1,4 +1,4 @@
-"""The operations of Patroni on its cluster state, with its class for etcd's JSON API."""
+"""Patroni's cluster state operations, using its class for etcd's JSON API."""
 
 from __future__ import annotations
 

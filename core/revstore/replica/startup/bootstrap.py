@@ -1,5 +1,5 @@
-"""Opens a member: locks its data directory, recovers log and backend, and creates the
-replica.
+"""Opens a member: locks its data directory, recovers the log and backend, and creates
+the replica.
 
 Invariants:
 
@@ -9,9 +9,9 @@ Invariants:
    cannot be replayed. If invariant 1 or 2 is violated, nothing is changed, and the
    error explains what to do.
 3. The log of a new cluster starts with one membership entry per initial member, as in
-   etcd. So the log alone defines the membership.
-4. A member rejects the data of another member, and data that is known to lack entries
-   which it has acknowledged.
+   etcd, so the log alone defines the membership.
+4. A member rejects another member's data, and data known to be missing entries it
+   acknowledged.
 """
 
 from __future__ import annotations
@@ -191,7 +191,7 @@ def open_replica(
 ) -> Replica:
     """Open a replica whose storage is already locked, or simulated.
 
-    Raises: as ``open_member``.
+    Raises: the same errors as ``open_member``.
     """
     closers: list[Callable[[], None]] = []
     try:
@@ -485,8 +485,8 @@ def close_member(member: Member) -> None:
     replica, directory = member
     failed = replica.failure is not None
     if isinstance(replica.failure, OutdatedError):
-        # The disk works, so record that the data is outdated. Then the next start fails
-        # without contacting other members.
+        # The disk is healthy, so mark the data as stale; that way the next startup
+        # fails without contacting other members.
         replica.cluster.set_outdated(True)
         failed = False
     replica.stop()

@@ -1,4 +1,4 @@
-"""Metrics of client calls, with the names of Go's gRPC middleware, which etcd uses."""
+"""RPC metrics, named to match Go's gRPC middleware, which etcd uses."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def call_metrics(table: ServiceTable, traffic: Traffic) -> Iterator[Metric]:
 
 
 def code_name(code: int) -> str:
-    """Return Go's name of a status code."""
+    """Return the Go name for a status code."""
     try:
         known = Code(code)
     except ValueError:
@@ -54,7 +54,7 @@ def code_name(code: int) -> str:
 
 
 def method_labels(method: Method) -> Labels:
-    """Return service, method and type as labels."""
+    """Return the service, method and type as labels."""
     service, _, name = method.path[1:].partition("/")
     return {
         "grpc_service": service,

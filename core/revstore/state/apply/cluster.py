@@ -94,13 +94,13 @@ def encode_conf_change(change: ConfChange) -> tuple[EntryType, bytes]:
     """Encode a membership change as a log entry, as V1 if it is a single step."""
     if len(change.changes) == 1 and change.transition == ConfChangeTransition.AUTO:
         step = change.changes[0]
-        one = raft_pb2.ConfChange(
+        single = raft_pb2.ConfChange(
             id=0,
             type=int(step.type),  # type: ignore[arg-type] # open enum
             node_id=step.node_id,
             context=change.context,
         )
-        return EntryType.CONF_CHANGE, one.SerializeToString()
+        return EntryType.CONF_CHANGE, single.SerializeToString()
     many = raft_pb2.ConfChangeV2(
         transition=int(change.transition),  # type: ignore[arg-type] # open enum
         changes=[
@@ -127,9 +127,9 @@ def decode_conf_change(entry: Entry) -> ConfChange:
 
 def _decode_conf_change(entry: Entry) -> ConfChange:
     if entry.type == EntryType.CONF_CHANGE:
-        one = raft_pb2.ConfChange.FromString(entry.data)
-        step = ConfChangeSingle(ConfChangeType(one.type), one.node_id)
-        return ConfChange((step,), context=one.context)
+        single = raft_pb2.ConfChange.FromString(entry.data)
+        step = ConfChangeSingle(ConfChangeType(single.type), single.node_id)
+        return ConfChange((step,), context=single.context)
     many = raft_pb2.ConfChangeV2.FromString(entry.data)
     return ConfChange(
         tuple(
@@ -163,7 +163,7 @@ class Cluster:
         self.reload()
         self.max_learners: int | None = None
         """Limit at which committed changes are rejected, as etcd's members do. All
-        members must have the same value; None in a cluster without members of etcd."""
+        members must have the same value; None in a cluster without etcd members."""
 
     def reload(self) -> None:
         """Read the cluster version again, after the store was replaced."""

@@ -147,16 +147,16 @@ class StateMachine:
                 refusal = self._refusal(tag, request, info)
                 if refusal is not None:
                     return refusal
-            found = function(request)
+            result = function(request)
         except Exception as exc:
             return self._failed(tag, exc)
-        if isinstance(found, ApplyResult):
-            return found
-        return self.resume(Unfinished(tag, found))
+        if isinstance(result, ApplyResult):
+            return result
+        return self.resume(Unfinished(tag, result))
 
     @property
     def refuses(self) -> bool:
-        """True if requests may be refused because of an alarm or a permission."""
+        """True if requests may be rejected because of an alarm or a permission."""
         return self.alarms.any or self.auth.enabled
 
     def put_each(self, puts: list[PlainPut]) -> int:

@@ -4,8 +4,8 @@ Invariants:
 
 1. Results depend only on the request and the store, and errors are raised before the
    first change.
-2. Requests were validated before (``validate``). Here are only the checks that need the
-   store. A request that was not validated does no harm.
+2. Requests were validated before (``validate``). This module has only the checks that
+   need the store. A request that was not validated does no harm.
 3. Bodies are response messages without their header (see ``ApplyResult``).
 """
 

@@ -50,14 +50,14 @@ def _fill(request: rpc_pb2.TxnRequest, data: bytes, levels: int) -> None:
     flat = _FlatTxn.FromString(data)
     request.compare.MergeFrom(flat.compare)
     for branch in ("success", "failure"):
-        for found in getattr(flat, branch):
+        for flat_op in getattr(flat, branch):
             op = getattr(request, branch).add()
-            kind = found.WhichOneof("request")
+            kind = flat_op.WhichOneof("request")
             if kind == "request_txn":
                 op.request_txn.SetInParent()
-                _fill(op.request_txn, found.request_txn, levels - 1)
+                _fill(op.request_txn, flat_op.request_txn, levels - 1)
             elif kind is not None:
-                getattr(op, kind).CopyFrom(getattr(found, kind))
+                getattr(op, kind).CopyFrom(getattr(flat_op, kind))
 
 
 _FlatTxn = make_opaque(

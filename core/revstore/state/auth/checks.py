@@ -86,10 +86,10 @@ class AuthChecks:
             raise errors.USER_EMPTY.fresh()
         if info.revision < self._state.revision:
             raise errors.AUTH_OLD_REVISION.fresh()
-        found = self._state.permissions(info.username)
-        if found is None:
+        permissions = self._state.permissions(info.username)
+        if permissions is None:
             raise errors.PERMISSION_DENIED.fresh()
-        return found
+        return permissions
 
     def check_authenticated(self, info: Identity | None) -> None:
         """Check that the user exists.
@@ -121,10 +121,10 @@ class AuthChecks:
             return
         if info is None or not info.username:
             raise errors.USER_EMPTY.fresh()
-        found = self._state.permissions(info.username)
-        if found is None:
+        permissions = self._state.permissions(info.username)
+        if permissions is None:
             raise errors.USER_NOT_FOUND.fresh()
-        if not found.is_root:
+        if not permissions.is_root:
             raise errors.PERMISSION_DENIED.fresh()
 
     def check_user_get(
@@ -276,8 +276,8 @@ class AuthChecks:
     def _is_admin(self, info: Identity | None) -> bool:
         if info is None:
             return False
-        found = self._state.permissions(info.username)
-        return found is not None and found.is_root
+        permissions = self._state.permissions(info.username)
+        return permissions is not None and permissions.is_root
 
     def check_apply(self, info: Identity | None, tag: int, request: Message) -> None:
         """Check a committed entry before it is applied.
@@ -299,7 +299,7 @@ class AuthChecks:
 
 
 def _names_keys(request: rpc_pb2.TxnRequest) -> bool:
-    """Return whether a transaction has any compare or operation, at any depth."""
+    """Return whether a transaction has any comparison or operation, at any depth."""
     return bool(request.compare) or any(
         op.WhichOneof("request") != "request_txn" or _names_keys(op.request_txn)
         for branch in (request.success, request.failure)

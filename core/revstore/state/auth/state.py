@@ -132,14 +132,14 @@ class AuthState:
 
     def permissions(self, username: str) -> UserPermissions | None:
         """Return the permissions of a user; None if there is no such user."""
-        found = self._permissions.get(username)
-        if found is None:
+        permissions = self._permissions.get(username)
+        if permissions is None:
             user = self.users.get(username)
             if user is None:
                 return None
-            found = UserPermissions(ROOT in user.roles, self._granted(user))
-            self._permissions[username] = found
-        return found
+            permissions = UserPermissions(ROOT in user.roles, self._granted(user))
+            self._permissions[username] = permissions
+        return permissions
 
     def _granted(self, user: User) -> Iterator[Permission]:
         for name in user.roles:

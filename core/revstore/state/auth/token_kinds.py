@@ -69,10 +69,10 @@ class _NoClock:
 
 def _options(text: str) -> dict[str, str]:
     """Parse ``a=b,c=d``."""
-    found: dict[str, str] = {}
+    options: dict[str, str] = {}
     for part in text.split(",") if text else ():
         name, equals, value = part.partition("=")
-        if not equals or not name or name in found:
+        if not equals or not name or name in options:
             raise ConfigError(f"auth-token option {part!r} is not usable; use {KINDS}")
-        found[name] = value
-    return found
+        options[name] = value
+    return options

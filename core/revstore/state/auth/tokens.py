@@ -76,7 +76,7 @@ class SimpleTokens:
     unused.
 
     The index is that of the entry before the one that creates the token, as in etcd:
-    members of etcd must create the same token.
+    etcd members must create the same token.
     """
 
     def __init__(
@@ -120,12 +120,12 @@ class SimpleTokens:
         """Return the user at the current auth revision, and restart the TTL."""
         now = self._clock.now()
         self._drop_expired(now)
-        found = self._tokens.get(token)
-        if found is None:
+        entry = self._tokens.get(token)
+        if entry is None:
             return None
-        self._tokens[token] = _Token(found.username, now + self._ttl_s)
+        self._tokens[token] = _Token(entry.username, now + self._ttl_s)
         self._tokens.move_to_end(token)
-        return AuthInfo(found.username, revision)
+        return AuthInfo(entry.username, revision)
 
     def _drop_expired(self, now: float) -> None:
         tokens = self._tokens

@@ -124,7 +124,7 @@ class _Queue:
     def shrink(self, alive: int) -> None:
         """Remove the revoked leases if they are the majority."""
         if len(self._heap) > 2 * alive + 64:
-            self._heap = [one for one in self._heap if one[2].alive]
+            self._heap = [entry for entry in self._heap if entry[2].alive]
             heapq.heapify(self._heap)
 
     def clear(self) -> None:
@@ -295,9 +295,9 @@ class Lessor:
             PENDING_MAX - self._revoking,
             ROUND_LEASES_MAX - self._round_count,
         )
-        found: list[int] = []
+        expired_ids: list[int] = []
         for _ in range(EXAMINED_MAX):
-            if len(found) >= room:
+            if len(expired_ids) >= room:
                 break
             lease = self._queue.pop_due(now)
             if lease is None:
@@ -309,10 +309,10 @@ class Lessor:
                 self._queue.push(lease.deadline, lease)
                 continue
             lease.revoking = True
-            found.append(lease.lease_id)
-        self._revoking += len(found)
-        self._round_count += len(found)
-        return found
+            expired_ids.append(lease.lease_id)
+        self._revoking += len(expired_ids)
+        self._round_count += len(expired_ids)
+        return expired_ids
 
     def revoke_failed(self, lease_id: int) -> None:
         """Schedule another attempt for a revocation that failed."""
@@ -325,8 +325,8 @@ class Lessor:
     def checkpoints(self, limit: int = CHECKPOINTS_MAX) -> list[LeaseCheckpoint]:
         """Return the content of the next checkpoint request; may be empty."""
         now = self._clock.now()
-        found: list[LeaseCheckpoint] = []
-        while len(found) < limit:
+        checkpoints: list[LeaseCheckpoint] = []
+        while len(checkpoints) < limit:
             lease = self._checkpoint_queue.pop_due(now)
             if lease is None:
                 break
@@ -336,10 +336,10 @@ class Lessor:
             remaining = math.ceil(lease.deadline - now)
             if remaining < lease.ttl:
                 lease.checkpointing = True
-                found.append(
+                checkpoints.append(
                     LeaseCheckpoint(ID=lease.lease_id, remaining_TTL=remaining)
                 )
-        return found
+        return checkpoints
 
     def next_deadline(self) -> float | None:
         """Return when ``expired`` or ``checkpoints`` may have results again.

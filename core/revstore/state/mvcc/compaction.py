@@ -43,7 +43,7 @@ from revstore.state.mvcc.tables import (
 _HASHES_MAX = 10
 _PENDING_MAX = 10
 _BACKLOG_MAX = 20_000
-"""Number of deletes waiting for a flush at which steps wait, too."""
+"""Number of unflushed deletes at which compaction pauses."""
 
 
 class Compactor:

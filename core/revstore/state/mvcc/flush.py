@@ -36,11 +36,11 @@ from revstore.state.mvcc.tables import (
 from revstore.types import Event
 
 _HAND_OVER_EVERY = 256
-"""Number of changes after which the thread offers the interpreter lock to others. By
+"""Number of changes after which the thread yields the GIL. By
 itself Python switches threads only every 5 ms, which would delay each step of a single
 write."""
 _PART_KEYS = 512
-"""About as many keys are sorted at once, because a sort keeps the lock until its end."""
+"""Approximate number of keys per sort, because a sort never releases the GIL."""
 _AHEAD_ROWS = 256
 _AHEAD_BYTES = 4 << 20
 """Limits of one write to REPLACED before the batch."""
@@ -159,7 +159,7 @@ class FlushJob:
     def _write_ahead(self) -> None:
         """Write the rows that large deletions replaced, which are not in the events.
 
-        They may be as large as the store, so they do not fit into one batch (invariant 3).
+        They may be as large as the store, too large for one batch (invariant 3).
         """
         events = self.overlay.events
         large = [events[position] for position in self.overlay.unkept]

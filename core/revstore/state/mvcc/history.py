@@ -71,7 +71,7 @@ def _search(
     ``next_indexed`` returns the first change of a key after a revision that is in
     VERSIONS, or 0.
     """
-    found = [_ABSENT] * len(searches)
+    results = [_ABSENT] * len(searches)
     ends: dict[int, int] = {}
     jumps: list[tuple[int, int]] = []
     """Searches that continue in VERSIONS, with the change to use if there is no row."""
@@ -90,13 +90,13 @@ def _search(
             if row is None:
                 # The key was created at ``end``. It may have existed and been deleted
                 # earlier, which VERSIONS shows.
-                found[place] = None, 0, end
+                results[place] = None, 0, end
                 if place not in jumped:
                     jumps.append((place, 0))
                 continue
             mod = mod_of(row, key)
             if mod <= revision:
-                found[place] = row, mod, end
+                results[place] = row, mod, end
             elif place in jumped or version_of(row) <= INDEX_EVERY:
                 older[place] = mod
             else:
@@ -108,12 +108,12 @@ def _search(
                 end = indexed
             # If this change is not before the creation that was found, the key did not
             # exist at ``revision``.
-            if end and not 0 < found[place][2] <= end:
+            if end and not 0 < results[place][2] <= end:
                 older[place] = end
         jumped.update(place for place, _ in jumps)
         jumps = []
         ends = older
-    return found
+    return results
 
 
 def _next_indexed(snapshot: Snapshot, key: bytes, revision: int) -> int:
@@ -134,7 +134,7 @@ def rows_of(snapshot: Snapshot, changes: Sequence[Change]) -> list[Version]:
         CorruptionError: the row of a put is missing.
         StorageError: the engine failed.
     """
-    found = [_ABSENT] * len(changes)
+    results = [_ABSENT] * len(changes)
     searches: dict[int, Search] = {}
     newest: dict[bytes, int] = {}
     for place, change in enumerate(changes):
@@ -150,7 +150,7 @@ def rows_of(snapshot: Snapshot, changes: Sequence[Change]) -> list[Version]:
         change = changes[place]
         mod = 0 if row is None else mod_of(row, key)
         if mod == change.main:
-            found[place] = row, mod, 0
+            results[place] = row, mod, 0
         elif not change.deleted:
             searches[place] = key, change.main, mod
     if searches:
@@ -163,8 +163,8 @@ def rows_of(snapshot: Snapshot, changes: Sequence[Change]) -> list[Version]:
                 raise CorruptionError(
                     f"the row that revision {main} gave to key {key!r} is missing"
                 )
-            found[place] = version
-    return found
+            results[place] = version
+    return results
 
 
 def live_page(
@@ -192,13 +192,13 @@ def live_page(
     if last is not None:
         resume = last + b"\x00"
         pairs = [pair for pair in pairs if pair[0] <= last]
-    found: list[Pair] = []
+    live_pairs: list[Pair] = []
     searches: list[Search] = []
     for pair in pairs:
         key, row = pair
         mod = mod_of(row, key)
         if mod <= revision:
-            found.append(pair)
+            live_pairs.append(pair)
         else:
             searches.append((key, revision, mod))
     if indexed:
@@ -209,9 +209,9 @@ def live_page(
         versions = _search(snapshot, searches, lambda key, _: indexed.get(key, 0))
         for (key, _, _), (old, _, _) in zip(searches, versions, strict=True):
             if old is not None:
-                found.append((key, old))
-        found.sort()
-    return found, resume
+                live_pairs.append((key, old))
+        live_pairs.sort()
+    return live_pairs, resume
 
 
 def _indexed_after(
@@ -221,7 +221,7 @@ def _indexed_after(
 
     The second part of the result is the last key covered; None if all are.
     """
-    found: dict[bytes, int] = {}
+    next_changes: dict[bytes, int] = {}
     end = None if hi is None else version_bound(hi)
     count = 0
     key = b""
@@ -231,9 +231,9 @@ def _indexed_after(
         for row_key, _ in pairs:
             key, main = split_version_key(row_key)
             if main > revision:
-                found.setdefault(key, main)
+                next_changes.setdefault(key, main)
     if count < rows:
-        return found, None
-    if key not in found and (main := _next_indexed(snapshot, key, revision)):
-        found[key] = main
-    return found, key
+        return next_changes, None
+    if key not in next_changes and (main := _next_indexed(snapshot, key, revision)):
+        next_changes[key] = main
+    return next_changes, key

@@ -70,13 +70,15 @@ class Layers:
         if len(keys) == 1:
             return {} if keys[0] in records else {keys[0]: self.below(keys[0])}
         wanted = [key for key in keys if key not in records]
-        found: dict[bytes, bytes | None] = {}
+        live_rows: dict[bytes, bytes | None] = {}
         if self.flushing is not None:
             beneath = self.flushing.records
-            found = {key: beneath[key] for key in wanted if key in beneath}
-            wanted = [key for key in wanted if key not in found]
-        found.update(zip(wanted, self.snapshot.get_many(CURRENT, wanted), strict=True))
-        return found
+            live_rows = {key: beneath[key] for key in wanted if key in beneath}
+            wanted = [key for key in wanted if key not in live_rows]
+        live_rows.update(
+            zip(wanted, self.snapshot.get_many(CURRENT, wanted), strict=True)
+        )
+        return live_rows
 
     def get(self, key: bytes) -> bytes | None:
         """Return the live row of a key at the current revision."""
@@ -172,9 +174,9 @@ class Layers:
         walk = self.snapshot.scan_values(
             CURRENT, lo, hi, limit=limit, chunk=min(limit, BLOCK_ROWS)
         )
-        for last, found in walk:
-            rows += found
-            size += sum(map(len, found))
+        for last, values in walk:
+            rows += values
+            size += sum(map(len, values))
             if size >= bytes_max or len(rows) == limit:
                 return rows, last + b"\x00"
         return rows, None
@@ -182,7 +184,7 @@ class Layers:
     def count_some(
         self, lo: bytes, hi: bytes | None, revision: int | None
     ) -> tuple[int, bytes | None]:
-        """Count the next live keys of [lo, hi); return also where to go on (invariant 5)."""
+        """Count the next live keys in [lo, hi), with a resume key (invariant 5)."""
         is_old = revision is not None and revision < self.base
         if is_old or self.has_tombstones(revision):
             rows, resume = self.page(lo, hi, revision, PAGE_ROWS)
@@ -260,9 +262,9 @@ class Layers:
         piece = min(limit, PAGE_ROWS)
         position: bytes | None = lo
         while position is not None:
-            found, position = self._merge(position, hi, revision, piece)
-            rows += found
-            size += sum(map(len, found))
+            merged, position = self._merge(position, hi, revision, piece)
+            rows += merged
+            size += sum(map(len, merged))
             seen += piece
             if len(rows) > limit:
                 del rows[limit:]
@@ -302,11 +304,13 @@ class Layers:
         self, lo: bytes, hi: bytes | None, revision: int, limit: int
     ) -> Page:
         looked_at = min(max(limit, BLOCK_ROWS), PAGE_ROWS)
-        found, resume = history.live_page(self.snapshot, lo, hi, revision, looked_at)
-        if len(found) > limit:
-            resume = found[limit][0]
-            del found[limit:]
-        return [row for _, row in found], resume
+        old_pairs, resume = history.live_page(
+            self.snapshot, lo, hi, revision, looked_at
+        )
+        if len(old_pairs) > limit:
+            resume = old_pairs[limit][0]
+            del old_pairs[limit:]
+        return [row for _, row in old_pairs], resume
 
 
 def _count_within(rows: list[bytes], bytes_max: int) -> int:

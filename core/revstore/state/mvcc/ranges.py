@@ -2,13 +2,14 @@
 
 Invariants:
 
-1. The order of steps is etcd's: read, filter, sort, limit, remove values. How much is
-   read depends on the requested order. So with a limit, sort_order NONE and a target
-   other than KEY, only the first limit + 1 keys are sorted, as in etcd.
-2. ``count`` is taken before filters and limit.
+1. Steps run in the same order as in etcd: read, filter, sort, limit, remove values. How
+   much is read depends on the requested order. So with a limit, sort_order NONE and a
+   target other than KEY, only the first limit + 1 keys are sorted, as in etcd.
+2. ``count`` is computed before the filters and limit are applied.
 3. Rows with equal sort keys stay in key order (etcd does not define their order).
 4. A step processes about one page of rows, including sorting. Rows are returned page by
-   page. Only a sort keeps them in memory, and with a small limit only that many.
+   page. Only a sort keeps them in memory, and with a small limit it keeps at most
+   ``limit`` rows.
 """
 
 from __future__ import annotations
@@ -36,11 +37,11 @@ from revstore.state.mvcc.records import decode_kv, strip_value
 from revstore.state.mvcc.view import View
 
 Take = Callable[[list[bytes]], None]
-"""Callback that gets the next rows of the result."""
+"""Callback that receives each batch of result rows."""
 
 
 class Totals(NamedTuple):
-    """Result of a range query besides its rows."""
+    """Range result metadata."""
 
     more: bool
     """True if there are keys beyond the limit."""
@@ -70,7 +71,7 @@ def read_range(view: View, query: RangeQuery, take: Take) -> Steps[Totals]:
         return _read_key(view, query, take)
     span = bounds(query.key, query.end)
     if span is None:
-        return _nothing()
+        return _empty_result()
     lo, hi = span
     if query.count_only:
         return _count(view, lo, hi)
@@ -104,7 +105,7 @@ def _without_values(take: Take) -> Take:
     return lambda rows: take([strip_value(row) for row in rows])
 
 
-def _nothing() -> Steps[Totals]:
+def _empty_result() -> Steps[Totals]:
     yield from ()
     return Totals(False, 0)
 
@@ -122,8 +123,8 @@ def _read_key(view: View, query: RangeQuery, take: Take) -> Steps[Totals]:
 def _count(view: View, lo: bytes | None, hi: bytes | None) -> Steps[Totals]:
     count = 0
     while lo is not None:
-        some, lo = view.count_some(lo, hi)
-        count += some
+        page_count, lo = view.count_some(lo, hi)
+        count += page_count
         if lo is not None:
             yield
     return Totals(False, count)
@@ -137,7 +138,7 @@ def read_plain(
     take: Take,
     given: int = 0,
 ) -> Steps[Totals]:
-    """Return rows in key order, page by page; ``given`` rows were returned before."""
+    """Return rows in key order, page by page; ``given`` rows were already sent."""
     while position is not None and not 0 < limit <= given:
         rows, position = view.page(position, hi, limit - given if limit > 0 else 0)
         given += len(rows)
@@ -169,39 +170,39 @@ def _read_sorted(
     view: View, query: RangeQuery, lo: bytes | None, hi: bytes | None, take: Take
 ) -> Steps[Totals]:
     """Sort each page, and merge the pages at the end."""
-    sorting = _Sorting(query, view.page_rows)
+    sorter = _Sorter(query, view.page_rows)
     count = 0
     while lo is not None:
         rows, lo = view.page(lo, hi)
         count += len(rows)
         if is_filtered(query):
             rows = [row for row in rows if _passes(query, row)]
-        sorting.add(rows)
+        sorter.add(rows)
         if lo is not None:
             yield
-    yield from sorting.give(take)
-    return Totals(sorting.more, count)
+    yield from sorter.give(take)
+    return Totals(sorter.more, count)
 
 
 def _read_first_sorted(
     view: View, query: RangeQuery, lo: bytes | None, hi: bytes | None, take: Take
 ) -> Steps[Totals]:
     """Sort only the first limit + 1 keys (invariant 1)."""
-    sorting = _Sorting(query, view.page_rows)
+    sorter = _Sorter(query, view.page_rows)
     wanted = query.limit + 1 if query.limit > 0 else 0
     given = 0
     while lo is not None and not (wanted and given == wanted):
         rows, lo = view.page(lo, hi, wanted - given if wanted else 0)
         given += len(rows)
-        sorting.add(rows)
+        sorter.add(rows)
         if lo is not None:
             yield
-    yield from sorting.give(take)
+    yield from sorter.give(take)
     rest = yield from _count(view, lo, hi)
-    return Totals(sorting.more, given + rest.keys)
+    return Totals(sorter.more, given + rest.keys)
 
 
-class _Sorting:
+class _Sorter:
     """Sorts rows that arrive in key order."""
 
     def __init__(self, query: RangeQuery, page_rows: int) -> None:
@@ -240,7 +241,7 @@ class _Sorting:
 
     def give(self, take: Take) -> Steps[None]:
         """Return the rows in sorted order."""
-        runs = map(_emptied, self._runs)
+        runs = map(_drain, self._runs)
         merged: Iterator[_Keyed] = merge(*runs, key=_sort_key, reverse=self._descend)
         if self._limit:
             merged = islice(merged, self._limit)
@@ -251,8 +252,8 @@ class _Sorting:
             yield
 
 
-def _emptied(run: list[_Keyed]) -> Iterator[_Keyed]:
-    """Yield and remove the items of a list: freeing all at once takes long."""
+def _drain(run: list[_Keyed]) -> Iterator[_Keyed]:
+    """Yield and remove the items of a list: freeing them all at once is slow."""
     run.reverse()
     while run:
         yield run.pop()

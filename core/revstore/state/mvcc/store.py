@@ -268,7 +268,7 @@ class Store:
     ) -> Iterator[RangeResult]:
         """Read a range in chunks of limited size, all at one revision.
 
-        The first chunk fixes the revision and protects it from compaction. Writes,
+        The first chunk determines the revision and protects it from compaction. Writes,
         flushes and compactions may run between chunks. ``more`` is set on all chunks
         but the last, where it means the same as for ``range``. ``count`` is the number
         of keys in the range, and is set only on the last chunk. If ``limit`` ends the

@@ -56,12 +56,14 @@ class SuspendedSnapshot(Snapshot):
             raise errors.INSTALLING.fresh()
         keys = [key for key, _ in rows]
         end = len(rows) if hi is None else bisect_left(keys, hi)
-        found = rows[bisect_left(keys, lo) : end]
+        selected = rows[bisect_left(keys, lo) : end]
         if reverse:
-            found.reverse()
+            selected.reverse()
         if limit:
-            del found[limit:]
-        return iter([found[at : at + chunk] for at in range(0, len(found), chunk)])
+            del selected[limit:]
+        return iter(
+            [selected[at : at + chunk] for at in range(0, len(selected), chunk)]
+        )
 
     def close(self) -> None:
         """See ``Snapshot``."""

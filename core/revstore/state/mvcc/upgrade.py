@@ -156,7 +156,7 @@ def _replaced_rows(
                 "has"
             )
         preds.append(read_varint(value, 0)[0] if main > finished else 0)
-    found: list[tuple[int, bytes | None]] = [(pred, None) for pred in preds]
+    results: list[tuple[int, bytes | None]] = [(pred, None) for pred in preds]
     named = [place for place, pred in enumerate(preds) if pred]
     values = snapshot.get_many(
         FORMAT_1_INDEX, [version_key(keys[place], preds[place]) for place in named]
@@ -169,8 +169,8 @@ def _replaced_rows(
     ]
     rows = snapshot.get_many(FORMAT_1_LOG, [row_key for _, row_key in left])
     for (place, _), row in zip(left, rows, strict=True):
-        found[place] = preds[place], row
-    return found
+        results[place] = preds[place], row
+    return results
 
 
 def _sub_of(value: bytes) -> int:

@@ -6,8 +6,8 @@ Invariants:
    see them. ``commit`` advances the store's revision, and ``abort`` undoes all changes.
 2. A key has at most one change per main revision; CHANGES and REPLACED rely on it.
    Validation rejects requests that break this rule. etcd's validation misses a deletion
-   beside a put, so members of etcd can log such requests. Then the last change counts,
-   and ``SUPERSEDED`` has the others, for watchers, hashes and backups.
+   combined with a put, so etcd members can log such requests. Then the last change
+   counts, and ``SUPERSEDED`` has the others, for watchers, hashes and backups.
 3. The code for puts is one long function for speed. A new row reuses the encoded key
    and create_revision of the old one.
 """
@@ -177,7 +177,7 @@ class WriteTxn:
             size = len(key)
             old_lease = 0
             if prev is None:
-                # Only requests logged by etcd put a key after deleting it (invariant 2).
+                # Only etcd-logged requests put a key after deleting it (invariant 2).
                 if self._deletes and self._put_again(key, value, lease):
                     before.append(None)
                     continue

@@ -17,7 +17,7 @@ Invariants:
 1. The footer's checksum is verified before Arrow reads any of the bytes. The checksum
    of a batch is verified when its rows are used.
 2. The header (applied index, membership) describes exactly the state in the snapshot.
-3. pyarrow is imported only when it is needed, because that takes long and a single
+3. pyarrow is imported only when it is needed, because the import is slow and a single
    member does not need it.
 """
 
@@ -100,8 +100,8 @@ def arrow() -> ModuleType:
         import pyarrow.ipc
     except ImportError as exc:
         raise ConfigError(MISSING) from exc
-    found: ModuleType = pyarrow
-    return found
+    module: ModuleType = pyarrow
+    return module
 
 
 def encode_header(header: SnapshotHeader) -> bytes:
@@ -181,11 +181,11 @@ class Checker:
                 "footer"
             )
         _, rows, crc = _FOOTER.unpack(self._tail)
-        found = google_crc32c.extend(self._crc, self._tail[:-CRC_BYTES])
-        if crc != found:
+        actual_crc = google_crc32c.extend(self._crc, self._tail[:-CRC_BYTES])
+        if crc != actual_crc:
             raise CorruptionError(
                 f"the snapshot of {self.bytes} bytes is damaged: its checksum is "
-                f"{found:08x} instead of {crc:08x}"
+                f"{actual_crc:08x} instead of {crc:08x}"
             )
         count: int = rows
         return count

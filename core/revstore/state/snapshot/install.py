@@ -1,14 +1,15 @@
-"""Replaces the content of a backend with a snapshot.
+"""Replaces a backend's contents with a snapshot.
 
 Invariants:
 
-1. Each step writes one bounded batch; nothing else may write to the backend meanwhile.
-2. META is deleted first and written last. So a backend with an interrupted installation
-   has no state row, and if the snapshot's state row is there, everything is. This also
-   holds after a crash, because batches survive in order (B-07).
+1. Each step writes one bounded batch; nothing else may write to the backend in the
+   meantime.
+2. META is deleted first and written last, so an interrupted install leaves no state
+   row, and if the snapshot's state row is there, everything is. This also holds after a
+   crash, because batches are persisted in order (B-07).
 3. The last batch is durable when the installation ends.
-4. An interrupted installation is repeated from the start, whatever the backend
-   contains. So the snapshot must be kept, durably, until the installation has ended.
+4. An interrupted installation restarts from scratch, whatever the backend
+   contains. The snapshot must therefore stay on disk until the install completes.
 """
 
 from __future__ import annotations
@@ -56,7 +57,7 @@ class Installation:
 
     @property
     def header(self) -> SnapshotHeader:
-        """Header of the snapshot."""
+        """The snapshot header."""
         return self._reader.header
 
     def step(self) -> bool:
@@ -100,14 +101,14 @@ class Installation:
             backend.write(batch, self._ordered)
             yield False
         backend.write(last, self._sync)
-        # The sender may run an older revstore.
+        # The sender may be running an older version of revstore.
         upgrade(backend)
 
     def _check_rows(self, last: WriteBatch) -> None:
-        found = self._reader.rows
-        if found != self._expected:
+        rows_read = self._reader.rows
+        if rows_read != self._expected:
             raise CorruptionError(
-                f"the snapshot has {found} rows instead of {self._expected}"
+                f"the snapshot has {rows_read} rows instead of {self._expected}"
             )
         rows = dict(last.keyspace(META).puts)
         state = decode_state(rows.get(STATE_KEY, b""))

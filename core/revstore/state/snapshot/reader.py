@@ -75,8 +75,8 @@ class SnapshotReader:
         """
         names = self.header.keyspaces
         last = 0
-        while (found := self._next()) is not None:
-            batch, metadata = found
+        while (item := self._next()) is not None:
+            batch, metadata = item
             if metadata.get(layout.CHECKSUM) != b"%08x" % checksum_of(batch):
                 raise CorruptionError(
                     f"the checksum of the batch behind row {self.rows} does not match"
@@ -107,13 +107,18 @@ class SnapshotReader:
 
     def _rows_of(self, batch: Any) -> tuple[int, list[Pair]]:
         numbers, keys, values = batch.columns
-        found = numbers.unique().to_pylist()
-        if len(found) != 1 or None in found or keys.null_count or values.null_count:
+        distinct = numbers.unique().to_pylist()
+        if (
+            len(distinct) != 1
+            or None in distinct
+            or keys.null_count
+            or values.null_count
+        ):
             raise CorruptionError(
                 f"the batch behind row {self.rows} is not of one keyspace"
             )
         pairs = list(zip(keys.to_pylist(), values.to_pylist(), strict=True))
-        return found[0], pairs
+        return distinct[0], pairs
 
     def close(self) -> None:
         """Release Arrow's buffers; the file stays open."""

@@ -174,5 +174,5 @@ def checksum_of(batch: Any) -> int:
         for buffer in column.buffers():
             if buffer is not None:
                 crc = google_crc32c.extend(crc, buffer.to_pybytes())
-    found: int = crc
-    return found
+    checksum: int = crc
+    return checksum

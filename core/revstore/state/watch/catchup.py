@@ -59,7 +59,9 @@ class Waiting:
         by_revision.move_to_end(first)
         chosen = list(islice(by_revision[first], count_max))
         if last > first and len(chosen) < count_max:
-            for revision in sorted(one for one in by_revision if first < one <= last):
+            for revision in sorted(
+                candidate for candidate in by_revision if first < candidate <= last
+            ):
                 chosen += islice(by_revision[revision], count_max - len(chosen))
         return chosen
 
@@ -95,29 +97,29 @@ class Chunk:
     def positions(self, spec: Spec, next_revision: int) -> Sequence[int]:
         """Return the positions of a watcher's events, ascending."""
         key, end = spec.key, spec.end
-        found: Sequence[int]
+        matches: Sequence[int]
         if end == b"":
-            found = self._by_key.get(key, ())
+            matches = self._by_key.get(key, ())
         else:
             low = bisect_left(self._keys, key)
             high = len(self._keys) if end is None else bisect_left(self._keys, end)
             if high - low == len(self._keys):
-                found = range(len(self.batch.events))
+                matches = range(len(self.batch.events))
             else:
-                found = sorted(
+                matches = sorted(
                     position
-                    for one in self._keys[low:high]
-                    for position in self._by_key[one]
+                    for event_key in self._keys[low:high]
+                    for position in self._by_key[event_key]
                 )
         if spec.kinds != PUTS | DELETES:
             deletes = spec.kinds == DELETES
             events = self.batch.events
-            found = (
-                [at for at in found if events[at].deleted == deletes]
+            matches = (
+                [at for at in matches if events[at].deleted == deletes]
                 if spec.kinds
                 else ()
             )
         if next_revision > self.first:
             start = bisect_left(self.batch.revisions, next_revision)
-            found = found[bisect_left(found, start) :]
-        return found
+            matches = matches[bisect_left(matches, start) :]
+        return matches

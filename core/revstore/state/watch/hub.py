@@ -75,7 +75,7 @@ class WatchOptions(msgspec.Struct, frozen=True, kw_only=True):
     notify_interval_s: float = 600.0
     """Time between progress notifications for an idle watcher that requested them."""
     notify_jitter: float = 0.1
-    """Maximum random extension of the interval, as a share; chosen once per stream."""
+    """Maximum random extension of the interval, as a fraction; chosen per stream."""
     piece_bytes: int = 1 << 20
     """Size after which a response ends at the next revision boundary."""
     fragment_bytes: int = 1_572_864 + 524_288
@@ -392,7 +392,9 @@ class WatchHub:
         due = self._notify_due
         # Closed streams stay in the heap until they are the majority.
         if len(due) > 2 * len(self._notify_streams) + 64:
-            self._notify_due = [one for one in due if one[2] in self._notify_streams]
+            self._notify_due = [
+                entry for entry in due if entry[2] in self._notify_streams
+            ]
             heapq.heapify(self._notify_due)
 
     def _start_future(self) -> None:
@@ -448,7 +450,7 @@ class WatchHub:
         return bool(self._behind) or self._delivery is not None
 
     def _catch_up(self) -> Steps[None]:
-        """Serve the watchers whose turn it is; only a large chunk takes several steps."""
+        """Serve the next watchers in line; only a large chunk takes several steps."""
         store, options = self._store, self._options
         first = self._behind.first()
         if first < store.compact_revision:

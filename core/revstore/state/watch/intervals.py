@@ -114,22 +114,22 @@ class IntervalIndex(Generic[Item]):
 
     def find(self, key: bytes) -> list[Item]:
         """Return the items of all ranges that contain the key, in any order."""
-        found: list[Item] = []
+        matches: list[Item] = []
         lows = self._open_lows
         if lows:
             for low in lows[: bisect_right(lows, key)]:
-                found += self._open_items[low]
+                matches += self._open_items[low]
         node = self._root
         later: list[_Node[Item]] = []
         while True:
             if node is None or node.top <= key:
                 if not later:
-                    return found
+                    return matches
                 node = later.pop()
                 continue
             if node.low <= key:
                 if key < node.high:
-                    found += node.items
+                    matches += node.items
                 if node.right is not None:
                     later.append(node.right)
             node = node.left

@@ -180,7 +180,7 @@ class Selections:
     def match(
         self, events: Sequence[Event], first: int = 0
     ) -> dict[Selection, list[int]]:
-        """Match events to selections; return their positions, counted from ``first``."""
+        """Match events to selections; return their positions relative to ``first``."""
         hits: dict[Selection, list[int]] = {}
         by_key = self._by_key
         by_range = self._by_range if self._by_range else None
