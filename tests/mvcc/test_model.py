@@ -12,7 +12,7 @@ from tests.mvcc.harness import Harness
 from revstore.interfaces.backend import Backend
 from revstore.proto import rpc_pb2
 from revstore.state.apply import txn
-from revstore.state.mvcc import flush, layers, write
+from revstore.state.mvcc import counts, flush, layers, write
 
 SEEDS = range(6)
 STEPS = 250
@@ -78,6 +78,7 @@ def test_random_history_matches_model(
         monkeypatch.setattr(flush, "_AHEAD_BYTES", 20)
         # Use tiny steps, so that every range needs several.
         monkeypatch.setattr(layers, "COUNT_KEYS", 2)
+        monkeypatch.setattr(counts, "BLOCK_KEYS", 1)
         monkeypatch.setattr(layers, "PAGE_ROWS", 3)
         monkeypatch.setattr(write, "PAGE_ROWS", 2)
         monkeypatch.setattr(txn, "ROWS_MANY", 2)

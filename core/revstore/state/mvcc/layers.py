@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from revstore.interfaces.backend import Snapshot
 from revstore.state.mvcc import history
+from revstore.state.mvcc.counts import CountCache
 from revstore.state.mvcc.history import BLOCK_ROWS, PAGE_BYTES
 from revstore.state.mvcc.overlay import Overlay
 from revstore.state.mvcc.records import key_of
@@ -40,11 +41,12 @@ COUNT_KEYS = 4096
 class Layers:
     """The layers that a read uses."""
 
-    __slots__ = ("active", "base", "flushing", "snapshot", "tombstones")
+    __slots__ = ("_counts", "active", "base", "flushing", "snapshot", "tombstones")
 
     def __init__(self, snapshot: Snapshot, base: int) -> None:
         self.snapshot = snapshot
         self.base = base
+        self._counts = CountCache(snapshot)
         self.active = Overlay()
         self.flushing: Overlay | None = None
         self.tombstones: list[RangeTombstone] = []
@@ -190,7 +192,9 @@ class Layers:
             rows, resume = self.page(lo, hi, revision, PAGE_ROWS)
             return len(rows), resume
         stop = self._cut(lo, hi, COUNT_KEYS)
-        total, resume = self.snapshot.count_some(CURRENT, lo, stop, COUNT_KEYS)
+        if self._counts.snapshot is not self.snapshot:
+            self._counts = CountCache(self.snapshot)
+        total, resume = self._counts.count_some(lo, stop, COUNT_KEYS)
         beyond = stop if resume is None else resume
         if revision is None:
             total += self.active.count_delta(lo, beyond)
