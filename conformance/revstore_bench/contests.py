@@ -23,6 +23,7 @@ from revstore_bench.processes import (
 from revstore_bench.results import Contest, Result
 from revstore_bench.servers import Cluster, disk_mb
 from revstore_bench.subjects import EMBEDDED, LEVELS, Subject
+from revstore_bench.verdict import IN_MEMORY
 from revstore_bench.workload import Workload, to_toml
 
 ROUNDS = 8
@@ -227,6 +228,8 @@ class WorkloadWork(ServerWork):
         self._round = Task(subject=Subject("", ""), workload=workload, directory=Path())
 
     def begin(self, subject: Subject, directory: Path) -> None:
+        if self._workload.cold and subject.backend == IN_MEMORY:
+            raise MeasureError("cannot hold more data than memory")
         task = Task(subject=subject, workload=self._workload, directory=directory)
         if self.contest.level != EMBEDDED:
             super().begin(subject, directory)

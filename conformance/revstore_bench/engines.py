@@ -201,7 +201,6 @@ class RawSqlite(Engine):
     """SQLite in WAL mode, with a sync at each commit."""
 
     def __init__(self, path: Path) -> None:
-        path.mkdir(exist_ok=True)
         self._db = sqlite3.connect(path / "data", isolation_level=None)
         for pragma in ("journal_mode=wal", "synchronous=full"):
             self._db.execute(f"pragma {pragma}")
@@ -236,7 +235,6 @@ class RawFile(Engine):
     """A file that is written and synced: the upper limit for any log."""
 
     def __init__(self, path: Path) -> None:
-        path.mkdir(exist_ok=True)
         self._file = os.open(path / "log", os.O_CREAT | os.O_RDWR, 0o600)
         # Preallocated like a WAL, so that a sync writes no metadata.
         os.posix_fallocate(self._file, 0, FILE_BYTES)
@@ -264,5 +262,6 @@ RAW_ENGINES: dict[str, Callable[[Path], Engine]] = {
 def open_engine(subject: Subject, path: Path) -> Engine:
     """Open the engine of a subject; its directory is created if necessary."""
     if subject.backend in RAW_ENGINES:
+        path.mkdir(parents=True, exist_ok=True)
         return RAW_ENGINES[subject.backend](path)
     return Revstore(subject, path)

@@ -79,7 +79,7 @@ def test_every_kind_of_operation_works(level: str, name: str, tmp_path: Path) ->
 def test_unsupported_operations_are_reported(tmp_path: Path) -> None:
     """A raw engine without leases reports a reason, and has no samples."""
     work = WorkloadWork(built_in()["leases"], EMBEDDED)
-    (result,) = run(work, tmp_path, parse_subject("raw-lmdb"))
+    (result,) = run(work, tmp_path / "new", parse_subject("raw-lmdb"))
     assert "does not support the operation" in result.problem
     assert not result.samples
 
