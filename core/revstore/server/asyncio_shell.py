@@ -7,6 +7,7 @@ It schedules the replica's callbacks, runs a worker thread for flushes, and call
 from __future__ import annotations
 
 import asyncio
+import gc
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -228,7 +229,7 @@ class AsyncNode:
 
         self._thread_calls += 1
         self._thread_idle.clear()
-        self._worker.submit(work).add_done_callback(on_done)
+        self._worker.submit(_without_gc, work).add_done_callback(on_done)
 
     def _tick(self) -> None:
         replica = self.replica
@@ -295,6 +296,21 @@ class AsyncNode:
                 await done.wait()
         except TimeoutError:
             LOG.warn("leadership was not transferred", to=f"{target:x}")
+
+
+def _without_gc(work: Callable[[], T]) -> T:
+    """Pause the garbage collector during a job of the worker thread.
+
+    The many short-lived tuples of a flush would start collections that find nothing,
+    and stop the loop for up to 30 ms each.
+    """
+    if not gc.isenabled():
+        return work()
+    gc.disable()
+    try:
+        return work()
+    finally:
+        gc.enable()
 
 
 def _is_first_start(settings: MemberSettings) -> bool:

@@ -10,11 +10,14 @@ from revstore.state.mvcc.hashing import HashJob, HashResult
 from revstore.state.mvcc.layers import PAGE_ROWS
 from revstore.state.mvcc.tables import KEYSPACES, META
 
+HASH_ROWS = 128
+"""Changes per step of HashKV; few, because each replaced row needs a search."""
+
 
 def hash_kv(job: HashJob) -> Steps[HashResult]:
     """Compute HashKV, and close the job even after an error. Raises: StorageError."""
     try:
-        while not job.step(PAGE_ROWS):
+        while not job.step(HASH_ROWS):
             yield
         return job.result
     finally:
