@@ -60,7 +60,7 @@ SERVERS = {
 ## As a server, compared with etcd
 
 A server is limited by the processor time of one thread: `python -m
-revstore_bench.budget` shows where it goes. These loads have 16 clients;
+revstore_bench.budget` shows where it goes. Most of these loads have 16 clients;
 [performance](performance.md) has others.
 """,
     CLUSTER: "## As a cluster of three members\n",

@@ -64,9 +64,10 @@ def _overview(run: Run, level: str, colours: dict[str, str]) -> str:
     contests = [entry for entry in run.contests() if entry[0].level == level]
     cards = []
     for name, verdicts in recommendations(contests).items():
-        heading = "No significant difference" if name == EITHER else f"Use {name}"
+        heading = "Use any: about equal" if name == EITHER else f"Use {name}"
         items = "".join(
-            f"<li>{escape(v.contest.title)} <b>{v.lead}</b></li>" for v in verdicts
+            f"<li><span>{_keyword_first(v.contest.title)}</span>{v.lead}</li>"
+            for v in sorted(verdicts, key=lambda v: v.contest.title)
         )
         cards.append(
             f"<section><h3 class=win style='background:{colours.get(name, '#777')}'>"
@@ -76,8 +77,15 @@ def _overview(run: Run, level: str, colours: dict[str, str]) -> str:
     note = f" Note that {escape(warning)}." if warning else ""
     return (
         f"<div class=cards>{''.join(cards)}</div><p class=dim>Longer bars are better; "
-        f"grey bars are for comparison only. Click a line for all metrics.{note}</p>"
+        f"grey bars are for comparison only: raw- is an engine without revstore. "
+        "YCSB is the Yahoo! Cloud Serving Benchmark. "
+        f"Click a line for all metrics.{note}</p>"
     )
+
+
+def _keyword_first(title: str) -> str:
+    keyword, colon, rest = escape(title).partition(":")
+    return f"<b>{keyword}</b>{colon}{rest}"
 
 
 def _contest_details(
@@ -104,7 +112,7 @@ def _contest_details(
     return (
         f"<details class=contest><summary><span class=title>{escape(contest.title)}"
         f"</span>{_badge(contest, results, colours)}<div class=bars>"
-        f"{''.join(bars)}<small>{properties.title}</small></div></summary>"
+        f"<small>{properties.title}:</small>{''.join(bars)}</div></summary>"
         f"{_table(details(contest, measured))}{problems}{workload}</details>"
     )
 
