@@ -62,7 +62,10 @@ def test_from_etcd(tmp_path: Path, binary: str) -> None:
 @pytest.mark.parametrize("binary", ETCDS.values(), ids=ETCDS)
 def test_from_etcd_killed_right_after_startup(tmp_path: Path, binary: str) -> None:
     """If the database is still almost empty, everything is replayed from the WAL."""
-    with start_etcd(tmp_path / "etcd", binary=binary) as etcd:
+    # By default, etcd commits to its database every 100 ms.
+    with start_etcd(
+        tmp_path / "etcd", binary=binary, backend_batch_interval="1h"
+    ) as etcd:
         etcd.kill()
     assert move(tmp_path / "etcd", tmp_path / "ours", "lmdb").entries > 0
     with (

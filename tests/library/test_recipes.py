@@ -8,6 +8,7 @@ from itertools import count
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 import revstore
 from revstore import Put, recipes
@@ -171,7 +172,7 @@ async def interrupted_workers(store: AsyncStore) -> None:
                 if next(calls) != last:
                     return call(next_call)
                 return (
-                    call(next_call._replace(decode=interrupt))
+                    call(replace(next_call, decode=interrupt))
                     if after
                     else interrupt(next_call)
                 )
