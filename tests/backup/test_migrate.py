@@ -64,7 +64,12 @@ def test_from_etcd_killed_right_after_startup(tmp_path: Path, binary: str) -> No
     """If the database is still almost empty, everything is replayed from the WAL."""
     # By default, etcd commits to its database every 100 ms.
     with start_etcd(
-        tmp_path / "etcd", binary=binary, backend_batch_interval="1h"
+        tmp_path / "etcd",
+        binary=binary,
+        backend_batch_interval="1h",
+        # revstore's default: the migrated member must keep its peer URL.
+        initial_advertise_peer_urls="http://localhost:2380",
+        initial_cluster="m=http://localhost:2380",
     ) as etcd:
         etcd.kill()
     assert move(tmp_path / "etcd", tmp_path / "ours", "lmdb").entries > 0
