@@ -6,7 +6,7 @@ from random import Random
 
 from revstore.errors import StorageError
 from revstore.replica import ids
-from revstore.replica.startup.bootstrap import Joining
+from revstore.replica.startup.bootstrap import JoinInfo
 from revstore_conformance.simulated_disk import PowerCut
 from revstore_sim.checkers import Checkers
 from revstore_sim.network import Network
@@ -36,7 +36,7 @@ class SimCluster:
 
     def join(self, member_id: int, number: int) -> Node:
         """Start a member that has been added to the running cluster."""
-        joining = Joining(member_id, self.cluster_id)
+        joining = JoinInfo(member_id, self.cluster_id)
         node = Node(self.world, self.network, self.checkers, number, {}, joining)
         self._add(node)
         return node

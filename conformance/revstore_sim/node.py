@@ -26,7 +26,7 @@ from revstore.replica.ids import member_id
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings, PluginChoice
 from revstore.replica.startup.bootstrap import (
-    Joining,
+    JoinInfo,
     MemberStorage,
     announce,
     open_replica,
@@ -73,7 +73,7 @@ class Node:
         checkers: Checkers,
         number: int,
         urls: Mapping[str, tuple[str, ...]],
-        joining: Joining | None = None,
+        joining: JoinInfo | None = None,
     ) -> None:
         """``urls``: peer URLs of the initial cluster, empty for later members."""
         self.world = world

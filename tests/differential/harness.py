@@ -22,7 +22,7 @@ FAILURES = (MismatchError, TimeoutError, ConnectionError)
 """Exceptions that mean the servers differ."""
 
 
-def chosen_seed(default: int) -> int:
+def get_seed(default: int) -> int:
     """Return the seed from the environment, or the default."""
     return int(os.environ.get(SEED_VARIABLE, default))
 

@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from revstore.proto import rpc_pb2 as rpc
-from tests.differential.harness import Run, chosen_seed
+from tests.differential.harness import Run, get_seed
 from tests.differential.ops import (
     TXN_OPS_MAX,
     CompareHistory,
@@ -107,7 +107,7 @@ def session(random: Random) -> Iterator[Op]:
 @pytest.mark.parametrize("backend", ["memory", "lmdb", "rocksdb"])
 def test_thousands_of_keys_are_read_as_in_etcd(tmp_path: Path, backend: str) -> None:
     """Ranges, events and hashes over thousands of keys match etcd."""
-    seed = chosen_seed(7)
+    seed = get_seed(7)
     run = Run(backend, tmp_path)
     run.replay(list(session(Random(seed))))
     assert run.reached == KEYS // TXN_OPS_MAX + 3, f"seed {seed}"

@@ -11,9 +11,9 @@ from tests.differential.harness import (
     FAILURES,
     SEED_VARIABLE,
     Run,
-    chosen_seed,
     count_restarts,
     differs_again,
+    get_seed,
     shrink,
 )
 from tests.differential.ops import CloseWatches, Op
@@ -40,7 +40,7 @@ def test_random_operations_match_etcd(
     tmp_path: Path, backend: str, default_seed: int, long_run: bool
 ) -> None:
     """Responses, events and hashes match etcd across restarts, except as listed."""
-    seed = chosen_seed(default_seed + 10 * len(backend))
+    seed = get_seed(default_seed + 10 * len(backend))
     run = Run(backend, tmp_path)
     count, restarts = (OPS_LONG, RESTARTS_LONG) if long_run else (OPS, RESTARTS)
     try:

@@ -12,7 +12,7 @@ import pytest
 
 import revstore
 from revstore.errors import RevstoreError, StorageError
-from tests.faults.nemesis import small_file_system
+from tests.faults.nemesis import mount_tmpfs
 
 pytestmark = pytest.mark.slow
 
@@ -30,7 +30,7 @@ PUTS_MAX = 20_000
 def disk(tmp_path: Path) -> Iterator[Path]:
     """A file system of 24 MiB, 4 of which a test can free."""
     mount = tmp_path / "disk"
-    if not small_file_system(mount, 24):
+    if not mount_tmpfs(mount, 24):
         pytest.skip("this process may not mount a small file system")
     (mount / "ballast").write_bytes(bytes(4 << 20))
     yield mount

@@ -94,7 +94,7 @@ class Load:
         runs += [watcher.run() for watcher in self.watchers]
         self._tasks = [asyncio.ensure_future(run) for run in runs]
 
-    async def answered(self, count: int, timeout_s: float = 120.0) -> None:
+    async def wait_for_successes(self, count: int, timeout_s: float = 120.0) -> None:
         """Wait for ``count`` more successful requests. Raises: TimeoutError."""
         goal = self.figures["answered"] + count
         async with asyncio.timeout(timeout_s):

@@ -59,14 +59,14 @@ class Nemesis:
         """SIGKILL the leader and restart it later."""
         member = await self.leader()
         member.kill()
-        await self.load.answered(30)
+        await self.load.wait_for_successes(30)
         await self.restart(member)
 
     async def kill_follower(self) -> None:
         """SIGKILL a follower and restart it later."""
         member = await self.follower()
         member.kill()
-        await self.load.answered(100)
+        await self.load.wait_for_successes(100)
         await self.restart(member)
 
     async def kill_all(self) -> None:
@@ -85,10 +85,10 @@ class Nemesis:
         member = await self.leader()
         os.kill(member.pid, signal.SIGSTOP)
         try:
-            await self.load.answered(60)
+            await self.load.wait_for_successes(60)
         finally:
             os.kill(member.pid, signal.SIGCONT)
-        await self.load.answered(60)
+        await self.load.wait_for_successes(60)
 
     async def partition_leader(self) -> None:
         """Cut the leader off from the other members, not from its clients."""
@@ -119,11 +119,11 @@ class Nemesis:
         for source, target in pairs:
             self.network.block(source, target)
         try:
-            await self.load.answered(60)
+            await self.load.wait_for_successes(60)
         finally:
             for source, target in pairs:
                 self.network.unblock(source, target)
-        await self.load.answered(60)
+        await self.load.wait_for_successes(60)
 
     async def packet_loss(self) -> None:
         """Briefly drop all traffic for each member in turn, several times."""
@@ -133,7 +133,7 @@ class Nemesis:
                 await asyncio.sleep(0.03 * self.random.random())
                 self.network.carry(member.host, True)
                 await self.load.attempted(3)
-        await self.load.answered(60)
+        await self.load.wait_for_successes(60)
 
     async def slow_disk(self) -> None:
         """Delay each of the leader's syncs by 300 ms."""
@@ -149,7 +149,7 @@ class Nemesis:
         finally:
             strace.terminate()
             await strace.wait()
-        await self.load.answered(60)
+        await self.load.wait_for_successes(60)
 
     async def full_disk(self) -> None:
         """Fill a follower's disk until it stops, then free space and restart it."""
@@ -163,7 +163,7 @@ class Nemesis:
             assert asyncio.get_running_loop().time() < deadline, (
                 "it should have stopped"
             )
-            await self.load.answered(20)
+            await self.load.wait_for_successes(20)
         assert member.returncode == 1, member.run_log_text[-2000:]
         filler.unlink()
         await self.restart(member)
@@ -175,7 +175,7 @@ class Nemesis:
             await asyncio.to_thread(
                 self.cluster.ctl, "move-leader", target.member_id, on=leader
             )
-            await self.load.answered(30)
+            await self.load.wait_for_successes(30)
 
 
 Fault = Callable[[Nemesis], Awaitable[None]]
@@ -197,7 +197,7 @@ NETWORK_FAULTS: tuple[Fault, ...] = (
 DISK_FAULTS: tuple[Fault, ...] = (Nemesis.slow_disk,)
 
 
-def small_file_system(path: Path, megabytes: int) -> bool:
+def mount_tmpfs(path: Path, megabytes: int) -> bool:
     """Mount a small tmpfs; return False if that is not permitted."""
     path.mkdir(parents=True, exist_ok=True)
     size = f"size={megabytes}m"

@@ -26,9 +26,9 @@ from tests.faults.nemesis import (
     PROCESS_FAULTS,
     Fault,
     Nemesis,
-    small_file_system,
+    mount_tmpfs,
 )
-from tests.faults.verdict import judge
+from tests.faults.verify import verify_history
 from tests.support.cluster import Cluster
 from tests.support.namespaces import NO_NAMESPACES, Network, namespaces_work
 
@@ -67,14 +67,14 @@ async def run_faults(
     nemesis = Nemesis(cluster, load, Random(seed), network)
     load.start()
     try:
-        await load.answered(50)
+        await load.wait_for_successes(50)
         deadline = time.monotonic() + long_s
         for fault in faults:
             await fault(nemesis)
         while time.monotonic() < deadline:
             await nemesis.random.choice(list(faults))(nemesis)
-        await load.answered(50)
-        await judge(load)
+        await load.wait_for_successes(50)
+        await verify_history(load)
     finally:
         load.stopping = True
         await load.close()
@@ -119,7 +119,7 @@ def test_full_disk(tmp_path: Path, seed: int, long_run: bool) -> None:
     """A member with a full disk stops without data loss, and recovers given space."""
     with ExitStack() as mounts, Cluster(tmp_path, BACKENDS) as cluster:
         for member in cluster.members.values():
-            if not small_file_system(member.data_dir, 160):
+            if not mount_tmpfs(member.data_dir, 160):
                 pytest.skip("small file systems need root")
             unmount = ["umount", "-l", str(member.data_dir)]
             mounts.callback(subprocess.run, unmount, check=True)

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.faults.load import Load
-from tests.faults.verdict import judge
+from tests.faults.verify import verify_history
 from tests.support.cluster import Cluster, MemberProcess
 from tests.support.process import wait_for
 
@@ -43,13 +43,13 @@ async def roll(cluster: Cluster) -> Load:
     load = Load([member.tcp_url for member in members], seed=1)
     load.start()
     try:
-        await load.answered(100)
+        await load.wait_for_successes(100)
         for old, name in zip(members, "def", strict=True):
             new = await asyncio.to_thread(replace, cluster, old, name)
             load.urls.remove(old.tcp_url)
             load.urls.append(new.tcp_url)
-            await load.answered(100)
-        await judge(load)
+            await load.wait_for_successes(100)
+        await verify_history(load)
     finally:
         load.stopping = True
         await load.close()

@@ -6,7 +6,7 @@ import asyncio
 from pathlib import Path
 
 from tests.faults.load import Load
-from tests.faults.verdict import judge
+from tests.faults.verify import verify_history
 from tests.rafthttp.mixed import ETCD, NEEDS_ETCD, MixedCluster
 
 pytestmark = NEEDS_ETCD
@@ -23,10 +23,10 @@ async def replace(cluster: MixedCluster, load: Load, backend: str, names: str) -
         old = cluster.members[next(iter(cluster.members))]
         member = await asyncio.to_thread(cluster.join, name, backend)
         load.urls.append(member.client_url)
-        await load.answered(RESPONSES)
+        await load.wait_for_successes(RESPONSES)
         load.urls.remove(old.client_url)
         await asyncio.to_thread(cluster.leave, old)
-        await load.answered(RESPONSES)
+        await load.wait_for_successes(RESPONSES)
 
 
 def test_migration_and_rollback(tmp_path: Path, long_run: bool) -> None:
@@ -47,7 +47,7 @@ def test_migration_and_rollback(tmp_path: Path, long_run: bool) -> None:
         load.dishonest = [
             error for error in load.dishonest if ETCD_STOPPED not in error
         ]
-        await judge(load)
+        await verify_history(load)
 
     with MixedCluster(tmp_path, (ETCD,) * 3) as cluster:
         cluster.start()

@@ -11,7 +11,7 @@ import grpc
 from revstore.proto import rpc_pb2
 from tests.backup.content import Api, facts
 from tests.differential.generate import Generator
-from tests.differential.harness import chosen_seed
+from tests.differential.harness import get_seed
 from tests.differential.ops import UNARY, Unary
 from tests.rafthttp.mixed import ETCD, NEEDS_ETCD, MixedCluster
 from tests.support.process import wait_for
@@ -30,7 +30,7 @@ def test_every_request_has_the_same_effect(tmp_path: Path, long_run: bool) -> No
     This holds whichever member leads or receives the request, and even for requests
     that only etcd accepts.
     """
-    seed = chosen_seed(1)
+    seed = get_seed(1)
     random = Random(seed)
     generator = Generator(random)
     with MixedCluster(tmp_path, (ETCD,)) as cluster:

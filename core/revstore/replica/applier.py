@@ -22,7 +22,7 @@ from revstore.errors import ApiError
 from revstore.replica.membership import Membership
 from revstore.replica.proposals import Proposal, Proposals
 from revstore.replica.read_scheduler import ReadScheduler
-from revstore.replica.slow_requests import warn_of_apply
+from revstore.replica.slow_requests import log_slow_apply
 from revstore.replica.view import ReplicaView
 from revstore.requests import Tag
 from revstore.state.apply.dispatch import NOTHING, Outcome, StateMachine, Unfinished
@@ -290,7 +290,7 @@ class Applier:
         duration_s, expected_s = perf_counter() - started_at, self._slow_s
         if duration_s > expected_s:
             self.slow += 1
-            warn_of_apply(proposal, index, duration_s, expected_s)
+            log_slow_apply(proposal, index, duration_s, expected_s)
 
     def _fail(self, exc: Exception, proposal: Proposal | None) -> None:
         self._replica.fail(exc)

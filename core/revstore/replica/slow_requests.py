@@ -20,7 +20,7 @@ LOG = logs.get(__name__)
 READ = "read"
 
 
-def warn_of_apply(
+def log_slow_apply(
     proposal: Proposal | None, index: int, duration_s: float, expected_s: float
 ) -> None:
     """Log an entry that took long to apply, which also delayed later entries."""

@@ -24,7 +24,7 @@ from revstore.replica.ids import cluster_id
 from revstore.replica.peers.peering import MEMBER_LIST_REQUEST, PeerSettings
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import (
-    Joining,
+    JoinInfo,
     initial_member_id,
     initial_members,
 )
@@ -38,7 +38,7 @@ JOIN_TIMEOUT_S = 10.0
 
 async def request_membership(
     settings: MemberSettings, peers: PeerSettings
-) -> Joining | None:
+) -> JoinInfo | None:
     """Return the ids for a member without data; None if its cluster is new.
 
     Raises:
@@ -87,7 +87,7 @@ async def _request_members(
 
 def _joining(
     settings: MemberSettings, responses: list[rpc_pb2.MemberListResponse]
-) -> Joining:
+) -> JoinInfo:
     """Return the ids of this member (invariant 1)."""
     if not responses:
         raise ConfigError(
@@ -109,7 +109,7 @@ def _joining(
         _reject_running(member)
         problem = _mismatch(settings, response)
         if not problem:
-            return Joining(member.ID, response.header.cluster_id)
+            return JoinInfo(member.ID, response.header.cluster_id)
     raise ConfigError(problem)
 
 

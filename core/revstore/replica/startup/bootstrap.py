@@ -69,7 +69,7 @@ class Member(NamedTuple):
     directory: DataDir
 
 
-class Joining(NamedTuple):
+class JoinInfo(NamedTuple):
     """The ids of a member that was added to a running cluster.
 
     Its log starts empty, because it receives all entries from the leader.
@@ -79,7 +79,7 @@ class Joining(NamedTuple):
     cluster_id: int
 
 
-IDS_FROM_LOG = Joining(0, 0)
+IDS_FROM_LOG = JoinInfo(0, 0)
 """Used if the member has joined before: the real ids are in its log. If the log
 contains these zeros, the first start was interrupted."""
 
@@ -135,7 +135,7 @@ def open_member(
     threaded: bool,
     random: Random,
     unix_time: float,
-    joining: Joining | None = None,
+    joining: JoinInfo | None = None,
 ) -> Member:
     """Open a member's data and create its replica, which the shell must pump.
 
@@ -187,7 +187,7 @@ def open_replica(
     threaded: bool,
     random: Random,
     unix_time: float,
-    joining: Joining | None = None,
+    joining: JoinInfo | None = None,
 ) -> Replica:
     """Open a replica whose storage is already locked, or simulated.
 
@@ -208,7 +208,7 @@ def open_replica(
         elif joining is None:
             initial = initial_members(settings)
             own_id = initial_member_id(settings, initial)
-            joining = Joining(own_id, ids.cluster_id(member.ID for member in initial))
+            joining = JoinInfo(own_id, ids.cluster_id(member.ID for member in initial))
         wal = plugins.make_wal(
             settings.wal.name,
             storage.wal,

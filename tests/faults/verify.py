@@ -24,7 +24,7 @@ RANGE = "/etcdserverpb.KV/Range"
 SETTLE_TIMEOUT_S = 60.0
 
 
-async def judge(load: Load) -> None:
+async def verify_history(load: Load) -> None:
     """Stop the load and run all checks. Raises: AssertionError."""
     await load.stop()
     replay = f"(seed {load.seed}, {dict(load.figures)}, failures {dict(load.failures)})"
