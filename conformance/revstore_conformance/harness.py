@@ -132,7 +132,7 @@ class PluginUnderTest:
         parts = [
             "revstore conformance run",
             self.display_name,
-            f"--check {name_of(check)}",
+            f"--check {short_name(check)}",
         ]
         small = getattr(self.plugin, "small_options", {})
         custom_options = self.options.items() - small.items()
@@ -202,7 +202,7 @@ class PluginUnderTest:
             child.kill()
 
 
-def name_of(check: Callable[..., Any]) -> str:
+def short_name(check: Callable[..., Any]) -> str:
     """Return a short name for a check."""
     return check.__name__.removeprefix("check_")
 
@@ -213,7 +213,7 @@ def run_check(check: Callable[..., Any], harness: PluginUnderTest) -> Outcome:
 
     def outcome(verdict: Verdict, reason: str = "", **fields: Any) -> Outcome:
         return Outcome(
-            name_of(check),
+            short_name(check),
             clauses_of(check),
             requirement_of(check),
             verdict,

@@ -23,7 +23,7 @@ from revstore_conformance.system_calls import (
     END_OF_PROCESS,
     Call,
     Replay,
-    calls_of,
+    parse_trace,
     record,
     sync_boundaries,
     syncs_after_output,
@@ -151,7 +151,7 @@ class _Recording:
         trace = self._root.with_suffix(".trace")
         child = self._harness.child_command(command, self._root, *arguments)
         record(child, trace, fault)
-        self.calls += [*calls_of(trace), END_OF_PROCESS]
+        self.calls += [*parse_trace(trace), END_OF_PROCESS]
 
     def cut(
         self, cuts: set[int], keep: float | None, check: Callable[[Path, bytes], None]

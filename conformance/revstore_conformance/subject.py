@@ -35,10 +35,10 @@ class Subject(msgspec.Struct, frozen=True, kw_only=True):
 
     def checks(self) -> dict[str, Check]:
         """Checks for this kind by name, in the order in which they run."""
-        from revstore_conformance.harness import name_of
+        from revstore_conformance.harness import short_name
 
         checks = import_module(f"revstore_conformance.{self.kind}.suite").CHECKS
-        return {name_of(check): check for check in checks}
+        return {short_name(check): check for check in checks}
 
     def harness(self, root: Path, **settings: Any) -> PluginUnderTest:
         """Load the plugin; its files are created in ``root``."""

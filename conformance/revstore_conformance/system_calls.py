@@ -119,7 +119,7 @@ def record(arguments: list[str], trace: Path, fault: str = "") -> None:
         raise child_failed(process.stderr)
 
 
-def calls_of(trace: Path) -> Iterator[Call]:
+def parse_trace(trace: Path) -> Iterator[Call]:
     """Yield the calls in a trace, in the order in which they returned."""
     unfinished: dict[str, str] = {}
     with trace.open() as lines:

@@ -14,7 +14,7 @@ from revstore.plugin.kinds import KINDS
 from revstore.plugin.sources import BUILTIN
 from revstore_conformance.causes import CAUSES
 from revstore_conformance.explain import clauses_of, requirement_of
-from revstore_conformance.harness import clause_texts, name_of
+from revstore_conformance.harness import clause_texts, short_name
 
 PAGE = Path(__file__).resolve().parents[2] / "docs/plugins/conformance.md"
 
@@ -33,19 +33,19 @@ def test_clauses_have_checks_and_causes(kind: str) -> None:
 def test_all_checks_are_run(kind: str) -> None:
     """Every ``check_`` function is part of the suite, exactly once."""
     suite = import_module(f"revstore_conformance.{kind}.suite")
-    assert len({name_of(check) for check in suite.CHECKS}) == len(suite.CHECKS)
+    assert len({short_name(check) for check in suite.CHECKS}) == len(suite.CHECKS)
     assert all(clauses_of(check) and requirement_of(check) for check in suite.CHECKS)
     folder = Path(revstore_conformance.__file__).parent / kind
     defined = {
-        name_of(function)
+        short_name(function)
         for module in pkgutil.iter_modules([str(folder)])
         for name, function in vars(
             import_module(f"revstore_conformance.{kind}.{module.name}")
         ).items()
         if name.startswith("check_") and "harness" not in module.name
     }
-    replaced = {name_of(check) for check in getattr(suite, "REPLACED", ())}
-    assert defined - replaced == {name_of(check) for check in suite.CHECKS}
+    replaced = {short_name(check) for check in getattr(suite, "REPLACED", ())}
+    assert defined - replaced == {short_name(check) for check in suite.CHECKS}
 
 
 def test_verdict_table_is_complete() -> None:

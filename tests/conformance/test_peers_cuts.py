@@ -25,7 +25,7 @@ from revstore_conformance.transport.members import (
     TIMEOUT_S,
     Cluster,
     Member,
-    body_of,
+    make_payload,
     run,
 )
 
@@ -145,7 +145,7 @@ async def breaking_pair(
 
 def numbered_message(number: int, size: int) -> bytes:
     """Return a message that starts with its number, which determines the rest."""
-    return NUMBER.pack(number) + body_of(number, size)
+    return NUMBER.pack(number) + make_payload(number, size)
 
 
 async def check_messages(cluster: Cluster, random: Random) -> None:
@@ -194,7 +194,9 @@ async def check_streams(cluster: Cluster, random: Random) -> None:
                 await cluster.until(
                     lambda: first.peers.send(2, Lane.BULK, b"bulk"), "the lane"
                 )
-            sent = [body_of(chunk, random.randrange(20_000)) for chunk in range(CHUNKS)]
+            sent = [
+                make_payload(chunk, random.randrange(20_000)) for chunk in range(CHUNKS)
+            ]
             writing = asyncio.ensure_future(write(first, number, sent))
             while not writing.done():
                 readers += [

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from revstore.interfaces.wal import Wal
-from revstore_conformance.harness import name_of
+from revstore_conformance.harness import short_name
 from revstore_conformance.subject import find
 from revstore_conformance.wal import clauses
 from revstore_conformance.wal.simulated import SimulatedHarness
@@ -30,7 +30,7 @@ def harness(tmp_path: Path) -> SimulatedHarness:
     return SimulatedHarness(make)
 
 
-@pytest.mark.parametrize("check", CHECKS, ids=name_of)
+@pytest.mark.parametrize("check", CHECKS, ids=short_name)
 def test_simulated_disk(check: clauses.Check, harness: SimulatedHarness) -> None:
     """The log passes the check despite torn writes and failed syncs."""
     check(harness)

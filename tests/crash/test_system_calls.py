@@ -31,7 +31,7 @@ from revstore.replica.startup.open_marker import remove_marker
 from revstore_conformance.simulated_disk import EVERYTHING, ONLY_NAMES, write_contents
 from revstore_conformance.system_calls import (
     Replay,
-    calls_of,
+    parse_trace,
     record,
     unavailable_reason,
 )
@@ -76,7 +76,7 @@ class Recording:
         command = ["tests.crash.child", msgspec.json.encode(self.plan).decode()]
         record(command, self.trace)
         replay = Replay(root)
-        for call in calls_of(self.trace):
+        for call in parse_trace(self.trace):
             replay.apply(call)
         self.states = _states(list(split_frames(bytes(replay.output))))
 
@@ -147,7 +147,7 @@ def test_nothing_acknowledged_is_lost(fast_path: Path, backend: str) -> None:
     random = Random(3)
     replay = Replay(recording.root)
     points = 0
-    for call in calls_of(recording.trace):
+    for call in parse_trace(recording.trace):
         before = replay.files.operation_count()
         replay.apply(call)
         if replay.files.operation_count() == before:
@@ -167,7 +167,7 @@ def test_no_gap_between_rocksdb_logs(fast_path: Path) -> None:
     (fast_path / "root").mkdir()
     recording = Recording(fast_path / "root", "rocksdb", seed=3)
     replay = Replay(recording.root)
-    for call in calls_of(recording.trace):
+    for call in parse_trace(recording.trace):
         replay.apply(call)
         if call.name in ("write", "pwrite64"):
             recording.check_gap(replay, fast_path / "cut")

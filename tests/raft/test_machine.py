@@ -325,7 +325,7 @@ def test_a_confirmation_includes_earlier_reads() -> None:
     cluster.elect(1)
     member = cluster.members[2]
     for number in range(3):
-        assert member.ask_read(b"%d" % number)
+        assert member.request_read(b"%d" % number)
     member.settle()
     last = [m for m in member.outbox if m.type is T.READ_INDEX][-1]
     member.outbox.clear()
@@ -339,7 +339,7 @@ def test_lost_read_requests_are_repeated() -> None:
     cluster = Cluster(PLUGIN, 3)
     cluster.elect(1)
     member = cluster.members[2]
-    assert member.ask_read(b"r")
+    assert member.request_read(b"r")
     member.settle()
     member.outbox.clear()
     for _ in range(5):

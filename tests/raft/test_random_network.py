@@ -143,7 +143,7 @@ class RandomRun:
             committed = self.cluster.history.committed
             assert index >= committed, f"{member.id} read {index}, not {committed}"
             self.count("reads served immediately")
-        elif member.ask_read(b"r%d" % self.number):
+        elif member.request_read(b"r%d" % self.number):
             self.count("reads requested")
 
     def propose(self, member: Member) -> None:

@@ -14,26 +14,35 @@ from revstore.replica.settings import MemberSettings, PluginChoice
 from revstore.requests import Tag
 from revstore.server.asyncio_shell import AsyncNode
 from revstore.types import ApplyResult
-from revstore_conformance.memory_peers import MemoryNetwork
+from revstore_tcp.transport import TcpTransport
+from tests.support.etcd import free_ports
 
-URLS = {name: (f"memory://{name}",) for name in ("one", "two", "three")}
 TIMEOUT_S = 30.0
 
 
-async def open_member(network: MemoryNetwork, path: Path, name: str) -> AsyncNode:
+async def open_member(
+    urls: dict[str, tuple[str, ...]], path: Path, name: str
+) -> AsyncNode:
     """Open a member of the cluster."""
     settings = MemberSettings(
         data_dir=path / name,
         name=name,
         backend=PluginChoice("memory"),
         consensus=PluginChoice("raft"),
-        peer_urls=URLS[name],
-        initial_cluster=URLS,
+        peer_urls=urls[name],
+        initial_cluster=urls,
         heartbeat_s=0.02,
         election_timeout_s=0.1,
     )
-    peers = PeerSettings(network.transport(), settings.peer_urls)
+    peers = PeerSettings(TcpTransport(), settings.peer_urls)
     return await AsyncNode.open(settings, random=Random(name), peers=peers)
+
+
+async def open_cluster(path: Path) -> list[AsyncNode]:
+    urls: dict[str, tuple[str, ...]] = {
+        f"m{n}": (f"tcp://127.0.0.1:{port}",) for n, port in enumerate(free_ports(3))
+    }
+    return await asyncio.gather(*(open_member(urls, path, name) for name in urls))
 
 
 def begin_put(node: AsyncNode) -> list[ApplyResult | ApiError]:
@@ -47,10 +56,7 @@ def begin_put(node: AsyncNode) -> list[ApplyResult | ApiError]:
 
 async def test_a_leader_without_a_quorum_closes(tmp_path: Path) -> None:
     """A pending write fails. Regression: the member waited forever for its result."""
-    network = MemoryNetwork()
-    nodes = await asyncio.gather(
-        *(open_member(network, tmp_path, name) for name in URLS)
-    )
+    nodes = await open_cluster(tmp_path)
     leader = next(node for node in nodes if node.replica.is_leader)
     for node in nodes:
         if node is not leader:
@@ -66,10 +72,7 @@ async def test_a_follower_closes_without_a_response_of_the_leader(
     tmp_path: Path,
 ) -> None:
     """A forwarded write fails if the leader was killed and never responds."""
-    network = MemoryNetwork()
-    nodes = await asyncio.gather(
-        *(open_member(network, tmp_path, name) for name in URLS)
-    )
+    nodes = await open_cluster(tmp_path)
     follower = next(node for node in nodes if not node.replica.is_leader)
     follower.replica.send = lambda messages: None
     results = begin_put(follower)
@@ -83,10 +86,7 @@ async def test_a_follower_closes_without_a_response_of_the_leader(
 async def test_pending_writes_complete_before_a_member_closes(tmp_path: Path) -> None:
     """While a member closes, it continues to resend lost messages, so a pending write
     can complete."""
-    network = MemoryNetwork()
-    nodes = await asyncio.gather(
-        *(open_member(network, tmp_path, name) for name in URLS)
-    )
+    nodes = await open_cluster(tmp_path)
     leader = next(node for node in nodes if node.replica.is_leader)
     send, leader.replica.send = leader.replica.send, lambda messages: None
     results = begin_put(leader)

@@ -16,7 +16,7 @@ from revstore.replica.settings import MemberSettings, PluginChoice
 from revstore.requests import MemberChange, MemberChangeKind
 from revstore.server.asyncio_shell import AsyncNode
 from revstore.state.snapshot import format as snapshot_format
-from revstore_conformance.memory_peers import MemoryNetwork
+from revstore_tcp.transport import TcpTransport
 
 
 def settings(tmp_path: Path, **options: object) -> MemberSettings:
@@ -43,11 +43,11 @@ def no_arrow(monkeypatch: pytest.MonkeyPatch) -> None:
 
 async def add_member(tmp_path: Path) -> ApiError | None:
     """Add a second member; return the error."""
-    peers = PeerSettings(MemoryNetwork().transport(), ("memory://a",))
+    peers = PeerSettings(TcpTransport(), ("tcp://127.0.0.1:0",))
     node = await AsyncNode.open(settings(tmp_path), peers=peers)
     try:
         outcomes: list[ApiError | None] = []
-        change = MemberChange(kind=MemberChangeKind.ADD, peer_urls=("memory://b",))
+        change = MemberChange(kind=MemberChangeKind.ADD, peer_urls=("tcp://b:2380",))
         node.replica.change_members(change, outcomes.append)
         return outcomes[0]
     finally:
@@ -65,12 +65,14 @@ def test_a_single_member_rejects_a_second_one(tmp_path: Path) -> None:
 
 def test_a_member_of_a_cluster_does_not_start(tmp_path: Path) -> None:
     """A member with peers does not start without pyarrow."""
-    peers = PeerSettings(MemoryNetwork().transport(), ("memory://a",))
-    cluster = {"default": ("memory://a",), "b": ("memory://b",)}
+    peers = PeerSettings(TcpTransport(), ("tcp://127.0.0.1:0",))
+    cluster = {"default": ("tcp://a:2380",), "b": ("tcp://b:2380",)}
     with pytest.raises(ConfigError, match="pip install"):
         asyncio.run(
             AsyncNode.open(
-                settings(tmp_path, initial_cluster=cluster, peer_urls=("memory://a",)),
+                settings(
+                    tmp_path, initial_cluster=cluster, peer_urls=("tcp://a:2380",)
+                ),
                 peers=peers,
             )
         )

@@ -1,4 +1,4 @@
-"""Snapshot transfer with real event loops and threads over an in-memory network."""
+"""Snapshot transfer with real event loops, threads and sockets."""
 
 from __future__ import annotations
 
@@ -19,27 +19,27 @@ from revstore.replica.settings import MemberSettings, PluginChoice
 from revstore.requests import MemberChange, MemberChangeKind, Tag
 from revstore.server.asyncio_shell import AsyncNode
 from revstore.types import ApplyResult
-from revstore_conformance.memory_peers import MemoryNetwork
+from revstore_tcp.transport import TcpTransport
 from tests.snapshot.support import content
+from tests.support.etcd import free_ports
 
 KEYS = 400
 DEADLINE_S = 30.0
-LEADER, JOINER = "memory://leader", "memory://joiner"
 
 
 class Pair:
     """A leader with a purged log, and a member that joins it."""
 
     def __init__(self, path: Path, stack: AsyncExitStack) -> None:
-        self.network = MemoryNetwork()
+        self._urls = [f"tcp://127.0.0.1:{port}" for port in free_ports(2)]
         self._path = path
         self._stack = stack
 
     async def open(self, name: str, backend: str) -> AsyncNode:
         """Start a member."""
-        cluster = {"leader": (LEADER,)}
+        cluster = {"leader": (self._urls[0],)}
         if name == "joiner":
-            cluster["joiner"] = (JOINER,)
+            cluster["joiner"] = (self._urls[1],)
         settings = MemberSettings(
             data_dir=self._path / name,
             name=name,
@@ -54,7 +54,7 @@ class Pair:
             heartbeat_s=0.02,
             election_timeout_s=0.2,
         )
-        peers = PeerSettings(self.network.transport(), settings.peer_urls)
+        peers = PeerSettings(TcpTransport(), settings.peer_urls)
         node = await AsyncNode.open(settings, random=Random(3), peers=peers)
         self._stack.push_async_callback(node.close)
         return node
@@ -66,7 +66,7 @@ class Pair:
             await put(node, b"key/%06d" % number, b"v" * 200)
         await until(lambda: node.replica.wal.first_index() > 10, "the purge")
         done = asyncio.get_running_loop().create_future()
-        change = MemberChange(MemberChangeKind.ADD, 0, (JOINER,), True)
+        change = MemberChange(MemberChangeKind.ADD, 0, (self._urls[1],), True)
         node.replica.change_members(change, done.set_result)
         assert await done is None
         return node

@@ -12,7 +12,7 @@ from tests.transports.server_support import ECHO
 
 from revstore.api.http import HttpRoutes
 from revstore.interfaces.transport import Method, ServeOptions
-from revstore_conformance.transport.clients import TIMEOUT_S, table_of
+from revstore_conformance.transport.clients import TIMEOUT_S, make_table
 from revstore_grpc.transport import GrpcServer, GrpcTransport
 
 LOCAL = "http://127.0.0.1:0"
@@ -27,7 +27,7 @@ async def serving_grpc(
     http = HttpRoutes()
     for path, function in routes.items():
         http.register(path, function)
-    table = table_of(*(methods or (ECHO,)))
+    table = make_table(*(methods or (ECHO,)))
     merged: dict[str, Any] = {"urls": [LOCAL], "http": http, **options}
     server = await transport.serve_clients(table, ServeOptions(**merged))
     try:

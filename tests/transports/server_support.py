@@ -19,7 +19,7 @@ from revstore.interfaces.transport import (
     TlsOptions,
     Transport,
 )
-from revstore_conformance.transport.clients import TIMEOUT_S, table_of, unary
+from revstore_conformance.transport.clients import TIMEOUT_S, make_table, unary
 from revstore_grpcio.client import GrpcioClient
 
 ECHO = unary("/t.S/Echo", lambda call, message: call.reply(message))
@@ -54,7 +54,7 @@ class ServerFactory:
     ) -> AsyncIterator[ClientServer]:
         """Serve the given methods."""
         merged = {"urls": [self.local], **options}
-        table = table_of(*(methods or (ECHO,)))
+        table = make_table(*(methods or (ECHO,)))
         server = await self._transport().serve_clients(table, ServeOptions(**merged))
         try:
             yield server

@@ -14,7 +14,7 @@ from tests.transports.virtual_server import (
 )
 
 from revstore.interfaces.transport import Call, Stream, StreamHandler
-from revstore_conformance.transport.clients import bidi, failure_of, unary
+from revstore_conformance.transport.clients import bidi, expect_failure, unary
 from revstore_net.backlog import (
     SMALL_ANSWER_BYTES,
     STALL_S,
@@ -46,7 +46,7 @@ async def test_unread_responses_share_a_limit(kind: str) -> None:
     stuck = [await server.stuck("/t.S/Large") for _ in range(50)]
     assert BYTES_MAX - 2 * RESPONSE_BYTES < server.backlog.total <= BYTES_MAX
     assert await server.call("/t.S/Small") == SMALL_ANSWER_BYTES
-    assert await failure_of(server.call("/t.S/Large")) == TOO_SLOW
+    assert await expect_failure(server.call("/t.S/Large")) == TOO_SLOW
     await asyncio.sleep(STALL_S)
     assert await server.call("/t.S/Large") == RESPONSE_BYTES
     closed = [end.is_closing() for end in stuck]
@@ -62,7 +62,7 @@ async def test_single_response_may_exceed_limit(kind: str) -> None:
     assert await server.call("/t.S/Huge") == HUGE_BYTES
     await server.stuck("/t.S/Huge")
     assert server.backlog.total > BYTES_MAX
-    assert await failure_of(server.call("/t.S/Huge")) == TOO_SLOW
+    assert await expect_failure(server.call("/t.S/Huge")) == TOO_SLOW
     await asyncio.sleep(STALL_S)
     assert await server.call("/t.S/Huge") == HUGE_BYTES
     assert server.backlog.total == 0

@@ -17,7 +17,7 @@ from tests.transports.server_support import ServerFactory, tls_options
 from revstore.errors import ApiError
 from revstore.interfaces.channel import ChannelOptions, ChannelTls
 from revstore.interfaces.transport import Call, TlsLimits, Transport
-from revstore_conformance.transport.clients import failure_of, unary
+from revstore_conformance.transport.clients import expect_failure, unary
 from revstore_grpc.transport import GrpcTransport
 from revstore_grpcio.transport import GrpcioTransport
 from revstore_net.certificates import common_name
@@ -72,7 +72,7 @@ async def test_common_name_is_the_user(authority: Authority, kind: str) -> None:
     """
     assert await authenticated_user(kind, authority, "ann") == "ann"
     assert await authenticated_user(kind, authority, "two") == "ann"
-    error = await failure_of(
+    error = await expect_failure(
         authenticated_user(kind, authority, "", client_cert_auth=True)
     )
     assert error.code == 14

@@ -19,7 +19,7 @@ from revstore.api.inprocess import (
 from revstore.errors import ApiError
 from revstore.interfaces.channel import Channel, ChannelOptions, ChannelStream
 from revstore.interfaces.transport import ClientServer, ServeOptions, Transport
-from revstore_conformance.harness import name_of
+from revstore_conformance.harness import short_name
 from revstore_conformance.transport.clients import CHECKS, Check, Harness
 from revstore_grpc.transport import GrpcTransport
 from revstore_grpcio.transport import GrpcioTransport
@@ -130,7 +130,7 @@ HARNESSES: dict[str, Harness] = {
 }
 
 
-@pytest.mark.parametrize("check", CHECKS, ids=name_of)
+@pytest.mark.parametrize("check", CHECKS, ids=short_name)
 @pytest.mark.parametrize("ends", HARNESSES)
 async def test_contract(ends: str, check: Check) -> None:
     """Every clause of the contract holds."""

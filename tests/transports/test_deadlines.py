@@ -15,7 +15,7 @@ from revstore.interfaces.transport import (
     ServiceTable,
     StreamHandler,
 )
-from revstore_conformance.transport.clients import bidi, table_of, unary
+from revstore_conformance.transport.clients import bidi, make_table, unary
 from revstore_grpc.client import ClientLink as GrpcClientLink
 from revstore_grpc.client import GrpcClientStream
 from revstore_grpc.server import ServerLink as GrpcServerLink
@@ -86,7 +86,7 @@ async def test_call_expires_after_grace_period(kind: str) -> None:
             cancelled.append(asyncio.get_running_loop().time())
 
     loop = asyncio.get_running_loop()
-    table = table_of(
+    table = make_table(
         unary("/t.S/Park", lambda call, message: parked.append(call)),
         bidi("/t.S/In", lambda stream: Recorder()),
     )
@@ -107,7 +107,7 @@ async def test_call_expires_after_grace_period(kind: str) -> None:
 async def test_late_response_is_sent(kind: str) -> None:
     """A client that is still waiting after the deadline gets the response."""
     parked: list[Call] = []
-    table = table_of(
+    table = make_table(
         unary("/t.S/Park", lambda call, message: parked.append(call)),
         bidi("/t.S/In", lambda stream: StreamHandler()),
     )

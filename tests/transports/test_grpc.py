@@ -28,7 +28,7 @@ from revstore.interfaces.transport import (
 from revstore_conformance.transport.clients import (
     TIMEOUT_S,
     bidi,
-    failure_of,
+    expect_failure,
     unary,
     until,
 )
@@ -363,5 +363,5 @@ async def test_channel_over_tls(certificates: Path) -> None:
                 await channel.unary("/t.S/Note", b"x")
         anonymous = ChannelOptions(tls=ChannelTls(trusted_ca_file=authority))
         async with open_channel(url, anonymous) as channel:
-            assert (await failure_of(channel.unary("/t.S/Note", b"x"))).code == 14
+            assert (await expect_failure(channel.unary("/t.S/Note", b"x"))).code == 14
         assert names == ["ann", "ann"]

@@ -10,7 +10,7 @@ from tests.transports.grpc_support import serving_grpc as serving
 from revstore.errors import ApiError, ConfigError
 from revstore.interfaces.channel import ChannelOptions
 from revstore.interfaces.transport import Call, Stream, StreamHandler
-from revstore_conformance.transport.clients import bidi, failure_of, unary, until
+from revstore_conformance.transport.clients import bidi, expect_failure, unary, until
 from revstore_grpc.client import GrpcChannel, open_channel
 
 
@@ -35,14 +35,14 @@ async def test_cancellation_reaches_server() -> None:
         await until(lambda: bool(parked), "the call")
         call.cancel()
         await until(lambda: parked[0].cancelled(), "the cancellation")
-        error = await failure_of(channel.unary("/t.S/Park", b"", timeout_s=0.02))
+        error = await expect_failure(channel.unary("/t.S/Park", b"", timeout_s=0.02))
         assert error == ApiError(4, "context deadline exceeded")
         await until(lambda: parked[1].cancelled(), "the second cancellation")
         stream = await channel.bidi_stream("/t.S/In")
         await until(lambda: bool(streams), "the stream")
         await stream.cancel()
         await stream.cancel()
-        assert (await failure_of(stream.receive())).code == 1
+        assert (await expect_failure(stream.receive())).code == 1
         await until(streams[0].cancelled, "the third cancellation")
         link = channel._link
         assert link is not None
@@ -54,7 +54,7 @@ async def test_cancellation_reaches_server() -> None:
 async def test_invalid_metadata(metadata: dict[str, str]) -> None:
     """Invalid metadata fails the call, and the channel stays usable."""
     async with serving() as server, GrpcChannel(server.addresses()[0]) as channel:
-        error = await failure_of(channel.unary("/t.S/Echo", b"x", metadata))
+        error = await expect_failure(channel.unary("/t.S/Echo", b"x", metadata))
         assert error.code == 13
         assert await channel.unary("/t.S/Echo", b"x") == b"x"
 

@@ -20,7 +20,7 @@ from tests.http2.wire import (
 from tests.transports.server_support import ServerFactory
 
 from revstore.interfaces.transport import Call, ClientServer, StreamHandler
-from revstore_conformance.transport.clients import failure_of, unary, until
+from revstore_conformance.transport.clients import expect_failure, unary, until
 from revstore_grpcio import transport
 from revstore_grpcio.calls import GrpcStream
 from revstore_grpcio.client import GrpcioClient
@@ -125,7 +125,7 @@ async def test_unread_responses_share_a_limit(
         await until(lambda: backlog.total >= 4 * size, "queued responses")
         assert await client.unary("/t.S/Get", b"small") == bytes(10)
         await until(lambda: backlog.total == 5 * size, "a full backlog")
-        assert await failure_of(client.unary("/t.S/Get", b"large")) == TOO_SLOW
+        assert await expect_failure(client.unary("/t.S/Get", b"large")) == TOO_SLOW
         for writer in idle:
             writer.close()
         await until(lambda: backlog.total == 0, "an empty backlog")

@@ -191,7 +191,7 @@ async def test_unknown_caller(cluster: Cluster, authority: Authority) -> None:
     url = m2.peers.addresses()[0]
     m1.peers.set_peer(2, [url])
     await cluster.reach(m1, m2)
-    assert await cluster.transport.ask(url, b"?", tls, TIMEOUT_S) == b"2 heard ?"
+    assert await cluster.transport.ask(url, b"?", tls, TIMEOUT_S) == b"2 got ?"
 
 
 @supports_any_query
@@ -201,7 +201,7 @@ async def test_queries_over_tls(cluster: Cluster, authority: Authority) -> None:
     m1 = await cluster.start(1, tls=member)
     url = m1.peers.addresses()[0]
     ask = cluster.transport.ask
-    assert await ask(url, b"who?", member, TIMEOUT_S) == b"1 heard who?"
+    assert await ask(url, b"who?", member, TIMEOUT_S) == b"1 got who?"
     with captured_logs() as lines:
         with pytest.raises(TransportError, match="not an allowed one"):
             await ask(url, b"who?", peer_tls(authority, "namesake"), TIMEOUT_S)
@@ -226,7 +226,7 @@ async def test_query_with_dns_only_certificate(
         await ask(url, b"who?", newcomer, TIMEOUT_S)
     scheme = url.partition(":")[0]
     m1.peers.set_peer(2, [f"{scheme}://two.cluster.example:1"])
-    assert await ask(url, b"who?", newcomer, TIMEOUT_S) == b"1 heard who?"
+    assert await ask(url, b"who?", newcomer, TIMEOUT_S) == b"1 got who?"
 
 
 async def test_without_a_trusted_ca(cluster: Cluster, authority: Authority) -> None:

@@ -15,7 +15,7 @@ from revstore.interfaces.transport import Stream, StreamHandler
 from revstore_conformance.transport.clients import (
     TIMEOUT_S,
     bidi,
-    failure_of,
+    expect_failure,
     receive,
     until,
 )
@@ -116,7 +116,7 @@ async def test_drained_streams_get_etcds_error(factory: ServerFactory) -> None:
     ):
         stream = await client.bidi_stream("/t.S/In")
         await stream.send(b"x")
-        waiting = asyncio.create_task(failure_of(stream.receive()))
+        waiting = asyncio.create_task(expect_failure(stream.receive()))
         await until(lambda: bool(opened), "the stream")
         await server.drain(TIMEOUT_S)
         assert await waiting == ApiError(14, "etcdserver: server stopped")
@@ -154,11 +154,11 @@ async def test_requests_over_the_limit(factory: ServerFactory) -> None:
         factory.channel(server.addresses()[0]) as client,
     ):
         assert len(await client.unary("/t.S/Echo", bytes(1000))) == 1000
-        error = await failure_of(client.unary("/t.S/Echo", bytes(1001)))
+        error = await expect_failure(client.unary("/t.S/Echo", bytes(1001)))
         text = "grpc: received message larger than max (1001 vs. 1000)"
         assert error == ApiError(8, text)
         for size in (100_000, 5_000_000):
-            error = await failure_of(client.unary("/t.S/Echo", bytes(size)))
+            error = await expect_failure(client.unary("/t.S/Echo", bytes(size)))
             assert error.code == 8
             assert f"larger than max ({size} vs. " in error.message
 
@@ -185,7 +185,7 @@ async def test_stream_messages_over_the_limit(
         stream = await client.bidi_stream("/t.S/In")
         await stream.send(bytes(10))
         await stream.send(bytes(size))
-        error = await failure_of(stream.receive())
+        error = await expect_failure(stream.receive())
         assert error.code == 8
         assert f"larger than max ({size} vs. " in error.message
     assert events == ["message 10", "cancel"]

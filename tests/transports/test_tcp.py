@@ -15,7 +15,7 @@ from revstore.interfaces.transport import Call, Stream, StreamHandler
 from revstore_conformance.transport.clients import (
     TIMEOUT_S,
     bidi,
-    failure_of,
+    expect_failure,
     server_stream,
     unary,
     until,
@@ -58,7 +58,7 @@ async def test_response_over_client_limit() -> None:
         serving() as server,
         TcpChannel(server.addresses()[0], answer_bytes_max=100_000) as client,
     ):
-        error = await failure_of(client.unary("/t.S/Echo", bytes(200_000)))
+        error = await expect_failure(client.unary("/t.S/Echo", bytes(200_000)))
         assert error.code == 8
         assert await client.unary("/t.S/Echo", b"x") == b"x"
 
@@ -189,7 +189,7 @@ async def test_deadline_cancels_the_call() -> None:
         serving(method, ECHO) as server,
         TcpChannel(server.addresses()[0]) as client,
     ):
-        error = await failure_of(client.unary("/t.S/Park", b"", timeout_s=0.05))
+        error = await expect_failure(client.unary("/t.S/Park", b"", timeout_s=0.05))
         assert error == ApiError(4, "context deadline exceeded")
         await until(lambda: calls[0].cancelled(), "the cancellation")
         calls[0].reply(b"late")
@@ -303,6 +303,8 @@ async def test_reserved_metadata_is_dropped() -> None:
 async def test_metadata_over_the_limit() -> None:
     """Oversized metadata fails on the client, with an error that names the limit."""
     async with serving() as server, TcpChannel(server.addresses()[0]) as client:
-        error = await failure_of(client.unary("/t.S/Echo", b"", {"a": "b" * 40_000}))
+        error = await expect_failure(
+            client.unary("/t.S/Echo", b"", {"a": "b" * 40_000})
+        )
         assert error.code == 8
         assert "metadata" in error.message

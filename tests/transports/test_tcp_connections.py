@@ -11,7 +11,12 @@ from tests.transports.tcp_support import raw, serving
 
 from revstore.errors import ApiError
 from revstore.interfaces.transport import Call
-from revstore_conformance.transport.clients import TIMEOUT_S, failure_of, unary, until
+from revstore_conformance.transport.clients import (
+    TIMEOUT_S,
+    expect_failure,
+    unary,
+    until,
+)
 from revstore_net.tls import client_context
 from revstore_tcp.client import TcpChannel
 from revstore_tcp.framing import RecordType, record
@@ -32,7 +37,7 @@ async def test_connection_refused() -> None:
     async with serving() as server:
         url = server.addresses()[0]
     async with TcpChannel(url) as client:
-        error = await failure_of(client.unary("/t.S/Echo", b""))
+        error = await expect_failure(client.unary("/t.S/Echo", b""))
         assert error.code == 14
         assert url in error.message
 
@@ -102,7 +107,7 @@ async def test_client_keepalive() -> None:
         for link in links:
             assert link.transport is not None
             link.transport.pause_reading()
-        error = await failure_of(task)
+        error = await expect_failure(task)
         assert error.code == 14
         assert "does not respond to pings" in error.message
 
@@ -118,5 +123,5 @@ async def test_tls(certificates: Path) -> None:
         async with TcpChannel(url, context) as client:
             assert await client.unary("/t.S/Echo", bytes(900_000)) == bytes(900_000)
         async with TcpChannel(url, ssl.create_default_context()) as client:
-            error = await failure_of(client.unary("/t.S/Echo", b""))
+            error = await expect_failure(client.unary("/t.S/Echo", b""))
             assert error.code == 14

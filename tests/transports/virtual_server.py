@@ -8,7 +8,7 @@ from typing import Any
 from tests.transports.virtual import Stuck, join, join_stuck
 
 from revstore.interfaces.transport import ServeOptions
-from revstore_conformance.transport.clients import table_of
+from revstore_conformance.transport.clients import make_table
 from revstore_grpc import server as grpc_server
 from revstore_grpc.client import ClientLink as GrpcClientLink
 from revstore_http2.limits import Limits
@@ -31,7 +31,7 @@ class Server:
     def __init__(self, kind: str, *methods: Any) -> None:
         self.kind = kind
         self.loop = asyncio.get_running_loop()
-        table, time = table_of(*methods), self.loop.time
+        table, time = make_table(*methods), self.loop.time
         self.serving: Any
         if kind == "grpc":
             limits = grpc_server.limits_of(OPTIONS)

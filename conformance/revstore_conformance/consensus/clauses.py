@@ -264,7 +264,7 @@ def check_c05_reads_wait_for_first_commit(plugin: ConsensusPlugin) -> None:
         all_output(member)
         if member.machine.status().role is not Role.LEADER:
             member.sync()
-    assert member.ask_read(b"early")
+    assert member.request_read(b"early")
     # The empty entry of the term may be committed, but is not durable.
     assert all(not ready.read_states for ready in all_output(member))
     assert member.machine.read_index_now() is None
@@ -278,7 +278,7 @@ def check_c05_deposed_leader_confirms_no_reads(plugin: ConsensusPlugin) -> None:
     cluster = Cluster(plugin, 3)
     deposed = cluster.elect(1)
     cluster.isolate(1)
-    assert deposed.ask_read(b"stale")
+    assert deposed.request_read(b"stale")
     for _ in range(TICKS_MAX):
         for member in cluster.members.values():
             member.machine.tick()
@@ -305,8 +305,8 @@ def check_c05_followers_read(plugin: ConsensusPlugin) -> None:
     leader = cluster.elect(1)
     leader.machine.propose([b"a"])
     cluster.settle()
-    assert cluster.members[2].ask_read(b"same context")
-    assert leader.ask_read(b"same context")
+    assert cluster.members[2].request_read(b"same context")
+    assert leader.request_read(b"same context")
     cluster.settle()
     assert cluster.members[2].reads_served == leader.reads_served == 1
 

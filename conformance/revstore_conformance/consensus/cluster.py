@@ -252,7 +252,7 @@ class Member:
         if state.index > self.disk.seen.base.index:
             self.disk.compact(state.meta())
 
-    def ask_read(self, context: bytes) -> bool:
+    def request_read(self, context: bytes) -> bool:
         """Request a read; return False if no leader is known."""
         try:
             self.machine.read_index(context)

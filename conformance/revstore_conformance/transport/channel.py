@@ -24,10 +24,10 @@ from revstore.interfaces.transport import (
 from revstore_conformance.transport.clients import (
     TIMEOUT_S,
     bidi,
-    failure_of,
+    expect_failure,
+    make_table,
     receive,
     server_stream,
-    table_of,
     unary,
     until,
 )
@@ -176,7 +176,7 @@ async def calling(
 ) -> AsyncIterator[tuple[Channel, Service, Proxy]]:
     """Open a channel to a server, through a proxy."""
     service = Service()
-    table = table_of(
+    table = make_table(
         unary("/t.T/Echo", service.echo),
         unary("/t.T/Hold", service.hold),
         unary("/t.T/Reject", service.reject),
@@ -224,7 +224,7 @@ async def check_h01_nothing_listens(make: MakeTransport, scheme: str) -> None:
             channel.server_stream("/t.T/Responses", b"x"),
             channel.bidi_stream("/t.T/Stream"),
         ):
-            error = await failure_of(work)
+            error = await expect_failure(work)
             assert isinstance(error, NotSent), error
             assert error.code == Code.UNAVAILABLE
 
@@ -235,7 +235,7 @@ async def check_h01_broken_call_is_not_unsent(make: MakeTransport, scheme: str) 
         call = asyncio.ensure_future(channel.unary("/t.T/Hold", b"once"))
         await until(lambda: bool(service.waiting), "the server has the call")
         proxy.cut()
-        error = await failure_of(call)
+        error = await expect_failure(call)
         assert error.code == Code.UNAVAILABLE
         assert not isinstance(error, NotSent)
         await echo_when_connected(channel, b"after")
@@ -247,7 +247,7 @@ async def check_h01_server_error_is_not_unsent(
 ) -> None:
     """H-01: the server's own UNAVAILABLE is returned unchanged, with its message."""
     async with calling(make, scheme) as (channel, _, _):
-        error = await failure_of(channel.unary("/t.T/Reject", b"no leader"))
+        error = await expect_failure(channel.unary("/t.T/Reject", b"no leader"))
         assert (error.code, error.message) == (Code.UNAVAILABLE, "no leader")
         assert not isinstance(error, NotSent)
 
@@ -283,7 +283,7 @@ async def check_h03_reconnects(make: MakeTransport, scheme: str) -> None:
     async with calling(make, scheme) as (channel, _, proxy):
         assert await echo_when_connected(channel, b"before") == b"before"
         await proxy.stop()
-        error = await failure_of(channel.unary("/t.T/Echo", b"away"))
+        error = await expect_failure(channel.unary("/t.T/Echo", b"away"))
         assert error.code == Code.UNAVAILABLE
         await proxy.open()
         assert await echo_when_connected(channel, b"back") == b"back"
@@ -323,10 +323,10 @@ async def check_h04_broken_stream_fails(make: MakeTransport, scheme: str) -> Non
         await stream.send(b"one")
         assert await receive(stream) == b"one"
         proxy.cut()
-        error = await failure_of(stream.receive())
+        error = await expect_failure(stream.receive())
         assert error.code == Code.UNAVAILABLE
         await echo_when_connected(channel, b"again")
-        assert (await failure_of(stream.receive())).code == Code.UNAVAILABLE
+        assert (await expect_failure(stream.receive())).code == Code.UNAVAILABLE
         await until(lambda: service.handlers[0].ended, "the server is notified")
         assert service.handlers[0].got == [b"one"]
 
@@ -355,7 +355,7 @@ async def check_h05_deadlines(make: MakeTransport, scheme: str) -> None:
     """H-05: a call without a response ends at its deadline, on both sides."""
     async with calling(make, scheme) as (channel, service, _):
         await channel.connect()
-        error = await failure_of(channel.unary("/t.T/Hold", b"x", timeout_s=0.3))
+        error = await expect_failure(channel.unary("/t.T/Hold", b"x", timeout_s=0.3))
         assert error.code == Code.DEADLINE_EXCEEDED
         await until(service.waiting[0].cancelled, "the server ends the call, too")
 
@@ -376,8 +376,10 @@ async def check_h06_closing(make: MakeTransport, scheme: str) -> None:
             await asyncio.wait([work], timeout=TIMEOUT_S)
             assert work.done()
             assert work.cancelled() or isinstance(work.exception(), ApiError)
-        assert isinstance(await failure_of(channel.unary("/t.T/Echo", b"x")), NotSent)
-        assert isinstance(await failure_of(channel.connect()), NotSent)
+        assert isinstance(
+            await expect_failure(channel.unary("/t.T/Echo", b"x")), NotSent
+        )
+        assert isinstance(await expect_failure(channel.connect()), NotSent)
 
 
 async def check_metadata_is_carried(make: MakeTransport, scheme: str) -> None:

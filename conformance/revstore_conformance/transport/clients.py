@@ -69,7 +69,7 @@ def server_stream(path: str, function: Callable[[Stream], StreamHandler]) -> Met
     return Method(path=path, kind=MethodKind.SERVER_STREAM, stream=function)
 
 
-def table_of(*methods: Method) -> ServiceTable:
+def make_table(*methods: Method) -> ServiceTable:
     """Return a table of these methods."""
     return {method.path: method for method in methods}
 
@@ -81,7 +81,7 @@ async def serving(
     """Serve these methods; yield a channel and the server."""
     transport = harness.transport()
     server = await transport.serve_clients(
-        table_of(*methods), options or harness.serve_options()
+        make_table(*methods), options or harness.serve_options()
     )
     try:
         client = await harness.connect(server)
@@ -102,7 +102,7 @@ async def until(condition: Callable[[], bool], what: str) -> None:
         await asyncio.sleep(0.001)
 
 
-async def failure_of(work: Awaitable[object]) -> ApiError:
+async def expect_failure(work: Awaitable[object]) -> ApiError:
     """Return the error with which a call ends."""
     try:
         result = await asyncio.wait_for(work, TIMEOUT_S)
@@ -157,7 +157,7 @@ async def check_t01_first_response_wins(harness: Harness) -> None:
     methods = unary("/t.S/Reply", reply_first), unary("/t.S/Fail", fail_first)
     async with serving(harness, *methods) as (client, _):
         assert await client.unary("/t.S/Reply", b"x") == b"first x"
-        error = await failure_of(client.unary("/t.S/Fail", b"why not"))
+        error = await expect_failure(client.unary("/t.S/Fail", b"why not"))
         assert error == ApiError(9, "why not")
 
 
@@ -178,7 +178,7 @@ async def check_t01_response_may_come_later(harness: Harness) -> None:
             waiting[name].reply(b"response " + name)
             assert await calls[name] == b"response " + name
         waiting[b"b"].fail(ApiError(14, "not now"))
-        assert await failure_of(calls[b"b"]) == ApiError(14, "not now")
+        assert await expect_failure(calls[b"b"]) == ApiError(14, "not now")
 
 
 async def check_t01_empty_reply(harness: Harness) -> None:
@@ -208,9 +208,9 @@ async def check_unknown_paths(harness: Harness) -> None:
     """T-09: unknown methods and services are rejected with grpc-go's messages."""
     method = unary("/t.S/Known", lambda call, message: call.reply(b""))
     async with serving(harness, method) as (client, _):
-        error = await failure_of(client.unary("/t.S/Other", b""))
+        error = await expect_failure(client.unary("/t.S/Other", b""))
         assert error == ApiError(12, "unknown method Other for service t.S")
-        error = await failure_of(client.unary("/t.None/Known", b""))
+        error = await expect_failure(client.unary("/t.None/Known", b""))
         assert error == ApiError(12, "unknown service t.None")
 
 
@@ -332,7 +332,7 @@ async def check_t04_nothing_after_the_end(harness: Harness) -> None:
         assert await receive(stream) is None
         stream = await client.server_stream("/t.S/Fail", b"")
         assert await receive(stream) == b"before"
-        assert await failure_of(stream.receive()) == error
+        assert await expect_failure(stream.receive()) == error
 
 
 async def check_t05_exception_ends_one_call(harness: Harness) -> None:
@@ -355,14 +355,14 @@ async def check_t05_exception_ends_one_call(harness: Harness) -> None:
         bidi("/t.S/Open", explode_open),
     )
     async with serving(harness, *methods) as (client, _):
-        error = await failure_of(client.unary("/t.S/Explode", b""))
+        error = await expect_failure(client.unary("/t.S/Explode", b""))
         assert error.code == 13
         assert "a bug" not in error.message
         stream = await client.bidi_stream("/t.S/Bomb")
         await stream.send(b"x")
-        assert (await failure_of(stream.receive())).code == 13
+        assert (await expect_failure(stream.receive())).code == 13
         stream = await client.bidi_stream("/t.S/Open")
-        assert (await failure_of(stream.receive())).code == 13
+        assert (await expect_failure(stream.receive())).code == 13
         assert await client.unary("/t.S/Echo", b"still working") == b"still working"
 
 
@@ -434,7 +434,7 @@ async def check_drain_ends_streams(harness: Harness) -> None:
         await until(lambda: bool(recorders) and bool(recorders[0].events), "a message")
         await asyncio.wait_for(server.drain(TIMEOUT_S), TIMEOUT_S)
         assert recorders[0].events[-1] == "cancel"
-        await failure_of(client.unary("/t.S/Echo", b""))
+        await expect_failure(client.unary("/t.S/Echo", b""))
 
 
 async def check_t10_running_calls_end(harness: Harness) -> None:
@@ -457,7 +457,7 @@ async def check_t12_long_requests_are_rejected(harness: Harness) -> None:
     echo = unary("/t.S/Echo", lambda call, message: call.reply(message))
     options = structs.replace(harness.serve_options(), request_bytes_max=10_000)
     async with serving(harness, echo, options=options) as (client, _):
-        error = await failure_of(client.unary("/t.S/Echo", bytes(20_000)))
+        error = await expect_failure(client.unary("/t.S/Echo", bytes(20_000)))
         assert error.code == Code.RESOURCE_EXHAUSTED
         assert await client.unary("/t.S/Echo", bytes(9_000)) == bytes(9_000)
 

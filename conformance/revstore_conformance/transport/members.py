@@ -98,7 +98,7 @@ class Member(PeerHandler):
         self._called()
         if question == self.failing_payload:
             raise ValueError("a bug in the handler")
-        return b"%d heard %s" % (self.member, question)
+        return b"%d got %s" % (self.member, question)
 
     def _called(self) -> None:
         self.callbacks += 1
@@ -199,7 +199,7 @@ def run(check: Check, harness: Harness) -> None:
     asyncio.run(run_check())
 
 
-def body_of(number: int, size: int) -> bytes:
+def make_payload(number: int, size: int) -> bytes:
     """Return a payload that differs from others of the same size."""
     pattern = b"%08d" % number
     return (pattern * (size // 8 + 1))[:size]

@@ -15,7 +15,7 @@ from revstore_conformance.transport.members import (
     Check,
     Cluster,
     Member,
-    body_of,
+    make_payload,
 )
 
 CHUNK = 64 * 1024
@@ -33,7 +33,7 @@ async def open_stream(
     return writer, second.streams[-1]
 
 
-async def failure_of(work: Awaitable[object]) -> str:
+async def expect_failure(work: Awaitable[object]) -> str:
     """Return the message of the TransportError that an operation raises."""
     try:
         result = await asyncio.wait_for(work, TIMEOUT_S)
@@ -85,7 +85,7 @@ async def check_p09_complete_and_in_order(cluster: Cluster) -> None:
     writer, reader = await open_stream(cluster, first, second, b"snapshot 7")
     assert (reader.sender, reader.meta) == (1, b"snapshot 7")
     sizes = [0, 1, 1000, 65_536, 65_537, 1_000_000, 5, *[30_000] * 40]
-    sent = [body_of(number, size) for number, size in enumerate(sizes)]
+    sent = [make_payload(number, size) for number, size in enumerate(sizes)]
     reading = asyncio.ensure_future(read_all(reader))
     for chunk in sent:
         await asyncio.wait_for(writer.write(chunk), TIMEOUT_S)
@@ -94,7 +94,7 @@ async def check_p09_complete_and_in_order(cluster: Cluster) -> None:
     assert not finishing.done(), "finish returned before the reader accepted"
     reader.accept(b"installed")
     assert await asyncio.wait_for(finishing, TIMEOUT_S) == b"installed"
-    assert "finished already" in await failure_of(writer.write(b"more"))
+    assert "finished already" in await expect_failure(writer.write(b"more"))
     reader.refuse("too late")
 
 
@@ -148,7 +148,7 @@ async def check_p09_two_streams(cluster: Cluster) -> None:
     await cluster.settle()
     writer, reader = await open_stream(cluster, first, second)
     reading = asyncio.ensure_future(read_all(reader))
-    sent = [body_of(number, 50_000) for number in range(20)]
+    sent = [make_payload(number, 50_000) for number in range(20)]
     for chunk in sent:
         await asyncio.wait_for(writer.write(chunk), TIMEOUT_S)
     finishing = asyncio.ensure_future(writer.finish())
@@ -168,8 +168,8 @@ async def check_p10_aborted(cluster: Cluster) -> None:
     reading = asyncio.ensure_future(read_all(reader))
     await cluster.settle()
     writer.abort()
-    assert "aborted" in await failure_of(reading)
-    await failure_of(writer.write(b"more"))
+    assert "aborted" in await expect_failure(reading)
+    await expect_failure(writer.write(b"more"))
     reader.accept(b"ignored")
 
 
@@ -180,8 +180,8 @@ async def check_p10_rejected(cluster: Cluster) -> None:
     filling = asyncio.ensure_future(fill(writer, []))
     await cluster.settle()
     reader.refuse("the disk is full")
-    assert "the disk is full" in await failure_of(filling)
-    await failure_of(read_all(reader))
+    assert "the disk is full" in await expect_failure(filling)
+    await expect_failure(read_all(reader))
 
 
 async def check_p10_rejected_at_the_end(cluster: Cluster) -> None:
@@ -192,7 +192,7 @@ async def check_p10_rejected_at_the_end(cluster: Cluster) -> None:
     finishing = asyncio.ensure_future(writer.finish())
     assert await asyncio.wait_for(read_all(reader), TIMEOUT_S) == [b"x"]
     reader.refuse("bad contents")
-    assert "bad contents" in await failure_of(finishing)
+    assert "bad contents" in await expect_failure(finishing)
 
 
 async def check_p10_reader_stops(cluster: Cluster) -> None:
@@ -202,7 +202,7 @@ async def check_p10_reader_stops(cluster: Cluster) -> None:
     filling = asyncio.ensure_future(fill(writer, []))
     await cluster.settle()
     await second.peers.close()
-    assert "stream" in await failure_of(filling)
+    assert "stream" in await expect_failure(filling)
 
 
 async def check_p10_writer_stops(cluster: Cluster) -> None:
@@ -213,7 +213,7 @@ async def check_p10_writer_stops(cluster: Cluster) -> None:
     reading = asyncio.ensure_future(read_all(reader))
     await cluster.settle()
     await first.peers.close()
-    assert "stream" in await failure_of(reading)
+    assert "stream" in await expect_failure(reading)
     again = await cluster.start(1)
     again.peers.set_peer(2, second.peers.addresses())
     writer, reader = await open_stream(cluster, again, second)
@@ -227,11 +227,11 @@ async def check_p10_writer_stops(cluster: Cluster) -> None:
 async def check_p10_unreachable_member(cluster: Cluster) -> None:
     """P-10: opening a stream to an unknown or unreachable member fails at once."""
     first = await cluster.start(1)
-    assert "not known" in await failure_of(first.peers.open_stream(9, b""))
+    assert "not known" in await expect_failure(first.peers.open_stream(9, b""))
     second = await cluster.start(2)
     first.peers.set_peer(2, second.peers.addresses())
     await second.peers.close()
-    text = await failure_of(first.peers.open_stream(2, b""))
+    text = await expect_failure(first.peers.open_stream(2, b""))
     assert "cannot be reached" in text
 
 
@@ -242,8 +242,8 @@ async def check_p11_streams_of_a_removed_member(cluster: Cluster) -> None:
     filling = asyncio.ensure_future(fill(writer, []))
     await cluster.settle()
     second.peers.remove_peer(1)
-    await failure_of(filling)
-    await failure_of(read_all(reader))
+    await expect_failure(filling)
+    await expect_failure(read_all(reader))
 
 
 async def check_p14_stream_handler_raises(cluster: Cluster) -> None:
@@ -251,7 +251,7 @@ async def check_p14_stream_handler_raises(cluster: Cluster) -> None:
     first, second = await cluster.pair()
     second.failing_payload = FAILING_PAYLOAD
     writer, _ = await open_stream(cluster, first, second, FAILING_PAYLOAD)
-    assert "internal error" in await failure_of(writer.finish())
+    assert "internal error" in await expect_failure(writer.finish())
     writer, reader = await open_stream(cluster, first, second)
     finishing = asyncio.ensure_future(writer.finish())
     assert await asyncio.wait_for(read_all(reader), TIMEOUT_S) == []

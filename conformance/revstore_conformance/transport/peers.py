@@ -17,8 +17,8 @@ from revstore_conformance.transport.members import (
     Check,
     Cluster,
     Harness,
-    body_of,
     captured_logs,
+    make_payload,
     run,
     was_logged,
 )
@@ -33,7 +33,7 @@ async def check_p01_order_and_content(cluster: Cluster) -> None:
     """P-01: messages of any size arrive unchanged and in order."""
     first, second = await cluster.pair()
     sizes = [0, 1, 100, 65_535, 65_536, 65_537, 3, 700_000, 0, 200_001]
-    sent = [body_of(number, size) for number, size in enumerate(sizes)]
+    sent = [make_payload(number, size) for number, size in enumerate(sizes)]
     for lane in EVERY_LANE:
         for payload in sent:
             assert first.peers.send(2, lane, payload)
@@ -360,7 +360,7 @@ async def check_p15_question(cluster: Cluster) -> None:
     ask = cluster.transport.ask
     second.failing_payload = FAILING_PAYLOAD
     with captured_logs() as lines:
-        assert await ask(url, b"who?", None, TIMEOUT_S) == b"2 heard who?"
+        assert await ask(url, b"who?", None, TIMEOUT_S) == b"2 got who?"
         assert await ask(url, FAILING_PAYLOAD, None, TIMEOUT_S) == b""
         with pytest.raises(TransportError):
             await ask(url, bytes(QUESTION_BYTES_MAX + 1), None, TIMEOUT_S)
