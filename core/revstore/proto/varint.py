@@ -14,14 +14,7 @@ def varint(number: int) -> bytes:
     """Encode an unsigned number, or a negative int64 as its two's complement."""
     if 0 <= number < 16384:
         return _SMALL[number]
-    if 0 < number < 2097152:
-        # Revisions, mostly.
-        return _PAIRS[number & 0x3FFF] + _SMALL[number >> 14]
     if number < 0:
         number += 1 << 64
-    out = bytearray()
-    while number > 0x7F:
-        out.append(0x80 | number & 0x7F)
-        number >>= 7
-    out.append(number)
-    return bytes(out)
+    high = number >> 14
+    return _PAIRS[number & 0x3FFF] + (_SMALL[high] if high < 16384 else varint(high))
