@@ -23,7 +23,7 @@ from revstore.library.values import PutResult
 from revstore.proto import rpc_pb2
 from revstore.replica.replica import Replica
 from revstore.requests import Tag
-from revstore.state.apply.puts import PlainPut, PlainPuts, check_puts
+from revstore.state.apply.puts import PlainPuts, check_puts
 from revstore.state.apply.validate import check_txn_request
 from revstore.state.mvcc.write import Put
 from revstore.types import ApplyResult
@@ -77,12 +77,6 @@ class Caller:
         else:
             begin = self._serve(method, payload)
         return Job(begin, lambda message: decode(method.response.FromString(message)))
-
-    def put(self, key: bytes, value: bytes) -> Job[PutResult]:
-        """Put a key without a lease; saves creating and reading a message."""
-        request = PlainPut(key, value)
-        begin = self._propose(methods.PUT, request.encode(), request, plain=True)
-        return Job(begin, _put_result)
 
     def put_all(self, items: list[Put]) -> Job[int]:
         """Put several keys in one transaction."""

@@ -39,11 +39,6 @@ class PlainPut(msgspec.Struct, frozen=True, gc=False):
             return put
         return rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_put=put)])
 
-    def encode(self) -> bytes:
-        """Serialize the PutRequest."""
-        key, value = self.key, self.value
-        return b"\x0a%b%b\x12%b%b" % (varint(len(key)), key, varint(len(value)), value)
-
     def result(self, revision: int) -> ApplyResult:
         """Return the result of the request, applied at a revision."""
         if not self.in_txn:
