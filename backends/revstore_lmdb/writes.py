@@ -6,8 +6,8 @@ The order is defined by B-02. All puts are passed to LMDB in one call.
 from __future__ import annotations
 
 from bisect import bisect_right
-from itertools import islice
-from operator import itemgetter, lt
+from collections.abc import Iterable
+from operator import itemgetter
 
 import lmdb
 
@@ -47,9 +47,8 @@ def _put_all(
     txn: lmdb.Transaction[bytes], space: Keyspace, changes: KeyspaceBatch
 ) -> None:
     puts = changes.puts
-    keys = [key for key, _ in puts]
-    if not ascends(keys):
-        puts = _prepared(txn, space, puts, keys)
+    if not ascends(map(_key_of, puts)):
+        puts = _prepared(txn, space, puts)
     with txn.cursor(space.rows) as cursor:
         # Appending fills pages completely; other inserts leave them half empty. In
         # append mode LMDB silently drops a key that is out of order, so use it only for
@@ -65,36 +64,31 @@ def _put_all(
 
 
 def _prepared(
-    txn: lmdb.Transaction[bytes],
-    space: Keyspace,
-    puts: list[Pair],
-    keys: list[bytes],
+    txn: lmdb.Transaction[bytes], space: Keyspace, puts: list[Pair]
 ) -> list[Pair]:
     """Put the keys that LMDB does not support directly; return the others, sorted.
 
     Sorted keys share pages. Each key is put once, because LMDB would keep the pages of
     a large value that is replaced by a smaller one in the same transaction.
     """
-    if len(set(keys)) < len(keys):
-        last = dict(puts)
-        puts, keys = list(last.items()), list(last)
-    sizes = list(map(len, keys))
-    if min(sizes) == 0 or max(sizes) > DIRECT_BYTES_MAX:
-        direct: list[Pair] = []
-        for pair in puts:
-            if 0 < len(pair[0]) <= DIRECT_BYTES_MAX:
-                direct.append(pair)
-            else:
-                layers.put(txn, space, *pair)
-        puts = direct
-    return sorted(puts, key=_key_of)
+    direct: list[Pair] = []
+    for pair in dict(puts).items():
+        if 0 < len(pair[0]) <= DIRECT_BYTES_MAX:
+            direct.append(pair)
+        else:
+            layers.put(txn, space, *pair)
+    return sorted(direct, key=_key_of)
 
 
-def ascends(keys: list[bytes]) -> bool:
+def ascends(keys: Iterable[bytes]) -> bool:
     """Return True if the keys are sorted, unique, and supported by LMDB directly."""
-    if not keys[0] or max(map(len, keys)) > DIRECT_BYTES_MAX:
-        return False
-    return all(map(lt, keys, islice(keys, 1, None)))
+    # Unlike all(map(...)), a loop does not hold the GIL for the whole batch.
+    previous = b""
+    for key in keys:
+        if key <= previous or len(key) > DIRECT_BYTES_MAX:
+            return False
+        previous = key
+    return True
 
 
 def _delete_range(

@@ -315,11 +315,13 @@ def test_flush_triggers(harness: Harness) -> None:
     assert not store.overloaded()
     job = store.begin_flush()
     assert job is not None
-    for _ in range(3):
+    for _ in range(5):
+        assert not store.overloaded()
         put(store, b"a")
-    assert store.overloaded(), "what is being flushed counts"
+    assert store.overloaded(), "the next batch is full"
     job.run()
     store.end_flush(job)
+    store.flush()
     assert not store.overloaded()
     store.set_applied(9, 1)
     store.flush()

@@ -272,3 +272,18 @@ def test_a_read_view_opens_although_writes_continue(shell: VirtualShell) -> None
     shell.thread_work.popleft()()
     with readers[0] as reader:
         assert reader.get("current", b"before")
+
+
+def test_large_overlay_is_freed_after_its_flush(
+    shell: VirtualShell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Freeing a flushed overlay in steps does not affect reads or history."""
+    monkeypatch.setattr("revstore.replica.flusher.FREE_AT_ONCE_MAX", KEYS // 2)
+    store = shell.replica.store
+    overlay, history = store.layers.active, store.events(1, KEYS, 1 << 30)
+    assert len(overlay.events) == KEYS
+    shell.replica.flusher.when_flushed(Mock())
+    shell.settle()
+    assert (overlay.events, overlay.records) == ([], {})
+    assert store.range(COUNT_ALL).count == KEYS
+    assert store.events(1, KEYS, 1 << 30) == history

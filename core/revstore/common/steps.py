@@ -8,9 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Generator
 from contextlib import AbstractContextManager
-from typing import TypeVar
+from typing import Any, TypeVar
 
 T = TypeVar("T")
+
+CLEAR_ITEMS = 4096
 
 Steps = Generator[None, None, T]
 """An operation with a result of type ``T``. Each ``next`` runs one step."""
@@ -45,3 +47,14 @@ def finish(steps: Steps[T]) -> T:
         except StopIteration as end:
             result: T = end.value
             return result
+
+
+def clear(items: list[Any] | dict[Any, Any]) -> Steps[None]:
+    """Empty a container in steps. Freeing 100,000 objects at once takes about 10 ms."""
+    while items:
+        if isinstance(items, list):
+            del items[-CLEAR_ITEMS:]
+        else:
+            for _ in range(min(len(items), CLEAR_ITEMS)):
+                items.popitem()
+        yield

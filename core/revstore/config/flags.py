@@ -307,7 +307,7 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
     ] = 0
     backend_batch_limit: Annotated[
         int,
-        about(STORE, "Maximum changes per backend write; 0 means 50,000.", low=0),
+        about(STORE, "Maximum changes per backend write; 0 means 20,000.", low=0),
     ] = 0
     backend_batch_interval: Annotated[
         float,

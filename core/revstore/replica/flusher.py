@@ -11,6 +11,7 @@ from collections.abc import Callable
 from revstore import errors
 from revstore.common import logs
 from revstore.common.histogram import DISK_BOUNDS_S, Histogram
+from revstore.common.steps import Steps, advance
 from revstore.errors import ApiError, StorageError
 from revstore.replica.log_appender import LogAppender
 from revstore.replica.view import ReplicaView
@@ -19,6 +20,9 @@ from revstore.state.mvcc.flush import FlushJob
 from revstore.types import ConfState, SnapshotMeta
 
 LOG = logs.get(__name__)
+
+FREE_AT_ONCE_MAX = 30_000
+"""An overlay with more changes than this is freed in steps, to avoid a stall."""
 
 
 class Flusher:
@@ -98,7 +102,13 @@ class Flusher:
         del self._waiting[: self._covered]
         for done in covered:
             done(None)
+        if len(job.overlay.events) > FREE_AT_ONCE_MAX:
+            self._free(job.overlay.free())
         self._after_flush()
+
+    def _free(self, steps: Steps[None]) -> None:
+        if advance(steps):
+            self._replica.shell.schedule(lambda: self._free(steps))
 
     def _complete_waiting(self, error: ApiError | None = None) -> None:
         waiting, self._waiting = self._waiting, []

@@ -7,16 +7,18 @@ Invariants:
 2. The batch contains the META row, so the backend always describes its own state.
 3. Only rows of REPLACED may be written before the batch. They are not read until the
    batch is written, and after a crash the same entries write the same rows again.
+4. Requests wait while this thread holds the GIL, so large lists are sorted and freed
+   in pieces.
 """
 
 from __future__ import annotations
 
 from bisect import bisect
-from collections.abc import Iterator
-from itertools import islice
-from operator import lt
+from collections.abc import Iterable, Iterator
+from itertools import pairwise
 from time import perf_counter, sleep
 
+from revstore.common.steps import clear, finish
 from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Backend, Durability, Pair, WriteBatch
 from revstore.state.mvcc.changes import FIRST_PUT, deletion_value, put_value
@@ -42,7 +44,7 @@ write."""
 _PART_KEYS = 512
 """Approximate number of keys per sort, because a sort never releases the GIL."""
 _AHEAD_ROWS = 256
-_AHEAD_BYTES = 4 << 20
+_AHEAD_BYTES = 1 << 20
 """Limits of one write to REPLACED before the batch."""
 
 
@@ -85,6 +87,11 @@ class FlushJob:
             begun = perf_counter()
             self._backend.write(batch, self.durability)
             self.write_s = perf_counter() - begun
+            # Invariant 4. Clear copies, since the backend may have kept the batch.
+            puts = [keyspace.puts.copy() for keyspace in batch.keyspaces.values()]
+            del batch
+            for pairs in puts:
+                finish(clear(pairs))
         except BaseException as exc:
             self.error = exc
 
@@ -105,8 +112,8 @@ class FlushJob:
             current.deletes = [key for key in changed if records[key] is None]
         for name, rows in overlay.system.items():
             keyspace = batch.keyspace(name)
-            for key, value in sorted(rows.items()):
-                if value is None:
+            for key in _sorted_keys(list(rows)):
+                if (value := rows[key]) is None:
                     keyspace.deletes.append(key)
                 else:
                     keyspace.puts.append((key, value))
@@ -148,10 +155,10 @@ class FlushJob:
         self.puts = len(keys) - deletions
         # Both are nearly sorted: only changes within a transaction are out of order.
         for name, pairs in ((CHANGES, changes), (REPLACED, replaced)):
-            pairs.sort()
+            if not _is_ascending(key for key, _ in pairs):
+                pairs.sort()
             batch.keyspace(name).puts = pairs
-        versions.sort()
-        batch.keyspace(VERSIONS).puts = [(row_key, b"") for row_key in versions]
+        batch.keyspace(VERSIONS).puts = [(key, b"") for key in _sorted_keys(versions)]
         return keys
 
     # ----- deletions of large ranges
@@ -203,9 +210,13 @@ class FlushJob:
             yield pairs
 
 
+def _is_ascending(keys: Iterable[bytes]) -> bool:
+    return all(first < second for first, second in pairwise(keys))
+
+
 def _sorted_keys(keys: list[bytes]) -> list[bytes]:
     """Return the distinct keys in order. Other threads can run in between."""
-    if all(map(lt, keys, islice(keys, 1, None))):
+    if _is_ascending(keys):
         return keys
     borders = sorted(keys[::_PART_KEYS])
     parts: list[set[bytes]] = [set() for _ in range(len(borders) + 1)]

@@ -12,7 +12,7 @@ class StoreOptions(msgspec.Struct, frozen=True):
     """Size of the overlay's rows at which a flush is due; 0:
     ``BackendCapabilities.flush_bytes``. During the flush the engine may use several
     times as much memory."""
-    flush_events: int = 50_000
+    flush_events: int = 20_000
     """Number of changes in the overlay at which a flush is due."""
     flush_interval_s: float = 1.0
     """Maximum time until a change is flushed. A few large flushes are cheaper than many
@@ -20,7 +20,10 @@ class StoreOptions(msgspec.Struct, frozen=True):
     are on different pages. After a crash the rest is replayed from the log."""
     overlay_bytes_max: int = 64 << 20
     """Size of unflushed data, with bookkeeping, at which the store is overloaded."""
-    overlay_events_max: int = 200_000
+    overlay_events_max: int = 20_000
+    """Writes wait once this many changes (at least ``flush_events``) are queued for the
+    next flush. A copy-on-write B+tree needs up to one spare page per change in a batch,
+    so this caps the spare pages at about 80 MB."""
     compaction_batch_limit: int = 1000
     """Number of log rows that one compaction step reads."""
     compaction_hashes: bool = True

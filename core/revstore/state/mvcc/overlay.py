@@ -16,6 +16,7 @@ from operator import attrgetter
 
 from msgspec.structs import replace
 
+from revstore.common.steps import Steps, clear
 from revstore.types import Event
 
 _INSORT_SHARE = 200
@@ -73,6 +74,12 @@ class Overlay:
         """Changes by key. A single one has no list, because 100,000 new lists make the
         garbage collector stop the process for 50 ms."""
         self._history_end = 0
+
+    def free(self) -> Steps[None]:
+        """Release the memory after ``Store.end_flush``."""
+        tables = (self._history, self.records, *self.system.values())
+        for items in (*tables, self._sorted, self.new_keys, self.preds, self.events):
+            yield from clear(items)
 
     def keys_in(self, lo: bytes, hi: bytes | None) -> list[bytes]:
         """Return the changed keys with lo <= key < hi, sorted."""

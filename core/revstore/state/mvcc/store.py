@@ -70,6 +70,7 @@ class Store:
         self._options = options = options or StoreOptions()
         self._flush_bytes = options.flush_bytes or backend.capabilities.flush_bytes
         self._level = min(Durability.SYNC, backend.capabilities.durability_max)
+        self._events_max = max(options.flush_events, options.overlay_events_max)
         self._closed = False
         self.uses_range_tombstones = False
         """Set by an owner that calls ``expand_step``, and reads on no other thread."""
@@ -499,13 +500,13 @@ class Store:
         """Return whether writes should wait, because too much data is unflushed."""
         active = self._layers.active
         size, events = active.size + active.moved, len(active.events)
+        if events >= self._events_max and not self._layers.tombstones:
+            return True
         flushing = self._layers.flushing
         if flushing is not None:
             size += flushing.size + flushing.moved
             events += len(flushing.events)
-        options = self._options
-        size += events * _EVENT_BYTES
-        return size >= options.overlay_bytes_max or events >= options.overlay_events_max
+        return size + events * _EVENT_BYTES >= self._options.overlay_bytes_max
 
     def begin_flush(self, sync: bool = False) -> FlushJob | None:
         """Freeze the overlay and return the job that flushes it.
