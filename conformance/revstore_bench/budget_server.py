@@ -37,7 +37,7 @@ from revstore.server.asyncio_shell import AsyncNode
 from revstore_bench.meter import Meter
 from revstore_grpc.link import Link
 from revstore_grpc.server import ServerLink
-from revstore_http2.answers import Answers
+from revstore_http2.responses import Responder
 from revstore_http2.server import ServerConnection
 
 PATH = "/revstore.bench.Budget/Take"
@@ -156,7 +156,7 @@ def patch_fine(meter: Meter, replica: Replica) -> None:
     meter.patch(ENCODE, kv.KvService, "_answer")
     meter.patch(ENCODE, kv, "reply_with")
     meter.patch(ENCODE, Headers, "with_revision")
-    meter.patch(FRAMES_OUT, Answers, "reply")
+    meter.patch(FRAMES_OUT, Responder, "reply")
     meter.patch(WRITE, Link, "flush")
 
 

@@ -6,7 +6,6 @@ import gzip
 
 import pytest
 
-from revstore_http2 import Limits
 from revstore_http2.codes import ErrorCode, FrameType
 from revstore_http2.events import (
     Cancelled,
@@ -18,6 +17,9 @@ from revstore_http2.events import (
 )
 from tests.http2.wire import (
     END,
+    END_BOTH,
+    HEAD,
+    OK,
     REJECTED,
     STREAM,
     UNARY,
@@ -26,24 +28,19 @@ from tests.http2.wire import (
     data,
     message,
     parse_frames,
-    parse_response,
     rst,
+    select,
+    split,
+    types,
     window,
 )
 
 
 def test_unary_call_is_one_event(wire: ServerWire) -> None:
     """A unary call that arrives in one read produces a single ``Request``."""
-    stream_id, sent = wire.call(
-        UNARY, b"hello", ("token", "abc"), ("grpc-timeout", "5S")
-    )
-    (event,) = wire.feed(sent)
-    assert isinstance(event, Request)
-    assert (event.stream_id, event.message, event.timeout_s) == (
-        stream_id,
-        b"hello",
-        5.0,
-    )
+    _, sent = wire.call(UNARY, b"hello", ("token", "abc"), ("grpc-timeout", "5S"))
+    event = wire.expect(Request, sent)
+    assert (event.stream_id, event.message, event.timeout_s) == (1, b"hello", 5.0)
     assert event.head.path == UNARY
     assert event.head.route.target == "single"
     assert event.head.metadata["token"] == "abc"
@@ -55,30 +52,23 @@ def test_equal_heads_are_shared(wire: ServerWire) -> None:
     heads = []
     for timeout in ("4999870u", "4999871u", "12m"):
         _, sent = wire.call(UNARY, b"x", ("grpc-timeout", timeout))
-        (event,) = wire.feed(sent)
-        assert isinstance(event, Request)
-        heads.append(event.head)
+        heads.append(wire.expect(Request, sent).head)
     assert heads[0] is heads[1] is heads[2]
 
 
 def test_successful_response(wire: ServerWire) -> None:
     """Every reply consists of headers, one message and trailers with status 0."""
-    for turn in range(4):
-        stream_id = wire.request()
-        wire.connection.reply(stream_id, b"body%d" % turn)
-        head, content, trailers = wire.response(stream_id)
-        assert head == [(":status", "200"), ("content-type", "application/grpc")]
-        assert content == message(b"body%d" % turn)
-        assert trailers == [("grpc-status", "0")]
+    for index in range(4):
+        stream_id = wire.round_trip(b"body%d" % index)
+        assert wire.response(stream_id) == (HEAD, message(b"body%d" % index), OK)
     assert wire.connection.open_streams == 0
 
 
 def test_replies_use_fast_path(wire: ServerWire) -> None:
     """After the first response, replies are built from precomputed pieces."""
     for _ in range(2):
-        stream_id = wire.request()
-        wire.connection.reply(stream_id, b"x")
-    assert wire.connection._sender.quick_max == 16_384
+        wire.round_trip(b"x")
+    assert wire.connection._sender.fast_bytes_max == 16_384
     stream_id = wire.request()
     wire.connection.output()
     wire.connection.reply(stream_id, b"body")
@@ -87,23 +77,21 @@ def test_replies_use_fast_path(wire: ServerWire) -> None:
 
 def test_replies_in_any_order(wire: ServerWire) -> None:
     """Calls that arrive in one read can be completed in any order."""
-    calls = [wire.call(UNARY, b"%d" % turn) for turn in range(5)]
+    calls = [wire.call(UNARY, b"%d" % index) for index in range(5)]
     wire.feed(*(sent for _, sent in calls))
     for stream_id, _ in reversed(calls):
         wire.connection.reply(stream_id, b"to %d" % stream_id)
     frames = wire.frames()
     for stream_id, _ in calls:
         wire.decoder = type(wire.decoder)()
-        _, content, _ = parse_response(wire, frames, stream_id)
+        _, content, _ = wire.response(stream_id, frames)
         assert content == message(b"to %d" % stream_id)
 
 
 def test_empty_message(wire: ServerWire) -> None:
     """An empty message is distinct from no message."""
     stream_id, sent = wire.call(UNARY, b"")
-    (event,) = wire.feed(sent)
-    assert isinstance(event, Request)
-    assert event.message == b""
+    assert wire.expect(Request, sent).message == b""
     wire.connection.reply(stream_id, b"")
     assert wire.response(stream_id)[1] == message(b"")
 
@@ -111,61 +99,41 @@ def test_empty_message(wire: ServerWire) -> None:
 @pytest.mark.parametrize("late", [False, True])
 def test_fragmented_message(wire: ServerWire, late: bool) -> None:
     """A message may span many frames, and END_STREAM may arrive separately."""
-    stream_id = wire.next_id()
+    stream_id = wire.start(UNARY)
     body = bytes(range(256)) * 300
-    wire.feed(wire.head(stream_id, call_fields()))
-    events = []
-    sent = message(body)
-    for start in range(0, len(sent), 10_000):
-        part = sent[start : start + 10_000]
-        last = start + 10_000 >= len(sent) and not late
-        events += wire.feed(data(stream_id, part, END if last else 0))
-    if late:
-        assert events == []
-        events += wire.feed(data(stream_id, b"", END))
-    (event,) = events
-    assert isinstance(event, Request)
-    assert event.message == body
+    *parts, last = split(message(body), 10_000) + ([b""] if late else [])
+    for part in parts:
+        assert wire.feed(data(stream_id, part)) == []
+    assert wire.expect(Request, data(stream_id, last, END)).message == body
     wire.connection.reply(stream_id, b"ok")
     assert wire.response(stream_id)[1] == message(b"ok")
 
 
 def test_heads_before_messages(wire: ServerWire) -> None:
     """Interleaved HEADERS and DATA still produce one event per call."""
-    stream_ids = [wire.next_id() for _ in range(4)]
-    heads = [wire.head(stream_id, call_fields()) for stream_id in stream_ids]
-    bodies = [
-        data(stream_id, message(b"%d" % stream_id), END) for stream_id in stream_ids
-    ]
-    events = wire.feed(*heads, *bodies[:2])
-    events += wire.feed(*bodies[2:])
-    assert [(event.stream_id, event.message) for event in events] == [  # type: ignore[union-attr]  # all requests
-        (stream_id, b"%d" % stream_id) for stream_id in stream_ids
-    ]
+    calls = [(1, b"a"), (3, b"b"), (5, b"c"), (7, b"d")]
+    heads = [wire.head(stream_id, call_fields()) for stream_id, _ in calls]
+    bodies = [data(stream_id, message(body), END) for stream_id, body in calls]
+    events = wire.feed(*heads, *bodies[:2]) + wire.feed(*bodies[2:])
+    assert types(events) == [Request] * 4
+    assert [(e.stream_id, e.message) for e in select(Request, events)] == calls
     assert wire.connection.open_streams == 4
 
 
 def test_bidi_stream(wire: ServerWire) -> None:
     """A streaming call reports its start, each message and the half-close."""
-    stream_id = wire.start(STREAM, ("hasleader", "true"))
-    (event,) = wire.events[-1:]
-    assert isinstance(event, StreamStarted)
-    assert event.head.metadata["hasleader"] == "true"
+    stream_id = wire.next_id()
+    head = wire.head(stream_id, call_fields(STREAM, ("hasleader", "true")))
+    assert wire.expect(StreamStarted, head).head.metadata["hasleader"] == "true"
     first, second = message(b"one"), message(b"two")
     events = wire.feed(
         data(stream_id, first + second[:3]), data(stream_id, second[3:], END)
     )
-    assert [type(event) for event in events] == [
-        MessageReceived,
-        MessageReceived,
-        HalfClosed,
-    ]
+    assert types(events) == [MessageReceived, MessageReceived, HalfClosed]
     assert wire.connection.send(stream_id, b"a") == 0
     assert wire.connection.send(stream_id, b"b") == 0
     wire.connection.finish(stream_id)
-    _, content, trailers = wire.response(stream_id)
-    assert content == message(b"a") + message(b"b")
-    assert trailers == [("grpc-status", "0")]
+    assert wire.response(stream_id) == (HEAD, message(b"a") + message(b"b"), OK)
     assert wire.connection.send(stream_id, b"late") == -1
     assert wire.output() == b""
 
@@ -173,14 +141,13 @@ def test_bidi_stream(wire: ServerWire) -> None:
 def test_response_before_end_of_request(wire: ServerWire) -> None:
     """An early response is followed by RST_STREAM with NO_ERROR (8.1)."""
     stream_id = wire.start(STREAM)
-    wire.connection.fail(stream_id, 11, "far out")
+    wire.connection.fail(stream_id, 11, "out of range")
     frames = wire.frames()
     assert frames[-1].kind == FrameType.RST_STREAM
     assert frames[-1].code == ErrorCode.NO_ERROR
     # Frames that were already in flight are ignored.
     assert wire.feed(data(stream_id, message(b"late"))) == []
-    assert wire.feed(wire.head(stream_id, [("a", "b")], 5)) == []
-    assert wire.output() == b""
+    wire.must_ignore(wire.head(stream_id, [("a", "b")], END_BOTH))
 
 
 def test_error_is_trailers_only(wire: ServerWire) -> None:
@@ -203,12 +170,14 @@ def test_error_after_messages(wire: ServerWire) -> None:
     """An error that follows messages is sent in the trailers."""
     stream_id = wire.start(STREAM)
     wire.connection.send(stream_id, b"one")
-    wire.connection.fail(stream_id, 11, "far out", pairs=[("x-bin", b"\0"), ("y", "z")])
+    wire.connection.fail(
+        stream_id, 11, "out of range", pairs=[("x-bin", b"\0"), ("y", "z")]
+    )
     _, content, trailers = wire.response(stream_id)
     assert content == message(b"one")
     assert trailers == [
         ("grpc-status", "11"),
-        ("grpc-message", "far out"),
+        ("grpc-message", "out of range"),
         ("x-bin", "AA"),
         ("y", "z"),
     ]
@@ -230,22 +199,18 @@ def test_rejected_path(wire: ServerWire) -> None:
     """A call rejected by its route fails without producing an event."""
     stream_id, sent = wire.call(REJECTED)
     assert wire.feed(sent) == []
-    head = dict(wire.response(stream_id)[0])
-    assert head["grpc-status"] == "12"
-    assert head["grpc-message"] == "unknown method Refused for service t.S"
+    assert wire.status(stream_id) == (200, 12, "unknown method Refused for service t.S")
     assert wire.connection.open_streams == 0
 
 
 def test_client_cancellation(wire: ServerWire) -> None:
     """RST_STREAM cancels a call only while its response is pending."""
     stream_id = wire.request()
-    (event,) = wire.feed(rst(stream_id))
-    assert isinstance(event, Cancelled)
+    wire.expect(Cancelled, rst(stream_id))
     wire.connection.reply(stream_id, b"into the void")
     wire.connection.fail(stream_id, 1, "into the void")
     assert wire.output() == b""
-    stream_id = wire.request()
-    wire.connection.reply(stream_id, b"in time")
+    stream_id = wire.round_trip(b"in time")
     assert wire.feed(rst(stream_id)) == []
 
 
@@ -278,25 +243,21 @@ def test_unary_call_requires_one_message(content: bytes, text: str) -> None:
     stream_id = wire.next_id()
     head = wire.head(stream_id, call_fields())
     assert wire.feed(head, data(stream_id, content, END)) == []
-    headers = dict(wire.response(stream_id)[0])
-    assert (headers["grpc-status"], headers["grpc-message"]) == ("13", text)
+    assert wire.status(stream_id) == (200, 13, text)
     assert wire.connection.open_streams == 0
 
 
 @pytest.mark.parametrize("path", [UNARY, STREAM])
 def test_oversized_message(path: str) -> None:
     """An oversized message is rejected by its length prefix, with gRPC's error."""
-    wire = ServerWire(Limits(message_bytes_max=100))
+    wire = ServerWire(message_bytes_max=100)
     stream_id = wire.next_id()
     head = wire.head(stream_id, call_fields(path))
     events = wire.feed(head, data(stream_id, message(b"x" * 101)[:20]))
-    cancelled = [event for event in events if isinstance(event, Cancelled)]
-    assert len(cancelled) == (path == STREAM)
+    assert len(select(Cancelled, events)) == (path == STREAM)
     frames = wire.frames()
-    headers = dict(parse_response(wire, frames, stream_id)[0])
-    assert headers["grpc-status"] == "8"
     text = "grpc: received message larger than max (101 vs. 100)"
-    assert headers["grpc-message"] == text
+    assert wire.status(stream_id, frames) == (200, 8, text)
     assert frames[-1].kind == FrameType.RST_STREAM
     stream_id, sent = wire.call(path, b"y" * 100)
     assert wire.feed(sent)
@@ -304,27 +265,19 @@ def test_oversized_message(path: str) -> None:
 
 def test_compressed_messages() -> None:
     """gzip is accepted, and the size limit applies after decompression."""
-    wire = ServerWire(Limits(message_bytes_max=1000))
-    encoding = ("grpc-encoding", "gzip")
-    for body, accepted in ((b"z" * 1000, True), (b"z" * 1001, False)):
+    wire = ServerWire(message_bytes_max=1000)
+
+    def call(body: bytes) -> tuple[int, bytes]:
         stream_id = wire.next_id()
-        head = wire.head(stream_id, call_fields(UNARY, encoding))
-        sent = data(stream_id, message(gzip.compress(body), 1), END)
-        events = wire.feed(head, sent)
-        if accepted:
-            (event,) = events
-            assert isinstance(event, Request)
-            assert event.message == body
-            wire.connection.reply(stream_id, b"")
-            wire.response(stream_id)
-        else:
-            assert events == []
-            assert dict(wire.response(stream_id)[0])["grpc-status"] == "8"
-    for bad in (b"not gzip", gzip.compress(b"abc")[:-9]):
-        stream_id = wire.next_id()
-        head = wire.head(stream_id, call_fields(UNARY, encoding))
-        assert wire.feed(head, data(stream_id, message(bad, 1), END)) == []
-        assert dict(wire.response(stream_id)[0])["grpc-status"] == "13"
+        head = wire.head(stream_id, call_fields(UNARY, ("grpc-encoding", "gzip")))
+        return stream_id, head + data(stream_id, message(body, 1), END)
+
+    largest, too_large = gzip.compress(b"z" * 1000), gzip.compress(b"z" * 1001)
+    assert wire.expect(Request, call(largest)[1]).message == b"z" * 1000
+    for body, code in ((too_large, 8), (b"not gzip", 13), (largest[:-9], 13)):
+        stream_id, sent = call(body)
+        assert wire.feed(sent) == []
+        assert wire.status(stream_id)[1] == code
 
 
 def test_unknown_encoding(wire: ServerWire) -> None:
@@ -342,25 +295,20 @@ def test_hold_and_release(wire: ServerWire) -> None:
     """A held stream buffers its messages and half-close until it is released."""
     stream_id = wire.start(STREAM)
     wire.connection.hold(stream_id)
-    sent = [data(stream_id, message(b"%d" % turn)) for turn in range(3)]
+    sent = [data(stream_id, message(b"%d" % index)) for index in range(3)]
     assert wire.feed(*sent, data(stream_id, b"", END)) == []
     events = wire.connection.release(stream_id)
-    assert [e.message for e in events[:3] if isinstance(e, MessageReceived)] == [
-        b"0",
-        b"1",
-        b"2",
-    ]
-    assert isinstance(events[3], HalfClosed)
+    assert types(events) == [MessageReceived] * 3 + [HalfClosed]
+    assert [e.message for e in select(MessageReceived, events)] == [b"0", b"1", b"2"]
     assert wire.connection.release(stream_id) == []
 
 
 def test_blocked_stream_becomes_writable() -> None:
     """``send`` returns the queue size; ``Writable`` fires once when it drains."""
-    limits = Limits(stream_high_bytes=100_000, stream_low_bytes=50_000)
-    wire = ServerWire(limits)
+    wire = ServerWire(stream_high_bytes=100_000, stream_low_bytes=50_000)
     stream_id = wire.start(STREAM)
     waiting = 0
-    while waiting < limits.stream_high_bytes:
+    while waiting < 100_000:
         waiting = wire.connection.send(stream_id, bytes(10_000))
         assert waiting >= 0
     assert wire.connection.waiting(stream_id) == waiting == wire.connection.queued_bytes
@@ -375,7 +323,7 @@ def test_blocked_stream_becomes_writable() -> None:
 
 def test_no_writable_after_stream_ends() -> None:
     """``Writable`` is dropped once the shell finishes or resets the stream."""
-    wire = ServerWire(Limits(stream_high_bytes=1000, stream_low_bytes=500))
+    wire = ServerWire(stream_high_bytes=1000, stream_low_bytes=500)
     for reset in (False, True):
         stream_id = wire.start(STREAM)
         wire.connection.pause()
@@ -397,7 +345,7 @@ def test_no_writable_after_stream_ends() -> None:
 
 def test_small_message_does_not_overtake_large_one() -> None:
     """A message sent between two ``output`` calls follows the queued data."""
-    wire = ServerWire(Limits(output_bytes_max=1000))
+    wire = ServerWire(output_bytes_max=1000)
     stream_id = wire.start(STREAM)
     wire.connection.send(stream_id, b"large" * 10_000)
     out = wire.connection.output()
@@ -405,5 +353,5 @@ def test_small_message_does_not_overtake_large_one() -> None:
     wire.connection.finish(stream_id)
     out += [wire.output()]
     frames = parse_frames(b"".join(out))
-    _, content, _ = parse_response(wire, frames, stream_id)
+    _, content, _ = wire.response(stream_id, frames)
     assert content == message(b"large" * 10_000) + message(b"small")

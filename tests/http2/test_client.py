@@ -7,7 +7,7 @@ import gzip
 import pytest
 
 from revstore.errors import Unavailable, UsageError
-from revstore_http2 import ErrorCode, Limits
+from revstore_http2 import ErrorCode
 from revstore_http2.codes import FrameType, Setting
 from revstore_http2.events import (
     CallEnded,
@@ -20,6 +20,9 @@ from revstore_http2.events import (
 )
 from tests.http2.wire import (
     END,
+    END_BOTH,
+    HEAD,
+    OK,
     STREAM,
     UNARY,
     ClientWire,
@@ -28,12 +31,11 @@ from tests.http2.wire import (
     frame,
     message,
     rst,
+    select,
     settings,
+    types,
     window,
 )
-
-HEAD = [(":status", "200"), ("content-type", "application/grpc")]
-OK = [("grpc-status", "0")]
 
 
 @pytest.fixture
@@ -44,11 +46,11 @@ def wire() -> ClientWire:
 
 def _response(wire: ClientWire, stream_id: int, *bodies: bytes) -> bytes:
     content = b"".join(data(stream_id, message(body)) for body in bodies)
-    return wire.head(stream_id, HEAD) + content + wire.head(stream_id, OK, 5)
+    return wire.head(stream_id, HEAD) + content + wire.head(stream_id, OK, END_BOTH)
 
 
 def _end(events: list[Event]) -> CallEnded:
-    (end,) = [event for event in events if isinstance(event, CallEnded)]
+    (end,) = select(CallEnded, events)
     return end
 
 
@@ -81,11 +83,7 @@ def test_response_events(wire: ClientWire) -> None:
     for body in (b"one", b"two", b""):
         stream_id = wire.connection.call(UNARY, b"x")
         events = wire.feed(_response(wire, stream_id, body))
-        assert [type(event) for event in events] == [
-            ResponseStarted,
-            MessageReceived,
-            CallEnded,
-        ]
+        assert types(events) == [ResponseStarted, MessageReceived, CallEnded]
         assert _end(events).code == 0
     assert wire.connection.open_streams == 0
 
@@ -99,15 +97,17 @@ def test_bidi_stream(wire: ClientWire) -> None:
     assert wire.connection.send(stream_id, b"late") == -1
     frames = wire.frames()
     assert [f.flags & END for f in frames] == [0, 0, END]
-    events = wire.feed(data(stream_id, message(b"s")), wire.head(stream_id, OK, 5))
-    assert [type(event) for event in events] == [MessageReceived, CallEnded]
+    events = wire.feed(
+        data(stream_id, message(b"s")), wire.head(stream_id, OK, END_BOTH)
+    )
+    assert types(events) == [MessageReceived, CallEnded]
     assert wire.output() == b""
 
 
 def test_large_messages_wait_for_credit(wire: ClientWire) -> None:
     """A message larger than the window is split; the last frame has END_STREAM."""
     stream_id = wire.connection.call(UNARY, bytes(200_000))
-    sent = [f for f in wire.frames() if f.kind == 0]
+    sent = wire.frames(FrameType.DATA)
     assert sum(len(f.payload) for f in sent) == 65_535
     wire.feed(window(0, 200_000), window(stream_id, 200_000))
     sent += wire.frames()
@@ -118,11 +118,7 @@ def test_large_messages_wait_for_credit(wire: ClientWire) -> None:
 @pytest.mark.parametrize(
     ("fields", "code", "text"),
     [
-        (
-            [*HEAD, ("grpc-status", "5"), ("grpc-message", "no%20%C3%B6")],
-            5,
-            "no \u00f6",
-        ),
+        ([*HEAD, ("grpc-status", "5"), ("grpc-message", "%C3%B6%20")], 5, "\u00f6 "),
         ([*HEAD, ("grpc-status", "zwei")], 2, ""),
         (HEAD, 2, "the server sent no grpc-status"),
         ([(":status", "503")], 14, None),
@@ -137,7 +133,7 @@ def test_trailers_only_responses(
 ) -> None:
     """grpc-status takes precedence; without it, the HTTP status is mapped."""
     stream_id = wire.connection.call(UNARY, b"x")
-    end = _end(wire.feed(wire.head(stream_id, fields, 5)))
+    end = _end(wire.feed(wire.head(stream_id, fields, END_BOTH)))
     assert end.code == code
     assert text is None or end.text == text
 
@@ -154,15 +150,9 @@ def test_http_error_with_body(wire: ClientWire) -> None:
 def test_details_and_metadata(wire: ClientWire) -> None:
     """Status details, initial metadata and trailing metadata are delivered."""
     stream_id = wire.connection.call(UNARY, b"x")
-    events = wire.feed(
-        wire.head(stream_id, [*HEAD, ("a-bin", "AAE")]),
-        wire.head(
-            stream_id,
-            [("grpc-status", "9"), ("grpc-status-details-bin", "AQI="), ("t", "u")],
-            5,
-        ),
-    )
-    (started, end) = events
+    head = wire.head(stream_id, [*HEAD, ("a-bin", "AAE")])
+    trailers = [("grpc-status", "9"), ("grpc-status-details-bin", "AQI="), ("t", "u")]
+    started, end = wire.feed(head, wire.head(stream_id, trailers, END_BOTH))
     assert isinstance(started, ResponseStarted)
     assert started.pairs == (("a-bin", b"\0\1"),)
     assert isinstance(end, CallEnded)
@@ -215,16 +205,15 @@ def test_max_concurrent_streams(wire: ClientWire) -> None:
     assert wire.connection.can_call
     wire.connection.call(UNARY, b"x")
     assert not wire.connection.can_call
-    (event,) = wire.feed(settings((Setting.MAX_CONCURRENT_STREAMS, 3)))
-    assert isinstance(event, CallsAllowed)
+    wire.expect(CallsAllowed, settings((Setting.MAX_CONCURRENT_STREAMS, 3)))
 
 
 def test_connection_lost(wire: ClientWire) -> None:
     """Every open call ends with UNAVAILABLE, once."""
     stream_ids = {wire.connection.call(STREAM) for _ in range(3)}
     events = wire.connection.lost("broken pipe")
-    assert {e.stream_id for e in events if isinstance(e, CallEnded)} == stream_ids
-    assert {e.code for e in events if isinstance(e, CallEnded)} == {14}
+    assert {e.stream_id for e in select(CallEnded, events)} == stream_ids
+    assert {e.code for e in select(CallEnded, events)} == {14}
     assert wire.connection.lost() == []
     assert not wire.connection.can_call
 
@@ -234,7 +223,7 @@ def test_non_http2_server() -> None:
     wire = ClientWire(handshake=False)
     wire.connection.call(UNARY, b"x")
     events = wire.feed(b"HTTP/1.1 400 Bad Request\r\n\r\n")
-    assert [type(event) for event in events] == [CallEnded, ConnectionFailed]
+    assert types(events) == [CallEnded, ConnectionFailed]
 
 
 def test_local_cancellation(wire: ClientWire) -> None:
@@ -252,15 +241,15 @@ def test_local_cancellation(wire: ClientWire) -> None:
         (message(gzip.compress(bytes(1000)), 1), 13),
         (b"\0\0\0", None),
     ],
-    ids=["too long", "too long when unpacked", "cut off"],
+    ids=["too long", "unexpected compression", "truncated"],
 )
 def test_invalid_messages(content: bytes, code: int | None) -> None:
     """Size limits and framing checks also apply to responses."""
-    wire = ClientWire(Limits(message_bytes_max=100))
+    wire = ClientWire(message_bytes_max=100)
     stream_id = wire.connection.call(UNARY, b"x")
     events = wire.feed(wire.head(stream_id, HEAD), data(stream_id, content))
     if code is None:
-        events = wire.feed(wire.head(stream_id, OK, 5))
+        events = wire.feed(wire.head(stream_id, OK, END_BOTH))
     assert _end(events).code == (code or 13)
     assert stream_id in wire.resets()
 
@@ -302,13 +291,9 @@ def test_held_messages_precede_call_end(wire: ClientWire) -> None:
     stream_id = wire.connection.call(STREAM)
     wire.connection.hold(stream_id)
     sent = wire.head(stream_id, HEAD) + data(stream_id, message(b"a") + message(b"b"))
-    assert [type(event) for event in wire.feed(sent)] == [ResponseStarted]
-    events = wire.feed(wire.head(stream_id, OK, 5))
-    assert [type(event) for event in events] == [
-        MessageReceived,
-        MessageReceived,
-        CallEnded,
-    ]
+    assert types(wire.feed(sent)) == [ResponseStarted]
+    events = wire.feed(wire.head(stream_id, OK, END_BOTH))
+    assert types(events) == [MessageReceived, MessageReceived, CallEnded]
 
 
 @pytest.mark.parametrize(
@@ -333,8 +318,7 @@ def test_invalid_metadata(pair: tuple[str, str | bytes]) -> None:
 
 def test_server_shrinks_header_table(wire: ClientWire) -> None:
     """A smaller table is acknowledged in the next block (4.3.1)."""
-    wire.feed(settings((Setting.HEADER_TABLE_SIZE, 0)))
-    wire.output()
+    wire.configure((Setting.HEADER_TABLE_SIZE, 0))
     wire.decoder.max_allowed_table_size = 0
     for _ in range(2):
         wire.connection.call(UNARY, b"x")
@@ -342,17 +326,9 @@ def test_server_shrinks_header_table(wire: ClientWire) -> None:
         assert (":path", UNARY) in wire.decode(head.payload)
 
 
-def test_invalid_ping_payload(wire: ClientWire) -> None:
-    """A ping payload must be 8 bytes and not one reserved for internal use."""
-    for payload in (b"short", b"\0keepaly"):
-        with pytest.raises(UsageError):
-            wire.connection.ping(payload)
-    assert wire.output() == b""
-
-
 def test_oversized_header_list() -> None:
     """An oversized header list fails only its own call (10.5.1)."""
-    wire = ClientWire(Limits(header_list_bytes_max=300))
+    wire = ClientWire(header_list_bytes_max=300)
     stream_id = wire.connection.call(UNARY, b"x")
     end = _end(wire.feed(wire.head(stream_id, [*HEAD, ("a", "b" * 300)])))
     assert end.code == 8
@@ -403,16 +379,15 @@ def test_fragment_that_looks_like_a_message(wire: ClientWire) -> None:
     inner = message(b"looks whole")
     whole = message(b"first" + inner)
     wire.feed(wire.head(stream_id, HEAD), data(stream_id, whole[: -len(inner)]))
-    (event,) = wire.feed(data(stream_id, inner))
-    assert isinstance(event, MessageReceived)
-    assert event.message == b"first" + inner
+    assert (
+        wire.expect(MessageReceived, data(stream_id, inner)).message == b"first" + inner
+    )
 
 
 @pytest.mark.parametrize("whole", [False, True])
 def test_credit_is_renewed(whole: bool) -> None:
     """A server that keeps sending never runs out of credit."""
-    limits = Limits(stream_window_bytes=20_000, connection_window_bytes=65_536)
-    wire = ClientWire(limits)
+    wire = ClientWire(stream_window_bytes=20_000, connection_window_bytes=65_536)
     stream_id = wire.connection.call(STREAM, b"x")
     wire.output()
     credit = {0: 65_536, stream_id: 20_000}
@@ -426,7 +401,7 @@ def test_credit_is_renewed(whole: bool) -> None:
             credit[key] -= len(sent)
         for f in wire.frames():
             assert f.kind == FrameType.WINDOW_UPDATE
-            credit[f.stream_id] += int.from_bytes(f.payload, "big")
+            credit[f.stream_id] += f.number
     assert credit[0] <= 65_536
     assert credit[stream_id] <= 20_000
 
@@ -436,10 +411,5 @@ def test_calls_allowed_fires_once(wire: ClientWire) -> None:
     wire.feed(settings((Setting.MAX_CONCURRENT_STREAMS, 2)))
     stream_ids = [wire.connection.call(UNARY, b"x") for _ in range(2)]
     assert not wire.connection.can_call
-    allowed = [
-        event
-        for stream_id in stream_ids
-        for event in wire.feed(_response(wire, stream_id, b"y"))
-        if isinstance(event, CallsAllowed)
-    ]
-    assert len(allowed) == 1
+    first, second = (wire.feed(_response(wire, i, b"y")) for i in stream_ids)
+    assert len(select(CallsAllowed, first + second)) == 1

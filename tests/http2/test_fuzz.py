@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from random import Random
-from typing import Any
 
 import hpack
 import pytest
@@ -16,6 +15,7 @@ from revstore_http2.events import (
     CallEnded,
     Cancelled,
     Event,
+    HttpRequest,
     Request,
     StreamRefused,
     StreamStarted,
@@ -24,15 +24,19 @@ from revstore_http2.stream import EMPTY
 from tests.http2.traffic import client_traffic
 from tests.http2.wire import (
     ACK,
+    HEAD,
     STREAM,
     UNARY,
     data,
+    flush,
     frame,
     message,
     parse_frames,
     ping,
     route,
     rst,
+    select,
+    split,
     window,
 )
 from tests.http2.wire import settings as settings_frame
@@ -55,12 +59,12 @@ SMALL = Limits(
 """Small enough for the traffic to hit the limits."""
 
 
-def mutated(pieces: list[bytes], random: Random) -> list[bytes]:
+def mutate(pieces: list[bytes], random: Random) -> list[bytes]:
     """Return a copy of the pieces with random mutations."""
     result = list(pieces)
     for _ in range(random.randrange(6)):
-        at = random.randrange(1, len(result))
-        piece = bytearray(result[at])
+        index = random.randrange(1, len(result))
+        piece = bytearray(result[index])
         match random.randrange(8):
             case 0 if piece:
                 piece[random.randrange(len(piece))] ^= 1 << random.randrange(8)
@@ -76,7 +80,7 @@ def mutated(pieces: list[bytes], random: Random) -> list[bytes]:
                 piece *= random.randrange(5)
             case 5:
                 other = random.randrange(1, len(result))
-                result[at], result[other] = result[other], result[at]
+                result[index], result[other] = result[other], result[index]
                 continue
             case 6:
                 size = random.choice((0, 4, 5, 6, 8, 30, 500))
@@ -85,42 +89,37 @@ def mutated(pieces: list[bytes], random: Random) -> list[bytes]:
                 piece += frame(kind, flags, stream_id, random.randbytes(size))
             case _:
                 piece = bytearray()
-        result[at] = bytes(piece)
+        result[index] = bytes(piece)
     return result
 
 
 def check(connection: Connection) -> None:
     """Assert the connection's internal invariants."""
-    any_connection: Any = connection
-    streams = [s for s in any_connection._streams.open.values() if s is not None]
+    streams = [s for s in connection._streams.open.values() if s is not None]
     limits = connection.limits
     assert sum(stream.queued for stream in streams) == connection.queued_bytes
     assert all(sum(map(len, s.queue)) - s.sent == s.queued for s in streams)
-    alone = sum(1 for stream in streams if stream.queued) <= 1
-    assert connection.queued_bytes <= limits.queued_bytes_max or alone
+    single_sender = sum(1 for stream in streams if stream.queued) <= 1
+    assert connection.queued_bytes <= limits.queued_bytes_max or single_sender
     assert not EMPTY
     buffered = sum(len(s.body) + sum(map(len, s.held)) for s in streams)
-    assert any_connection.kept_bytes == buffered
+    assert connection.kept_bytes == buffered
     if not connection.over:
         reserved = sum(stream.reserved for stream in streams)
-        assert (
-            reserved + any_connection._receiver.unfinished_left
-            == limits.unfinished_bytes_max
-        )
-    wanting = {s.stream_id for s in streams if s.wanted}
-    assert set(any_connection._receiver.wanting) == wanting
-    waiting = {s.stream_id for s in streams if s.ending is not None and s.queue}
+        spare = connection._receiver.spare_credit
+        assert reserved + spare == limits.unfinished_bytes_max
+    waiters = {s.stream_id for s in streams if s.wanted}
+    assert set(connection._receiver.waiters) == waiters
+    waiting = {s.stream_id for s in streams if s.trailers is not None and s.queue}
     if isinstance(connection, ServerConnection):
-        assert set(any_connection._sender.finishing) == waiting
+        assert set(connection._sender.finishing) == waiting
     for stream in streams:
         assert stream.credit >= 0
         assert len(stream.held) <= limits.held_messages_max
-        assert (
-            len(stream.body) <= max(limits.message_bytes_max, limits.body_bytes_max) + 5
-        )
+        assert len(stream.body) <= limits.body_bytes_max + 5
         if stream.queue and stream.send_window > 0:
             assert stream.ready
-    assert sum(map(len, any_connection._reader.pieces)) <= limits.frame_bytes_max + 9
+    assert sum(map(len, connection._reader.pieces)) <= limits.frame_bytes_max + 9
     if connection.over:
         assert not connection.open_streams
 
@@ -132,14 +131,14 @@ class EventChecker:
         self.open: set[int] = set()
         self.ended: set[int] = set()
 
-    def see(self, events: list[Event]) -> list[int]:
+    def observe(self, events: list[Event]) -> list[int]:
         """Check the events and return their stream ids."""
         active = []
         for event in events:
             stream_id = getattr(event, "stream_id", None)
             if stream_id is None or isinstance(event, StreamRefused):
                 continue
-            if isinstance(event, Request | StreamStarted) or "Http" in str(type(event)):
+            if isinstance(event, Request | StreamStarted | HttpRequest):
                 assert stream_id not in self.open | self.ended
                 self.open.add(stream_id)
             else:
@@ -181,15 +180,15 @@ def _act(
         case 10:
             server.finish(stream_id)
             checker.end(stream_id)
-        case _:
-            random.choice((server.pause, lambda: None))()
+        case _ if random.random() < 0.5:
+            server.pause()
 
 
-def _run(seed: int) -> ServerConnection:
+def _fuzz_server(seed: int) -> None:
     random = Random(seed)
     server = ServerConnection(route, SMALL, now=0.0)
     checker = EventChecker()
-    pieces = mutated(client_traffic(seed, random.randrange(1, 25), True), random)
+    pieces = mutate(client_traffic(seed, random.randrange(1, 25), True), random)
     sent = b"".join(pieces)
     position, now = 0, 0.0
     out = b""
@@ -197,36 +196,44 @@ def _run(seed: int) -> ServerConnection:
         size = random.choice((1, 9, 40, 400, 4000))
         events = server.receive(sent[position : position + size], now)
         position += size
-        for stream_id in checker.see(events):
+        for stream_id in checker.observe(events):
             if stream_id in checker.open:
                 _act(server, checker, stream_id, random)
-        checker.open -= {
-            e.stream_id for e in server.pending if isinstance(e, Cancelled)
-        }
+        checker.open -= {e.stream_id for e in select(Cancelled, server.pending)}
         check(server)
         match random.randrange(12):
             case 0:
-                checker.see(server.resume())
+                checker.observe(server.resume())
             case 1:
                 for stream_id in list(checker.open):
-                    checker.see(server.release(stream_id))
+                    checker.observe(server.release(stream_id))
             case 2:
                 now += random.choice((0.1, 3.0, 25.0, 130.0))
-                checker.see(server.tick(now))
+                checker.observe(server.tick(now))
             case 3 if random.random() < 0.1:
                 server.drain(now)
         if random.random() < 0.8:
-            while chunks := server.output():
-                out += b"".join(chunks)
+            out += flush(server)
         check(server)
     server.lost()
-    while chunks := server.output():
-        out += b"".join(chunks)
+    out += flush(server)
     assert server.over
     check(server)
     _check_well_formed(out)
     _check_retry_safety(out, checker.open | checker.ended)
-    return server
+
+
+@settings(max_examples=150)
+@given(st.integers(0, 2**32))
+def test_server_with_mutated_traffic(seed: int) -> None:
+    """The server never raises or exceeds a limit; events and output stay valid."""
+    _fuzz_server(seed)
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_server_with_fixed_seeds(seed: int) -> None:
+    """The server survives fixed seeds, which can be replayed by test id."""
+    _fuzz_server(seed)
 
 
 def _check_retry_safety(out: bytes, started: set[int]) -> None:
@@ -239,7 +246,7 @@ def _check_retry_safety(out: bytes, started: set[int]) -> None:
         if f.kind == FrameType.RST_STREAM and f.stream_id in started:
             assert f.code not in (ErrorCode.CANCEL, ErrorCode.REFUSED_STREAM)
         elif f.kind == FrameType.GOAWAY:
-            announced = int.from_bytes(f.payload[:4], "big")
+            announced = f.number
             assert max(started, default=0) <= announced <= last_stream
             last_stream = announced
 
@@ -254,53 +261,45 @@ def _check_well_formed(out: bytes) -> None:
             decoder.decode(f.payload)
 
 
-@settings(max_examples=150, deadline=None)
-@given(st.integers(0, 2**32))
-def test_server_with_mutated_traffic(seed: int) -> None:
-    """The server never raises or exceeds a limit; events and output stay valid."""
-    _run(seed)
-
-
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=60)
 @given(st.binary(max_size=300), st.integers(1, 50))
 def test_server_with_random_bytes(noise: bytes, size: int) -> None:
     """Random bytes after the preface never raise, and the connection ends."""
     server = ServerConnection(route, SMALL, now=0.0)
     server.receive(PREFACE + settings_frame(), 0.0)
-    for start in range(0, len(noise), size):
-        server.receive(noise[start : start + size], 0.0)
+    for piece in split(noise, size):
+        server.receive(piece, 0.0)
         check(server)
     server.tick(1e6)
     assert server.over
 
 
-def _client_run(seed: int) -> None:
+@settings(max_examples=100)
+@given(st.integers(0, 2**32))
+def test_client_with_mutated_traffic(seed: int) -> None:
+    """The client keeps the same invariants, and every call ends."""
     random = Random(seed)
     client = ClientConnection("h:1", SMALL, now=0.0)
     encoder = hpack.Encoder()
     checker = EventChecker()
     pieces = [settings_frame((3, 30)), frame(4, ACK, 0), window(0, 10_000)]
     for stream_id in range(1, random.randrange(3, 40), 2):
-        head = [(":status", "200"), ("content-type", "application/grpc")]
-        pieces.append(frame(1, 4, stream_id, encoder.encode(head)))
-        pieces.append(
-            data(stream_id, message(random.randbytes(random.choice((0, 390)))))
-        )
+        pieces.append(frame(1, 4, stream_id, encoder.encode(HEAD)))
+        body = random.randbytes(random.choice((0, 390)))
+        pieces.append(data(stream_id, message(body)))
         if random.random() < 0.8:
             end = [("grpc-status", str(random.randrange(3))), ("grpc-message", "%41")]
             pieces.append(frame(1, 5, stream_id, encoder.encode(end)))
         else:
             pieces.append(random.choice((rst(stream_id), window(stream_id, 5), ping())))
-    # ``mutated`` spares the first piece, so pad the list to expose all of ours.
-    sent = b"".join(mutated([b"", *pieces], random))
+    # ``mutate`` spares the first piece, so pad the list to expose all of ours.
+    sent = b"".join(mutate([b"", *pieces], random))
     position = 0
     while position < len(sent) and not client.over:
         while client.can_call and random.random() < 0.7:
             body = random.randbytes(random.choice((0, 50, 2000)))
             single = random.random() < 0.7
-            stream_id = client.call(
-                UNARY if single else STREAM, body if single else None
-            )
+            stream_id = client.call(UNARY, body) if single else client.call(STREAM)
             checker.open.add(stream_id)
             if not single:
                 client.send(stream_id, body)
@@ -311,25 +310,11 @@ def _client_run(seed: int) -> None:
             client.reset(stream_id, ErrorCode.CANCEL)
             checker.end(stream_id)
         size = random.choice((1, 30, 500))
-        checker.see(client.receive(sent[position : position + size], 0.0))
+        checker.observe(client.receive(sent[position : position + size], 0.0))
         position += size
         check(client)
         if random.random() < 0.8:
-            while client.output():
-                pass
-    checker.see(client.lost())
+            flush(client)
+    checker.observe(client.lost())
     assert not checker.open, "a call never ended"
     check(client)
-
-
-@settings(max_examples=100, deadline=None)
-@given(st.integers(0, 2**32))
-def test_client_with_mutated_traffic(seed: int) -> None:
-    """The client keeps the same invariants, and every call ends."""
-    _client_run(seed)
-
-
-@pytest.mark.parametrize("seed", range(40))
-def test_server_with_fixed_seeds(seed: int) -> None:
-    """The server survives fixed seeds, which can be replayed by test id."""
-    _run(seed)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from revstore.errors import ConfigError
@@ -12,13 +12,23 @@ from revstore_http2.codes import FrameType
 from revstore_http2.events import HttpRequest, Request
 from revstore_http2.metadata import (
     decode_binary,
+    decode_timeout,
     encode_binary,
+    encode_timeout,
     percent_decode,
     percent_encode,
-    timeout_seconds,
-    timeout_value,
 )
-from tests.http2.wire import END, UNARY, Pair, ServerWire, call_fields, data, message
+from tests.http2.wire import (
+    END,
+    END_BOTH,
+    END_HEADERS,
+    UNARY,
+    Pair,
+    ServerWire,
+    call_fields,
+    data,
+    message,
+)
 
 
 def _fields(**changes: str) -> list[Pair]:
@@ -32,52 +42,34 @@ def _fields(**changes: str) -> list[Pair]:
     return list(headers.items())
 
 
+BAD_TYPE = 'invalid gRPC request content-type "{}"'
+BAD_METHOD = 'Received a HEADERS frame with :method "{}" which should be POST'
+BAD_TIMEOUT = "malformed grpc-timeout: '{}'"
+BAD_BASE64 = "malformed binary metadata: the value of x-bin is not base64"
+
+
 @pytest.mark.parametrize(
-    ("fields", "status", "text"),
+    ("name", "value", "status", "text"),
     [
-        (
-            _fields(content_type="text/html"),
-            "415",
-            'invalid gRPC request content-type "text/html"',
-        ),
-        (_fields(content_type=""), "415", 'invalid gRPC request content-type ""'),
-        (
-            _fields(content_type="application/grpc-web"),
-            "415",
-            'invalid gRPC request content-type "application/grpc-web"',
-        ),
-        (
-            _fields(method="GET"),
-            "405",
-            'Received a HEADERS frame with :method "GET" which should be POST',
-        ),
-        (_fields(grpc_timeout="5"), "400", "malformed grpc-timeout: '5'"),
-        (_fields(grpc_timeout="x5S"), "400", "malformed grpc-timeout: 'x5S'"),
-        (
-            _fields(grpc_timeout="123456789S"),
-            "400",
-            "malformed grpc-timeout: '123456789S'",
-        ),
-        (
-            _fields(x_bin="%%%"),
-            "400",
-            "malformed binary metadata: the value of x-bin is not base64",
-        ),
+        ("content_type", "text/html", 415, BAD_TYPE),
+        ("content_type", "", 415, BAD_TYPE),
+        ("content_type", "application/grpc-web", 415, BAD_TYPE),
+        ("method", "GET", 405, BAD_METHOD),
+        ("grpc_timeout", "5", 400, BAD_TIMEOUT),
+        ("grpc_timeout", "x5S", 400, BAD_TIMEOUT),
+        ("grpc_timeout", "123456789S", 400, BAD_TIMEOUT),
+        ("x_bin", "%%%", 400, BAD_BASE64),
     ],
 )
 @pytest.mark.parametrize("end", [False, True])
 def test_non_grpc_requests(
-    wire: ServerWire, fields: list[Pair], status: str, text: str, end: bool
+    wire: ServerWire, name: str, value: str, status: int, text: str, end: bool
 ) -> None:
     """An invalid request gets both an HTTP and a gRPC status, as in grpc-go."""
-    stream_id = wire.next_id()
-    assert wire.feed(wire.head(stream_id, fields, 5 if end else 4)) == []
+    fields = _fields(**{name: value})
+    assert wire.feed(wire.head(1, fields, END_BOTH if end else END_HEADERS)) == []
     frames = wire.frames()
-    headers = dict(wire.decode(frames[0].payload))
-    assert frames[0].flags & END
-    assert headers[":status"] == status
-    assert headers["grpc-status"] == "13"
-    assert percent_decode(headers["grpc-message"].encode()) == text
+    assert wire.status(1, frames[:1]) == (status, 13, text.format(value))
     assert [f.kind for f in frames[1:]] == ([] if end else [FrameType.RST_STREAM])
     assert wire.connection.open_streams == 0
 
@@ -85,12 +77,9 @@ def test_non_grpc_requests(
 @pytest.mark.parametrize("end", [False, True])
 def test_expired_call_is_not_started(wire: ServerWire, end: bool) -> None:
     """A zero timeout, as sent by a retry after the deadline, fails immediately."""
-    stream_id = wire.next_id()
-    head = wire.head(stream_id, _fields(grpc_timeout="0n"), 5 if end else 4)
-    assert wire.feed(head, b"" if end else data(stream_id, message(b"x"), END)) == []
-    headers = dict(wire.decode(wire.frames()[0].payload))
-    assert headers[":status"] == "200"
-    assert headers["grpc-status"] == "4"
+    head = wire.head(1, _fields(grpc_timeout="0n"), END_BOTH if end else END_HEADERS)
+    assert wire.feed(head, b"" if end else data(1, message(b"x"), END)) == []
+    assert wire.status(1) == (200, 4, "context deadline exceeded")
     assert wire.connection.open_streams == 0
 
 
@@ -101,31 +90,17 @@ def test_grpc_content_types(wire: ServerWire, kind: str) -> None:
     """A content-type suffix is ignored."""
     stream_id = wire.next_id()
     head = wire.head(stream_id, _fields(content_type=kind))
-    (event,) = wire.feed(head, data(stream_id, message(b"x"), END))
-    assert isinstance(event, Request)
+    wire.expect(Request, head, data(stream_id, message(b"x"), END))
 
 
 def test_metadata(wire: ServerWire) -> None:
     """Text and binary metadata arrive; the mapping keeps a name's first value."""
-    _, sent = wire.call(
-        UNARY,
-        b"x",
-        ("token", "one"),
-        ("token", "two"),
-        ("raw-bin", "AAEC,/w=="),
-        ("user-agent", "etcdctl"),
-    )
-    (event,) = wire.feed(sent)
-    assert isinstance(event, Request)
+    tokens, agent = [("token", "one"), ("token", "two")], ("user-agent", "etcdctl")
+    _, sent = wire.call(UNARY, b"x", *tokens, ("raw-bin", "AAEC,/w=="), agent)
+    event = wire.expect(Request, sent)
     assert event.head.metadata == {"token": "one", "user-agent": "etcdctl"}
-    assert event.head.pairs == (
-        ("token", "one"),
-        ("token", "two"),
-        ("raw-bin", b"\0\1\2"),
-        ("raw-bin", b"\xff"),
-        ("user-agent", "etcdctl"),
-    )
-    assert event.head.user_agent == "etcdctl"
+    binary = ("raw-bin", b"\0\1\2"), ("raw-bin", b"\xff")
+    assert event.head.pairs == (*tokens, *binary, agent)
     assert event.head.authority == "127.0.0.1:2379"
 
 
@@ -140,34 +115,30 @@ def test_metadata(wire: ServerWire) -> None:
         (b"6n", 6e-9),
         (b"99999999n", 0.099999999),
         (b"0S", 0),
-        (b"", -1),
-        (b"S", -1),
-        (b"1", -1),
-        (b"1s", -1),
-        (b"-1S", -1),
-        (b"+1S", -1),
-        (b"1_0S", -1),
-        (b" 1S", -1),
-        (b"123456789n", -1),
     ],
 )
 def test_timeout_parsing(value: bytes, seconds: float) -> None:
     """A valid timeout has up to 8 digits and one of six units."""
-    assert timeout_seconds(value) == pytest.approx(seconds)
+    assert decode_timeout(value) == pytest.approx(seconds)
 
 
-@settings(deadline=None)
+def test_malformed_timeouts() -> None:
+    """Any other timeout decodes to -1."""
+    too_long = b"123456789n"
+    for value in (b"", b"S", b"1", b"1s", b"-1S", b"+1S", b"1_0S", b" 1S", too_long):
+        assert decode_timeout(value) == -1, value
+
+
 @given(st.floats(min_value=0, max_value=1e10))
 def test_timeout_round_trip(seconds: float) -> None:
     """An encoded timeout is never rounded down and is accurate to 0.01%."""
-    value = timeout_value(seconds)
+    value = encode_timeout(seconds)
     assert len(value) <= 9
-    decoded = timeout_seconds(value)
+    decoded = decode_timeout(value)
     assert decoded >= seconds * (1 - 1e-9)
     assert decoded <= seconds * 1.0001 + 1e-8
 
 
-@settings(deadline=None)
 @given(st.text())
 def test_percent_encoding_round_trip(text: str) -> None:
     """Percent-encoding is reversible and produces printable ASCII."""
@@ -176,14 +147,12 @@ def test_percent_encoding_round_trip(text: str) -> None:
     assert percent_decode(encoded) == text.encode("utf-8", "replace").decode()
 
 
-@settings(deadline=None)
 @given(st.binary())
 def test_percent_decode_never_fails(value: bytes) -> None:
     """Any bytes can be decoded as a grpc-message."""
     percent_decode(value)
 
 
-@settings(deadline=None)
 @given(st.binary())
 def test_binary_metadata_round_trip(value: bytes) -> None:
     """Binary metadata decodes with or without padding."""
@@ -194,7 +163,7 @@ def test_binary_metadata_round_trip(value: bytes) -> None:
 
 def test_plain_http() -> None:
     """With ``plain_http``, non-gRPC requests are delivered and get HTTP responses."""
-    wire = ServerWire(Limits(plain_http=True))
+    wire = ServerWire(plain_http=True)
     stream_id = wire.next_id()
     fields = [
         (":method", "GET"),
@@ -203,8 +172,7 @@ def test_plain_http() -> None:
         (":authority", "h:1"),
         ("accept", "*/*"),
     ]
-    (event,) = wire.feed(wire.head(stream_id, fields, 5))
-    assert isinstance(event, HttpRequest)
+    event = wire.expect(HttpRequest, wire.head(stream_id, fields, END_BOTH))
     assert (event.method, event.path, event.body) == ("GET", "/health", b"")
     assert event.headers == {"accept": "*/*"}
     wire.connection.respond(stream_id, 200, [("Content-Type", "text/plain")], b"fine")
@@ -220,7 +188,7 @@ def test_plain_http() -> None:
 
 def test_plain_http_with_a_body() -> None:
     """The body is delivered with the request, up to a size limit."""
-    wire = ServerWire(Limits(plain_http=True, body_bytes_max=1000))
+    wire = ServerWire(plain_http=True, body_bytes_max=1000)
     fields = _fields(content_type="application/json")
     for size, accepted in ((1000, True), (1001, False)):
         stream_id = wire.next_id()

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from math import inf
 
 import pytest
 
-from revstore_http2 import ErrorCode, Limits
+from revstore_http2 import ErrorCode
 from revstore_http2.codes import PREFACE, FrameType, Setting
 from revstore_http2.events import (
     Cancelled,
@@ -28,26 +29,27 @@ from tests.http2.wire import (
     ping,
     rst,
     settings,
+    split,
+    types,
     window,
 )
 
 
 def test_rapid_reset() -> None:
     """Resetting new streams beyond the burst limit triggers ENHANCE_YOUR_CALM."""
-    wire = ServerWire(Limits(resets_burst=50, resets_per_s=10))
+    wire = ServerWire(resets_burst=50, resets_per_s=10)
     for _ in range(50):
-        stream_id = wire.start(STREAM)
-        wire.feed(rst(stream_id))
+        wire.feed(rst(wire.start(STREAM)))
     stream_id = wire.start(STREAM)
     assert wire.must_fail(ErrorCode.ENHANCE_YOUR_CALM, rst(stream_id)).hostile
 
 
 def test_reset_budget_refills() -> None:
     """Time and completed calls refill the budget, so normal clients are safe."""
-    wire = ServerWire(Limits(resets_burst=5, resets_per_s=1))
-    for turn in range(200):
+    wire = ServerWire(resets_burst=5, resets_per_s=1)
+    for index in range(200):
         stream_id = wire.request()
-        if turn % 2:
+        if index % 2:
             wire.connection.reply(stream_id, b"x")
         else:
             wire.feed(rst(stream_id))
@@ -60,7 +62,7 @@ def test_reset_budget_refills() -> None:
 
 def test_provoked_resets() -> None:
     """Stream errors that make the server send RST_STREAM are rate-limited too."""
-    wire = ServerWire(Limits(faults_burst=20, faults_per_s=1))
+    wire = ServerWire(errors_burst=20, errors_per_s=1)
     events = []
     for _ in range(21):
         stream_id = wire.start(STREAM)
@@ -73,7 +75,7 @@ def test_provoked_resets() -> None:
 @pytest.mark.parametrize("part", [b"", b"x", bytes(10_000)])
 def test_continuation_flood(part: bytes) -> None:
     """An endless header block is limited by both size and frame count."""
-    wire = ServerWire(Limits(header_block_bytes_max=65_536, continuations_max=64))
+    wire = ServerWire(header_block_bytes_max=65_536, continuations_max=64)
     wire.feed(wire.head(1, call_fields(), 0))
     flood = [frame(FrameType.CONTINUATION, 0, 1, part)] * 100
     assert wire.must_fail(ErrorCode.ENHANCE_YOUR_CALM, *flood).hostile
@@ -81,15 +83,14 @@ def test_continuation_flood(part: bytes) -> None:
 
 def test_header_bomb() -> None:
     """A small block that repeats a large field is rejected by its decoded size."""
-    wire = ServerWire(Limits(header_list_bytes_max=16_384))
+    wire = ServerWire(header_list_bytes_max=16_384)
     large = ("x", "y" * 3000)
     wire.feed(wire.head(wire.next_id(), call_fields(STREAM, large)))
     stream_id = wire.next_id()
     block = wire.encoder.encode([*call_fields(), *[large] * 1000])
     assert len(block) < 4096
     wire.feed(frame(1, 4, stream_id, block))
-    head = dict(wire.response(stream_id)[0])
-    assert head[":status"] == "431"
+    assert wire.status(stream_id)[0] == 431
 
 
 @pytest.mark.parametrize(
@@ -105,7 +106,7 @@ def test_header_bomb() -> None:
 )
 def test_cheap_frame_flood(sent: bytes) -> None:
     """No-op frames above the rate limit trigger ENHANCE_YOUR_CALM."""
-    wire = ServerWire(Limits(controls_burst=100, controls_per_s=50))
+    wire = ServerWire(controls_burst=100, controls_per_s=50)
     wire.start(STREAM)
     for _ in range(20):
         wire.feed(sent * 40)
@@ -116,7 +117,7 @@ def test_cheap_frame_flood(sent: bytes) -> None:
 
 def test_settings_flood() -> None:
     """SETTINGS frames have their own rate limit."""
-    wire = ServerWire(Limits(settings_burst=10, settings_per_s=1))
+    wire = ServerWire(settings_burst=10, settings_per_s=1)
     sent = settings((Setting.INITIAL_WINDOW_SIZE, 1)) * 11
     assert wire.must_fail(ErrorCode.ENHANCE_YOUR_CALM, sent).hostile
 
@@ -128,18 +129,15 @@ def test_repeated_setting(wire: ServerWire) -> None:
     wire.feed(settings(*pairs))
     wire.output()
     wire.connection.send(stream_id, bytes(10))
-    assert [len(f.payload) for f in wire.frames() if f.kind == 0] == [1999 % 7]
+    assert wire.data_sizes() == [1999 % 7]
 
 
 def test_unread_ping_acks() -> None:
     """PING acks do not pile up for a client that never reads."""
-    limits = Limits(
-        controls_queued_max=100, ping_min_interval_s=0, ping_permit_idle=True
-    )
-    wire = ServerWire(limits)
+    wire = ServerWire(controls_queued_max=100, ping_idle_interval_s=0)
     wire.connection.pause()
     assert wire.must_fail(ErrorCode.ENHANCE_YOUR_CALM, ping() * 101).hostile
-    wire = ServerWire(limits)
+    wire = ServerWire(controls_queued_max=100, ping_idle_interval_s=0)
     for _ in range(101):
         wire.feed(ping())
         wire.output()
@@ -148,13 +146,9 @@ def test_unread_ping_acks() -> None:
 
 def test_zero_window() -> None:
     """With a zero window, streams that would exceed the queue limit are reset."""
-    wire = ServerWire(Limits(queued_bytes_max=100_000))
+    wire = ServerWire(queued_bytes_max=100_000)
     wire.feed(settings((Setting.INITIAL_WINDOW_SIZE, 0)))
-    stream_ids = []
-    for _ in range(12):
-        stream_id = wire.request()
-        wire.connection.reply(stream_id, bytes(10_000))
-        stream_ids.append(stream_id)
+    stream_ids = [wire.round_trip(bytes(10_000)) for _ in range(12)]
     assert wire.connection.queued_bytes <= 100_000
     resets = wire.resets()
     assert resets == dict.fromkeys(stream_ids[9:], ErrorCode.ENHANCE_YOUR_CALM)
@@ -170,15 +164,9 @@ def test_stalled_response_times_out() -> None:
 
     Progress restarts the timer, and unfinished responses are exempt.
     """
-    wire = ServerWire(
-        Limits(stall_timeout_s=100, tick_interval_s=inf, keepalive_interval_s=0)
-    )
+    wire = ServerWire(stall_timeout_s=100, tick_interval_s=inf, keepalive_interval_s=0)
     wire.feed(settings((Setting.INITIAL_WINDOW_SIZE, 10)))
-    stream_ids = []
-    for _ in range(2):
-        stream_id = wire.request()
-        wire.connection.reply(stream_id, bytes(100))
-        stream_ids.append(stream_id)
+    stream_ids = [wire.round_trip(bytes(100)) for _ in range(2)]
     stream = wire.start(STREAM)
     wire.connection.send(stream, bytes(100))
     wire.output()
@@ -187,8 +175,7 @@ def test_stalled_response_times_out() -> None:
     wire.feed(window(stream_ids[0], 10))
     wire.output()
     assert wire.tick(50.0) == []
-    (event,) = wire.tick(105.0)
-    assert isinstance(event, StreamRefused)
+    assert types(wire.tick(105.0)) == [StreamRefused]
     assert wire.resets() == {stream_ids[1]: ErrorCode.ENHANCE_YOUR_CALM}
     assert wire.connection.next_tick() == 150
     wire.tick(1000.0)
@@ -199,7 +186,7 @@ def test_stalled_response_times_out() -> None:
 
 def test_excess_streams_before_limit_is_known() -> None:
     """A client unaware of the stream limit loses calls, but not its connection."""
-    wire = ServerWire(Limits(streams_max=10, faults_burst=5, faults_per_s=1))
+    wire = ServerWire(streams_max=10, errors_burst=5, errors_per_s=1)
     sent = [wire.call(UNARY)[1] for _ in range(500)]
     wire.feed(*sent)
     assert not wire.connection.over
@@ -209,7 +196,7 @@ def test_excess_streams_before_limit_is_known() -> None:
 
 def test_single_response_may_exceed_queue_limit() -> None:
     """A response of any size is sent if nothing else is queued."""
-    wire = ServerWire(Limits(queued_bytes_max=10_000))
+    wire = ServerWire(queued_bytes_max=10_000)
     stream_id, sent = wire.call(UNARY)
     wire.feed(sent, window(0, 1 << 20), window(stream_id, 1 << 20))
     wire.connection.reply(stream_id, bytes(200_000))
@@ -224,8 +211,7 @@ def test_stalled_stream_does_not_block_others(wire: ServerWire) -> None:
     wire.connection.send(stalled, bytes(1_000_000))
     wire.skip()
     assert wire.connection.waiting(stalled) > 0
-    stream_id = wire.request()
-    wire.connection.reply(stream_id, bytes(10_000))
+    stream_id = wire.round_trip(bytes(10_000))
     assert wire.response(stream_id)[1] == message(bytes(10_000))
 
 
@@ -235,10 +221,10 @@ def test_replies_respect_connection_window(wire: ServerWire) -> None:
     wire.feed(*(sent for _, sent in calls))
     for stream_id, _ in calls:
         wire.connection.reply(stream_id, bytes(9_995))
-    sizes = [len(f.payload) for f in wire.frames() if f.kind == 0]
+    sizes = wire.data_sizes()
     assert sum(sizes) == 65_535
     wire.feed(window(0, 100_000))
-    sizes += [len(f.payload) for f in wire.frames() if f.kind == 0]
+    sizes += wire.data_sizes()
     assert sum(sizes) == 100_000
     assert wire.connection.open_streams == 0
 
@@ -251,13 +237,13 @@ def test_streams_take_turns(wire: ServerWire) -> None:
         wire.connection.send(stream_id, bytes(200_000))
     wire.output()
     wire.feed(window(0, 16_384 * 6))
-    order = [f.stream_id for f in wire.frames() if f.kind == 0]
+    order = [f.stream_id for f in wire.frames(FrameType.DATA)]
     assert sorted(order[:3]) == sorted(order[3:6]) == stream_ids
 
 
 def test_output_batches_are_bounded() -> None:
     """Each ``output`` batch is bounded, however large the windows are."""
-    wire = ServerWire(Limits(output_bytes_max=100_000, queued_bytes_max=1 << 30))
+    wire = ServerWire(output_bytes_max=100_000, queued_bytes_max=1 << 30)
     largest = (1 << 31) - 1
     wire.feed(settings((Setting.INITIAL_WINDOW_SIZE, largest)))
     wire.feed(window(0, largest - 65_535))
@@ -275,8 +261,7 @@ def test_output_batches_are_bounded() -> None:
 
 def test_no_data_while_paused(wire: ServerWire) -> None:
     """No operation emits DATA between ``pause`` and ``resume``."""
-    before = wire.request()
-    wire.connection.reply(before, b"")
+    wire.round_trip(b"")
     stream = wire.start(STREAM)
     first = wire.request()
     wire.skip()
@@ -286,60 +271,43 @@ def test_no_data_while_paused(wire: ServerWire) -> None:
     wire.feed(window(0, 1000), settings((Setting.INITIAL_WINDOW_SIZE, 70_000)))
     assert FrameType.DATA not in [f.kind for f in wire.frames()]
     wire.connection.resume()
-    contents = {f.stream_id: f.payload for f in wire.frames() if f.kind == 0}
+    contents = {f.stream_id: f.payload for f in wire.frames(FrameType.DATA)}
     assert contents == {stream: message(b"abc"), first: message(b"def")}
 
 
 def test_unfinished_messages_are_bounded() -> None:
     """Credit beyond the window is reserved per message, from a bounded pool."""
-    limits = Limits(
+    wire = ServerWire(
         message_bytes_max=1_000_000,
         stream_window_bytes=10_000,
         unfinished_bytes_max=3_000_000,
     )
-    wire = ServerWire(limits)
     stream_ids = [wire.start(UNARY) for _ in range(6)]
     body = message(bytes(1_000_000))
     for stream_id in stream_ids:
         wire.feed(data(stream_id, body[:10_000]))
-    credit = _credit(wire)
-    assert credit == dict.fromkeys(stream_ids[:3], len(body) - 10_000)
+    assert wire.credit() == dict.fromkeys(stream_ids[:3], len(body) - 10_000)
     # Resetting or completing a message frees its reservation for the next stream.
     wire.feed(rst(stream_ids[1]))
-    assert list(_credit(wire)) == [stream_ids[3]]
-    events = []
-    for start in range(10_000, len(body), 16_000):
-        part = body[start : start + 16_000]
-        events += wire.feed(
-            data(stream_ids[0], part, END if start + 16_000 >= len(body) else 0)
-        )
-    (event,) = events
-    assert isinstance(event, Request)
-    assert len(event.message) == 1_000_000
-    assert list(_credit(wire)) == [stream_ids[4]]
+    assert list(wire.credit()) == [stream_ids[3]]
+    *parts, last = split(body[10_000:], 16_000)
+    for part in parts:
+        assert wire.feed(data(stream_ids[0], part)) == []
+    assert wire.expect(Request, data(stream_ids[0], last, END)).message == body[5:]
+    assert list(wire.credit()) == [stream_ids[4]]
     for stream_id in stream_ids[2:]:
         wire.feed(rst(stream_id))
     wire.output()
     stream_id = wire.start(UNARY)
     wire.feed(data(stream_id, body[:10_000]))
-    assert list(_credit(wire)) == [stream_id]
-
-
-def _credit(wire: ServerWire) -> dict[int, int]:
-    """Return the credit granted to each stream."""
-    return {
-        f.stream_id: int.from_bytes(f.payload, "big")
-        for f in wire.frames()
-        if f.kind == FrameType.WINDOW_UPDATE and f.stream_id
-    }
+    assert list(wire.credit()) == [stream_id]
 
 
 def test_credit_is_renewed() -> None:
     """A long-lived stream never exhausts the stream or connection window."""
-    limits = Limits(stream_window_bytes=20_000, connection_window_bytes=65_536)
-    wire = ServerWire(limits)
+    wire = ServerWire(stream_window_bytes=20_000, connection_window_bytes=65_536)
     stream_id = wire.start(STREAM)
-    credit = {0: 65_536, stream_id: 20_000}
+    credit = Counter({0: 65_536, stream_id: 20_000})
     received = 0
     for size in [7_000, 1, 16_000, 12_000, 0, 50_000] * 20:
         body = message(bytes(size))
@@ -351,16 +319,14 @@ def test_credit_is_renewed() -> None:
             received += sum(isinstance(event, MessageReceived) for event in events)
             credit[0] -= len(part)
             credit[stream_id] -= len(part)
-            for f in wire.frames():
-                if f.kind == FrameType.WINDOW_UPDATE:
-                    credit[f.stream_id] += int.from_bytes(f.payload, "big")
+            credit += wire.credit()
     assert received == 120
 
 
 @pytest.mark.parametrize("late", [False, True])
 def test_credit_is_renewed_on_fast_path(late: bool) -> None:
     """Unary calls consume connection credit and get it back."""
-    wire = ServerWire(Limits(connection_window_bytes=65_536))
+    wire = ServerWire(connection_window_bytes=65_536)
     credit = 65_536
     for _ in range(200):
         stream_id = wire.next_id()
@@ -373,16 +339,15 @@ def test_credit_is_renewed_on_fast_path(late: bool) -> None:
             wire.feed(head, data(stream_id, body, END))
         credit -= len(body)
         wire.connection.reply(stream_id, b"")
-        for f in wire.frames():
-            if f.kind == FrameType.WINDOW_UPDATE:
-                assert not f.stream_id
-                credit += int.from_bytes(f.payload, "big")
+        for f in wire.frames(FrameType.WINDOW_UPDATE):
+            assert not f.stream_id
+            credit += f.number
     assert credit <= 65_536
 
 
 def test_held_messages_are_bounded() -> None:
     """A held stream's buffer is bounded by credit and by message count."""
-    wire = ServerWire(Limits(held_messages_max=10, stream_window_bytes=1000))
+    wire = ServerWire(held_messages_max=10, stream_window_bytes=1000)
     stream_id = wire.start(STREAM)
     wire.connection.hold(stream_id)
     wire.feed(data(stream_id, message(b"") * 10))
@@ -393,7 +358,7 @@ def test_held_messages_are_bounded() -> None:
 
 def test_slow_preface() -> None:
     """A client that never completes the preface times out."""
-    wire = ServerWire(Limits(preface_timeout_s=10), handshake=False)
+    wire = ServerWire(preface_timeout_s=10, handshake=False)
     wire.feed(PREFACE[:20])
     assert wire.connection.next_tick() == 10
     assert wire.tick(9.9) == []
@@ -406,7 +371,7 @@ def test_slow_preface() -> None:
 @pytest.mark.parametrize("cut", [3, 12])
 def test_slow_frames(cut: int) -> None:
     """An incomplete frame times out; the timer restarts for each frame."""
-    wire = ServerWire(Limits(frame_timeout_s=30))
+    wire = ServerWire(frame_timeout_s=30)
     stream_id = wire.start(STREAM)
     sent = data(stream_id, message(b"abc"))
     for _ in range(3):
@@ -424,7 +389,7 @@ def test_slow_frames(cut: int) -> None:
 
 def test_scheduled_ticks_detect_incomplete_frame() -> None:
     """Ticking only at ``next_tick`` delays the timeout by at most one interval."""
-    wire = ServerWire(Limits(frame_timeout_s=30, tick_interval_s=15))
+    wire = ServerWire(frame_timeout_s=30, tick_interval_s=15)
     due = wire.connection.next_tick()
     wire.now = 20.0
     wire.feed(data(wire.start(STREAM), message(b"abc"))[:12])
@@ -437,13 +402,12 @@ def test_scheduled_ticks_detect_incomplete_frame() -> None:
 
 def test_slow_header_block() -> None:
     """An incomplete header block times out even if frames keep arriving."""
-    wire = ServerWire(Limits(frame_timeout_s=30))
+    wire = ServerWire(frame_timeout_s=30)
     wire.feed(wire.head(1, call_fields(), 0))
     for second in range(1, 30):
         wire.now = float(second)
         wire.feed(frame(FrameType.CONTINUATION, 0, 1, b""))
-    (event,) = wire.tick(30.0)
-    assert isinstance(event, ConnectionFailed)
+    assert types(wire.tick(30.0)) == [ConnectionFailed]
     assert wire.goaway().code == ErrorCode.ENHANCE_YOUR_CALM
 
 
@@ -451,9 +415,7 @@ def test_trickled_frame_is_not_recopied(wire: ServerWire) -> None:
     """A frame that arrives byte by byte is not concatenated after every read."""
     stream_id = wire.start(UNARY)
     sent = data(stream_id, message(bytes(16_000)), END)
-    events = []
-    for byte in sent:
-        events += wire.feed(bytes((byte,)))
-        assert len(wire.connection._reader.pieces) <= len(sent)
-    (event,) = events
-    assert isinstance(event, Request)
+    for byte in split(sent[:-1], 1):
+        assert wire.feed(byte) == []
+    assert len(wire.connection._reader.pieces) > 16_000
+    wire.expect(Request, sent[-1:])

@@ -2,25 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from contextlib import suppress
+from typing import Any
 
 import hpack
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from revstore_http2.hpack import (
-    Decoder,
-    Encoder,
-    HeaderListTooLargeError,
-    Headers,
-    HpackError,
-    encode_plain,
-)
+from revstore_http2.errors import HeaderListTooLargeError, HpackError
+from revstore_http2.hpack import Decoder, Fields, encode_plain
 
-Pairs = list[tuple[bytes, bytes]]
-
-REQUEST: Pairs = [
+REQUEST: Fields = [
     (b":method", b"POST"),
     (b":scheme", b"http"),
     (b":path", b"/etcdserverpb.KV/Put"),
@@ -44,75 +37,75 @@ VALUES = st.one_of(
 LISTS = st.lists(st.tuples(NAMES, VALUES), max_size=8)
 
 
-def reference_pairs(fields: Iterable[object]) -> Pairs:
-    """Convert the library's decoded fields to plain pairs."""
-    pairs: Pairs = []
-    for field in fields:
-        assert isinstance(field, tuple)
-        pairs.append((bytes(field[0]), bytes(field[1])))
-    return pairs
+def reference_decode(decoder: hpack.Decoder, block: bytes) -> Fields:
+    fields: Any = decoder.decode(block, raw=True)
+    return [(bytes(name), bytes(value)) for name, value in fields]
 
 
-def pairs_of(decoder: Decoder, headers: Headers) -> Pairs:
-    """Return the last block's fields, including the separately stored deadline."""
+def decode(decoder: Decoder, block: bytes) -> Fields:
+    """Decode a block, putting the separately stored timeout back in place."""
     return [
-        (field.name, (decoder.apart or b"") if field.apart else field.value)
-        for field in headers.fields
+        (field.name, (decoder.timeout or b"") if field.is_timeout else field.value)
+        for field in decoder.decode(block).fields
     ]
 
 
-def at_most_one_deadline(pairs: Pairs) -> bool:
+def compare_decoders(blocks: list[bytes]) -> None:
+    """Assert that both decoders agree, up to the first block that either rejects.
+
+    We are stricter about integer and list sizes, the library about table size updates.
+    """
+    ours, theirs = Decoder(), hpack.Decoder()
+    with suppress(HpackError, hpack.HPACKError):
+        for block in blocks:
+            actual, expected = decode(ours, block), reference_decode(theirs, block)
+            assert actual == expected or not at_most_one_deadline(expected)
+
+
+def at_most_one_deadline(pairs: Fields) -> bool:
     """Return True unless grpc-timeout is repeated (the last value would win)."""
     return sum(name == b"grpc-timeout" for name, _ in pairs) <= 1
 
 
-@pytest.mark.parametrize(
-    ("blocks", "table_size"),
-    [
-        (
-            (
-                "828684410f7777772e6578616d706c652e636f6d",
-                "828684be58086e6f2d6361636865",
-                "828785bf400a637573746f6d2d6b65790c637573746f6d2d76616c7565",
-            ),
-            4096,
-        ),
-        (
-            (
-                "828684418cf1e3c2e5f23a6ba0ab90f4ff",
-                "828684be5886a8eb10649cbf",
-                "828785bf408825a849e95ba97d7f8925a849e95bb8e8b4bf",
-            ),
-            4096,
-        ),
-        (
-            (
-                "488264025885aec3771a4b6196d07abe941054d444a8200595040b8166e082a62d1bff"
-                "6e919d29ad171863c78f0b97c8e9ae82ae43d3",
-                "4883640effc1c0bf",
-                "88c16196d07abe941054d444a8200595040b8166e084a62d1bffc05a839bd9ab77ad94"
-                "e7821dd7f2e6c7b335dfdfcd5b3960d5af27087f3672c1ab270fb5291f9587316065c003"
-                "ed4ee5b1063d5007",
-            ),
-            256,
-        ),
-    ],
-)
-def test_rfc_examples(blocks: tuple[str, ...], table_size: int) -> None:
-    """RFC 7541 examples C.3, C.4 and C.6 decode the same as in the library."""
-    ours = Decoder(table_size)
-    theirs = hpack.Decoder()
-    theirs.max_allowed_table_size = table_size
-    theirs.header_table_size = table_size
-    for text in blocks:
-        block = bytes.fromhex(text)
-        expected = reference_pairs(theirs.decode(block, raw=True))
-        assert pairs_of(ours, ours.decode(block)) == expected
+RFC_EXAMPLES = {
+    "C.3": (
+        "828684410f7777772e6578616d706c652e636f6d",
+        "828684be58086e6f2d6361636865",
+        "828785bf400a637573746f6d2d6b65790c637573746f6d2d76616c7565",
+    ),
+    "C.4": (
+        "828684418cf1e3c2e5f23a6ba0ab90f4ff",
+        "828684be5886a8eb10649cbf",
+        "828785bf408825a849e95ba97d7f8925a849e95bb8e8b4bf",
+    ),
+    "C.6": (
+        "3fe101",  # This example assumes a 256-byte table.
+        "488264025885aec3771a4b6196d07abe941054d444a8200595040b8166e082a62d1bff"
+        "6e919d29ad171863c78f0b97c8e9ae82ae43d3",
+        "4883640effc1c0bf",
+        "88c16196d07abe941054d444a8200595040b8166e084a62d1bffc05a839bd9ab77ad94"
+        "e7821dd7f2e6c7b335dfdfcd5b3960d5af27087f3672c1ab270fb5291f9587316065c003"
+        "ed4ee5b1063d5007",
+    ),
+}
 
 
-@settings(deadline=None)
+@pytest.mark.parametrize("section", RFC_EXAMPLES)
+def test_rfc_examples(section: str) -> None:
+    """The RFC 7541 examples decode the same way as in the library."""
+    ours, theirs = Decoder(), hpack.Decoder()
+    for block in map(bytes.fromhex, RFC_EXAMPLES[section]):
+        assert decode(ours, block) == reference_decode(theirs, block)
+
+
+def test_every_huffman_symbol() -> None:
+    """All 256 byte values survive Huffman coding."""
+    fields = [(b"x", bytes(range(256)))]
+    assert decode(Decoder(), hpack.Encoder().encode(fields, huffman=True)) == fields
+
+
 @given(st.lists(LISTS.filter(at_most_one_deadline), max_size=12), st.data())
-def test_decodes_library_output(lists: list[Pairs], data: st.DataObject) -> None:
+def test_decodes_library_output(lists: list[Fields], data: st.DataObject) -> None:
     """We decode the library's blocks, including table size updates."""
     encoder, ours = hpack.Encoder(), Decoder()
     for pairs in lists:
@@ -121,106 +114,67 @@ def test_decodes_library_output(lists: list[Pairs], data: st.DataObject) -> None
         sensitive = data.draw(st.booleans())
         fields = [(name, value, sensitive) for name, value in pairs]
         block = encoder.encode(fields, huffman=data.draw(st.booleans()))
-        assert pairs_of(ours, ours.decode(block)) == pairs
+        assert decode(ours, block) == pairs
         if block[:1] < b"\x20" or block[:1] >= b"\x40":
-            theirs_size = len(ours._entries)
-            assert theirs_size == len(encoder.header_table.dynamic_entries)
+            assert len(ours._entries) == len(encoder.header_table.dynamic_entries)
 
 
-@settings(deadline=None)
-@given(st.lists(LISTS.filter(at_most_one_deadline), max_size=12), st.data())
-def test_library_decodes_our_output(lists: list[Pairs], data: st.DataObject) -> None:
-    """Both decoders read our blocks, including table size updates."""
-    ours, theirs = Decoder(), hpack.Decoder()
-    encoder = Encoder(huffman_code=data.draw(st.booleans()))
-    for pairs in lists:
-        if data.draw(st.booleans()):
-            for _ in range(data.draw(st.integers(1, 2))):
-                encoder.set_table_size(data.draw(st.sampled_from([0, 60, 200, 9999])))
-        block = encoder.encode(pairs)
-        assert reference_pairs(theirs.decode(block, raw=True)) == pairs
-        assert pairs_of(ours, ours.decode(block)) == pairs
-
-
-@settings(deadline=None)
 @given(LISTS.filter(at_most_one_deadline))
-def test_plain_blocks_are_stateless(pairs: Pairs) -> None:
+def test_plain_blocks_are_stateless(pairs: Fields) -> None:
     """A plain block neither depends on nor modifies the dynamic table."""
     block = encode_plain(pairs)
     theirs, ours = hpack.Decoder(), Decoder()
     for _ in range(2):
-        assert reference_pairs(theirs.decode(block, raw=True)) == pairs
-        assert pairs_of(ours, ours.decode(block)) == pairs
+        assert reference_decode(theirs, block) == pairs
+        assert decode(ours, block) == pairs
     assert not theirs.header_table.dynamic_entries
     assert not ours._entries
 
 
-def reference_decode(decoder: hpack.Decoder, block: bytes) -> Pairs | None:
-    """Decode a block with the library; return None if it is rejected."""
-    try:
-        return reference_pairs(decoder.decode(block, raw=True))
-    except hpack.HPACKError:
-        return None
-
-
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=300)
 @given(
     LISTS.filter(at_most_one_deadline),
     st.lists(st.binary(max_size=30), max_size=3),
     st.data(),
 )
 def test_mutated_blocks(
-    pairs: Pairs, garbage: list[bytes], data: st.DataObject
+    pairs: Fields, garbage: list[bytes], data: st.DataObject
 ) -> None:
     """A mutated block decodes as in the library or raises ``HpackError``."""
-    encoder, ours, theirs = hpack.Encoder(), Decoder(), hpack.Decoder()
+    encoder = hpack.Encoder()
     blocks = [encoder.encode(pairs), encoder.encode(pairs)]
     for extra in garbage:
         mutated = bytearray(encoder.encode(pairs))
         at = data.draw(st.integers(0, len(mutated)))
         mutated[at : at + data.draw(st.integers(0, 3))] = extra
         blocks.append(bytes(mutated))
-    for block in blocks:
-        expected = reference_decode(theirs, block)
-        try:
-            headers = ours.decode(block)
-        except HpackError:
-            # Unlike us, the library accepts integers and lists of any length.
-            return
-        if expected is None:
-            # The library is stricter than we are about table size updates.
-            return
-        if at_most_one_deadline(expected):
-            assert pairs_of(ours, headers) == expected
+    compare_decoders(blocks)
 
 
-@settings(deadline=None)
 @given(st.binary(max_size=200))
 def test_random_bytes(block: bytes) -> None:
     """Random bytes either decode or raise ``HpackError``."""
     decoder = Decoder()
-    for _ in range(2):
-        try:
-            decoder.decode(block)
-        except HpackError:
-            return
+    with suppress(HpackError):
+        decoder.decode(block)
+        decoder.decode(block)
 
 
 BAD = {
     "index 0": "80",
-    "an index past the table": "be",
-    "a long index past the table": "ff00",
-    "an integer that never ends": "ffffffffffffffffffff01",
-    "a name index past the table": "7e0161",
-    "a string that is truncated": "00036162",
-    "a length that is truncated": "00",
-    "a value that is truncated": "0001610361",
-    "a padding longer than seven bits": "00016182ff" + "ff",
-    "a padding with a zero": "0001618100",
+    "index past the table": "be",
+    "long index past the table": "ff00",
+    "integer that never ends": "ffffffffffffffffffff01",
+    "name index past the table": "7e0161",
+    "truncated string": "00036162",
+    "truncated length": "00",
+    "truncated value": "0001610361",
+    "padding longer than seven bits": "00016182ff" + "ff",
+    "padding with a zero": "0001618100",
     "EOS inside a string": "00016184" + "ffffffff",
-    "a table larger than allowed": "3fe21f",
-    "a resize after a field": "8220",
-    "a resize cut off": "3f",
+    "table larger than allowed": "3fe21f",
+    "resize after a field": "8220",
+    "truncated resize": "3f",
 }
 
 
@@ -233,17 +187,17 @@ def test_malformed_blocks(text: str) -> None:
 
 def test_repeated_block_is_cached() -> None:
     """A repeated block returns the same object while the table is unchanged."""
-    encoder, decoder = Encoder(), Decoder()
+    encoder, decoder = hpack.Encoder(), Decoder()
     decoder.decode(encoder.encode(REQUEST))
     block = encoder.encode(REQUEST)
     first = decoder.decode(block)
     assert decoder.decode(block) is first
-    assert block in decoder._blocks_now
+    assert block in decoder._dynamic_blocks
 
 
 def test_insertion_invalidates_cache() -> None:
     """An insertion invalidates only the cached blocks that depend on the table."""
-    encoder, decoder = Encoder(), Decoder()
+    encoder, decoder = hpack.Encoder(), Decoder()
     decoder.decode(encoder.encode([(b"a", b"1")]))
     assert decoder.decode(b"\xbe").pairs() == [(b"a", b"1")]
     plain = encode_plain([(b"z", b"9")])
@@ -251,13 +205,13 @@ def test_insertion_invalidates_cache() -> None:
     decoder.decode(encoder.encode([(b"b", b"2")]))
     assert decoder.decode(b"\xbe").pairs() == [(b"b", b"2")]
     assert decoder.decode(b"\xbf").pairs() == [(b"a", b"1")]
-    assert plain in decoder._blocks_stable
+    assert plain in decoder._static_blocks
     assert decoder.decode(plain) is cached
 
 
 def test_resize_invalidates_cache() -> None:
     """A cached block becomes invalid once its table entry is evicted."""
-    encoder, decoder = Encoder(), Decoder()
+    encoder, decoder = hpack.Encoder(), Decoder()
     decoder.decode(encoder.encode([(b"a", b"1")]))
     assert decoder.decode(b"\xbe").pairs() == [(b"a", b"1")]
     decoder.decode(b"\x20")
@@ -265,16 +219,16 @@ def test_resize_invalidates_cache() -> None:
         decoder.decode(b"\xbe")
 
 
-@pytest.mark.parametrize("continued", [b"\x00", b"\x80\x00"])
-def test_insertion_invalidates_indexed_name(continued: bytes) -> None:
+@pytest.mark.parametrize("suffix", [b"\x00", b"\x80\x00"])
+def test_insertion_invalidates_indexed_name(suffix: bytes) -> None:
     """A literal with a dynamic name index is decoded again after an insertion."""
-    encoder, decoder = Encoder(), Decoder()
+    encoder, decoder = hpack.Encoder(), Decoder()
     decoder.decode(encoder.encode([(b"aaa", b"1")]))
     block = b"\x0f\x2f\x01x"  # 15 + 47: index 62
     assert decoder.decode(block).pairs() == [(b"aaa", b"x")]
     decoder.decode(encoder.encode([(b"bbb", b"2")]))
     assert decoder.decode(block).pairs() == [(b"bbb", b"x")]
-    padded = b"\x0f\x80" + continued + b"\x01x"  # non-minimal encoding of 15
+    padded = b"\x0f\x80" + suffix + b"\x01x"  # non-minimal encoding of 15
     assert decoder.decode(padded).pairs() == [(b"accept-charset", b"x")]
 
 
@@ -286,13 +240,13 @@ def test_deadline_is_stored_separately() -> None:
         timeout = b"%du" % (4_999_000 + index)
         block = encoder.encode([*REQUEST, (b"grpc-timeout", timeout)])
         seen.add(decoder.decode(block))
-        assert decoder.apart == timeout
+        assert decoder.timeout == timeout
     assert len(seen) == 1
     assert decoder.decode(encode_plain(REQUEST)).size > 0
-    assert decoder.apart is None
+    assert decoder.timeout is None
 
 
-CALLS: list[tuple[Pairs, Pairs]] = [
+CALLS: list[tuple[Fields, Fields]] = [
     (REQUEST, []),
     (REQUEST, [(b"client-api-version", b"3.6.0"), (b"hasleader", b"true")]),
     ([*REQUEST[:2], (b":path", b"/etcdserverpb.KV/Range"), *REQUEST[3:]], []),
@@ -311,37 +265,24 @@ TIMEOUTS = st.one_of(
     st.data(),
 )
 def test_calls_with_deadlines(
-    table_size: int, calls: list[tuple[tuple[Pairs, Pairs], bytes]], data: st.DataObject
+    table_size: int,
+    calls: list[tuple[tuple[Fields, Fields], bytes]],
+    data: st.DataObject,
 ) -> None:
-    """Runs of calls with deadlines match the library, even with a corrupt last
-    block."""
+    """A series of calls matches the library, even if the last block is corrupt."""
     encoder, ours, theirs = hpack.Encoder(), Decoder(), hpack.Decoder()
     encoder.header_table_size = table_size
-    block = b""
+    blocks = []
     for (before, after), timeout in calls:
         pairs = [*before, (b"grpc-timeout", timeout), *after]
         block = encoder.encode(pairs)
-        expected = reference_pairs(theirs.decode(block, raw=True))
-        assert pairs_of(ours, ours.decode(block)) == expected == pairs
+        blocks.append(block)
+        assert decode(ours, block) == reference_decode(theirs, block) == pairs
         assert len(ours._entries) == len(theirs.header_table.dynamic_entries)
-    mutated = bytearray(block or b"\x82")
-    mutated[data.draw(st.integers(0, len(mutated) - 1))] = data.draw(
-        st.integers(0, 255)
-    )
-    reference, ours = hpack.Decoder(), Decoder()
-    encoder = hpack.Encoder()
-    encoder.header_table_size = table_size
-    for (before, after), timeout in calls[:-1]:
-        block = encoder.encode([*before, (b"grpc-timeout", timeout), *after])
-        reference.decode(block, raw=True)
-        ours.decode(block)
-    expected_last = reference_decode(reference, bytes(mutated))
-    try:
-        headers = ours.decode(bytes(mutated))
-    except HpackError:
-        return
-    if expected_last is not None and at_most_one_deadline(expected_last):
-        assert pairs_of(ours, headers) == expected_last
+    mutated = bytearray(blocks.pop() if blocks else b"\x82")
+    position = data.draw(st.integers(0, len(mutated) - 1))
+    mutated[position] = data.draw(st.integers(0, 255))
+    compare_decoders([*blocks, bytes(mutated)])
 
 
 def test_cached_block_restores_deadline() -> None:
@@ -351,16 +292,16 @@ def test_cached_block_restores_deadline() -> None:
     without = encode_plain(REQUEST)
     for _ in range(2):
         decoder.decode(with_deadline)
-        assert decoder.apart == b"5S"
+        assert decoder.timeout == b"5S"
         decoder.decode(without)
-        assert decoder.apart is None
+        assert decoder.timeout is None
 
 
 def test_oversized_list_keeps_table_in_sync() -> None:
     """An oversized header list is rejected, and the next block still decodes."""
-    encoder, decoder = Encoder(), Decoder(header_list_max=1000)
+    encoder, decoder = hpack.Encoder(), Decoder(header_list_max=1000)
     bomb = [(b"x", b"v" * 100)] * 10
-    with pytest.raises(HeaderListTooLargeError, match="at most 1000"):
+    with pytest.raises(HeaderListTooLargeError, match="the limit is 1000"):
         decoder.decode(encoder.encode(bomb))
     with pytest.raises(HeaderListTooLargeError):
         decoder.decode(encode_plain([(b"grpc-timeout", b"9" * 2000)]))
@@ -371,7 +312,7 @@ def test_oversized_list_keeps_table_in_sync() -> None:
 def test_indexed_bomb() -> None:
     """Thousands of references to a large field are rejected (RFC 7541, section 7)."""
     decoder = Decoder()
-    decoder.decode(Encoder().encode([(b"x", b"v" * 400)]))
+    decoder.decode(hpack.Encoder().encode([(b"x", b"v" * 400)]))
     with pytest.raises(HeaderListTooLargeError):
         decoder.decode(b"\xbe" * 16_000)
     assert not decoder._lists or len(decoder._lists) == 1
@@ -382,33 +323,16 @@ def test_caches_are_bounded() -> None:
     decoder = Decoder()
     for index in range(2000):
         decoder.decode(encode_plain([(b"x", b"%d" % index)]))
-        decoder.decode(Encoder().encode([(b"y", b"%d" % index)]))
+        decoder.decode(hpack.Encoder().encode([(b"y", b"%d" % index)]))
         decoder.decode(b"\xbe\x0f\x2f\x01" + bytes((index % 250,)))
-    assert len(decoder._blocks_stable) <= 64
-    assert len(decoder._blocks_now) <= 64
+    assert len(decoder._static_blocks) <= 64
+    assert len(decoder._dynamic_blocks) <= 64
     assert len(decoder._lists) <= 64
     assert len(decoder._literals) <= 128
     assert decoder._size <= 4096
 
 
 def test_secrets_are_never_indexed() -> None:
-    """A token is sent as a never-indexed literal and stays out of the table."""
-    encoder = Encoder()
-    fields = [(b"token", b"s3cret"), (b"grpc-timeout", b"5S"), (b"te", b"trailers")]
-    block = encoder.encode(fields)
-    assert block[0] == 0x10
-    decoder = hpack.Decoder()
-    decoded = list(decoder.decode(block, raw=True))
-    assert isinstance(decoded[0], hpack.NeverIndexedHeaderTuple)
-    assert list(decoder.header_table.dynamic_entries) == [(b"te", b"trailers")]
-
-
-def test_shrink_then_grow_sends_two_size_updates() -> None:
-    """The smallest size is signaled before the final one (section 4.2)."""
-    encoder, decoder = Encoder(), hpack.Decoder()
-    decoder.decode(encoder.encode(REQUEST))
-    encoder.set_table_size(0)
-    encoder.set_table_size(4096)
-    block = encoder.encode(REQUEST)
-    assert block.startswith(b"\x20\x3f\xe1\x1f")
-    assert reference_pairs(decoder.decode(block, raw=True)) == REQUEST
+    """A token is sent as a never-indexed literal."""
+    (token,) = hpack.Decoder().decode(encode_plain([(b"token", b"s3cret")]))
+    assert isinstance(token, hpack.NeverIndexedHeaderTuple)

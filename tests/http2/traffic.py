@@ -1,4 +1,4 @@
-"""Generated client traffic, and a shell that responds to it."""
+"""Generates realistic client traffic."""
 
 from __future__ import annotations
 
@@ -6,16 +6,7 @@ from random import Random
 
 import hpack
 
-from revstore_http2 import ServerConnection
 from revstore_http2.codes import PREFACE, FrameType, Setting
-from revstore_http2.events import (
-    Event,
-    HalfClosed,
-    HttpRequest,
-    MessageReceived,
-    Request,
-    StreamStarted,
-)
 from tests.http2.wire import (
     ACK,
     END,
@@ -91,54 +82,3 @@ def _call(
     else:
         pieces.append(window(stream_id, 100_000))
     return pieces
-
-
-class Shell:
-    """Responds to server events and records them."""
-
-    def __init__(self) -> None:
-        self.calls: dict[int, list[object]] = {}
-        """Event history by stream id."""
-        self.others: list[Event] = []
-
-    def handle(self, server: ServerConnection, events: list[Event]) -> None:
-        """Record each event and respond to it."""
-        for event in events:
-            stream_id = getattr(event, "stream_id", None)
-            if stream_id is None:
-                self.others.append(event)
-                continue
-            history = self.calls.setdefault(stream_id, [])
-            history.append(type(event).__name__)
-            if isinstance(event, Request):
-                history += (
-                    event.message,
-                    event.timeout_s,
-                    event.head.metadata.get("token"),
-                )
-                if stream_id % 5:
-                    server.reply(stream_id, event.message)
-                else:
-                    server.fail(stream_id, 9, "no")
-            elif isinstance(event, StreamStarted):
-                history += event.timeout_s, event.head.metadata.get("token")
-                server.send_head(stream_id)
-            elif isinstance(event, MessageReceived):
-                history.append(event.message)
-                server.send(stream_id, event.message)
-            elif isinstance(event, HalfClosed):
-                server.finish(stream_id)
-            elif isinstance(event, HttpRequest):
-                server.respond(stream_id, 404, [], event.body)
-
-
-def exchange(server: ServerConnection, pieces: list[bytes]) -> tuple[Shell, bytes]:
-    """Feed the pieces one by one; return the shell and the server's output."""
-    shell = Shell()
-    out: list[bytes] = []
-    for piece in pieces:
-        shell.handle(server, server.receive(piece, 0.0))
-        while chunks := server.output():
-            out += chunks
-    shell.handle(server, server.take_pending())
-    return shell, b"".join(out)

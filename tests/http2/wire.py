@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
-from typing import Any, cast
+from typing import Any, TypeVar, cast
 
 import hpack
 import msgspec
@@ -21,17 +22,19 @@ ROUTES = {
 END, ACK = Flag.END_STREAM, Flag.ACK
 END_HEADERS = Flag.END_HEADERS
 
+END_BOTH = END | END_HEADERS
+HEAD = [(":status", "200"), ("content-type", "application/grpc")]
+OK = [("grpc-status", "0")]
+
 Pair = tuple[str, str]
+E = TypeVar("E", bound=Event)
 
 
 def route(path: str) -> Route:
-    """Return the test route for a path."""
     return ROUTES.get(path, Route(refusal=(12, f"no {path}")))
 
 
 class Frame(msgspec.Struct, frozen=True):
-    """A parsed frame."""
-
     kind: int
     flags: int
     stream_id: int
@@ -39,10 +42,13 @@ class Frame(msgspec.Struct, frozen=True):
 
     @property
     def code(self) -> int:
-        """The error code of RST_STREAM or GOAWAY."""
-        return int.from_bytes(
-            self.payload[-4:][:4] if self.kind == 3 else self.payload[4:8]
-        )
+        """The error code in RST_STREAM or GOAWAY."""
+        return self.number if self.kind == 3 else int.from_bytes(self.payload[4:8])
+
+    @property
+    def number(self) -> int:
+        """The increment in WINDOW_UPDATE, or the last stream id in GOAWAY."""
+        return int.from_bytes(self.payload[:4])
 
 
 def frame(kind: int, flags: int, stream_id: int, payload: bytes = b"") -> bytes:
@@ -68,34 +74,46 @@ def parse_frames(data: bytes) -> list[Frame]:
 
 
 def message(body: bytes, compressed: int = 0) -> bytes:
-    """A gRPC message with its prefix."""
+    """Add the gRPC length prefix."""
     return bytes((compressed,)) + len(body).to_bytes(4, "big") + body
 
 
 def settings(*values: tuple[int, int]) -> bytes:
-    """A SETTINGS frame."""
     body = b"".join(k.to_bytes(2, "big") + v.to_bytes(4, "big") for k, v in values)
     return frame(FrameType.SETTINGS, 0, 0, body)
 
 
 def window(stream_id: int, count: int) -> bytes:
-    """A WINDOW_UPDATE frame."""
     return frame(FrameType.WINDOW_UPDATE, 0, stream_id, count.to_bytes(4, "big"))
 
 
 def rst(stream_id: int, code: int = ErrorCode.CANCEL) -> bytes:
-    """A RST_STREAM frame."""
     return frame(FrameType.RST_STREAM, 0, stream_id, code.to_bytes(4, "big"))
 
 
 def ping(payload: bytes = b"12345678", flags: int = 0) -> bytes:
-    """A PING frame."""
     return frame(FrameType.PING, flags, 0, payload)
 
 
 def data(stream_id: int, body: bytes, flags: int = 0) -> bytes:
-    """A DATA frame."""
     return frame(FrameType.DATA, flags, stream_id, body)
+
+
+def split(content: bytes, size: int) -> list[bytes]:
+    return [content[start : start + size] for start in range(0, len(content), size)]
+
+
+def flush(connection: Connection) -> bytes:
+    """Drain and return a connection's pending output."""
+    return b"".join(b"".join(chunks) for chunks in iter(connection.output, []))
+
+
+def types(events: list[Event]) -> list[type[Event]]:
+    return [type(event) for event in events]
+
+
+def select(kind: type[E], events: list[Event]) -> list[E]:
+    return [event for event in events if isinstance(event, kind)]
 
 
 class Wire:
@@ -104,39 +122,54 @@ class Wire:
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
         self.now = 0.0
-        self.events: list[Event] = []
         self.encoder = hpack.Encoder()
         self.decoder = hpack.Decoder()
 
     def feed(self, *pieces: bytes) -> list[Event]:
         """Deliver the pieces in a single read and return the events."""
-        events = self.connection.receive(b"".join(pieces), self.now)
-        self.events += events
-        return events
+        return self.connection.receive(b"".join(pieces), self.now)
+
+    def expect(self, kind: type[E], *pieces: bytes) -> E:
+        """Assert that the input produces exactly one event, and return it."""
+        (event,) = self.feed(*pieces)
+        assert isinstance(event, kind)
+        return event
+
+    def must_ignore(self, *pieces: bytes) -> None:
+        assert self.feed(*pieces) == []
+        assert self.output() == b""
+
+    def configure(self, *values: tuple[int, int]) -> None:
+        """Send SETTINGS and discard the output."""
+        self.feed(settings(*values))
+        self.output()
 
     def tick(self, now: float) -> list[Event]:
         """Advance the clock and return the events."""
         self.now = now
-        events = self.connection.tick(now)
-        self.events += events
-        return events
+        return self.connection.tick(now)
 
     def output(self) -> bytes:
-        """Drain and return the pending output."""
-        pieces: list[bytes] = []
-        while chunks := self.connection.output():
-            pieces += chunks
-        return b"".join(pieces)
+        return flush(self.connection)
 
-    def frames(self) -> list[Frame]:
-        """Drain the pending output and parse it into frames."""
-        return parse_frames(self.output())
+    def frames(self, kind: int | None = None) -> list[Frame]:
+        """Drain the output and return its frames, optionally filtered by type."""
+        return [f for f in parse_frames(self.output()) if kind in (None, f.kind)]
+
+    def data_sizes(self) -> list[int]:
+        return [len(f.payload) for f in self.frames(FrameType.DATA)]
+
+    def credit(self) -> Counter[int]:
+        """Return the total WINDOW_UPDATE increments by stream id."""
+        credit: Counter[int] = Counter()
+        for f in self.frames(FrameType.WINDOW_UPDATE):
+            credit[f.stream_id] += f.number
+        return credit
 
     def skip(self) -> None:
         """Discard the output, keeping the HPACK decoder in sync."""
-        for f in self.frames():
-            if f.kind == FrameType.HEADERS:
-                self.decode(f.payload)
+        for f in self.frames(FrameType.HEADERS):
+            self.decode(f.payload)
 
     def decode(self, block: bytes) -> list[Pair]:
         """Decode a header block. Call once per block, in order."""
@@ -146,32 +179,26 @@ class Wire:
     def head(
         self, stream_id: int, fields: Sequence[Pair], flags: int = END_HEADERS
     ) -> bytes:
-        """A HEADERS frame."""
         return frame(FrameType.HEADERS, flags, stream_id, self.encoder.encode(fields))
 
     def goaway(self) -> Frame:
         """Assert that the last frame sent is GOAWAY, and return it."""
-        frames = self.frames()
-        assert frames, "nothing was sent"
-        assert frames[-1].kind == FrameType.GOAWAY, frames[-1]
-        return frames[-1]
+        last = self.frames()[-1]
+        assert last.kind == FrameType.GOAWAY, last
+        return last
 
     def resets(self) -> dict[int, int]:
         """Return the RST_STREAM codes in the output, by stream id."""
-        return {
-            f.stream_id: f.code for f in self.frames() if f.kind == FrameType.RST_STREAM
-        }
+        return {f.stream_id: f.code for f in self.frames(FrameType.RST_STREAM)}
 
     def must_fail(self, code: ErrorCode, *pieces: bytes) -> ConnectionFailed:
         """Assert that the input causes a connection error with this code."""
-        events = self.feed(*pieces)
-        failed = [event for event in events if isinstance(event, ConnectionFailed)]
-        assert failed, f"the connection is still open: {events}"
-        assert failed[0].code == code, failed[0]
+        (failure,) = select(ConnectionFailed, self.feed(*pieces))
+        assert failure.code == code, failure
         assert self.goaway().code == code
         assert self.connection.over
         assert self.feed(b"anything") == []
-        return failed[0]
+        return failure
 
     def must_reset(
         self, stream_id: int, code: ErrorCode, *pieces: bytes
@@ -184,7 +211,6 @@ class Wire:
 
 
 def call_fields(path: str = UNARY, *more: Pair) -> list[Pair]:
-    """Return the request headers for a call."""
     return [
         (":method", "POST"),
         (":scheme", "http"),
@@ -201,19 +227,20 @@ class ServerWire(Wire):
 
     connection: ServerConnection
 
-    def __init__(self, limits: Limits | None = None, *, handshake: bool = True) -> None:
-        super().__init__(ServerConnection(route, limits, now=0.0))
+    def __init__(self, *, handshake: bool = True, **limits: Any) -> None:
+        super().__init__(ServerConnection(route, Limits(**limits), now=0.0))
         self.next_stream = 1
         if handshake:
             self.feed(PREFACE, settings(), frame(FrameType.SETTINGS, ACK, 0))
             self.output()
 
     def next_id(self) -> int:
-        """Allocate a stream id."""
         self.next_stream += 2
         return self.next_stream - 2
 
-    def call(self, path: str, body: bytes = b"x", *more: Pair) -> tuple[int, bytes]:
+    def call(
+        self, path: str = UNARY, body: bytes = b"x", *more: Pair
+    ) -> tuple[int, bytes]:
         """Build a unary call and return its stream id and bytes."""
         stream_id = self.next_id()
         head = self.head(stream_id, call_fields(path, *more))
@@ -231,31 +258,35 @@ class ServerWire(Wire):
         self.feed(self.head(stream_id, call_fields(path, *more)))
         return stream_id
 
-    def response(self, stream_id: int) -> tuple[list[Pair], bytes, list[Pair]]:
-        """Drain the output and return a response's headers, body and trailers."""
-        return parse_response(self, self.frames(), stream_id)
+    def round_trip(self, response: bytes = b"x") -> int:
+        """Deliver a unary call, reply to it and return its stream id."""
+        stream_id = self.request()
+        self.connection.reply(stream_id, response)
+        return stream_id
 
+    def response(
+        self, stream_id: int, frames: list[Frame] | None = None
+    ) -> tuple[list[Pair], bytes, list[Pair]]:
+        """Return a response's headers, body and trailers."""
+        blocks, content, ended = [], b"", False
+        for f in frames or self.frames():
+            pairs = self.decode(f.payload) if f.kind == FrameType.HEADERS else []
+            if f.stream_id != stream_id or ended:
+                continue
+            if f.kind == FrameType.DATA:
+                content += f.payload
+            elif f.kind == FrameType.HEADERS:
+                blocks.append(pairs)
+            ended = f.kind in (0, 1) and bool(f.flags & END)
+        assert ended, f"incomplete response on stream {stream_id}"
+        return blocks[0], content, blocks[1] if len(blocks) > 1 else []
 
-def parse_response(
-    wire: Wire, frames: Iterable[Frame], stream_id: int
-) -> tuple[list[Pair], bytes, list[Pair]]:
-    """Extract one stream's headers, body and trailers from the frames."""
-    blocks: list[list[Pair]] = []
-    content = b""
-    ended = False
-    for f in frames:
-        if f.kind == FrameType.HEADERS:
-            pairs = wire.decode(f.payload)
-        if f.stream_id != stream_id or ended:
-            continue
-        if f.kind == FrameType.DATA:
-            content += f.payload
-        elif f.kind == FrameType.HEADERS:
-            blocks.append(pairs)
-        ended = f.kind in (0, 1) and bool(f.flags & END)
-    assert ended, f"incomplete response on stream {stream_id}"
-    head = blocks[0]
-    return head, content, blocks[1] if len(blocks) > 1 else []
+    def status(
+        self, stream_id: int, frames: list[Frame] | None = None
+    ) -> tuple[int, int, str]:
+        """Return a trailers-only response's HTTP status, gRPC status and message."""
+        head = dict(self.response(stream_id, frames)[0])
+        return int(head[":status"]), int(head["grpc-status"]), head["grpc-message"]
 
 
 class ClientWire(Wire):
@@ -263,9 +294,8 @@ class ClientWire(Wire):
 
     connection: ClientConnection
 
-    def __init__(self, limits: Limits | None = None, *, handshake: bool = True) -> None:
-        super().__init__(ClientConnection("h:1", limits, now=0.0))
+    def __init__(self, *, handshake: bool = True, **limits: Any) -> None:
+        super().__init__(ClientConnection("h:1", Limits(**limits), now=0.0))
         if handshake:
             self.feed(settings(), frame(FrameType.SETTINGS, ACK, 0))
-            sent = self.output()
-            assert sent.startswith(PREFACE)
+            assert self.output().startswith(PREFACE)

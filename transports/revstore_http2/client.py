@@ -1,13 +1,10 @@
 """The client side of a connection.
 
-Invariants:
+Apart from the timeout, a method's header block is the same on every call, so it is
+cached. Blocks do not use the dynamic table and can be sent in any order.
 
-1. The header block of a call, except for its deadline, is the same each time, so it is
-   encoded once and cached. Blocks do not use the dynamic table, so they can be sent in
-   any order.
-2. Each call ends with one status: the gRPC status or, without one, the status that the
-   gRPC specification assigns to the HTTP status or reset code.
-3. ``CallEnded.unprocessed`` is set if the server definitely did not process the call.
+If the server sends no gRPC status, one is derived from the HTTP status or RST_STREAM
+code as described in the gRPC specification.
 """
 
 from __future__ import annotations
@@ -29,9 +26,10 @@ from revstore_http2.codes import (
     FrameType,
     Setting,
     Status,
-    name_of,
+    error_name,
 )
 from revstore_http2.connection import Connection
+from revstore_http2.errors import CallError, StreamError, protocol_error
 from revstore_http2.events import (
     CallEnded,
     CallsAllowed,
@@ -39,19 +37,19 @@ from revstore_http2.events import (
     Pairs,
     ResponseStarted,
 )
-from revstore_http2.faults import CallFault, ConnectionFault, StreamFault
-from revstore_http2.frame_reader import check_length
 from revstore_http2.frames import HEADER
-from revstore_http2.hpack import Field, Headers, encode_plain
+from revstore_http2.heads import ACCEPT_ENCODING
+from revstore_http2.hpack import CLEAR_TABLE, TABLE_SIZE, Fields, Headers, encode_plain
 from revstore_http2.limits import Limits
 from revstore_http2.metadata import (
     decode_binary,
     decode_pairs,
     encode_pairs,
+    encode_timeout,
     percent_decode,
-    timeout_value,
 )
-from revstore_http2.stream import Stream
+from revstore_http2.reader import check_length
+from revstore_http2.stream import NO_TRAILERS, Stream
 
 _DATA, _HEADERS = int(FrameType.DATA), int(FrameType.HEADERS)
 _END_STREAM = int(Flag.END_STREAM)
@@ -59,8 +57,7 @@ _END_BOTH = _END_STREAM | int(Flag.END_HEADERS)
 
 HEADS_MAX = 256
 """Maximum number of cached header blocks."""
-_HALF_CLOSE = object()
-_STATUS_OF_HTTP = {
+_HTTP_TO_STATUS = {
     400: Status.INTERNAL,
     401: Status.UNAUTHENTICATED,
     403: Status.PERMISSION_DENIED,
@@ -70,7 +67,7 @@ _STATUS_OF_HTTP = {
     503: Status.UNAVAILABLE,
     504: Status.UNAVAILABLE,
 }
-_STATUS_OF_RESET: dict[int, Status] = {
+_RESET_TO_STATUS: dict[int, Status] = {
     ErrorCode.REFUSED_STREAM: Status.UNAVAILABLE,
     ErrorCode.CANCEL: Status.CANCELLED,
     ErrorCode.ENHANCE_YOUR_CALM: Status.RESOURCE_EXHAUSTED,
@@ -88,15 +85,11 @@ class _ResponseHead(msgspec.Struct, frozen=True, eq=False):
     details: bytes
     pairs: Pairs
     compressed: bool
-    fault: str
+    error: str
 
 
 class ClientConnection(Connection):
-    """The client side of an open connection.
-
-    Preface and settings are in the output from the start, and calls can be made at
-    once.
-    """
+    """A client connection. Calls can start without waiting for the handshake."""
 
     def __init__(
         self,
@@ -105,7 +98,6 @@ class ClientConnection(Connection):
         *,
         now: float,
         scheme: str = "http",
-        user_agent: str = "grpc-python-revstore",
     ) -> None:
         super().__init__(limits or Limits(), now)
         self._fields = [
@@ -114,25 +106,23 @@ class ClientConnection(Connection):
             (b":authority", authority.encode("latin-1")),
             (b"te", b"trailers"),
             (b"content-type", b"application/grpc"),
-            (b"user-agent", user_agent.encode("latin-1")),
-            (b"grpc-accept-encoding", b"identity,gzip"),
+            (b"user-agent", b"grpc-python-revstore"),
+            ACCEPT_ENCODING,
         ]
         self._heads: dict[tuple[str, Pairs], bytes] = {}
         self._timeout = -1.0, b""
-        """The last deadline and its encoded field."""
-        self._prefix = b""
-        """Bytes that the next header block must start with."""
+        """The most recent timeout and its encoded field."""
+        self._size_update = b""
+        """A table size update to prepend to the next header block."""
         self._next_stream = 1
         self._peer_streams_max = STREAM_ID_MAX
         self._closing = False
         """True if the server accepts no new calls."""
-        self._told_full = False
-        """True after a call was rejected, until ``CallsAllowed`` is sent."""
+        self._blocked = False
+        """True if the shell hit the stream limit and is owed a ``CallsAllowed``."""
         self._sender.send_end = self._send_end
         self._sender.out.append(PREFACE)
-        self._control.write_first([(Setting.ENABLE_PUSH, 0)])
-
-    # Called by the shell.
+        self._control.write_settings([(Setting.ENABLE_PUSH, 0)])
 
     @property
     def can_call(self) -> bool:
@@ -142,7 +132,7 @@ class ClientConnection(Connection):
         """
         if len(self._streams.open) < self._peer_streams_max:
             return not (self._closing or self.over or self._next_stream > STREAM_ID_MAX)
-        self._told_full = True
+        self._blocked = True
         return False
 
     def call(
@@ -155,59 +145,52 @@ class ClientConnection(Connection):
     ) -> int:
         """Start a call; return its stream id.
 
-        With a ``message``, it is the only one of the call. Otherwise ``send`` sends
-        messages, and ``half_close`` ends them. The timeout is only sent to the server:
-        the shell must enforce the deadline itself.
+        Pass ``message`` for a single-message call; otherwise use ``send`` and
+        ``half_close``. The timeout is only sent to the server: the shell must enforce
+        the deadline itself.
 
         Raises:
             Unavailable: ``can_call`` is False.
-            UsageError: a name or value of the metadata is invalid.
+            UsageError: the metadata is invalid.
         """
         key = (path, tuple(pairs))
-        block = self._heads.get(key) or self._make_head(*key)
+        block = self._heads.get(key) or self._encode_head(*key)
         if not self.can_call:
             raise Unavailable("the server is not accepting calls on this connection")
         if timeout_s is not None:
-            known, field = self._timeout
-            if timeout_s != known:
-                field = encode_plain([(b"grpc-timeout", timeout_value(timeout_s))])
+            cached_s, field = self._timeout
+            if timeout_s != cached_s:
+                field = encode_plain([(b"grpc-timeout", encode_timeout(timeout_s))])
                 self._timeout = timeout_s, field
             block += field
-        if self._prefix:
-            block, self._prefix = self._prefix + block, b""
+        if self._size_update:
+            block, self._size_update = self._size_update + block, b""
         stream_id = self._next_stream
         self._next_stream = stream_id + 2
         self._opened += 1
-        stream = Stream(
-            stream_id, self._sender.peer_window, self.limits.stream_window_bytes
-        )
-        stream.given = stream.head_sent = True
+        credit = self.limits.stream_window_bytes
+        stream = Stream(stream_id, self._sender.peer_window, credit)
+        stream.active = stream.head_sent = True
         self._streams.open[stream_id] = stream
         if len(block) <= FRAME_BYTES_LEAST:
-            self._sender.out += (
-                frames.pack_header(len(block) << 8 | 1, 4, stream_id),
-                block,
-            )
+            header = frames.pack_header(len(block) << 8 | _HEADERS, 4, stream_id)
+            self._sender.out += header, block
         else:
-            frame_max = self._sender.peer_frame_max
-            self._sender.out.append(
-                frames.header_block(stream_id, block, False, frame_max)
-            )
+            limit = self._sender.peer_frame_max
+            self._sender.out.append(frames.header_block(stream_id, block, False, limit))
         if message is not None:
-            self._send_only(stream, message)
+            self._send_unary(stream, message)
         return stream_id
 
     def half_close(self, stream_id: int) -> None:
         """Signal that the call will send no more messages."""
         stream = self._streams.open.get(stream_id)
-        if stream is not None and stream.ending is None:
-            stream.ending = _HALF_CLOSE
+        if stream is not None and stream.trailers is None:
+            stream.trailers = NO_TRAILERS
             if not stream.queue:
                 self._send_end(stream)
 
-    # Output.
-
-    def _make_head(self, path: str, pairs: Pairs) -> bytes:
+    def _encode_head(self, path: str, pairs: Pairs) -> bytes:
         fields = [*self._fields, (b":path", path.encode("utf-8"))]
         fields.sort(key=lambda field: field[0][:1] != b":")
         block = encode_plain(fields + encode_pairs(pairs))
@@ -216,16 +199,20 @@ class ClientConnection(Connection):
         self._heads[path, pairs] = block
         return block
 
-    def _send_only(self, stream: Stream, message: bytes) -> None:
-        """Send the only message of a call, with END_STREAM."""
+    def _send_unary(self, stream: Stream, message: bytes) -> None:
+        """Send a call's only message, with END_STREAM."""
         size = len(message) + MESSAGE_PREFIX_BYTES
         sender = self._sender
-        if size <= sender.quick_max and size <= sender.window and size <= sender.left:
+        if (
+            size <= sender.fast_bytes_max
+            and size <= sender.window
+            and size <= sender.budget
+        ):
             stream.send_window -= size
             sender.window -= size
-            sender.left -= size
-            stream.ending = _HALF_CLOSE
-            stream.ended_here = True
+            sender.budget -= size
+            stream.trailers = NO_TRAILERS
+            stream.local_closed = True
             sender.out += (
                 frames.pack_message_header(
                     size << 8, 1, stream.stream_id, 0, len(message)
@@ -236,16 +223,11 @@ class ClientConnection(Connection):
         self.send(stream.stream_id, message)
         self.half_close(stream.stream_id)
 
-    def _send_head(self, stream: Stream) -> None:
-        raise AssertionError("a call begins with its head")
-
     def _send_end(self, stream: Stream) -> None:
-        stream.ended_here = True
+        stream.local_closed = True
         self._sender.out.append(frames.pack_header(0, 1, stream.stream_id))
 
-    # Input.
-
-    def _take_frames(self, data: bytes, position: int) -> int:
+    def _read_frames(self, data: bytes, position: int) -> int:
         size = len(data)
         unpack = HEADER.unpack_from
         decode, streams = self._blocks.decode, self._streams.open
@@ -261,34 +243,36 @@ class ClientConnection(Connection):
             kind = word & 0xFF
             stream = streams.get(stream_id)
             if stream is not None:
-                # Fast path for the frames of most responses.
+                # Fast path for typical response frames.
                 if kind == _HEADERS and flags | _END_STREAM == _END_BOTH:
                     headers = decode(data[start:end])
                     try:
-                        self._take_headers(stream_id, headers, flags == _END_BOTH)
-                    except StreamFault as fault:
-                        self._stream_fault(fault)
+                        self._handle_headers(stream_id, headers, flags == _END_BOTH)
+                    except StreamError as error:
+                        self._on_stream_error(stream_id, error)
                     if self.over:
                         break
                     continue
                 if (
                     kind == _DATA
                     and not flags
-                    and self._take_single_message(stream, data, start, end)
+                    and self._try_single_message(stream, data, start, end)
                 ):
                     continue
-            self._take_frame(kind, flags, stream_id & STREAM_ID_MAX, data[start:end])
+            self._dispatch_frame(
+                kind, flags, stream_id & STREAM_ID_MAX, data[start:end]
+            )
             if self._blocks.stream_id or self.over:
                 break
         return position
 
-    def _take_single_message(
+    def _try_single_message(
         self, stream: Stream, data: bytes, start: int, end: int
     ) -> bool:
         """Handle a DATA frame with exactly one message; return False for any other."""
         size = end - start
         if (
-            stream.attached is None
+            stream.head is None
             or stream.body
             or stream.on_hold
             or not MESSAGE_PREFIX_BYTES <= size <= stream.credit
@@ -302,85 +286,73 @@ class ClientConnection(Connection):
         message = data[start + MESSAGE_PREFIX_BYTES : end]
         self.pending.append(MessageReceived(stream.stream_id, message))
         if stream.credit <= self.limits.stream_window_bytes >> 1:
-            self._receiver.renew(stream)
+            self._receiver.replenish(stream)
         return True
 
-    def _take_headers(self, stream_id: int, headers: Headers | None, end: bool) -> None:
+    def _handle_headers(
+        self, stream_id: int, headers: Headers | None, end: bool
+    ) -> None:
         stream = self._streams.open.get(stream_id)
         if stream is None:
-            self._late_frame(stream_id, "HEADERS")
+            self._handle_late_frame(stream_id, "HEADERS")
             return
         if headers is None:
-            self._call_fault(
-                stream,
-                CallFault(Status.RESOURCE_EXHAUSTED, "the header list is too large"),
-            )
+            error = CallError("header list is too large", Status.RESOURCE_EXHAUSTED)
+            self._fail_call(stream, error)
             return
-        response: _ResponseHead = headers.memo or self._parse_head(headers)
-        started: _ResponseHead | None = stream.attached
-        if response.fault or (started is not None) == bool(response.http_status):
-            reason = response.fault or "headers and trailers are out of order"
-            raise StreamFault(
-                stream_id,
-                ErrorCode.PROTOCOL_ERROR,
-                f"malformed response: {reason} (8.1.1)",
-            )
+        if headers.memo is None:
+            headers.memo = _parse_response(headers.pairs())
+        response: _ResponseHead = headers.memo
+        started: _ResponseHead | None = stream.head
+        if response.error or (started is not None) == bool(response.http_status):
+            reason = response.error or "headers and trailers are out of order"
+            raise StreamError(f"malformed response: {reason} (8.1.1)")
         if 100 <= response.http_status < 200 and not end:
             return
         if end:
             self._finish_call(stream, response)
         elif started is not None:
-            reason = "trailers do not end the stream (8.1)"
-            raise StreamFault(stream_id, ErrorCode.PROTOCOL_ERROR, reason)
+            raise StreamError("trailers without END_STREAM (8.1)")
         elif response.http_status != 200:
-            self._call_fault(stream, _http_status_fault(response.http_status))
+            self._fail_call(stream, _http_status_error(response.http_status))
         else:
-            stream.attached = response
+            stream.head = response
             stream.compressed = response.compressed
             self.pending.append(ResponseStarted(stream_id, response.pairs))
 
-    def _parse_head(self, headers: Headers) -> _ResponseHead:
-        response = _parse_response(headers.fields)
-        headers.memo = response
-        return response
-
     def _finish_call(self, stream: Stream, response: _ResponseHead) -> None:
         if stream.body:
-            self._call_fault(stream, CallFault(Status.INTERNAL, "unexpected EOF"))
+            self._fail_call(stream, CallError("unexpected EOF"))
             return
         while stream.held:
-            # Metadata must come before the end of the call.
-            self.pending.append(
-                MessageReceived(stream.stream_id, stream.held.popleft())
-            )
+            message = stream.held.popleft()
+            self.pending.append(MessageReceived(stream.stream_id, message))
         if response.code is not None:
             code, text = response.code, response.text
         elif response.http_status not in (0, 200):
-            fault = _http_status_fault(response.http_status)
-            code, text = fault.code, fault.text
+            error = _http_status_error(response.http_status)
+            code, text = error.code, error.message
         else:
             code, text = Status.UNKNOWN, "the server sent no grpc-status"
         self.pending.append(
             CallEnded(stream.stream_id, code, text, response.details, response.pairs)
         )
-        if not stream.ended_here:
+        if not stream.local_closed:
             self._streams.write_reset(stream.stream_id, ErrorCode.CANCEL)
-        self._streams.forget(stream.stream_id)
+        self._streams.remove(stream.stream_id)
 
-    def _take_data(self, stream: Stream, data: bytes, end: bool) -> None:
-        if stream.attached is None:
-            raise StreamFault(
-                stream.stream_id, ErrorCode.PROTOCOL_ERROR, "DATA before HEADERS (8.1)"
-            )
-        super()._take_data(stream, data, end)
+    def _handle_data(self, stream: Stream, data: bytes, end: bool) -> None:
+        if stream.head is None:
+            raise StreamError("DATA before HEADERS (8.1)")
+        super()._handle_data(stream, data, end)
 
-    def _stream_ended(self, stream: Stream) -> None:
-        raise CallFault(Status.INTERNAL, "the server ended the call without trailers")
+    def _on_end_stream(self, stream: Stream) -> None:
+        raise CallError("the server closed the stream without trailers")
 
-    def _call_fault(self, stream: Stream, fault: CallFault) -> None:
+    def _fail_call(self, stream: Stream, error: CallError) -> None:
         self._streams.write_reset(stream.stream_id, ErrorCode.CANCEL)
-        self._emit_end(stream.stream_id, fault.code, fault.text)
-        self._streams.forget(stream.stream_id)
+        self._emit_end(stream.stream_id, error.code, error.message)
+        self._streams.remove(stream.stream_id)
 
     def _emit_end(
         self, stream_id: int, code: int, text: str, unprocessed: bool = False
@@ -389,88 +361,77 @@ class ClientConnection(Connection):
             CallEnded(stream_id, int(code), text, unprocessed=unprocessed)
         )
 
-    # End of streams.
+    def _report_reset(self, stream_id: int, code: int) -> None:
+        status = _RESET_TO_STATUS.get(code, Status.INTERNAL)
+        text = f"stream reset by server ({error_name(code)})"
+        self._emit_end(stream_id, status, text, code == ErrorCode.REFUSED_STREAM)
 
-    def _reset_by_peer(self, stream: Stream | None, stream_id: int, code: int) -> None:
-        self._emit_end(
-            stream_id,
-            _STATUS_OF_RESET.get(code, Status.INTERNAL),
-            f"the server has reset the call ({name_of(code)})",
-            code == ErrorCode.REFUSED_STREAM,
-        )
-
-    def _stream_faulted(self, stream: Stream | None, fault: StreamFault) -> None:
-        self._emit_end(fault.stream_id, Status.INTERNAL, fault.reason)
-
-    def _stream_lost(self, stream: Stream | None, stream_id: int, reason: str) -> None:
-        self._emit_end(stream_id, Status.UNAVAILABLE, reason)
+    def _report_abort(
+        self, stream_id: int, code: int, status: int, reason: str
+    ) -> None:
+        self._emit_end(stream_id, status, reason)
 
     def going_away(self, last_stream_id: int, code: int, reason: str) -> None:
-        """End the calls that the server will not process (6.8)."""
+        """Fail the calls that the server will not process (6.8)."""
         self._closing = True
-        late = [number for number in self._streams.open if number > last_stream_id]
-        text = f"the server is going away ({name_of(code)}) {reason}".rstrip()
-        for stream_id in late:
+        unprocessed = [
+            number for number in self._streams.open if number > last_stream_id
+        ]
+        text = f"the server is going away ({error_name(code)}) {reason}".rstrip()
+        for stream_id in unprocessed:
             self._emit_end(stream_id, Status.UNAVAILABLE, text, unprocessed=True)
-            self._streams.forget(stream_id)
-        self._stream_closed()
+            self._streams.remove(stream_id)
+        self._on_stream_closed()
 
-    def _stream_closed(self) -> None:
+    def _on_stream_closed(self) -> None:
         if self._closing and not self._streams.open:
             self._drop_all()
-        elif self._told_full and len(self._streams.open) < self._peer_streams_max:
-            self._told_full = False
+        elif self._blocked and len(self._streams.open) < self._peer_streams_max:
+            self._blocked = False
             self.pending.append(CallsAllowed())
 
-    # The connection.
-
-    def _idle(self, stream_id: int) -> bool:
+    def _is_idle(self, stream_id: int) -> bool:
         return stream_id >= self._next_stream or not stream_id & 1
 
     def setting_changed(self, key: int, value: int) -> None:
         if key == Setting.MAX_CONCURRENT_STREAMS:
             self._peer_streams_max = value
-            if self._told_full:
-                self._stream_closed()
+            if self._blocked:
+                self._on_stream_closed()
         elif key == Setting.ENABLE_PUSH and value:
-            raise ConnectionFault(
-                ErrorCode.PROTOCOL_ERROR, "a server may not enable push (6.5.2)"
-            )
-        elif key == Setting.HEADER_TABLE_SIZE and value < 4096:
-            # The table is not used, but a change of its size must be acknowledged.
-            self._prefix = b"\x20"
+            raise protocol_error("a server may not enable push (6.5.2)")
+        elif key == Setting.HEADER_TABLE_SIZE and value < TABLE_SIZE:
+            # We never use the table, but must still acknowledge its new size.
+            self._size_update = CLEAR_TABLE
 
 
-def _http_status_fault(status: int) -> CallFault:
-    code = _STATUS_OF_HTTP.get(status, Status.UNKNOWN)
-    return CallFault(
-        code, f"unexpected HTTP status code received from server: {status}"
-    )
+def _http_status_error(status: int) -> CallError:
+    text = f"unexpected HTTP status code received from server: {status}"
+    return CallError(text, _HTTP_TO_STATUS.get(status, Status.UNKNOWN))
 
 
-def _parse_response(fields: tuple[Field, ...]) -> _ResponseHead:
-    """Interpret the fields of a response or of its trailers."""
+def _parse_response(fields: Fields) -> _ResponseHead:
+    """Parse response headers or trailers."""
     values: dict[bytes, bytes] = {}
-    fault = ""
-    for field in fields:
-        name, value = field.name, field.value
+    error = ""
+    for name, value in fields:
         if name[:1] == b":" and (name != b":status" or values):
-            fault = f"the pseudo-header {name!r} is not allowed here"
+            error = f"the pseudo-header {name!r} is not allowed here"
         values.setdefault(name, value)
     status = values.get(b":status", b"0")
     if not (status.isdigit() and len(status) <= 3):
-        fault, status = ":status is not a number", b"0"
+        error, status = ":status is not a number", b"0"
     code = values.get(b"grpc-status")
     pairs: Pairs = ()
     details = b""
     try:
         details = decode_binary(values.get(b"grpc-status-details-bin", b""))
-        pairs = decode_pairs((field.name, field.value) for field in fields)
-    except ValueError as error:
-        fault = fault or str(error)
+        pairs = decode_pairs(fields)
+    except ValueError as exc:
+        error = error or str(exc)
     encoding = values.get(b"grpc-encoding", b"identity")
     if encoding not in (b"identity", b"gzip"):
-        fault = f"messages are compressed by {encoding!r}"
+        error = f"unsupported grpc-encoding {encoding!r}"
     number = None
     if code is not None:
         # An invalid status counts as UNKNOWN.
@@ -482,5 +443,5 @@ def _parse_response(fields: tuple[Field, ...]) -> _ResponseHead:
         details=details,
         pairs=pairs,
         compressed=encoding == b"gzip",
-        fault=fault,
+        error=error,
     )

@@ -1,4 +1,4 @@
-"""Constants of HTTP/2 (RFC 9113) and gRPC."""
+"""HTTP/2 (RFC 9113) and gRPC protocol constants."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 FRAME_HEADER_BYTES = 9
 FRAME_BYTES_LEAST = 16_384
 """Frame size that every endpoint must accept (section 4.2)."""
-FRAME_BYTES_MOST = 16_777_215
+FRAME_BYTES_MAX = 16_777_215
 WINDOW_MAX = 2**31 - 1
 WINDOW_START = 65_535
-"""Initial window of a connection, and the default for streams (section 6.9.2)."""
+"""Initial connection window, and the default for streams (section 6.9.2)."""
 STREAM_ID_MAX = 2**31 - 1
 MESSAGE_PREFIX_BYTES = 5
-"""Prefix of each gRPC message: one byte for compression, four for the length."""
+"""Each gRPC message starts with a compression flag and a four-byte length."""
 
 
 class FrameType(IntEnum):
@@ -45,7 +45,7 @@ class Flag(IntEnum):
 
 
 class Setting(IntEnum):
-    """Parameters of SETTINGS (section 6.5.2)."""
+    """SETTINGS parameters (section 6.5.2)."""
 
     HEADER_TABLE_SIZE = 1
     ENABLE_PUSH = 2
@@ -74,7 +74,7 @@ class ErrorCode(IntEnum):
     HTTP_1_1_REQUIRED = 13
 
 
-def name_of(code: int) -> str:
+def error_name(code: int) -> str:
     """Return the name of an error code, or its number if it is unknown."""
     try:
         return ErrorCode(code).name

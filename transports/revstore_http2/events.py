@@ -1,20 +1,14 @@
 """Events that a connection returns to its shell.
 
-Events are returned as lists, in order, by ``receive`` and by all commands that can
-cause some. They are immutable.
-
-Rules for the events of a stream:
-
-1. A server's call whose method takes one message (``Route.single``) causes exactly one
-   ``Request``, when the message is complete and the client has ended its side. If the
-   client cancels it earlier, there is no event.
-2. Any other call causes ``StreamStarted``, then ``MessageReceived`` for each message,
-   then at most one ``HalfClosed``.
-3. A call ends either with a response of the shell or with one ``Cancelled``. There are
-   no further events afterwards.
-4. A client's call causes ``ResponseStarted`` (unless the response consists only of
-   trailers), the messages, and exactly one ``CallEnded``. After the shell calls
-   ``reset``, there are no further events.
+1. On a server, a single-message call (``Route.single``) produces exactly one
+   ``Request``, once the message is complete and the client has half-closed. If the
+   client cancels before then, there is no event.
+2. Any other call produces ``StreamStarted``, one ``MessageReceived`` per message, and
+   at most one ``HalfClosed``.
+3. A call is over once the shell responds or gets ``Cancelled``. No events follow.
+4. On a client, a call produces ``ResponseStarted`` (unless the response is
+   trailers-only), the messages, and exactly one ``CallEnded``. No events follow a
+   ``reset``.
 """
 
 from __future__ import annotations
@@ -31,88 +25,78 @@ Pairs = tuple[tuple[str, str | bytes], ...]
 
 
 class Route(msgspec.Struct, frozen=True, eq=False):
-    """The shell's data for a path, requested once per distinct header block."""
+    """The result of a path lookup. ``target`` and ``counts`` are opaque shell data."""
 
     target: Any = None
-    """Used only by the shell."""
     counts: Any = None
-    """Used only by the shell."""
     single: bool = False
     """True if the client sends exactly one message."""
     refusal: tuple[int, str] | None = None
-    """Status and message returned for every call of this path, without an event."""
+    """If set, calls fail with this status and message and produce no events."""
 
 
 class RequestHead(msgspec.Struct, frozen=True, eq=False):
-    """The decoded headers of a request, shared by all calls with the same ones."""
+    """Parsed request headers, shared by all calls that send identical headers."""
 
     path: str
     route: Route
     metadata: Mapping[str, str]
-    """Text metadata by lower-case name; the first value of a repeated name. Fields of
-    HTTP and gRPC themselves (content-type, te, grpc-...) are not included.
-    """
+    """The first value for each text metadata key, excluding reserved fields."""
     pairs: Pairs
     """All metadata, including repeated and binary fields."""
     authority: str
-    user_agent: str
     compressed: bool
     """True if messages may be compressed with gzip."""
 
 
-class Request(msgspec.Struct, frozen=True, eq=False, gc=False):
+class Event(msgspec.Struct, frozen=True, eq=False):
+    """Base class for all events."""
+
+
+class StreamEvent(Event, frozen=True):
+    stream_id: int
+
+
+class Request(StreamEvent, frozen=True, gc=False):
     """A complete call with its single message (rule 1)."""
 
-    stream_id: int
     head: RequestHead
     timeout_s: float | None
-    """The client's timeout, from the arrival of the headers; None if there is none."""
+    """The client's timeout, measured from when the headers arrived."""
     message: bytes
 
 
-class StreamStarted(msgspec.Struct, frozen=True, eq=False):
+class StreamStarted(StreamEvent, frozen=True):
     """The start of a call with any number of messages (rule 2)."""
 
-    stream_id: int
     head: RequestHead
     timeout_s: float | None
 
 
-class MessageReceived(msgspec.Struct, frozen=True, eq=False):
-    """A message of a stream, decompressed."""
+class MessageReceived(StreamEvent, frozen=True):
+    """A complete, decompressed message."""
 
-    stream_id: int
     message: bytes
 
 
-class HalfClosed(msgspec.Struct, frozen=True, eq=False):
+class HalfClosed(StreamEvent, frozen=True):
     """The client has finished sending."""
 
-    stream_id: int
 
+class Cancelled(StreamEvent, frozen=True):
+    """A call was cancelled or disconnected, and needs no response."""
 
-class Cancelled(msgspec.Struct, frozen=True, eq=False):
-    """A call was cancelled, or its connection is lost; it needs no response."""
-
-    stream_id: int
     code: ErrorCode | int
     reason: str
 
 
-class Writable(msgspec.Struct, frozen=True, eq=False):
-    """A congested stream can queue data again.
-
-    It had more than ``Limits.stream_high_bytes`` queued, and now has less than
-    ``Limits.stream_low_bytes``.
-    """
-
-    stream_id: int
+class Writable(StreamEvent, frozen=True):
+    """A stream's send queue has drained from its high to its low watermark."""
 
 
-class HttpRequest(msgspec.Struct, frozen=True, eq=False):
+class HttpRequest(StreamEvent, frozen=True):
     """A complete non-gRPC request (``Limits.plain_http``)."""
 
-    stream_id: int
     method: str
     path: str
     authority: str
@@ -120,32 +104,30 @@ class HttpRequest(msgspec.Struct, frozen=True, eq=False):
     body: bytes
 
 
-class ResponseStarted(msgspec.Struct, frozen=True, eq=False):
-    """The first headers of a response, with its metadata."""
+class ResponseStarted(StreamEvent, frozen=True):
+    """The response headers have arrived."""
 
-    stream_id: int
     pairs: Pairs
 
 
-class CallEnded(msgspec.Struct, frozen=True, eq=False):
-    """The end of a client's call."""
+class CallEnded(StreamEvent, frozen=True):
+    """A client call has finished."""
 
-    stream_id: int
     code: int
-    """gRPC status; generated here if the connection or stream broke."""
+    """The gRPC status, synthesized locally if the connection or stream failed."""
     text: str
     details: bytes = b""
-    """Content of ``grpc-status-details-bin``."""
+    """The decoded ``grpc-status-details-bin`` field."""
     pairs: Pairs = ()
     unprocessed: bool = False
     """True if the server definitely did not process the call, so retrying is safe."""
 
 
-class CallsAllowed(msgspec.Struct, frozen=True, eq=False):
-    """``can_call`` of a client's connection is True again."""
+class CallsAllowed(Event, frozen=True):
+    """``ClientConnection.can_call`` is True again."""
 
 
-class GoingAway(msgspec.Struct, frozen=True, eq=False):
+class GoingAway(Event, frozen=True):
     """The remote side accepts no new calls (GOAWAY); running calls continue."""
 
     last_stream_id: int
@@ -153,32 +135,25 @@ class GoingAway(msgspec.Struct, frozen=True, eq=False):
     reason: str
 
 
-class PingAnswered(msgspec.Struct, frozen=True, eq=False):
-    """The ack for a ping that the shell sent with ``ping``."""
-
-    payload: bytes
+class PingReceived(Event, frozen=True):
+    """Pings are waiting for ``answer_pings`` (``Limits.delay_ping_responses``)."""
 
 
-class PingReceived(msgspec.Struct, frozen=True, eq=False):
-    """The remote side waits for ``answer_pings`` (``Limits.delay_ping_responses``)."""
-
-
-class OtherProtocol(msgspec.Struct, frozen=True, eq=False):
+class OtherProtocol(Event, frozen=True):
     """The first bytes are not HTTP/2; all further input is ignored."""
 
     data: bytes
     """All received bytes."""
 
 
-class StreamRefused(msgspec.Struct, frozen=True, eq=False):
-    """A stream was ended because of a stream error; for the log."""
+class StreamRefused(StreamEvent, frozen=True):
+    """We reset a stream because of a stream error. Used only for logging."""
 
-    stream_id: int
     code: ErrorCode
     reason: str
 
 
-class ConnectionFailed(msgspec.Struct, frozen=True, eq=False):
+class ConnectionFailed(Event, frozen=True):
     """The connection has failed: send the output, then close the socket.
 
     Preceded by ``Cancelled`` or ``CallEnded`` for all open calls.
@@ -190,26 +165,5 @@ class ConnectionFailed(msgspec.Struct, frozen=True, eq=False):
     """True if an abuse limit was exceeded."""
 
 
-class Drained(msgspec.Struct, frozen=True, eq=False):
-    """The last call after ``drain`` has ended: send the output, then close."""
-
-
-Event = (
-    Request
-    | StreamStarted
-    | MessageReceived
-    | HalfClosed
-    | Cancelled
-    | Writable
-    | HttpRequest
-    | ResponseStarted
-    | CallEnded
-    | CallsAllowed
-    | GoingAway
-    | PingAnswered
-    | PingReceived
-    | OtherProtocol
-    | StreamRefused
-    | ConnectionFailed
-    | Drained
-)
+class Drained(Event, frozen=True):
+    """The last call after ``drain`` has finished: send the output, then close."""

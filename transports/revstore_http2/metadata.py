@@ -1,4 +1,4 @@
-"""Encoding of gRPC metadata, deadlines and messages as header fields.
+"""Header field encodings for gRPC metadata, timeouts and status messages.
 
 Reference: "gRPC over HTTP2" (PROTOCOL-HTTP2.md).
 """
@@ -8,32 +8,19 @@ from __future__ import annotations
 import binascii
 import re
 from collections.abc import Iterable
+from urllib.parse import unquote_to_bytes
 
 from revstore.errors import UsageError
 from revstore_http2.events import Pairs
+from revstore_http2.hpack import Fields
 
 TIMEOUT_DIGITS_MAX = 8
-SECONDS_OF_UNIT = {
-    0x48: 3600.0,  # H
-    0x4D: 60.0,  # M
-    0x53: 1.0,  # S
-    0x6D: 1e-3,  # m
-    0x75: 1e-6,  # u
-    0x6E: 1e-9,  # n
-}
-_UNITS = (
-    ("n", 1e9),
-    ("u", 1e6),
-    ("m", 1e3),
-    ("S", 1.0),
-    ("M", 1 / 60),
-    ("H", 1 / 3600),
-)
+_UNITS = {b"n": 1e-9, b"u": 1e-6, b"m": 1e-3, b"S": 1.0, b"M": 60.0, b"H": 3600.0}
+_UNITS_PER_SECOND = [(unit, 1 / seconds) for unit, seconds in _UNITS.items()]
 
 _NAME = re.compile(rb"[0-9a-z_.\-]+\Z")
 _VALUE = re.compile(rb"[\x20-\x7e]*\Z")
 _UNSAFE = re.compile(rb"[^\x20-\x24\x26-\x7e]")
-_ESCAPE = re.compile(rb"%([0-9A-Fa-f]{2})")
 
 RESERVED = frozenset(
     {
@@ -48,28 +35,28 @@ RESERVED = frozenset(
         b"grpc-status-details-bin",
     }
 )
-"""Fields of the protocol itself; they are not part of the metadata."""
+"""Fields that belong to the protocol and are not exposed as metadata."""
 
 
-def timeout_seconds(value: bytes) -> float:
-    """Decode ``grpc-timeout``; negative if it is invalid."""
+def decode_timeout(value: bytes) -> float:
+    """Decode ``grpc-timeout``, returning -1 if it is malformed."""
     digits = value[:-1]
     if digits.isdigit() and len(digits) <= TIMEOUT_DIGITS_MAX:
-        unit = SECONDS_OF_UNIT.get(value[-1])
+        unit = _UNITS.get(value[-1:])
         if unit is not None:
             return int(digits) * unit
     return -1.0
 
 
-def timeout_value(seconds: float) -> bytes:
+def encode_timeout(seconds: float) -> bytes:
     """Encode ``grpc-timeout``, rounded up so that it does not expire early."""
     if seconds <= 0:
         return b"0n"
-    for unit, per_second in _UNITS:
+    for unit, per_second in _UNITS_PER_SECOND:
         count = seconds * per_second
         if count < 10**TIMEOUT_DIGITS_MAX - 1:
             whole = int(count)
-            return b"%d%s" % (whole + (whole < count), unit.encode())
+            return b"%d%s" % (whole + (whole < count), unit)
     return b"99999999H"
 
 
@@ -81,18 +68,11 @@ def percent_encode(text: str) -> bytes:
 
 def percent_decode(value: bytes) -> str:
     """Decode ``grpc-message``, tolerating errors."""
-    raw = _ESCAPE.sub(lambda match: bytes((int(match[1], 16),)), value)
-    return raw.decode("utf-8", "replace")
+    return unquote_to_bytes(value).decode("utf-8", "replace")
 
 
-def encode_pairs(
-    pairs: Iterable[tuple[str, str | bytes]],
-) -> list[tuple[bytes, bytes]]:
-    """Encode metadata as header fields.
-
-    Raises:
-        UsageError: a name or a value is invalid; the message says why.
-    """
+def encode_pairs(pairs: Iterable[tuple[str, str | bytes]]) -> Fields:
+    """Encode metadata as header fields, raising ``UsageError`` if it is invalid."""
     fields = []
     for name, value in pairs:
         key = name.lower().encode("utf-8")
@@ -102,14 +82,9 @@ def encode_pairs(
             raw = value.encode() if isinstance(value, str) else value
             fields.append((key, encode_binary(raw)))
             continue
-        if isinstance(value, bytes):
-            raise UsageError(f"the value of {name!r} is bytes; end its name in -bin")
-        text = value.encode("utf-8")
-        if not _VALUE.match(text):
-            raise UsageError(
-                f"the value of {name!r} is not printable ASCII; end its name in -bin"
-            )
-        fields.append((key, text))
+        if isinstance(value, bytes) or not _VALUE.match(value.encode()):
+            raise UsageError(f"{name!r} must be printable ASCII or have a -bin suffix")
+        fields.append((key, value.encode()))
     return fields
 
 
@@ -119,21 +94,13 @@ def encode_binary(value: bytes) -> bytes:
 
 
 def decode_binary(value: bytes) -> bytes:
-    """Decode the value of a ``-bin`` field.
-
-    Raises:
-        ValueError: it is not base64.
-    """
+    """Decode a ``-bin`` value, raising ``ValueError`` if it is not base64."""
     bare = value.rstrip(b"=")
     return binascii.a2b_base64(bare + b"=" * (-len(bare) % 4), strict_mode=True)
 
 
 def decode_pairs(fields: Iterable[tuple[bytes, bytes]]) -> Pairs:
-    """Return the metadata among header fields, in order.
-
-    Raises:
-        ValueError: the value of a ``-bin`` field is not base64; the message names it.
-    """
+    """Extract metadata from header fields, raising ``ValueError`` on bad base64."""
     pairs: list[tuple[str, str | bytes]] = []
     for name, value in fields:
         if name in RESERVED or name.startswith(b":"):

@@ -1,13 +1,14 @@
-"""Encodes response header blocks.
+"""Server responses: headers, messages and trailers.
 
 Invariants:
 
-1. Every successful response contains ``content-type`` and ``grpc-status: 0``. Each of
-   them is inserted into the client's dynamic table once per connection, and is encoded
-   as a single byte from then on. Nothing else is inserted, so that their indexes never
-   change.
-2. If the client's table is smaller than the default, it is not used at all.
-3. Blocks must be sent in the order in which they are encoded.
+1. On the fast path, ``reply`` builds an entire unary response from precomputed pieces.
+   The slow path produces the same bytes.
+2. If a response finishes before its request, RST_STREAM with NO_ERROR follows so that
+   the client stops sending (RFC 9113, section 8.1).
+3. ``content-type`` and ``grpc-status: 0`` are added to the client's dynamic table once,
+   and take one byte each from then on. Nothing else is added, so their indexes never
+   change. A table smaller than the default is not used at all.
 """
 
 from __future__ import annotations
@@ -15,136 +16,220 @@ from __future__ import annotations
 from collections.abc import Iterable
 from struct import Struct
 
-from revstore_http2.codes import Status
-from revstore_http2.heads import ACCEPT_ENCODING, Refusal
-from revstore_http2.hpack import encode_plain
-from revstore_http2.metadata import encode_binary, percent_encode
+from revstore_http2 import frames
+from revstore_http2.codes import MESSAGE_PREFIX_BYTES, ErrorCode, Flag
+from revstore_http2.heads import Rejection
+from revstore_http2.hpack import CLEAR_TABLE, TABLE_SIZE, Fields, encode_plain
+from revstore_http2.metadata import encode_binary, encode_pairs, percent_encode
+from revstore_http2.sender import Sender
+from revstore_http2.stream import NO_TRAILERS, Stream, Trailers
+from revstore_http2.streams import Streams
 
-_Fields = list[tuple[bytes, bytes]]
+STATUS_CHARS_MAX = 2048
+"""Status messages are truncated, because some clients accept only 8 KB of trailers."""
 
 CONTENT_TYPE = (b"content-type", b"application/grpc")
-STATUS_OK = (b"grpc-status", b"0")
-TABLE_BYTES_USUAL = 4096
-TEXT_CHARACTERS_MAX = 2048
-"""Maximum length of a status message; some clients accept only 8 KB of trailers."""
+_HEAD = ((b":status", b"200"), CONTENT_TYPE)
+_OK = ((b"grpc-status", b"0"),)
 
-_OK_LINE = b"\x88"
-"""``:status: 200``."""
-_NO_TABLE = b"\x20"
-"""Sets the size of the dynamic table to 0 (RFC 7541, section 6.3)."""
+# HPACK: 0x88 is ":status: 200", 0x40 inserts a field, and 0xBE is the newest entry.
+_HEAD_BLOCKS = (
+    b"\x88\x40\x0ccontent-type\x10application/grpc",
+    b"\x88\xbe",
+    b"\x88\xbf",
+)
+"""``_HEAD`` encoded for a dynamic table with zero, one or two entries."""
+_INSERT_OK = b"\x40\x0bgrpc-status\x010"
 
-
-def _inserting(field: tuple[bytes, bytes]) -> bytes:
-    # Like a literal without indexing, except for the pattern of the first byte.
-    name, value = field
-    return b"\x40%c%s%c%s" % (len(name), name, len(value), value)
+Metadata = Iterable[tuple[str, str | bytes]]
 
 
-class ResponseBlocks:
-    """Encodes header blocks for a single connection."""
+class Responder:
+    """Writes responses. Methods raise ``UsageError`` if given invalid metadata."""
 
-    __slots__ = (
-        "_inserted",
-        "_plain",
-        "_prefix",
-        "head_block",
-        "head_frame",
-        "ok_block",
-        "ok_frame",
-        "pack_end",
-        "pack_reply",
-        "quick",
-    )
+    def __init__(self, sender: Sender, streams: Streams) -> None:
+        self._sender = sender
+        self._streams = streams
+        self._open = streams.open
+        self.draining = False
+        """Disables the fast path, which would not notice the last call finishing."""
+        self._table_entries: int | None = 0
+        """The number of entries in the client's table, or None if it is unused."""
+        self._size_update = b""
+        """A table size update to prepend to the next block."""
+        sender.send_end = self._send_end
+        self._precompute(_HEAD_BLOCKS[2], b"\xbe")
 
-    def __init__(self) -> None:
-        self._inserted = 0
-        """How many of the two fields are in the client's table."""
-        self._plain = False
-        self._prefix = b""
-        """Bytes that the next block must start with."""
-        self._precompute(_OK_LINE + b"\xbf", b"\xbe")
-        self.quick = False
-        """True if ``pack_reply`` and ``pack_end`` can be used."""
+    def reply(self, stream_id: int, message: bytes) -> None:
+        """Respond to a call with one message and status OK."""
+        length = len(message)
+        size = length + MESSAGE_PREFIX_BYTES
+        sender, streams = self._sender, self._open
+        if (
+            size <= sender.fast_bytes_max
+            and size <= sender.window
+            and streams.get(stream_id, self) is None
+        ):
+            del streams[stream_id]
+            sender.window -= size
+            sender.sent_since_ping = True
+            sender.out += (
+                self._pack_reply(
+                    self._head_frame,
+                    stream_id,
+                    self._head_block,
+                    size << 8,
+                    0,
+                    stream_id,
+                    0,
+                    length,
+                ),
+                message,
+                self._pack_end(self._ok_frame, stream_id, self._ok_block),
+            )
+            return
+        stream = self._streams.find(stream_id)
+        if stream is None or stream.trailers is not None:
+            return
+        if not stream.head_sent:
+            self.write_head(stream, [])
+        if sender.send(stream, message):
+            sender.end(stream, _OK)
+        else:
+            self._streams.abort(stream)
 
-    def _precompute(self, head_block: bytes, ok_block: bytes) -> None:
-        """Set the blocks of a successful response."""
-        self.head_block = head_block
-        self.head_frame = len(head_block).to_bytes(3, "big") + b"\x01\x04"
-        self.ok_block = ok_block
-        self.ok_frame = len(ok_block).to_bytes(3, "big") + b"\x01\x05"
-        # HEADERS, followed by the beginning of DATA up to the message.
-        self.pack_reply = Struct(f">5sI{len(head_block)}sIBIBI").pack
-        self.pack_end = Struct(f">5sI{len(ok_block)}s").pack
-        self.quick = True
+    def send_head(self, stream_id: int, pairs: Metadata = ()) -> None:
+        """Send initial metadata, unless the headers have already been sent."""
+        fields = encode_pairs(pairs)
+        if (stream := self._unfinished(stream_id)) and not stream.head_sent:
+            self.write_head(stream, fields)
+
+    def finish(self, stream_id: int, pairs: Metadata = ()) -> None:
+        """Finish a call with status OK, after any queued messages."""
+        self._end(stream_id, (*_OK, *encode_pairs(pairs)) if pairs else _OK)
+
+    def fail(
+        self,
+        stream_id: int,
+        code: int,
+        message: str,
+        details: bytes = b"",
+        pairs: Metadata = (),
+    ) -> None:
+        """Finish a call with an error, after any queued messages."""
+        self._end(stream_id, _status(code, message, details) + encode_pairs(pairs))
+
+    def respond(
+        self,
+        stream_id: int,
+        status: int,
+        headers: Iterable[tuple[str, str]] = (),
+        body: bytes | None = b"",
+    ) -> None:
+        """Respond to an ``HttpRequest``.
+
+        To stream the body, pass None and then call ``send_body`` and ``end_body``.
+        """
+        if not (stream := self._unfinished(stream_id)):
+            return
+        fields = [(b":status", b"%d" % status)]
+        for name, value in headers:
+            fields.append((name.lower().encode("latin-1"), value.encode("latin-1")))
+        if body is not None:
+            fields.append((b"content-length", b"%d" % len(body)))
+        stream.head_sent = True
+        self._write_block(stream_id, encode_plain(fields), end=False)
+        if body is not None:
+            self.send_body(stream_id, body)
+            self.end_body(stream_id)
+
+    def send_body(self, stream_id: int, chunk: bytes) -> int:
+        """Send part of a response body. Returns the same values as ``send``."""
+        if not (stream := self._unfinished(stream_id)):
+            return -1
+        if chunk and not self._sender.enqueue(stream, (chunk,), len(chunk)):
+            self._streams.abort(stream)
+            return -1
+        return stream.queued
+
+    def end_body(self, stream_id: int) -> None:
+        self._end(stream_id, NO_TRAILERS)
+
+    def reject(self, stream_id: int, rejection: Rejection, end: bool) -> None:
+        """Respond to a request without opening a stream."""
+        fields = [(b":status", b"%d" % rejection.http_status), CONTENT_TYPE]
+        fields += *_status(rejection.code, rejection.message), *rejection.fields
+        self._write_block(stream_id, encode_plain(fields), end=True)
+        if not end:
+            self._streams.write_reset(stream_id, ErrorCode.NO_ERROR)
+
+    def write_head(self, stream: Stream, fields: Fields) -> None:
+        stream.head_sent = True
+        block = self._head_block
+        if self._table_entries is not None:
+            block = _HEAD_BLOCKS[self._table_entries]
+            self._table_entries = self._table_entries or 1
+        self._write_block(stream.stream_id, block + encode_plain(fields), end=False)
 
     def set_table_size(self, size: int) -> None:
-        """Apply the table size in the client's settings."""
-        if size >= TABLE_BYTES_USUAL or self._plain:
-            return
-        self._plain = True
-        self._prefix = _NO_TABLE
-        self._precompute(encode_plain([(b":status", b"200"), CONTENT_TYPE]), plain_ok())
-        self.quick = False
+        """Apply the client's SETTINGS_HEADER_TABLE_SIZE."""
+        if size < TABLE_SIZE and self._table_entries is not None:
+            self._table_entries = None
+            self._size_update = CLEAR_TABLE
+            self._precompute(encode_plain(_HEAD), encode_plain(_OK))
 
-    def plain(self, fields: Iterable[tuple[bytes, bytes]]) -> bytes:
-        """Encode arbitrary fields without using the table."""
-        block = encode_plain(fields)
-        if self._prefix:
-            block, self._prefix = self._prefix + block, b""
-            self.quick = True
-        return block
+    def update_fast_path(self) -> None:
+        table_ready = self._table_entries in (2, None) and not self._size_update
+        self._sender.fast_path_allowed = table_ready and not self.draining
+        self._sender.update_fast_path()
 
-    def head(self, fields: _Fields) -> bytes:
-        """Encode the headers that come before the first message."""
-        if self._plain:
-            return self.plain([(b":status", b"200"), CONTENT_TYPE, *fields])
-        rest = encode_plain(fields)
-        if self._inserted == 0:
-            self._inserted = 1
-            return _OK_LINE + _inserting(CONTENT_TYPE) + rest
-        if self._inserted == 1:
-            return _OK_LINE + b"\xbe" + rest
-        return self.head_block + rest
+    def _precompute(self, head_block: bytes, ok_block: bytes) -> None:
+        self._head_block = head_block
+        self._head_frame = len(head_block).to_bytes(3, "big") + b"\x01\x04"
+        self._ok_block = ok_block
+        self._ok_frame = len(ok_block).to_bytes(3, "big") + b"\x01\x05"
+        # A HEADERS frame, then a DATA frame header and the message prefix.
+        self._pack_reply = Struct(f">5sI{len(head_block)}sIBIBI").pack
+        self._pack_end = Struct(f">5sI{len(ok_block)}s").pack
+        self.update_fast_path()
 
-    def ok(self) -> bytes:
-        """Encode the trailers of a successful response."""
-        if self._plain:
-            return self.plain([STATUS_OK])
-        if self._inserted == 1:
-            self._inserted = 2
-            self.quick = True
-            return _inserting(STATUS_OK)
-        # A trailers-only response must include content-type.
-        return self.ok_block if self._inserted else plain_ok()
+    def _unfinished(self, stream_id: int) -> Stream | None:
+        stream = self._streams.find(stream_id)
+        return stream if stream is not None and stream.trailers is None else None
+
+    def _end(self, stream_id: int, trailers: Trailers) -> None:
+        if stream := self._unfinished(stream_id):
+            self._sender.end(stream, trailers)
+
+    def _send_end(self, stream: Stream) -> None:
+        stream_id, trailers = stream.stream_id, stream.trailers
+        if not trailers:
+            self._sender.out.append(frames.pack_header(0, Flag.END_STREAM, stream_id))
+        elif trailers is _OK and stream.head_sent and self._table_entries != 0:
+            block = self._ok_block
+            if self._table_entries == 1:
+                block, self._table_entries = _INSERT_OK, 2
+            self._write_block(stream_id, block, end=True)
+            if not self._sender.fast_bytes_max:
+                self.update_fast_path()
+        else:
+            head = () if stream.head_sent else _HEAD
+            self._write_block(stream_id, encode_plain((*head, *trailers)), end=True)
+        if not stream.remote_closed:
+            self._streams.write_reset(stream_id, ErrorCode.NO_ERROR)
+        self._streams.remove(stream_id)
+
+    def _write_block(self, stream_id: int, block: bytes, end: bool) -> None:
+        block, self._size_update = self._size_update + block, b""
+        self._sender.sent_since_ping = True
+        frame_max = self._sender.peer_frame_max
+        self._sender.out.append(frames.header_block(stream_id, block, end, frame_max))
 
 
-def plain_ok() -> bytes:
-    """Encode OK-status trailers without using the table."""
-    return encode_plain([STATUS_OK])
-
-
-def status_fields(code: int, text: str, details: bytes) -> _Fields:
-    """Return the trailers for a status."""
+def _status(code: int, message: str, details: bytes = b"") -> Fields:
     fields = [(b"grpc-status", b"%d" % code)]
-    if text:
-        fields.append((b"grpc-message", percent_encode(text[:TEXT_CHARACTERS_MAX])))
+    if message:
+        fields.append((b"grpc-message", percent_encode(message[:STATUS_CHARS_MAX])))
     if details:
         fields.append((b"grpc-status-details-bin", encode_binary(details)))
     return fields
-
-
-def only_fields(http_status: int) -> _Fields:
-    """Return the first fields of a response without messages."""
-    return [(b":status", b"%d" % http_status), CONTENT_TYPE]
-
-
-def refusal_fields(refusal: Refusal) -> _Fields:
-    """Return the response to a request that is rejected because of its headers."""
-    fields = only_fields(refusal.http_status)
-    fields += status_fields(refusal.code, refusal.text, b"")
-    if refusal.accept_encoding:
-        fields.append((b"grpc-accept-encoding", ACCEPT_ENCODING))
-    return fields
-
-
-HEAD_TOO_LARGE = Refusal(431, Status.RESOURCE_EXHAUSTED, "the header list is too large")

@@ -6,7 +6,7 @@ from math import inf
 
 import pytest
 
-from revstore_http2 import ErrorCode, Limits
+from revstore_http2 import ErrorCode
 from revstore_http2.codes import PREFACE, FrameType
 from revstore_http2.events import ConnectionFailed, Drained, Request
 from tests.http2.wire import (
@@ -19,6 +19,7 @@ from tests.http2.wire import (
     frame,
     ping,
     rst,
+    types,
 )
 
 
@@ -31,7 +32,7 @@ def _ping_at(wire: ServerWire, now: float) -> bool:
 
 def test_too_many_pings() -> None:
     """Three ping intervals under 5 s trigger too_many_pings, as in etcd."""
-    wire = ServerWire(Limits(ping_min_interval_s=5))
+    wire = ServerWire(ping_min_interval_s=5)
     wire.start(STREAM)
     assert _ping_at(wire, 0)
     assert _ping_at(wire, 4.9)
@@ -44,39 +45,38 @@ def test_too_many_pings() -> None:
 
 def test_pings_at_minimum_interval() -> None:
     """Pings at the minimum interval are allowed while a call is open."""
-    wire = ServerWire(Limits(ping_min_interval_s=5))
+    wire = ServerWire(ping_min_interval_s=5)
     wire.start(STREAM)
-    assert all(_ping_at(wire, 5.0 * turn) for turn in range(100))
+    assert all(_ping_at(wire, 5.0 * index) for index in range(100))
 
 
 def test_idle_client_pings(wire: ServerWire) -> None:
-    """An idle client may ping once in two hours, unless ``ping_permit_idle`` is set."""
-    assert [_ping_at(wire, 10.0 * turn) for turn in range(4)] == [True] * 3 + [False]
-    wire = ServerWire(Limits(ping_permit_idle=True))
-    assert all(_ping_at(wire, 10.0 * turn) for turn in range(20))
+    """An idle client may ping only once every two hours by default."""
+    assert [_ping_at(wire, 10.0 * index) for index in range(4)] == [True] * 3 + [False]
+    wire = ServerWire(ping_idle_interval_s=5)
+    assert all(_ping_at(wire, 10.0 * index) for index in range(20))
 
 
 def test_sending_data_resets_ping_strikes(wire: ServerWire) -> None:
     """Bandwidth estimation pings do not count as strikes while data flows."""
     stream_id = wire.start(STREAM)
-    for turn in range(100):
+    for index in range(100):
         wire.connection.send(stream_id, b"x")
-        assert _ping_at(wire, turn * 0.001)
+        assert _ping_at(wire, index * 0.001)
 
 
 def test_fast_path_reply_resets_ping_strikes(wire: ServerWire) -> None:
     """A unary response also resets the strike count."""
     wire.start(STREAM)
-    for turn in range(100):
-        stream_id = wire.request()
-        wire.connection.reply(stream_id, b"x")
-        assert _ping_at(wire, turn * 0.001)
+    for index in range(100):
+        wire.round_trip(b"x")
+        assert _ping_at(wire, index * 0.001)
 
 
 def test_keepalive_timeout() -> None:
     """A silent client is pinged after the interval and dropped after the timeout."""
     wire = ServerWire(
-        Limits(keepalive_interval_s=60, keepalive_timeout_s=20, tick_interval_s=inf)
+        keepalive_interval_s=60, keepalive_timeout_s=20, tick_interval_s=inf
     )
     wire.now = 100.0
     wire.start(STREAM)
@@ -88,7 +88,7 @@ def test_keepalive_timeout() -> None:
     assert (probe.kind, probe.flags) == (FrameType.PING, 0)
     assert wire.connection.next_tick() == 180
     wire.now = 179.0
-    assert wire.feed(frame(FrameType.PING, ACK, 0, probe.payload)) == []
+    assert wire.feed(ping(probe.payload, ACK)) == []
     wire.connection.tick(180.0)
     assert wire.output() == b""
     wire.connection.tick(239.0)
@@ -99,15 +99,14 @@ def test_keepalive_timeout() -> None:
 
 
 def test_keepalive_can_be_disabled() -> None:
-    """Keepalive can be turned off entirely, or only for idle connections."""
-    wire = ServerWire(Limits(keepalive_interval_s=0, tick_interval_s=inf))
+    """An interval of 0 disables keepalive."""
+    wire = ServerWire(keepalive_interval_s=0, tick_interval_s=inf)
     assert wire.connection.next_tick() == inf
-    client = ClientWire(
-        Limits(keepalive_interval_s=10, keepalive_idle=False, tick_interval_s=inf)
-    )
-    client.connection.tick(10.0)
-    assert client.output() == b""
-    assert client.connection.next_tick() == 20
+
+
+def test_client_keepalive() -> None:
+    """A client pings a silent server."""
+    client = ClientWire(keepalive_interval_s=20)
     client.connection.call(UNARY)
     client.output()
     client.connection.tick(20.0)
@@ -120,13 +119,13 @@ def test_drain_takes_two_steps(wire: ServerWire) -> None:
     wire.connection.drain(0.0)
     first, probe = wire.frames()
     assert (first.kind, first.code) == (FrameType.GOAWAY, ErrorCode.NO_ERROR)
-    assert int.from_bytes(first.payload[:4], "big") == (1 << 31) - 1
+    assert first.number == (1 << 31) - 1
     # A call that raced with the first GOAWAY is accepted.
     in_flight, sent = wire.call(UNARY)
-    assert isinstance(wire.feed(sent)[0], Request)
-    wire.feed(frame(FrameType.PING, ACK, 0, probe.payload))
+    wire.expect(Request, sent)
+    wire.feed(ping(probe.payload, ACK))
     (second,) = wire.frames()
-    assert int.from_bytes(second.payload[:4], "big") == in_flight
+    assert second.number == in_flight
     _, sent = wire.call(UNARY)
     assert wire.feed(sent) == []
     wire.connection.reply(stream_id, b"x")
@@ -134,7 +133,7 @@ def test_drain_takes_two_steps(wire: ServerWire) -> None:
     assert not wire.connection.over
     wire.connection.reply(in_flight, b"y")
     assert wire.connection.over
-    assert [type(event) for event in wire.connection.take_pending()] == [Drained]
+    assert types(wire.connection.take_pending()) == [Drained]
     wire.response(in_flight)
 
 
@@ -147,19 +146,19 @@ def test_goaway_last_stream_id_never_increases(wire: ServerWire) -> None:
     assert wire.feed(late) == []
     wire.output()
     wire.feed(frame(FrameType.DATA, 0, 0, b"no stream"))
-    assert int.from_bytes(wire.goaway().payload[:4], "big") == running
+    assert wire.goaway().number == running
 
 
 @pytest.mark.parametrize("acked", [False, True])
 def test_drain_without_calls(acked: bool) -> None:
     """An idle connection finishes draining on the PING ack or the timeout."""
-    wire = ServerWire(Limits(drain_timeout_s=5))
+    wire = ServerWire(drain_timeout_s=5)
     wire.connection.drain(0.0)
     _, probe = wire.frames()
     assert not wire.connection.over
     assert wire.connection.next_tick() == 5
     if acked:
-        wire.feed(frame(FrameType.PING, ACK, 0, probe.payload))
+        wire.feed(ping(probe.payload, ACK))
     else:
         wire.tick(5.0)
     assert wire.connection.over

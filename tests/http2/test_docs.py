@@ -32,4 +32,4 @@ def test_all_modules_are_documented() -> None:
     folder = Path(revstore_http2.__file__).parent
     modules = {path.name for path in folder.glob("*.py")} - {"__init__.py"}
     documented = set(re.findall(r"`([a-z0-9_]+\.py)`", TEXT))
-    assert modules - {"frames.py", "stream.py"} <= documented
+    assert modules == documented
