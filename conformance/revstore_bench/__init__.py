@@ -1,1 +1,1 @@
-"""Benchmarks of revstore and its backends."""
+"""Benchmarks for revstore and its backends."""

@@ -2,37 +2,43 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
 import click
+from msgspec.structs import replace
 
-from revstore_bench import calibration, results, tables, verdict
-from revstore_bench.contests import WorkloadWork
+from revstore_bench import page, results, tables, targets, verdict, vs_etcd
+from revstore_bench.advise import recommend
+from revstore_bench.contests import WorkloadBenchmark
+from revstore_bench.guide import render as render_guide
+from revstore_bench.record import record
 from revstore_bench.runner import Suite, run_all, show_contest
 from revstore_bench.subjects import EMBEDDED, LEVELS, parse_subjects
-from revstore_bench.workload import built_in, find_workload, find_workloads, to_toml
+from revstore_bench.tables import Target
+from revstore_bench.workload import (
+    builtin_workloads,
+    find_workload,
+    find_workloads,
+    to_toml,
+)
 
 FunctionT = TypeVar("FunctionT", bound=Callable[..., Any])
 
-MINUTES = 5.0
-RESULTS = Path("results.parquet")
+CALIBRATION_SLOWDOWN = 0.1
+NEW_FILE = click.Path(path_type=Path)
+EXISTING_FILE = click.Path(exists=True, path_type=Path)
 
 level = click.option(
     "--as",
     "level",
     type=click.Choice(list(LEVELS)),
     default=EMBEDDED,
-    show_default=True,
-    help="How the store is used: in the process, as a server, or as three members.",
+    help="Run the store in-process, as a server, or as a three-member cluster.",
 )
 out = click.option(
-    "--out",
-    type=click.Path(path_type=Path),
-    default=RESULTS,
-    show_default=True,
-    help="File for all samples.",
+    "--out", type=NEW_FILE, default="results.parquet", help="Output file for samples."
 )
 directory = click.option(
     "--directory",
@@ -42,17 +48,15 @@ directory = click.option(
 
 
 def minutes(default: float) -> Callable[[FunctionT], FunctionT]:
-    """Return the ``--minutes`` option."""
     return click.option(
         "--minutes",
         type=click.FloatRange(min=0, min_open=True),
         default=default,
-        show_default=True,
         help="Approximate total duration.",
     )
 
 
-@click.group()
+@click.group(context_settings={"show_default": True})
 def bench() -> None:
     """Benchmark backends on this machine and find the best one for a workload."""
 
@@ -61,7 +65,7 @@ def bench() -> None:
 @click.argument("names", nargs=-1, required=True, metavar="BACKEND...")
 @click.option("--workload", "workloads", multiple=True, help="A name or a TOML file.")
 @level
-@minutes(MINUTES)
+@minutes(5.0)
 @out
 @directory
 def compare(
@@ -82,8 +86,7 @@ def compare(
     selected = find_workloads(workloads)
     if level != EMBEDDED and not workloads:
         selected = [workload for workload in selected if not workload.is_embedded_only]
-    works = [WorkloadWork(workload, level) for workload in selected]
-    entries = [(work, subjects) for work in works]
+    entries = [(WorkloadBenchmark(workload, level), subjects) for workload in selected]
     run = run_all(entries, minutes, directory, show_contest)
     click.echo("\n" + "\n".join(verdict.summary(run)))
     if "warning" in run.machine:
@@ -100,8 +103,7 @@ def compare(
     "--slow",
     type=click.Choice(["get", "put", "range"]),
     default="put",
-    show_default=True,
-    help="The operation to make 10 % slower.",
+    help="The operation to slow down by 10%.",
 )
 @click.option("--workload", "workloads", multiple=True, help="A name or a TOML file.")
 @minutes(10.0)
@@ -118,9 +120,14 @@ def calibrate(
     Compares a backend with itself, which should show no difference, and with a copy
     that is deliberately slower.
     """
-    subjects = calibration.subjects(parse_subjects([backend], EMBEDDED)[0], slow)
-    entries = [(WorkloadWork(w, EMBEDDED), subjects) for w in find_workloads(workloads)]
-    click.echo(calibration.report(run_all(entries, minutes, directory)))
+    # All three are wrapped, so that they pay the same timing overhead.
+    slowdowns = {"first": 0.0, "second": 0.0, "slower": CALIBRATION_SLOWDOWN}
+    (base,) = parse_subjects([backend], EMBEDDED)
+    subjects = [replace(base, name=n, delays={slow: s}) for n, s in slowdowns.items()]
+    entries = [
+        (WorkloadBenchmark(w, EMBEDDED), subjects) for w in find_workloads(workloads)
+    ]
+    click.echo(tables.calibration_report(run_all(entries, minutes, directory)))
 
 
 @bench.command()
@@ -130,41 +137,28 @@ def workloads(name: str | None) -> None:
     if name:
         click.echo(to_toml(find_workload(name)), nl=False)
     else:
-        rows = [[workload.name, workload.title] for workload in built_in().values()]
+        rows = [
+            [workload.name, workload.title] for workload in builtin_workloads().values()
+        ]
         click.echo(tables.plain([["name", "workload"], *rows]), nl=False)
 
 
 @bench.command()
-@click.argument(
-    "files", nargs=-1, required=True, type=click.Path(exists=True, path_type=Path)
-)
-@click.option(
-    "--html", type=click.Path(path_type=Path), help="Write an HTML page with charts."
-)
-@click.option(
-    "--guide",
-    type=click.Path(path_type=Path),
-    help="Write recommendations as Markdown.",
-)
-@click.option(
-    "--baseline",
-    type=click.Path(exists=True, path_type=Path),
-    help="Older results; show what has changed since then.",
-)
+@click.argument("files", nargs=-1, required=True, type=EXISTING_FILE)
+@click.option("--html", type=NEW_FILE, help="Write an HTML page with charts.")
+@click.option("--guide", type=NEW_FILE, help="Write recommendations as Markdown.")
+@click.option("--baseline", type=EXISTING_FILE, help="Earlier results to compare with.")
 def report(
     files: tuple[Path, ...],
     html: Path | None,
     guide: Path | None,
     baseline: Path | None,
 ) -> None:
-    """Show the results of one run or several, as text, HTML or Markdown."""
-    from revstore_bench import comparison, page
-    from revstore_bench import guide as advice
-
+    """Show the results of one or more runs as text, HTML or Markdown."""
     run = results.load(files)
     old = results.load([baseline]) if baseline else None
     pages = [(html, page.render(run, old))] if html else []
-    pages += [(guide, advice.render(run))] if guide else []
+    pages += [(guide, render_guide(run))] if guide else []
     for path, text in pages:
         path.write_text(text, encoding="utf-8")
         click.echo(f"wrote {path}")
@@ -173,21 +167,14 @@ def report(
     click.echo(tables.plain(tables.winner_table(run.contests())))
     click.echo("\n".join(verdict.summary(run)))
     if old:
-        click.echo("\n" + tables.plain(comparison.changed_rows(old, run)))
+        click.echo("\n" + tables.plain(tables.changed_rows(old, run)))
 
 
 @bench.command()
 @click.option("--workload", "name", help="A name or a TOML file.")
 @click.option("--record", "endpoint", help="Derive the workload from a running server.")
-@click.option(
-    "--seconds", default=60.0, show_default=True, help="Duration of --record."
-)
-@click.option(
-    "--backend",
-    "backends",
-    multiple=True,
-    help="Consider only this backend; may be repeated.",
-)
+@click.option("--seconds", default=60.0, help="How long to record.")
+@click.option("--backend", "backends", multiple=True, help="Candidate (repeatable).")
 @level
 @minutes(2.0)
 @directory
@@ -202,12 +189,9 @@ def advise(
 ) -> None:
     """Recommend a backend and settings for a workload, and print the configuration.
 
-    --record reads only the metrics of an endpoint (http://127.0.0.1:2379): sizes and
-    rates, but no keys and no values.
+    --record reads sizes and rates from an endpoint's metrics (http://127.0.0.1:2379).
+    It never reads keys or values.
     """
-    from revstore_bench.advise import advise as recommendation
-    from revstore_bench.record import record
-
     if (name is None) == (endpoint is None):
         raise click.UsageError("specify either --workload or --record")
     if endpoint:
@@ -215,75 +199,41 @@ def advise(
         click.echo(f"# recorded from {endpoint}\n{to_toml(workload)}")
     else:
         workload = find_workload(name or "")
-    click.echo(recommendation(workload, backends, level, minutes, directory), nl=False)
+    click.echo(recommend(workload, backends, level, minutes, directory), nl=False)
 
 
-def suite_options(command: Callable[..., None]) -> Callable[..., None]:
-    """Add the common options of commands that run a fixed suite."""
-    options = [
-        click.option(
-            "--only", multiple=True, help="Run only this load; may be repeated."
-        ),
-        click.option(
-            "--flag",
-            "flags",
-            multiple=True,
-            help="Flag for revstore serve; may be repeated.",
-        ),
-        click.option(
-            "--small", is_flag=True, help="Use fewer keys, for a quick result."
-        ),
-        click.option(
-            "--list", "listing", is_flag=True, help="List the loads and exit."
-        ),
-        minutes(20.0),
-        out,
-        directory,
-    ]
-    for option in reversed(options):
-        command = option(command)
-    return command
+def _add_suite(name: str, suite: Suite, goals: Sequence[Target], summary: str) -> None:
+    @bench.command(name, help=summary)
+    @click.option("--only", multiple=True, help="Run only this benchmark (repeatable).")
+    @click.option("--flag", "flags", multiple=True, help="Server flag (repeatable).")
+    @click.option("--small", is_flag=True, help="Use fewer keys for a quick result.")
+    @click.option("--list", "list_only", is_flag=True, help="List the benchmarks.")
+    @minutes(20.0)
+    @out
+    @directory
+    def run_suite(
+        only: tuple[str, ...],
+        flags: tuple[str, ...],
+        small: bool,
+        list_only: bool,
+        minutes: float,
+        out: Path,
+        directory: Path | None,
+    ) -> None:
+        entries = {entry[0].contest.name: entry for entry in suite(flags, small)}
+        if unknown := set(only) - set(entries):
+            raise click.UsageError(f"unknown benchmark {min(unknown)!r}; see --list")
+        if list_only:
+            click.echo("\n".join(entries))
+            return
+        selected = [entries[name] for name in entries if not only or name in only]
+        run = run_all(selected, minutes, directory, show_contest)
+        for name, value in run.machine.items():
+            click.echo(f"{name}: {value}")
+        click.echo("\n" + tables.plain(tables.target_table(run.contests(), goals)))
+        results.save(run, out)
+        click.echo(f"All samples: {out}")
 
 
-@bench.command("vs-etcd")
-@suite_options
-def vs_etcd(**options: Any) -> None:
-    """Run the same loads on revstore and on the etcd in the PATH."""
-    from revstore_bench import vs_etcd
-
-    _run_suite(vs_etcd.suite(options["flags"], small=options["small"]), **options)
-
-
-@bench.command()
-@suite_options
-def targets(**options: Any) -> None:
-    """Compare revstore with the project's performance targets."""
-    from revstore_bench import targets
-
-    _run_suite(targets.suite(options["flags"], small=options["small"]), **options)
-
-
-def _run_suite(
-    suite: Suite,
-    only: tuple[str, ...],
-    listing: bool,
-    minutes: float,
-    out: Path,
-    directory: Path | None,
-    **_: object,
-) -> None:
-    unknown = set(only) - set(suite.names())
-    if unknown:
-        raise click.UsageError(
-            f"unknown load {min(unknown)!r}; --list shows the valid names"
-        )
-    if listing:
-        click.echo("\n".join(suite.names()))
-        return
-    entries = [e for e in suite.entries if not only or e[0].contest.name in only]
-    run = run_all(entries, minutes, directory, show_contest)
-    for name, value in run.machine.items():
-        click.echo(f"{name}: {value}")
-    click.echo("\n" + tables.plain(tables.target_table(run.contests(), suite.targets)))
-    results.save(run, out)
-    click.echo(f"All samples: {out}")
+_add_suite("vs-etcd", vs_etcd.suite, vs_etcd.TARGETS, "Compare with the etcd on PATH.")
+_add_suite("targets", targets.suite, targets.TARGETS, "Check the performance targets.")

@@ -1,15 +1,13 @@
-"""Embedded stores: revstore, and raw storage engines as an upper limit.
+"""Embedded stores: revstore itself, and raw storage engines as an upper bound.
 
-A raw engine has a single keyspace without revisions and history. It does less than a
-store must do, so it is a limit, not a competitor. Every engine syncs a write before it
-returns.
+A raw engine keeps no revisions or history, so it is a reference point rather than a
+competitor. Every engine syncs each write before returning.
 """
 
 from __future__ import annotations
 
 import os
 import sqlite3
-from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -17,7 +15,7 @@ from functools import partial
 from itertools import islice
 from pathlib import Path
 from threading import Thread
-from typing import Any
+from typing import Any, NoReturn
 
 import revstore
 from revstore import Compare, Get, Put
@@ -29,60 +27,30 @@ FILE_BYTES = 64 << 20
 Call = Callable[[], object]
 
 
-class UnsupportedError(Exception):
-    """The engine does not support an operation of the workload."""
+class Engine:
+    """An open engine. Subclasses define only the operations they support."""
 
+    close: Callable[[], None]
+    scan: Callable[[], Iterator[object]]
+    watch: Callable[[], None]
 
-class Engine(ABC):
-    """An open engine; calls are prepared before they are timed."""
+    def __getattr__(self, name: str) -> NoReturn:
+        raise AttributeError(f"{type(self).__name__} does not support {name!r}")
 
     def call(self, operation: Operation, rows: int) -> Call:
-        """Return a function that runs the operation. Raises: UnsupportedError."""
-        if operation.kind == "put":
-            return partial(self.put, operation.pairs)
-        if operation.kind == "get":
-            return partial(self.get, operation.key)
-        if operation.kind == "range":
-            return partial(self.range, operation.key, rows)
-        raise UnsupportedError(
-            f"{type(self).__name__} does not support the operation {operation.kind!r}"
-        )
-
-    @abstractmethod
-    def put(self, pairs: Sequence[Pair]) -> None:
-        """Put pairs in one transaction."""
-
-    def get(self, key: bytes) -> object:
-        """Return the value of a key, or None. Raises: UnsupportedError."""
-        raise UnsupportedError(f"{type(self).__name__} does not support reads")
-
-    def range(self, key: bytes, rows: int) -> int:
-        """Read up to ``rows`` pairs, return their number. Raises: UnsupportedError."""
-        raise UnsupportedError(f"{type(self).__name__} does not support reads")
-
-    @abstractmethod
-    def close(self) -> None:
-        """Close the files."""
-
-    def settle(self) -> None:  # noqa: B027 - raw engines write immediately
-        """Wait until all writes have reached the engine."""
-
-    def watch(self) -> None:
-        """Read all events on a separate thread. Raises: UnsupportedError."""
-        raise UnsupportedError(f"{type(self).__name__} does not support watches")
-
-    def hold_range(self) -> Iterator[object]:
-        """Keep a range over all keys open. Raises: UnsupportedError."""
-        raise UnsupportedError(f"{type(self).__name__} does not support long reads")
+        """Bind an operation's arguments in advance, outside the timed section."""
+        kind, key = operation.kind, operation.key
+        arguments = (key, rows) if kind == "range" else (operation.pairs or key,)
+        return partial(getattr(self, kind), *arguments)
 
 
 class Revstore(Engine):
-    """A store opened by ``revstore.open``."""
+    """A store opened with ``revstore.open``."""
 
     def __init__(self, subject: Subject, path: Path) -> None:
-        arguments: dict[str, Any] = subject.arguments()
-        self.store = revstore.open(path, backend=subject.backend, **arguments)
-        self.get = self.store.get  # type: ignore[method-assign]  # avoids a call
+        store = revstore.open(path, backend=subject.backend, **subject.arguments())
+        self.store, self.close = store, store.close
+        self.put, self.get, self.scan = store.put_many, store.get, store.range
 
     def call(self, operation: Operation, rows: int) -> Call:
         store, pairs = self.store, operation.pairs
@@ -100,22 +68,8 @@ class Revstore(Engine):
             return lambda: store.compact(store.revision)
         return super().call(operation, rows)
 
-    def put(self, pairs: Sequence[Pair]) -> None:
-        self.store.put_many(pairs)
-
-    def get(self, key: bytes) -> object:
-        return self.store.get(key)
-
     def range(self, key: bytes, rows: int) -> int:
         return len(list(self.store.range(start=key, limit=rows)))
-
-    def hold_range(self) -> Iterator[object]:
-        rows: Iterator[object] = self.store.range()
-        next(rows)
-        return rows
-
-    def settle(self) -> None:
-        self.store.sync()
 
     def watch(self) -> None:
         watcher = self.store.watch(prefix=b"")
@@ -125,9 +79,6 @@ class Revstore(Engine):
                 deque(watcher, maxlen=0)
 
         Thread(target=read, daemon=True).start()
-
-    def close(self) -> None:
-        self.store.close()
 
 
 class RawLmdb(Engine):
@@ -153,10 +104,8 @@ class RawLmdb(Engine):
             cursor.set_range(key)
             return len(list(islice(cursor.iternext(), rows)))
 
-    def hold_range(self) -> Iterator[object]:
-        rows = iter(self._env.begin().cursor().iternext())
-        next(rows)
-        return rows
+    def scan(self) -> Iterator[object]:
+        return iter(self._env.begin().cursor().iternext())
 
     def close(self) -> None:
         self._reader.abort()
@@ -173,7 +122,8 @@ class RawRocksdb(Engine):
         options.create_if_missing(True)
         self._batch: Any = rocksdict.WriteBatch
         self._db: Any = rocksdict.Rdict(str(path), options)
-        self.get = self._db.get  # type: ignore[method-assign]  # avoids a call
+        self.get, self.close = self._db.get, self._db.close
+        self.scan = lambda: iter(self._db.items())
 
     def put(self, pairs: Sequence[Pair]) -> None:
         batch = self._batch(raw_mode=True)
@@ -182,26 +132,16 @@ class RawRocksdb(Engine):
         self._db.write(batch)
         self._db.flush_wal(True)
 
-    def get(self, key: bytes) -> object:
-        return self._db.get(key)
-
     def range(self, key: bytes, rows: int) -> int:
         return len(list(islice(self._db.items(from_key=key), rows)))
 
-    def hold_range(self) -> Iterator[object]:
-        rows: Iterator[object] = iter(self._db.items())
-        next(rows)
-        return rows
-
-    def close(self) -> None:
-        self._db.close()
-
 
 class RawSqlite(Engine):
-    """SQLite in WAL mode, with a sync at each commit."""
+    """SQLite in WAL mode, syncing every commit."""
 
     def __init__(self, path: Path) -> None:
         self._db = sqlite3.connect(path / "data", isolation_level=None)
+        self.close = self._db.close
         for pragma in ("journal_mode=wal", "synchronous=full"):
             self._db.execute(f"pragma {pragma}")
         self._db.execute(
@@ -222,17 +162,12 @@ class RawSqlite(Engine):
         query = "select * from pairs where key >= ? order by key limit ?"
         return len(self._db.execute(query, (key, rows)).fetchall())
 
-    def hold_range(self) -> Iterator[object]:
-        rows = self._db.execute("select * from pairs order by key")
-        next(rows)
-        return rows
-
-    def close(self) -> None:
-        self._db.close()
+    def scan(self) -> Iterator[object]:
+        return self._db.execute("select * from pairs order by key")
 
 
 class RawFile(Engine):
-    """A file that is written and synced: the upper limit for any log."""
+    """A plain write and sync: the upper bound for any log."""
 
     def __init__(self, path: Path) -> None:
         self._file = os.open(path / "log", os.O_CREAT | os.O_RDWR, 0o600)
@@ -260,7 +195,6 @@ RAW_ENGINES: dict[str, Callable[[Path], Engine]] = {
 
 
 def open_engine(subject: Subject, path: Path) -> Engine:
-    """Open the engine of a subject; its directory is created if necessary."""
     if subject.backend in RAW_ENGINES:
         path.mkdir(parents=True, exist_ok=True)
         return RAW_ENGINES[subject.backend](path)

@@ -1,12 +1,14 @@
-"""Describes the machine, and measures how much other processes disturb it."""
+"""Describes the machine and measures how noisy it is."""
 
 from __future__ import annotations
 
 import os
 import platform
+import re
 import shutil
 import subprocess
 import time
+import timeit
 from importlib import metadata
 from pathlib import Path
 from statistics import median
@@ -17,12 +19,14 @@ from revstore.common.platform import sync_file
 
 LIBRARIES = ("revstore", "lmdb", "rocksdict")
 NOISE_MAX = 0.15
-"""Above this, the results of a run are marked as unreliable."""
+"""Results from a noisier machine carry a warning."""
 
 
 def describe(directory: Path) -> dict[str, str]:
-    """Return the facts that matter for the interpretation of the results."""
-    noise = measure_noise()
+    """Return the properties of this machine that help to interpret results."""
+    # Noise: how much slower the 75th percentile of a fixed task is than its best time.
+    times = sorted(timeit.repeat("sum(range(100_000))", number=1, repeat=60))
+    noise = times[len(times) * 3 // 4] / times[0] - 1
     facts = {
         "measured": time.strftime("%Y-%m-%d"),
         "processor": f"{os.cpu_count()} x {_processor()}",
@@ -34,7 +38,8 @@ def describe(directory: Path) -> dict[str, str]:
         "noise": f"{noise:.0%}",
     }
     if shutil.which("etcd"):
-        facts["etcd"] = etcd_version()
+        output = subprocess.check_output(["etcd", "--version"], text=True)
+        facts["etcd"] = output.splitlines()[0].rpartition(" ")[2]
     if noise > NOISE_MAX:
         facts["warning"] = (
             f"the speed of this machine varies by {noise:.0%}, so trust the ratios "
@@ -51,59 +56,30 @@ def sync_us(directory: Path, count: int = 50) -> float:
         file.flush()
         os.fsync(file.fileno())
         for number in range(count):
-            begin = time.perf_counter()
+            start = time.perf_counter()
             os.pwrite(file.fileno(), block, number * len(block))
             sync_file(file.fileno())
-            times.append((time.perf_counter() - begin) * 1e6)
+            times.append((time.perf_counter() - start) * 1e6)
     path.unlink()
     return median(times)
 
 
-def measure_noise(count: int = 60) -> float:
-    """Return how much longer the slowest quarter of equal tasks takes."""
-    times = []
-    for _ in range(count):
-        begin = time.perf_counter()
-        sum(range(100_000))
-        times.append(time.perf_counter() - begin)
-    times.sort()
-    return times[count * 3 // 4] / times[0] - 1
-
-
-def etcd_version() -> str:
-    """Return the version of the first etcd in the PATH."""
-    text = subprocess.run(
-        ["etcd", "--version"], capture_output=True, text=True, check=True
-    ).stdout
-    return text.splitlines()[0].rpartition(" ")[2]
-
-
 def _processor() -> str:
     cpuinfo = Path("/proc/cpuinfo")
-    if cpuinfo.exists():
-        for line in cpuinfo.read_text().splitlines():
-            if line.startswith("model name"):
-                return line.partition(":")[2].strip()
+    if cpuinfo.exists() and (
+        m := re.search(r"model name\s*: (.*)", cpuinfo.read_text())
+    ):
+        return m[1]
     return platform.processor() or platform.machine()
 
 
 def _file_system(directory: Path) -> str:
-    """Return the type of the file system that contains a directory."""
-    path = str(directory.resolve())
-    partitions = [
-        partition
-        for partition in psutil.disk_partitions(all=True)
-        if path.startswith(partition.mountpoint.rstrip("/") + "/")
-    ]
-    return (
-        max(partitions, key=lambda partition: len(partition.mountpoint)).fstype
-        if partitions
-        else "?"
-    )
+    types = {Path(p.mountpoint): p.fstype for p in psutil.disk_partitions(all=True)}
+    return next((types[p] for p in directory.resolve().parents if p in types), "?")
 
 
 def _version(name: str) -> str:
     try:
         return metadata.version(name)
     except metadata.PackageNotFoundError:
-        return "absent"
+        return "not installed"

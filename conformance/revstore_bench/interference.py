@@ -1,18 +1,20 @@
 """Measures how expensive requests affect the latency of other clients.
 
-A second client alternates puts and gets without pauses. The result is its maximum
-latency for each kind of expensive request, and overall.
+A second client alternates puts and gets back to back. We report its worst latency for
+each kind of expensive request, and overall.
 """
 
 from __future__ import annotations
 
-import selectors
+import select
 import time
 from typing import Any
 
+from google.protobuf.message import Message
+
 from revstore.proto import rpc_pb2
 from revstore_bench.connection import TIMEOUT_S, Connection, LoadError
-from revstore_bench.contests import ServerWork
+from revstore_bench.contests import Benchmark
 from revstore_bench.measure import Sample
 from revstore_bench.remote import DELETE, PUT, RANGE, TXN, grant_leases, put_op
 from revstore_bench.results import Contest
@@ -31,73 +33,61 @@ def _ranges(count: int, **fields: Any) -> list[rpc_pb2.RequestOp]:
 
 
 def _nested(width: int) -> rpc_pb2.TxnRequest:
-    """Make a transaction with ``width`` transactions of ``width`` puts each."""
-    inner = [
-        rpc_pb2.TxnRequest(success=[put_op(b"n%d.%d" % (a, b)) for b in range(width)])
-        for a in range(width)
-    ]
-    return rpc_pb2.TxnRequest(
-        success=[rpc_pb2.RequestOp(request_txn=txn) for txn in inner]
-    )
+    """Build a transaction with ``width`` nested transactions of ``width`` puts each."""
+    outer = rpc_pb2.TxnRequest()
+    for a in range(width):
+        puts = [put_op(b"n%d.%d" % (a, b)) for b in range(width)]
+        outer.success.add().request_txn.success.extend(puts)
+    return outer
 
 
-def expensive_requests() -> dict[str, tuple[str, Any]]:
-    """Return the expensive requests that delete nothing, by name."""
-    txn, a_range = rpc_pb2.TxnRequest, rpc_pb2.RangeRequest
+def expensive_requests() -> dict[str, tuple[str, Message]]:
+    """Return the non-destructive expensive requests, by name."""
+    txn, range_request = rpc_pb2.TxnRequest, rpc_pb2.RangeRequest
     compare = rpc_pb2.Compare(**ALL_KEYS, result=rpc_pb2.Compare.GREATER, version=0)
+    sorts = _ranges(5, **BY_VALUE, limit=1)
+    lease_keys = rpc_pb2.LeaseTimeToLiveRequest(ID=LEASE, keys=True)
     return {
-        "a range": (RANGE, a_range(**ALL_KEYS)),
-        "a count": (RANGE, a_range(**ALL_KEYS, count_only=True)),
-        "a sort": (RANGE, a_range(**BY_VALUE)),
-        "a filter": (RANGE, a_range(**ALL_KEYS, min_mod_revision=1 << 60)),
-        "an old revision": (RANGE, a_range(**ALL_KEYS, revision=50)),
+        "a range": (RANGE, range_request(**ALL_KEYS)),
+        "a count": (RANGE, range_request(**ALL_KEYS, count_only=True)),
+        "a sort": (RANGE, range_request(**BY_VALUE)),
+        "a filter": (RANGE, range_request(**ALL_KEYS, min_mod_revision=1 << 60)),
+        "an old revision": (RANGE, range_request(**ALL_KEYS, revision=50)),
         "20 comparisons": (TXN, txn(compare=[compare] * 20)),
         "20 counts": (TXN, txn(success=_ranges(20, **ALL_KEYS, count_only=True))),
-        "5 sorts and a put": (
-            TXN,
-            txn(success=[put_op(b"z"), *_ranges(5, **BY_VALUE, limit=1)]),
-        ),
+        "5 sorts and a put": (TXN, txn(success=[put_op(b"z"), *sorts])),
         "a hash": (HASH, rpc_pb2.HashKVRequest()),
         "3,600 puts": (TXN, _nested(60)),
         "a comparison and a put": (TXN, txn(compare=[compare], success=[put_op(b"z")])),
-        "a list of a lease's keys": (
-            LEASES + "LeaseTimeToLive",
-            rpc_pb2.LeaseTimeToLiveRequest(ID=LEASE, keys=True),
-        ),
+        "a list of a lease's keys": (LEASES + "LeaseTimeToLive", lease_keys),
     }
 
 
-class InterferenceWork(ServerWork):
+class InterferenceBenchmark(Benchmark):
     """Puts and gets during expensive requests over all keys."""
-
-    warm_ups = 0
 
     def __init__(self, keys: int) -> None:
         title = f"one put or get at a time, during expensive requests for {keys:,} keys"
-        super().__init__(
-            Contest(name="interference", title=title, decided_by="max_us", level=SERVER)
-        )
+        super().__init__(Contest("interference", title, SERVER, "max_us"))
         self._keys = keys
 
     def sample(self, subject: Subject) -> Sample:
         sample: Sample = {}
         port = self.clusters[subject.name].members[0].port
 
-        def measure(name: str, path: str, request: Any, seconds: float = 0) -> None:
-            message = request.SerializeToString()
-            latencies = latencies_during(port, path, message, seconds)
-            sample[f"max_us during {name}"] = max(latencies) * 1e6
+        def measure(name: str, path: str, request: Message, seconds: float = 0) -> None:
+            worst = max(latencies_during(port, path, request, seconds))
+            sample[f"max_us during {name}"] = worst * 1e6
 
-        # Deletions continue in the background after their response.
+        # Deletions continue in the background after the response is sent.
         cleanup_s = self._keys / 40_000
         with Connection(port) as connection:
             grant_leases(connection, LEASE)
             self._fill(connection)
             for name, (path, request) in expensive_requests().items():
                 measure(name, path, request)
-            measure(
-                "a deletion", DELETE, rpc_pb2.DeleteRangeRequest(**ALL_KEYS), cleanup_s
-            )
+            delete = rpc_pb2.DeleteRangeRequest(**ALL_KEYS)
+            measure("a deletion", DELETE, delete, cleanup_s)
             self._fill(connection)
             revoke = rpc_pb2.LeaseRevokeRequest(ID=LEASE)
             measure("a revocation", LEASES + "LeaseRevoke", revoke, cleanup_s)
@@ -106,45 +96,36 @@ class InterferenceWork(ServerWork):
     def _fill(self, connection: Connection) -> None:
         for first in range(0, self._keys, BATCH):
             numbers = range(first, min(first + BATCH, self._keys))
-            # The order of the values differs from that of the keys, so that sorting
-            # has work to do.
+            # Shuffle the values so that sorting by value has work to do.
             puts = [
                 put_op(b"key%07d" % n, b"%07d" % (n * 7919 % self._keys) * 14, LEASE)
                 for n in numbers
             ]
-            connection.request(
-                TXN, rpc_pb2.TxnRequest(success=puts).SerializeToString()
-            )
+            connection.request(TXN, rpc_pb2.TxnRequest(success=puts))
 
 
 def latencies_during(
-    port: int, path: str, message: bytes, seconds: float
+    port: int, path: str, request: Message, seconds: float
 ) -> list[float]:
-    """Return the latencies of puts and gets during a request, in seconds.
-
-    They continue after the response until ``seconds`` have passed.
-    """
+    """Time puts and gets until the request completes and ``seconds`` have passed."""
     put = rpc_pb2.PutRequest(key=b"bystander", value=b"1").SerializeToString()
     get = rpc_pb2.RangeRequest(key=b"bystander").SerializeToString()
     calls = [(PUT, put), (RANGE, get)]
     latencies: list[float] = []
     with Connection(port) as busy, Connection(port) as bystander:
-        poll = selectors.DefaultSelector()
-        for connection in (busy, bystander):
-            poll.register(connection.fileno(), selectors.EVENT_READ, connection)
-        busy.call(path, message)
+        busy.call(path, request.SerializeToString())
         busy.flush()
         end = time.perf_counter() + seconds
-        while not busy.ended or len(latencies) < 2 or time.perf_counter() < end:
-            begin = time.perf_counter()
+        while not busy.finished or len(latencies) < 2 or time.perf_counter() < end:
+            start = time.perf_counter()
             bystander.call(*calls[len(latencies) % 2])
             bystander.flush()
-            while not bystander.ended:
-                ready = poll.select(TIMEOUT_S)
+            while not bystander.finished:
+                ready, _, _ = select.select([busy, bystander], [], [], TIMEOUT_S)
                 if not ready:
                     raise LoadError("the request timed out")
-                for key, _ in ready:
-                    key.data.receive()
-            bystander.ended.clear()
-            latencies.append(time.perf_counter() - begin)
+                for connection in ready:
+                    connection.receive()
+            bystander.finished.clear()
+            latencies.append(time.perf_counter() - start)
     return latencies

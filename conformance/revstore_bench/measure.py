@@ -1,8 +1,8 @@
-"""Runs one measurement in its own process, so that its memory and time are separate.
+"""Takes one measurement, in its own process to isolate memory usage and CPU time.
 
-The operations are generated in advance. The first part runs at full speed, which gives
-the throughput. The second part runs at a fixed rate, and latencies count from the
-scheduled time, so a stalled store cannot hide its latency by slowing the load down.
+Operations are generated in advance. The first phase runs flat out to measure
+throughput. The second runs at a fixed rate and measures latency from each operation's
+scheduled start, which avoids coordinated omission.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import gc
 import os
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -22,16 +22,15 @@ from typing import Any
 import msgspec
 import psutil
 
-from revstore_bench.engines import Call, Revstore, open_engine
+from revstore_bench.engines import RAW_ENGINES, Call, Revstore, open_engine
 from revstore_bench.operations import Generator, Operation
-from revstore_bench.processes import MeasureError, end_turn
+from revstore_bench.processes import MeasurementError, end_turn
 from revstore_bench.remote import (
     LEASE_S,
     Clients,
+    get_revision,
     grant_leases,
     make_request,
-    revision_of,
-    tls_context,
     watch_all,
 )
 from revstore_bench.subjects import Subject
@@ -40,38 +39,35 @@ from revstore_bench.workload import WRITES, Workload
 FILL_TRANSACTIONS = 500
 """Transactions generated at a time."""
 TURN_S = 0.015
-"""Time after which the slowest embedded store lets the next one run."""
+"""How long the slowest embedded store runs before yielding to the next."""
 TURN_CALLS_MIN = 4
 SPIN_S = 0.0002
-"""Typical delay of a sleep beyond the requested time."""
+"""How much sleep() typically overshoots."""
 QUANTILES = {"p50_us": 0.5, "p99_us": 0.99, "p999_us": 0.999, "max_us": 1.0}
 
 Sample = dict[str, float]
 
 
-class Task(msgspec.Struct, frozen=True, kw_only=True):
-    """Description of a measurement."""
+class Task(msgspec.Struct):
+    """The parameters of one measurement."""
 
     subject: Subject
     workload: Workload
     directory: Path
-    """Data directory of an embedded store."""
     port: int = 0
-    """Port of the server, if there is one."""
+    """0 for an embedded store."""
     pids: tuple[int, ...] = ()
-    """Processes of the server or cluster."""
-    authority: str = ""
-    """File with the CA certificate, if the server uses TLS."""
+    ca_file: str = ""
     operations: Sequence[Operation] = ()
+    """Run at full speed, ``repeat`` times."""
     repeat: int = 1
-    """Number of times that the operations are run."""
     paced: Sequence[Operation] = ()
+    """Run at ``rate`` operations per second."""
     rate: float = 0.0
-    """Rate of the paced operations, per second."""
 
 
 class EmbeddedDriver:
-    """An embedded store with one caller."""
+    """Drives an embedded store from a single caller."""
 
     def __init__(self, task: Task) -> None:
         self._rows, self._delays = task.workload.rows, task.subject.delays
@@ -79,23 +75,25 @@ class EmbeddedDriver:
             # Import the driver first, so that it does not count as recovery time.
             with TemporaryDirectory() as path:
                 open_engine(task.subject, Path(path)).close()
-        begin = time.perf_counter()
+        start = time.perf_counter()
         self.engine = open_engine(task.subject, task.directory)
-        self.open_ms = (time.perf_counter() - begin) * 1e3
+        self.open_ms = (time.perf_counter() - start) * 1e3
+        self.store = self.engine.store if isinstance(self.engine, Revstore) else None
         for _ in range(task.workload.watchers):
             self.engine.watch()
-        self._held = self.engine.hold_range() if task.workload.held_range else None
+        self._open_scan = self.engine.scan() if task.workload.held_range else None
+        if self._open_scan is not None:
+            next(self._open_scan)
 
     def prepare(self, operations: Sequence[Operation]) -> list[Call]:
         calls = []
         for operation in operations:
             call = self.engine.call(operation, self._rows)
-            share = self._delays.get(operation.kind)
-            calls.append(call if share is None else partial(_delay, call, share))
+            fraction = self._delays.get(operation.kind)
+            calls.append(call if fraction is None else partial(_delay, call, fraction))
         return calls
 
     def run(self, calls: Sequence[Call]) -> None:
-        """Run the calls one after the other, at full speed."""
         for call in calls:
             call()
 
@@ -106,7 +104,7 @@ class EmbeddedDriver:
         per_turn = max(TURN_CALLS_MIN, int(rate * TURN_S))
         for number, call in enumerate(calls):
             if not number % per_turn:
-                # A store that is behind the schedule stays behind.
+                # Shift the schedule by the pause only, preserving any backlog.
                 first += end_turn()
             due = first + number / rate
             if (ahead := due - clock()) > 0:
@@ -114,43 +112,42 @@ class EmbeddedDriver:
                     time.sleep(ahead - SPIN_S)
                 while clock() < due:
                     time.sleep(0)
-                # Do not count the operating system's delay in waking up.
+                # Don't count the OS wake-up latency.
                 due = clock()
             call()
             latencies.append((clock() - due) * 1e6)
         return latencies
 
     def revision(self) -> int | None:
-        """Return the store's revision; None if it has none."""
-        engine = self.engine
-        return engine.store.revision if isinstance(engine, Revstore) else None
+        return None if self.store is None else self.store.revision
 
-    def settle(self) -> None:
-        """Wait until everything is flushed to the backend."""
-        self.engine.settle()
+    def sync(self) -> None:
+        """Flush to the backend. Raw engines write through."""
+        if self.store is not None:
+            self.store.sync()
 
     def close(self) -> None:
-        self._held = None
+        self._open_scan = None
         self.engine.close()
 
 
-def _delay(call: Call, share: float) -> None:
-    """Make a call, then keep the processor busy for a share of its duration."""
+def _delay(call: Call, fraction: float) -> None:
+    """Run a call, then spin for a fraction of its duration."""
     clock = time.perf_counter
-    begin = clock()
+    start = clock()
     call()
-    end = begin + (clock() - begin) * (1 + share)
+    end = start + (clock() - start) * (1 + fraction)
     while clock() < end:
         pass
 
 
 class ServerDriver(Clients):
-    """A server or cluster with many callers."""
+    """Drives a server or cluster from many concurrent callers."""
 
     open_ms = 0.0
 
     def __init__(self, task: Task) -> None:
-        super().__init__(task.port, task.workload.clients, tls_context(task.authority))
+        super().__init__(task.port, task.workload.clients, task.ca_file)
         self._rows = task.workload.rows
         self._revision = self.revision()
         if task.workload.watchers:
@@ -160,20 +157,18 @@ class ServerDriver(Clients):
         return [make_request(op, self._rows, self._revision) for op in operations]
 
     def revision(self) -> int:
-        """Return the store's revision."""
-        return revision_of(self.callers[0])
+        return get_revision(self.callers[0])
 
-    def settle(self) -> None:
+    def sync(self) -> None:
         """Do nothing: a server flushes on its own schedule."""
 
 
 def open_driver(task: Task) -> Any:
-    """Return ``EmbeddedDriver`` or ``ServerDriver``, depending on the task."""
     return ServerDriver(task) if task.port else EmbeddedDriver(task)
 
 
 def fill(task: Task) -> None:
-    """Write the initial data of the workload."""
+    """Load the workload's initial data."""
     leases, clients = task.workload.leases, task.workload.clients
     connect_only = Workload(mix={"get": 1}, clients=clients)
     driver = open_driver(msgspec.structs.replace(task, workload=connect_only))
@@ -184,9 +179,9 @@ def fill(task: Task) -> None:
         driver.run(driver.prepare(transactions))
     if leases and task.port:
         grant_leases(driver.callers[0], leases)
-    elif leases and isinstance(driver.engine, Revstore):
+    elif leases and driver.store is not None:
         for number in range(leases):
-            driver.engine.store.lease(LEASE_S, lease_id=number + 1)
+            driver.store.lease(LEASE_S, lease_id=number + 1)
     driver.close()
 
 
@@ -197,107 +192,90 @@ def measure(task: Task) -> Sample:
     calls, paced = driver.prepare(task.operations), driver.prepare(task.paced)
     gc.collect()
     gc.freeze()
-    # Flush writes that are left from opening, so that they are not counted.
-    driver.settle()
+    # Don't count writes left over from opening the store.
+    driver.sync()
     first_revision, usage = driver.revision(), Usage(task.pids)
     elapsed = _time_calls(task, driver, calls)
-    count = len(calls) * task.repeat
-    keys = count * task.workload.keys_per_operation
+    keys = len(calls) * task.repeat * task.workload.keys_per_operation
     sample: Sample = {"rate": keys / elapsed, "cpu_us": usage.cpu_s() * 1e6 / keys}
     if driver.open_ms:
         sample["open_ms"] = driver.open_ms
-    latencies = sorted(driver.pace(paced, task.rate)) if paced else []
-    for name, quantile in QUANTILES.items() if latencies else ():
-        sample[name] = latencies[
-            min(int(quantile * len(latencies)), len(latencies) - 1)
-        ]
-    writes = (
-        sum(operation.kind in WRITES for operation in task.operations) * task.repeat
-    )
-    writes += sum(operation.kind in WRITES for operation in task.paced)
-    if first_revision is not None and driver.revision() - first_revision != writes:
-        raise MeasureError(
-            f"{writes} writes created {driver.revision() - first_revision} revisions"
-        )
+    if paced:
+        latencies = sorted(driver.pace(paced, task.rate))
+        for name, quantile in QUANTILES.items():
+            sample[name] = latencies[min(int(quantile * len(paced)), len(paced) - 1)]
+
+    def total(count: Callable[[Operation], int]) -> int:
+        unpaced = sum(map(count, task.operations)) * task.repeat
+        return unpaced + sum(map(count, task.paced))
+
+    if first_revision is not None:
+        writes = total(lambda operation: operation.kind in WRITES)
+        if (revisions := driver.revision() - first_revision) != writes:
+            raise MeasurementError(f"{writes} writes created {revisions} revisions")
     end_turn()
     if task.workload.crash and not task.port:
         return sample
     driver.close()
-    stored = sum(
-        len(key) + len(value)
-        for operations, times in ((task.operations, task.repeat), (task.paced, 1))
-        for operation in operations
-        for key, value in operation.pairs * times
-    )
-    written = usage.written_bytes()
-    if stored and written:
+    stored = total(lambda operation: sum(len(k) + len(v) for k, v in operation.pairs))
+    if stored and (written := usage.written_bytes()):
         sample["written"] = written / stored
     return sample
 
 
 def _time_calls(task: Task, driver: Any, calls: Sequence[Any]) -> float:
-    """Run the calls at full speed; return the seconds, without the turns of others."""
+    """Run the calls flat out; return the elapsed seconds, excluding pauses."""
     # The paced rate is half of the slowest subject's throughput.
     size = len(calls) if task.port else max(TURN_CALLS_MIN, int(2 * task.rate * TURN_S))
     turns = [calls[first : first + size] for first in range(0, len(calls), size)]
-    begin = time.perf_counter()
+    start = time.perf_counter()
     for turn in turns * task.repeat:
-        begin += end_turn()
+        start += end_turn()
         driver.run(turn)
     if task.workload.writes:
-        driver.settle()
-    return time.perf_counter() - begin
+        driver.sync()
+    return time.perf_counter() - start
 
 
 def shrink(task: Task) -> bool:
-    """Delete half of the keys, compact and defragment; False for a raw engine."""
-    engine = open_engine(task.subject, task.directory)
-    if isinstance(engine, Revstore):
-        store = engine.store
+    """Delete half the keys, compact and defragment. Return False for raw engines."""
+    if task.subject.backend in RAW_ENGINES:
+        return False
+    with Revstore(task.subject, task.directory).store as store:
         half = list(store.range(limit=store.count() // 2 + 1, keys_only=True))
         store.delete(end=half[-1].key)
-        # A compaction keeps the tombstones of the newest revision.
+        # Compaction keeps tombstones at the current revision.
         store.put("newest", "")
         store.sync()
         store.compact(physical=True)
         done: SimpleQueue[object] = SimpleQueue()
         store.run(lambda replica: replica.defragment(done.put))
         done.get()
-    engine.close()
-    return isinstance(engine, Revstore)
+    return True
 
 
 class Usage:
-    """Resources that processes (by default, this one) have used since creation."""
+    """Tracks the resource usage of some processes (by default, this one)."""
 
     def __init__(self, pids: Sequence[int] = ()) -> None:
         self._processes = [psutil.Process(pid) for pid in pids]
-        self._own = psutil.Process()
-        self._cpu_s, self._written = self._cpu_now(), self._written_now()
+        self._base_cpu_s = self._base_written = 0.0
+        self._base_cpu_s, self._base_written = self.cpu_s(), self.written_bytes()
 
     def cpu_s(self) -> float:
-        """Return the processor time of all threads."""
-        return self._cpu_now() - self._cpu_s
+        times = [process.cpu_times() for process in self._processes]
+        total = sum(t.user + t.system for t in times) if times else time.process_time()
+        return total - self._base_cpu_s
 
     def written_bytes(self) -> float:
-        """Return the bytes written to the disk; 0 if they are unknown."""
-        return self._written_now() - self._written
-
-    def _cpu_now(self) -> float:
-        if not self._processes:
-            return time.process_time()
-        times = [process.cpu_times() for process in self._processes]
-        return sum(usage.user + usage.system for usage in times)
-
-    def _written_now(self) -> float:
+        """Return the number of bytes written to disk, or 0 if unknown."""
         with suppress(AttributeError, psutil.Error):
-            processes = self._processes or [self._own]
-            return float(sum(usage.io_counters().write_bytes for usage in processes))
+            counters = [p.io_counters() for p in self._processes or [psutil.Process()]]
+            return float(sum(c.write_bytes for c in counters) - self._base_written)
         return 0.0
 
 
 def drop_page_cache(directory: Path) -> None:
-    """Drop files from the page cache, so that reads access the disk."""
     for path in directory.rglob("*"):
         if path.is_file() and hasattr(os, "posix_fadvise"):
             with path.open("rb") as file:

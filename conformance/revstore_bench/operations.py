@@ -1,8 +1,4 @@
-"""Generates the operations of a workload, for embedded stores, servers and clusters.
-
-The same workload and seed give the same operations, so all subjects do the same work in
-the same order.
-"""
+"""Generates a workload's operations deterministically."""
 
 from __future__ import annotations
 
@@ -18,7 +14,6 @@ SEED = 20_260_101
 ZIPF = 0.99
 """Exponent of the Zipf distribution, as in YCSB."""
 VALUE_COUNT = 64
-"""Number of different values."""
 POSITIONS = 10**14
 SPREAD = 61_803_398_874_989
 """Coprime to ``POSITIONS``, so that each key gets a unique position."""
@@ -34,34 +29,29 @@ class Operation(msgspec.Struct, frozen=True, gc=False, array_like=True):
     pairs: tuple[Pair, ...] = ()
     """Pairs written by a put, an insert or an update."""
     number: int = 0
-    """Number of a lease to renew, or of writes before a compaction."""
+    """The lease ID to renew, or the number of writes preceding a compaction."""
 
 
 class Generator:
-    """Generates the operations of one workload."""
+    """An endless stream of operations that only touch live keys."""
 
-    def __init__(self, workload: Workload, seed: int = SEED) -> None:
+    def __init__(self, workload: Workload) -> None:
         self._workload = workload
-        self._random = Random(seed)
+        self._random = Random(SEED)
         self._first, self._next = 0, workload.keys
         self._values = [_value(workload.value_bytes, n) for n in range(VALUE_COUNT)]
-        self._weights = (
-            []
-            if workload.choice == "uniform"
-            else list(accumulate((1 + n) ** -ZIPF for n in range(workload.keys)))
-        )
+        skewed_keys = 0 if workload.choice == "uniform" else workload.keys
+        self._weights = list(accumulate((1 + n) ** -ZIPF for n in range(skewed_keys)))
 
     def fill(self) -> Iterator[tuple[Pair, ...]]:
-        """Yield the initial pairs, in transactions."""
+        """Yield the initial pairs, one transaction at a time."""
         for first in range(0, self._workload.keys, 100):
             last = min(first + 100, self._workload.keys)
             yield tuple(self._pair(number) for number in range(first, last))
 
     def take(self, count: int) -> list[Operation]:
-        """Return the next operations."""
-        kinds = self._random.choices(
-            list(self._workload.mix), list(self._workload.mix.values()), k=count
-        )
+        mix = self._workload.mix
+        kinds = self._random.choices(list(mix), list(mix.values()), k=count)
         ranks = self._ranks(count)
         writes = compacted = 0
         operations = []
@@ -77,9 +67,8 @@ class Generator:
     def _make(self, kind: str, rank: int, writes: int) -> Operation:
         batch = self._workload.batch
         if kind == "insert" or (kind == "take" and self._next - self._first < 2):
-            first = self._next
+            numbers = range(self._next, self._next + batch)
             self._next += batch
-            numbers = range(first, first + batch)
             return Operation("put", b"", tuple(map(self._pair, numbers)))
         if kind == "take":
             self._first += 1
@@ -88,11 +77,12 @@ class Generator:
             return Operation("renew", number=1 + rank % self._workload.leases)
         if kind == "compact":
             return Operation("compact", number=writes)
-        number = self._existing(rank)
+        # Rank 0 is the most popular key.
+        live, latest = self._next - self._first, self._workload.choice == "latest"
+        number = self._next - 1 - rank % live if latest else self._first + rank % live
         if kind == "range":
             return Operation("range", self._range_start(number))
         if kind == "put" and batch > 1:
-            live = self._next - self._first
             numbers = range(number, number + batch)
             pairs = (self._pair(self._first + offset % live) for offset in numbers)
             return Operation("put", b"", tuple(pairs))
@@ -106,13 +96,6 @@ class Generator:
             return [self._random.randrange(keys) for _ in range(count)]
         return self._random.choices(range(keys), cum_weights=self._weights, k=count)
 
-    def _existing(self, rank: int) -> int:
-        """Return the number of an existing key; rank 0 is the most popular key."""
-        live = self._next - self._first
-        if self._workload.choice == "latest":
-            return self._next - 1 - rank % live
-        return self._first + rank % live
-
     def _range_start(self, number: int) -> bytes:
         """Return the start of a range with enough keys after it."""
         scale = max(0.0, 1 - self._workload.rows / (self._next - self._first))
@@ -122,20 +105,15 @@ class Generator:
         return b"/%0*d" % (self._workload.key_bytes - 1, position)
 
     def key(self, number: int) -> bytes:
-        """Return the key with this number; all keys have the same length."""
-        size = self._workload.key_bytes
         if self._workload.key_order == "random":
             number = number * SPREAD % POSITIONS
-        return b"/%0*d" % (size - 1, number)
+        return b"/%0*d" % (self._workload.key_bytes - 1, number)
 
     def _pair(self, number: int) -> Pair:
-        value = self._values[self._random.randrange(VALUE_COUNT)]
-        return self.key(number), value
+        return self.key(number), self._random.choice(self._values)
 
 
 def _value(size: int, seed: int) -> bytes:
     """Return a value that compresses to half its size, like most JSON documents."""
     noise = Random(seed).randbytes(size // 2)
-    return (
-        noise + b'{"kind":"value"}'.ljust(size - len(noise), b".")[: size - len(noise)]
-    )
+    return (noise + b'{"kind":"value"}').ljust(size, b".")[:size]

@@ -1,7 +1,4 @@
-"""Preloaded by the fork server, so that measurements start fast and without imports.
-
-Opening a store once imports all modules.
-"""
+"""Loaded by the fork server. Opening a store triggers all lazy imports up front."""
 
 from __future__ import annotations
 

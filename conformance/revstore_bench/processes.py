@@ -1,8 +1,8 @@
-"""Runs measurements in new processes, which can take turns.
+"""Runs measurements in child processes that take turns.
 
-The speed of a shared machine changes from one second to the next. Processes that
-alternate every few milliseconds are all affected equally. A process is stopped between
-its turns, so its background threads work only while it is being timed.
+A shared machine's speed changes from second to second; interleaving the processes every
+few milliseconds makes that affect them all equally. A process is suspended between
+turns, so its background threads run only while it is being timed.
 """
 
 from __future__ import annotations
@@ -24,16 +24,16 @@ _parent: Pipe | None = None
 """The pipe to the parent; only set in a child."""
 
 
-class MeasureError(RuntimeError):
-    """A measurement failed; the message gives the reason."""
+class MeasurementError(RuntimeError):
+    """A measurement failed."""
 
 
 def run_in_turns(
     function: Callable[[Any], object], tasks: Sequence[object], pids: Sequence[int] = ()
 ) -> list[Child]:
-    """Run a function for each task; the next process runs when one calls ``end_turn``.
+    """Run a function on each task, switching processes at every ``end_turn``.
 
-    With ``pids``, the memory of those processes is measured instead of the child's.
+    If ``pids`` is given, track those processes' memory instead of the child's.
     """
     with ExitStack() as stack:
         children = [
@@ -46,17 +46,17 @@ def run_in_turns(
 
 
 def run_in_process(function: Callable[[Any], object], task: object) -> Any:
-    """Run a function in a new process and return its result. Raises: MeasureError."""
+    """Run a function in a new process and return its result."""
     return run_in_turns(function, [task])[0].result()
 
 
 def end_turn() -> float:
-    """Let the other processes run; return the seconds that this took."""
-    begin = time.perf_counter()
+    """Yield to the other processes; return the number of seconds spent paused."""
+    start = time.perf_counter()
     if _parent is not None:
         _parent.send((False, None))
         _parent.recv()
-    return time.perf_counter() - begin
+    return time.perf_counter() - start
 
 
 class Child:
@@ -76,13 +76,13 @@ class Child:
         assert self._process.pid
         self._pid = self._process.pid
         self._pids = pids or [self._pid]
-        self._outcome: Any = MeasureError("the process ended without a result")
+        self._outcome: Any = MeasurementError("the process exited without a result")
         self._initial_mb = 0.0 if pids else None
         self.memory_mb = 0.0
-        """Peak memory; for the child itself, beyond what it had at its start."""
+        """Peak memory usage, excluding the child's footprint at startup."""
 
     def run_turn(self) -> bool:
-        """Let the process run until it ends its turn; return False if it is done."""
+        """Run the process for one turn. Return False once it has finished."""
         try:
             os.kill(self._pid, signal.SIGCONT)
             self._pipe.send(None)
@@ -108,8 +108,7 @@ class Child:
                 self.memory_mb = max(self.memory_mb, used)
 
     def result(self) -> Any:
-        """Return the function's result. Raises: MeasureError."""
-        if isinstance(self._outcome, MeasureError):
+        if isinstance(self._outcome, MeasurementError):
             raise self._outcome
         return self._outcome
 
@@ -120,7 +119,7 @@ class Child:
 
 
 def anonymous_mb(pid: int) -> float:
-    """Return the memory of a process, without memory-mapped files."""
+    """Return a process's memory usage, excluding memory-mapped files."""
     memory = psutil.Process(pid).memory_info()
     return float(memory.rss - getattr(memory, "shared", 0)) / 1e6
 
@@ -128,7 +127,7 @@ def anonymous_mb(pid: int) -> float:
 def _run_child(pipe: Pipe, function: Callable[[Any], object], task: object) -> None:
     global _parent
     _parent = pipe
-    # Ctrl-C reaches all processes of the group; the parent handles it.
+    # Ctrl-C goes to the whole process group; let the parent handle it.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     pipe.recv()
     # The first turn is empty, so that all processes have started before one is timed.
@@ -136,7 +135,7 @@ def _run_child(pipe: Pipe, function: Callable[[Any], object], task: object) -> N
     try:
         result = function(task)
     except Exception as exc:
-        result = MeasureError(f"{type(exc).__name__}: {exc}")
+        result = MeasurementError(f"{type(exc).__name__}: {exc}")
     pipe.send((True, result))
-    # End without cleaning up, so that the next start includes recovery.
+    # Exit without cleaning up, so the next startup has to run recovery.
     os.kill(os.getpid(), signal.SIGKILL)

@@ -1,14 +1,13 @@
 """Derives a workload from the metrics of a running revstore or etcd.
 
-The metrics count calls, bytes and keys. They do not distinguish gets from ranges, nor
-keys from values, so the sizes are estimates.
+The metrics don't distinguish gets from ranges or keys from values, so all sizes are
+estimates.
 """
 
 from __future__ import annotations
 
 import re
 import time
-from urllib.error import URLError
 from urllib.request import urlopen
 
 import revstore.client
@@ -31,16 +30,13 @@ METHODS = {
 
 
 def read_metrics(endpoint: str) -> dict[str, float]:
-    """Read the metrics of a member. Call counters are keyed by method name.
-
-    Raises: UsageError.
-    """
+    """Scrape a member's metrics. RPC counters are keyed by method name."""
     url = endpoint if "://" in endpoint else f"http://{endpoint}"
     try:
         with urlopen(f"{url.rstrip('/')}/metrics", timeout=TIMEOUT_S) as response:
             text = response.read().decode()
-    except (URLError, OSError, ValueError) as exc:
-        raise UsageError(f"cannot read the metrics of {endpoint}: {exc}") from exc
+    except (OSError, ValueError) as exc:
+        raise UsageError(f"cannot read metrics from {endpoint}: {exc}") from exc
     metrics: dict[str, float] = {}
     for name, labels, value in SAMPLE.findall(text):
         method = re.search(r'grpc_method="(\w+)"', labels)
@@ -56,31 +52,25 @@ def read_metrics(endpoint: str) -> dict[str, float]:
 
 
 def record(endpoint: str, seconds: float) -> Workload:
-    """Observe a server for some time, and return its workload. Raises: UsageError."""
+    """Observe a server for ``seconds`` and estimate its workload."""
     previous = read_metrics(endpoint)
     time.sleep(seconds)
     current = read_metrics(endpoint)
-    increases = {name: v - previous.get(name, 0.0) for name, v in current.items()}
+    deltas = {name: v - previous.get(name, 0.0) for name, v in current.items()}
+    watchers = int(current.get("etcd_debugging_mvcc_watcher_total", 0))
     with revstore.client.connect_sync(endpoint) as store:
-        keys = store.count()
-    return estimate(
-        increases, keys, int(current.get("etcd_debugging_mvcc_watcher_total", 0))
-    )
+        return estimate(deltas, store.count(), watchers)
 
 
-def estimate(increases: dict[str, float], keys: int, watchers: int) -> Workload:
-    """Estimate a workload from the increase of counters. Raises: UsageError."""
-    reads = increases.get("Range", 0.0)
-    mix = {
-        operation: increases[name]
-        for name, operation in METHODS.items()
-        if increases.get(name)
-    }
+def estimate(deltas: dict[str, float], keys: int, watchers: int) -> Workload:
+    """Estimate a workload from counter deltas."""
+    reads = deltas.get("Range", 0.0)
+    mix = {kind: deltas[rpc] for rpc, kind in METHODS.items() if deltas.get(rpc)}
     writes = mix.get("put", 0.0) + mix.get("update", 0.0)
     if not reads + sum(mix.values()):
         raise UsageError("no reads or writes were observed; record for longer")
-    received = increases["etcd_network_client_grpc_received_bytes_total"]
-    sent = increases["etcd_network_client_grpc_sent_bytes_total"]
+    received = deltas["etcd_network_client_grpc_received_bytes_total"]
+    sent = deltas["etcd_network_client_grpc_sent_bytes_total"]
     value_bytes = (received - KEY_BYTES * (reads + writes)) / writes if writes else 0.0
     if not writes and reads:
         value_bytes = sent / reads - KEY_BYTES - FRAMING_BYTES
@@ -92,9 +82,7 @@ def estimate(increases: dict[str, float], keys: int, watchers: int) -> Workload:
     return Workload(
         name="recorded",
         title="Recorded workload",
-        mix={
-            operation: round(100 * count / total, 1) for operation, count in mix.items()
-        },
+        mix={kind: round(100 * count / total, 1) for kind, count in mix.items()},
         keys=min(KEYS_MAX, max(1000, keys)),
         key_bytes=KEY_BYTES,
         value_bytes=int(value_bytes),

@@ -1,15 +1,14 @@
-"""Runs the operations of a workload on a server or a cluster."""
+"""Runs a workload's operations against a server or cluster."""
 
 from __future__ import annotations
 
 import selectors
-import ssl
 import time
 from collections.abc import Sequence
 from itertools import islice
 from threading import Thread
 
-from google.protobuf.message import Message as ProtoMessage
+from google.protobuf.message import Message
 
 from revstore.proto import rpc_pb2
 from revstore_bench.connection import TIMEOUT_S, Connection, LoadError
@@ -19,10 +18,8 @@ PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
 TXN, DELETE = "/etcdserverpb.KV/Txn", "/etcdserverpb.KV/DeleteRange"
 COMPACT = "/etcdserverpb.KV/Compact"
 WATCH = "/etcdserverpb.Watch/Watch"
-GRANT, KEEP_ALIVE = (
-    "/etcdserverpb.Lease/LeaseGrant",
-    "/etcdserverpb.Lease/LeaseKeepAlive",
-)
+GRANT = "/etcdserverpb.Lease/LeaseGrant"
+KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
 LEASE_S = 3600
 CONNECTIONS_MAX = 50
 
@@ -31,20 +28,19 @@ Request = tuple[str, bytes]
 
 
 def put_op(key: bytes, value: bytes = b"", lease: int = 0) -> rpc_pb2.RequestOp:
-    """Return a put operation for a transaction."""
     put = rpc_pb2.PutRequest(key=key, value=value, lease=lease)
     return rpc_pb2.RequestOp(request_put=put)
 
 
 def make_request(operation: Operation, rows: int, revision: int) -> Request:
     """Return the request for an operation; ``revision`` is the initial revision."""
-    path, message = _message_of(operation, rows, revision)
+    path, message = _build_message(operation, rows, revision)
     return path, message.SerializeToString()
 
 
-def _message_of(
+def _build_message(
     operation: Operation, rows: int, revision: int
-) -> tuple[str, ProtoMessage]:
+) -> tuple[str, Message]:
     kind, key, pairs = operation.kind, operation.key, operation.pairs
     if kind == "get":
         return RANGE, rpc_pb2.RangeRequest(key=key)
@@ -54,47 +50,36 @@ def _message_of(
         return TXN, rpc_pb2.TxnRequest(success=[put_op(*pair) for pair in pairs])
     if kind == "update":
         key, value = pairs[0]
-        exists = rpc_pb2.Compare(
-            key=key,
-            target=rpc_pb2.Compare.VERSION,
-            result=rpc_pb2.Compare.GREATER,
-            version=0,
-        )
+        exists = rpc_pb2.Compare(key=key, target="VERSION", result="GREATER", version=0)
         get = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=key))
-        return TXN, rpc_pb2.TxnRequest(
-            compare=[exists], success=[get, put_op(key, value)]
-        )
+        put = put_op(key, value)
+        return TXN, rpc_pb2.TxnRequest(compare=[exists], success=[get, put])
     if kind == "range":
         return RANGE, rpc_pb2.RangeRequest(key=key, range_end=b"\0", limit=rows)
     if kind == "take":
         return DELETE, rpc_pb2.DeleteRangeRequest(key=key, prev_kv=True)
     if kind == "renew":
         return KEEP_ALIVE, rpc_pb2.LeaseKeepAliveRequest(ID=operation.number)
-    # Calls can overtake each other, but half of the previous writes have certainly
-    # finished.
-    safe_revision = revision + operation.number // 2
-    return COMPACT, rpc_pb2.CompactionRequest(revision=safe_revision)
+    # Calls may be reordered, but at least half of the earlier writes have finished.
+    return COMPACT, rpc_pb2.CompactionRequest(revision=revision + operation.number // 2)
 
 
-def revision_of(connection: Connection) -> int:
-    """Return the store's revision. Raises: LoadError, OSError."""
-    request = rpc_pb2.RangeRequest(key=b"\0", count_only=True).SerializeToString()
-    response = rpc_pb2.RangeResponse.FromString(connection.request(RANGE, request))
-    return response.header.revision
+def get_revision(connection: Connection) -> int:
+    data = connection.request(RANGE, rpc_pb2.RangeRequest(key=b"\0", count_only=True))
+    return rpc_pb2.RangeResponse.FromString(data).header.revision
 
 
 class Caller(Connection):
     """A connection that records when each call was scheduled."""
 
-    def __init__(self, port: int, context: ssl.SSLContext | None = None) -> None:
-        super().__init__(port, context)
+    def __init__(self, port: int, ca_file: str = "") -> None:
+        super().__init__(port, ca_file)
         self._due: dict[int, float] = {}
         self._keep_alive_stream = 0
-        """The stream for keep-alives, if it is open."""
         self._renewals_due: list[float] = []
 
-    def start(self, request: Request, due: float) -> None:
-        """Start a call. Needs ``flush``."""
+    def start(self, request: Request, due: float = 0.0) -> None:
+        """Queue a call. Keep-alives share a single stream."""
         path, message = request
         if path != KEEP_ALIVE:
             self._due[self.call(path, message)] = due
@@ -106,10 +91,7 @@ class Caller(Connection):
             self._keep_alive_stream = self.open(path, message)
 
     def wait_finished(self) -> list[float]:
-        """Return the scheduled times of finished calls, waiting for some.
-
-        Raises: LoadError, OSError.
-        """
+        """Wait for data; return the scheduled start times of any finished calls."""
         due_times = []
         if self._keep_alive_stream:
             for stream, message in self.messages():
@@ -119,23 +101,20 @@ class Caller(Connection):
                     due_times.append(self._renewals_due.pop(0))
         else:
             self.receive()
-        due_times += [self._due.pop(stream) for stream in self.ended]
-        self.ended.clear()
+        due_times += [self._due.pop(stream) for stream in self.finished]
+        self.finished.clear()
         return due_times
 
 
 class Clients:
-    """Several concurrent callers, on one thread."""
+    """Concurrent clients multiplexed on one thread."""
 
-    def __init__(
-        self, port: int, clients: int, context: ssl.SSLContext | None = None
-    ) -> None:
-        """Raises: OSError."""
+    def __init__(self, port: int, clients: int, ca_file: str = "") -> None:
         self._clients = clients
         # epoll rounds timeouts up to milliseconds, which would count as latency.
         self._poll = selectors.SelectSelector()
         count = min(clients, CONNECTIONS_MAX)
-        self.callers = [Caller(port, context) for _ in range(count)]
+        self.callers = [Caller(port, ca_file) for _ in range(count)]
         for caller in self.callers:
             self._poll.register(caller.fileno(), selectors.EVENT_READ, caller)
 
@@ -145,28 +124,22 @@ class Clients:
             caller.close()
 
     def run(self, requests: Sequence[Request]) -> None:
-        """Make the calls, with one in progress per client.
-
-        Raises: LoadError, OSError.
-        """
+        """Send the requests in a closed loop, with one in flight per client."""
         queue = iter(requests)
         for number, request in enumerate(islice(queue, self._clients)):
-            self.callers[number % len(self.callers)].start(request, 0.0)
+            self.callers[number % len(self.callers)].start(request)
         self._flush()
         remaining = len(requests)
         while remaining:
             for caller in self._ready(TIMEOUT_S):
-                ended = len(caller.wait_finished())
-                remaining -= ended
-                for request in islice(queue, ended):
-                    caller.start(request, 0.0)
+                finished = len(caller.wait_finished())
+                remaining -= finished
+                for request in islice(queue, finished):
+                    caller.start(request)
                 caller.flush()
 
     def pace(self, requests: Sequence[Request], rate: float) -> list[float]:
-        """Make the calls at a fixed rate; return their latencies in microseconds.
-
-        Latencies count from the scheduled time. Raises: LoadError, OSError.
-        """
+        """Send the requests at a fixed rate; return the latencies in microseconds."""
         first = time.perf_counter()
         sent = 0
         latencies: list[float] = []
@@ -178,8 +151,8 @@ class Clients:
             self._flush()
             wait = first + sent / rate - time.perf_counter()
             for caller in self._ready(wait if sent < len(requests) else TIMEOUT_S):
-                ended, now = caller.wait_finished(), time.perf_counter()
-                latencies += [(now - due) * 1e6 for due in ended]
+                finished, now = caller.wait_finished(), time.perf_counter()
+                latencies += [(now - due) * 1e6 for due in finished]
         return latencies
 
     def _flush(self) -> None:
@@ -187,24 +160,14 @@ class Clients:
             caller.flush()
 
     def _ready(self, timeout_s: float) -> list[Caller]:
-        """Return the callers that have received data."""
         ready = self._poll.select(max(0.0, timeout_s))
         if not ready and timeout_s == TIMEOUT_S:
             raise LoadError("the request timed out")
         return [key.data for key, _ in ready]
 
 
-def tls_context(authority: str) -> ssl.SSLContext | None:
-    """Return a TLS context that trusts a CA certificate file; None without one."""
-    if not authority:
-        return None
-    context = ssl.create_default_context(cafile=authority)
-    context.set_alpn_protocols(["h2"])
-    return context
-
-
 def watch_all(port: int, count: int) -> None:
-    """Watch all keys ``count`` times, on a separate thread, until the process ends."""
+    """Open ``count`` watches on all keys and drain them on a daemon thread."""
     connection = Connection(port)
     create = rpc_pb2.WatchCreateRequest(key=b"\0", range_end=b"\0")
     message = rpc_pb2.WatchRequest(create_request=create).SerializeToString()
@@ -220,13 +183,13 @@ def watch_all(port: int, count: int) -> None:
 
 
 def grant_leases(connection: Connection, count: int) -> None:
-    """Grant leases 1 to ``count``. Raises: LoadError, OSError."""
+    """Grant leases 1 through ``count``."""
     for first in range(1, count + 1, 100):
         numbers = range(first, min(first + 100, count + 1))
         for number in numbers:
             grant = rpc_pb2.LeaseGrantRequest(ID=number, TTL=LEASE_S)
             connection.call(GRANT, grant.SerializeToString())
         connection.flush()
-        while len(connection.ended) < len(numbers):
+        while len(connection.finished) < len(numbers):
             connection.receive()
-        connection.ended.clear()
+        connection.finished.clear()

@@ -1,4 +1,4 @@
-"""The results of a run, and their file format."""
+"""Benchmark results and their file format."""
 
 from __future__ import annotations
 
@@ -13,51 +13,49 @@ from revstore.errors import UsageError
 
 
 class Metric(msgspec.Struct, frozen=True):
-    """The name and unit of a metric."""
-
     title: str
     unit: str
-    more_is_better: bool = False
+    higher_is_better: bool = False
 
 
 METRICS = {
-    "rate": Metric("throughput", "/s", more_is_better=True),
-    "p50_us": Metric("latency, median", "us"),
-    "p99_us": Metric("latency, 99 %", "us"),
-    "p999_us": Metric("latency, 99.9 %", "us"),
-    "max_us": Metric("latency, longest", "us"),
-    "cpu_us": Metric("processor time", "us"),
-    "generator_us": Metric("processor time of the load generator", "us"),
-    "memory_mb": Metric("memory", "MB"),
-    "disk_mb": Metric("space on disk", "MB"),
-    "shrunk_mb": Metric("space after deleting half, compacted and defragmented", "MB"),
-    "written": Metric("bytes written per byte stored", "x"),
+    "rate": Metric("throughput", "/s", higher_is_better=True),
+    "p50_us": Metric("median latency", "us"),
+    "p99_us": Metric("p99 latency", "us"),
+    "p999_us": Metric("p99.9 latency", "us"),
+    "max_us": Metric("max latency", "us"),
+    "cpu_us": Metric("CPU time", "us"),
+    "generator_us": Metric("load generator CPU time", "us"),
+    "memory_mb": Metric("memory usage", "MB"),
+    "disk_mb": Metric("disk usage", "MB"),
+    "shrunk_mb": Metric("disk usage after deleting half and defragmenting", "MB"),
+    "written": Metric("write amplification", "x"),
     "open_ms": Metric("time to open", "ms"),
     "seconds": Metric("duration", "s"),
 }
 
 
-def metric_of(name: str) -> Metric:
-    """Return the properties of a metric; ``max_us during X`` is based on ``max_us``."""
+def get_metric(name: str) -> Metric:
+    """Look up a metric; ``max_us during X`` is derived from ``max_us``."""
     base, during, event = name.partition(" during ")
     metric = METRICS[base]
     return msgspec.structs.replace(metric, title=metric.title + during + event)
 
 
-class Contest(msgspec.Struct, frozen=True, kw_only=True):
-    """The same work for several subjects."""
+class Contest(msgspec.Struct, frozen=True):
+    """Describes a benchmark that is run on several subjects."""
 
     name: str
     title: str
+    level: str = "embedded"
     decided_by: str = "rate"
     """The metric that determines the winner."""
-    level: str = "embedded"
     workload: str = ""
     """The workload as TOML, if there is one."""
 
 
-class Result(msgspec.Struct, kw_only=True):
-    """The results of one subject in one contest."""
+class Result(msgspec.Struct):
+    """One subject's measurements in one contest."""
 
     contest: Contest
     subject: str
@@ -65,36 +63,40 @@ class Result(msgspec.Struct, kw_only=True):
     samples: list[dict[str, float]] = []
     """One sample per round; all subjects have the same rounds."""
     problem: str = ""
-    """The reason why samples are missing."""
+    """The error that cut the measurements short, if any."""
+
+    @property
+    def key(self) -> tuple[str, str, str]:
+        return self.contest.level, self.contest.name, self.subject
 
     def values(self, metric: str) -> list[float]:
-        """Return the values of a metric in all rounds that have it."""
         return [sample[metric] for sample in self.samples if metric in sample]
 
     def median(self, metric: str) -> float | None:
-        """Return the median of a metric, or None without values."""
         values = self.values(metric)
         return median(values) if values else None
 
 
+Contests = Sequence[tuple[Contest, Sequence[Result]]]
+
+
 class Run(msgspec.Struct):
-    """All results, in the order in which they were measured."""
+    """All results, in the order they were measured."""
 
     machine: dict[str, str]
     results: list[Result] = []
 
-    def contests(self) -> list[tuple[Contest, list[Result]]]:
-        """Return the results grouped by contest."""
+    def contests(self, level: str | None = None) -> Contests:
+        """Group the results by contest, optionally for one level only."""
         groups: dict[tuple[str, str], list[Result]] = {}
         for result in self.results:
-            groups.setdefault((result.contest.level, result.contest.name), []).append(
-                result
-            )
+            if level in (None, result.contest.level):
+                groups.setdefault(result.key[:2], []).append(result)
         return [(results[0].contest, results) for results in groups.values()]
 
 
 def save(run: Run, path: Path) -> None:
-    """Save all samples, with one row per metric and round. Raises: OSError."""
+    """Save all samples to a Parquet file, one row per metric and round."""
     arrow, parquet = _arrow()
     rows = [
         {
@@ -124,23 +126,14 @@ def save(run: Run, path: Path) -> None:
 def load(paths: Iterable[Path]) -> Run:
     """Load one or more files as a single run.
 
-    A contest of a later file replaces that of an earlier one, because only subjects
-    that were measured in turns can be compared.
-
-    Raises: UsageError.
+    If files share a contest, the last one wins: subjects are only comparable when they
+    were measured together.
     """
     runs = [_load(path) for path in paths]
-    latest = {
-        (r.contest.level, r.contest.name): number
-        for number, run in enumerate(runs)
-        for r in run.results
-    }
-    results = [
-        result
-        for number, run in enumerate(runs)
-        for result in run.results
-        if latest[result.contest.level, result.contest.name] == number
-    ]
+    results: list[Result] = []
+    for run in runs:
+        contests = {result.key[:2] for result in run.results}
+        results = [r for r in results if r.key[:2] not in contests] + run.results
     return Run(runs[0].machine, results)
 
 
@@ -150,10 +143,8 @@ def _load(path: Path) -> Run:
         table = parquet.read_table(path)
         run = msgspec.json.decode(table.schema.metadata[b"revstore_bench"], type=Run)
     except (OSError, ValueError, KeyError, TypeError) as exc:
-        raise UsageError(
-            f"{path} is not a result file of 'revstore bench': {exc}"
-        ) from exc
-    by_name = {(r.contest.level, r.contest.name, r.subject): r for r in run.results}
+        raise UsageError(f"{path} is not a benchmark result file: {exc}") from exc
+    by_name = {result.key: result for result in run.results}
     for row in table.to_pylist():
         samples = by_name[row["level"], row["contest"], row["subject"]].samples
         while len(samples) <= row["round"]:
@@ -164,31 +155,25 @@ def _load(path: Path) -> Run:
 
 def _arrow() -> tuple[Any, Any]:
     try:
-        import pyarrow
         import pyarrow.parquet
     except ModuleNotFoundError as exc:
-        raise UsageError(
-            "Parquet files need pyarrow: pip install 'revstore[bench]'"
-        ) from exc
+        raise UsageError("pyarrow is required: pip install 'revstore[bench]'") from exc
     return pyarrow, pyarrow.parquet
 
 
-def show(metric: str, value: float | None, *, unit: bool = True) -> str:
-    """Format the value of a metric with three significant digits."""
+def show(metric: str, value: float | None) -> str:
+    """Format a value with three significant digits and its unit."""
     if value is None:
         return "-"
-    unit_name = metric_of(metric).unit
-    if unit_name == "us" and value >= 1000:
-        value, unit_name = value / 1000, "ms"
+    unit = get_metric(metric).unit
+    if unit == "us" and value >= 1000:
+        value, unit = value / 1000, "ms"
     if value >= 100:
         text = f"{round(value, 3 - len(str(int(value)))):,.0f}"
     else:
         text = f"{value:.3g}"
-    return text + (
-        "" if not unit else unit_name if unit_name in ("/s", "x") else f" {unit_name}"
-    )
+    return text + (unit if unit in ("/s", "x") else f" {unit}")
 
 
 def subject_names(results: Sequence[Result]) -> list[str]:
-    """Return the names of the subjects, without duplicates, in order."""
     return list(dict.fromkeys(result.subject for result in results))

@@ -1,201 +1,158 @@
-"""Runs servers of revstore and etcd, single or as a cluster, with or without TLS.
-
-All of them use the default settings and durable writes.
-"""
+"""Runs revstore and etcd servers and clusters, with default (durable) settings."""
 
 from __future__ import annotations
 
-import shutil
-import signal
 import socket
 import subprocess
 import sys
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
-from typing import Self
+from typing import TypeVar
+
+from google.protobuf.message import Message
 
 from revstore.proto import rpc_pb2
 from revstore.server.self_signed import self_signed_pair
-from revstore_bench.connection import Connection, LoadError
-from revstore_bench.remote import PUT, tls_context
+from revstore_bench.connection import TIMEOUT_S, Connection, LoadError
+from revstore_bench.processes import MeasurementError
+from revstore_bench.remote import PUT
 from revstore_bench.subjects import ETCD, Subject
 
 STATUS = "/etcdserverpb.Maintenance/Status"
-START_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 30.0
-POLL_S = 0.02
+
+T = TypeVar("T")
+
+
+def wait_for(what: str, poll: Callable[[], T | None], interval_s: float = 0.02) -> T:
+    """Poll until the result is truthy, and return it."""
+    deadline = time.monotonic() + TIMEOUT_S
+    while not (result := poll()):
+        if time.monotonic() > deadline:
+            raise MeasurementError(f"timed out waiting for {what}")
+        time.sleep(interval_s)
+    return result
 
 
 def free_port() -> int:
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
-        port: int = probe.getsockname()[1]
-        return port
+        return int(probe.getsockname()[1])
 
 
 class Member:
-    """A server process, which can be killed and restarted."""
+    """A server process that can be killed and restarted."""
 
-    def __init__(self, command: Sequence[str], port: int, log: Path) -> None:
-        self.port = port
-        self._command, self._log = list(command), log
+    def __init__(self, command: list[str], port: int, ca_file: str, log: Path) -> None:
+        self._command, self.port, self._ca_file, self._log = command, port, ca_file, log
         self.start()
 
     def start(self) -> None:
-        """Start the process; does not wait until it accepts requests."""
+        """Start the process without waiting for it to become ready."""
         with self._log.open("ab") as out:
-            # In its own process group, so that Ctrl-C reaches this process first.
+            # A separate session shields the server from Ctrl-C, so we can stop it.
             self._process = subprocess.Popen(
                 self._command, stdout=out, stderr=out, start_new_session=True
             )
-
-    @property
-    def pid(self) -> int:
-        return self._process.pid
-
-    def check(self) -> None:
-        """Raise RuntimeError if the process has ended."""
-        if self._process.poll() is not None:
-            text = self._log.read_text(errors="replace")[-2000:]
-            raise RuntimeError(f"{self._command[0]} ended: {text}")
+        self.pid = self._process.pid
 
     def kill(self) -> None:
         self._process.kill()
         self._process.wait()
 
     def stop(self) -> None:
-        self._process.send_signal(signal.SIGTERM)
+        self._process.terminate()
         try:
             self._process.wait(STOP_TIMEOUT_S)
         except subprocess.TimeoutExpired:
             self.kill()
 
+    def request(self, path: str, message: Message | None = None) -> bytes:
+        with Connection(self.port, self._ca_file) as connection:
+            return connection.request(path, message)
+
+    def status(self) -> rpc_pb2.StatusResponse:
+        """Return the member's status, which is empty while it is unreachable."""
+        if self._process.poll() is not None:
+            text = self._log.read_text(errors="replace")[-2000:]
+            raise RuntimeError(f"{self._command[0]} exited: {text}")
+        with suppress(LoadError, OSError):
+            return rpc_pb2.StatusResponse.FromString(self.request(STATUS))
+        return rpc_pb2.StatusResponse()
+
+    def accepts_put(self) -> bool:
+        with suppress(LoadError, OSError):
+            return bool(self.request(PUT, rpc_pb2.PutRequest(key=b"first")))
+        return False
+
+    def is_leader(self) -> bool:
+        status = self.status()
+        return 0 != status.leader == status.header.member_id and self.accepts_put()
+
 
 class Cluster:
-    """One or more members; a context manager that stops them at the end."""
+    """One or more running members. The constructor waits for a leader."""
 
     def __init__(
         self,
         subject: Subject,
         directory: Path,
         members: int = 1,
-        *,
         tls: bool = False,
         flags: Sequence[str] = (),
-        server: Sequence[str] = (),
+        server: Sequence[str] = (sys.executable, "-m", "revstore", "serve"),
     ) -> None:
-        """Start the members, and wait for a leader that accepts writes.
-
-        ``server`` replaces the command ``revstore serve``; it must support the same
-        flags.
-
-        Raises:
-            RuntimeError, TimeoutError: the cluster does not start.
-        """
         directory.mkdir(parents=True, exist_ok=True)
-        self.directory, self.authority = directory, ""
-        security: list[str] = []
+        self.directory, self.ca_file = directory, ""
+        if subject.backend == ETCD:
+            self._command = ["etcd", "--log-level=error", *flags]
+        else:
+            self._command = [*server, *subject.flags(), *flags]
         if tls:
-            self.authority, key = self_signed_pair(directory, ["127.0.0.1"], 1)
-            security = [f"--cert-file={self.authority}", f"--key-file={key}"]
-        self._extra_flags = [*security, *flags]
-        self._server = server
-        peers = [f"http://127.0.0.1:{free_port()}" for _ in range(members)]
-        initial = ",".join(f"m{number}={url}" for number, url in enumerate(peers))
+            self.ca_file, key = self_signed_pair(directory, ["127.0.0.1"], 1)
+            self._command += [f"--cert-file={self.ca_file}", f"--key-file={key}"]
+        peers = {f"m{n}": f"http://127.0.0.1:{free_port()}" for n in range(members)}
         self.members: list[Member] = []
         try:
-            for number, peer in enumerate(peers):
-                self.members.append(self._start(subject, f"m{number}", peer, initial))
+            self.members.extend(self.spawn(name, peers, "new") for name in peers)
             self.leader()
         except BaseException:
-            self.stop()
+            self.close()
             raise
 
-    def _start(self, subject: Subject, name: str, peer: str, initial: str) -> Member:
+    def spawn(self, name: str, peers: dict[str, str], state: str) -> Member:
+        """Start a member without tracking it. ``peers`` maps names to peer URLs."""
         port = free_port()
-        url = f"{'https' if self.authority else 'http'}://127.0.0.1:{port}"
+        url = f"{'https' if self.ca_file else 'http'}://127.0.0.1:{port}"
         command = [
-            *server_command(subject, self._server),
+            *self._command,
             f"--name={name}",
             f"--data-dir={self.directory / name}",
             f"--listen-client-urls={url}",
             f"--advertise-client-urls={url}",
-            f"--listen-peer-urls={peer}",
-            f"--initial-advertise-peer-urls={peer}",
-            f"--initial-cluster={initial}",
-            *self._extra_flags,
+            f"--listen-peer-urls={peers[name]}",
+            f"--initial-advertise-peer-urls={peers[name]}",
+            f"--initial-cluster={','.join(map('='.join, peers.items()))}",
+            f"--initial-cluster-state={state}",
         ]
-        return Member(command, port, self.directory / f"{name}.log")
-
-    def join(
-        self, subject: Subject, peer: str, members: Iterable[rpc_pb2.Member]
-    ) -> Member:
-        """Start a member that has been added; ``members`` is the complete list.
-
-        The new member is not added to ``self.members``.
-        """
-        name = f"joined{free_port()}"
-        urls = [(member.name or name, member.peerURLs[0]) for member in members]
-        initial = ",".join(f"{member_name}={url}" for member_name, url in urls)
-        self._extra_flags.append("--initial-cluster-state=existing")
-        try:
-            return self._start(subject, name, peer, initial)
-        finally:
-            self._extra_flags.pop()
+        return Member(command, port, self.ca_file, self.directory / f"{name}.log")
 
     def leader(self) -> Member:
-        """Wait until the leader accepts writes, and return it.
-
-        Raises: RuntimeError, TimeoutError.
-        """
-        deadline = time.monotonic() + START_TIMEOUT_S
-        while time.monotonic() < deadline:
-            for member in self.members:
-                if self._is_writable_leader(member):
-                    return member
-            time.sleep(POLL_S)
-        raise TimeoutError("no member accepted writes in time")
-
-    def _is_writable_leader(self, member: Member) -> bool:
-        member.check()
-        try:
-            with self.connect(member) as connection:
-                response = connection.request(STATUS, b"")
-                status = rpc_pb2.StatusResponse.FromString(response)
-                if status.leader != status.header.member_id:
-                    return False
-                put = rpc_pb2.PutRequest(key=b"first")
-                connection.request(PUT, put.SerializeToString())
-                return True
-        except (LoadError, OSError):
-            return False
-
-    def connect(self, member: Member | None = None) -> Connection:
-        """Connect to a member; by default, to the first one. Raises: OSError."""
-        return Connection((member or self.members[0]).port, tls_context(self.authority))
+        """Wait until a leader accepts writes, and return it."""
+        members = self.members
+        return wait_for(
+            "a leader", lambda: next(filter(Member.is_leader, members), None)
+        )
 
     @property
     def pids(self) -> tuple[int, ...]:
         return tuple(member.pid for member in self.members)
 
-    def stop(self) -> None:
+    def close(self) -> None:
         for member in self.members:
             member.stop()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.stop()
-
-
-def server_command(subject: Subject, server: Sequence[str] = ()) -> list[str]:
-    """Return the command that runs a server, with the flags of the subject."""
-    if subject.backend == ETCD:
-        return [shutil.which("etcd") or "etcd", "--log-level=error"]
-    server = server or [sys.executable, "-m", "revstore", "serve"]
-    return [*server, *subject.flags()]
 
 
 def disk_mb(directory: Path) -> float:

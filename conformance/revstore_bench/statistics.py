@@ -1,15 +1,14 @@
-"""Ratios of two subjects, with confidence intervals.
+"""Performance ratios with confidence intervals.
 
-Two subjects are measured in the same rounds, so a slow minute of the machine affects
-both and cancels out in their ratio. The ratio is the Hodges-Lehmann estimate, with the
-interval of the Wilcoxon signed-rank test. Neither assumes a distribution, and a single
-disturbed round does not decide the result.
+Subjects are measured in the same rounds, so a temporary slowdown cancels out in their
+ratio. We use the Hodges-Lehmann estimator with a Wilcoxon signed-rank interval; both
+are distribution-free and robust against outliers.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import combinations_with_replacement, product
+from itertools import accumulate, combinations_with_replacement, product
 from math import exp, log, sqrt
 from statistics import median
 
@@ -24,7 +23,7 @@ NORMAL_QUANTILE = 2.33
 
 
 class Ratio(msgspec.Struct, frozen=True):
-    """Ratio of the first to the second subject, with its confidence interval."""
+    """A ratio and its confidence interval."""
 
     value: float
     low: float
@@ -33,10 +32,8 @@ class Ratio(msgspec.Struct, frozen=True):
     @property
     def differs(self) -> bool:
         """True if the difference is significant and large enough to matter."""
-        return (
-            not self.low <= 1 <= self.high
-            and abs(log(self.value)) > RELATIVE_DIFFERENCE_MIN
-        )
+        significant = not self.low <= 1 <= self.high
+        return significant and abs(log(self.value)) > RELATIVE_DIFFERENCE_MIN
 
 
 def paired_ratio(first: Sequence[float], second: Sequence[float]) -> Ratio | None:
@@ -70,17 +67,10 @@ def _ratio(differences: list[float], bound: int) -> Ratio:
 
 def _rank_bound(count: int) -> int:
     """Return how many averages can be outside each end of the interval, or -1."""
-    # Number of ways in which a subset of the ranks 1 to n adds up to each sum.
+    # ways[s] is the number of subsets of the ranks 1..n that sum to s.
     ways = [1]
     for rank in range(1, count + 1):
-        longer = ways + [0] * rank
-        for total, number in enumerate(ways):
-            longer[total + rank] += number
-        ways = longer
-    bound, below = -1, 0
-    for number in ways:
-        below += number
-        if 2 * below > FALSE_POSITIVE_RATE * 2**count:
-            return bound
-        bound += 1
-    return bound
+        padding = [0] * rank
+        ways = [a + b for a, b in zip(ways + padding, padding + ways, strict=True)]
+    tail: float = FALSE_POSITIVE_RATE / 2 * 2**count
+    return sum(below <= tail for below in accumulate(ways)) - 1

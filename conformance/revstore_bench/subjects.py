@@ -1,14 +1,10 @@
-"""Parses the names of the stores to compare.
-
-Valid names are ``lmdb`` or any other installed backend, ``rocksdb:compression=none``
-with options, ``etcd``, and ``raw-lmdb``, ``raw-rocksdb``, ``raw-sqlite`` and
-``raw-file`` for raw engines.
-"""
+"""Subjects: the stores being compared, named like ``rocksdb:compression=none``."""
 
 from __future__ import annotations
 
 import shutil
 from collections.abc import Callable, Sequence
+from typing import Any
 
 import msgspec
 
@@ -21,88 +17,81 @@ RAW = ("raw-lmdb", "raw-rocksdb", "raw-sqlite", "raw-file")
 ETCD = "etcd"
 EMBEDDED, SERVER, CLUSTER = "embedded", "server", "cluster"
 LEVELS = {EMBEDDED: 0, SERVER: 1, CLUSTER: 3}
-"""Ways to run a store, with their number of members."""
+"""Ways to run a store, and the number of server processes in each."""
 DURABLE, RELAXED = "synced", "not synced"
 """Durability classes; subjects are only ranked within a class."""
 SETTINGS: dict[str, tuple[str, Callable[[str], object]]] = {
     "backend-batch-limit": ("flush_events", int),
-    "backend-batch-interval": (
-        "flush_interval_s",
-        lambda text: parse_duration(text) / 1e9,
-    ),
+    "backend-batch-interval": ("flush_interval_s", lambda s: parse_duration(s) / 1e9),
 }
-"""Server flags that affect benchmarks, with the library's name and type for each."""
+"""Maps server flags to the equivalent ``revstore.open`` argument and its parser."""
 
 
 class Subject(msgspec.Struct, frozen=True):
     """One of the stores to compare."""
 
     name: str
-    """The name as entered."""
     backend: str
     options: dict[str, str] = {}
-    """Options of the backend; those of the WAL start with ``wal.``."""
-    more_flags: tuple[str, ...] = ()
-    """Additional flags for ``revstore serve``."""
+    """Backend options, server settings, and WAL options prefixed with ``wal.``."""
+    extra_flags: tuple[str, ...] = ()
     delays: dict[str, float] = {}
-    """Deliberate delay by kind of operation, as a share of its duration."""
+    """Artificial slowdown per operation kind, as a fraction of its duration."""
 
     @property
     def durability(self) -> str:
-        """Durability class: whether acknowledged writes survive a power failure."""
         relaxed = self.options.get("wal.unsafe_no_fsync", "false") != "false"
         return RELAXED if relaxed else DURABLE
 
-    def arguments(self) -> dict[str, object]:
-        backend, wal, settings = {}, {}, {}
+    def _sections(self) -> dict[str, dict[str, str]]:
+        """Split the options into the server, WAL and backend config sections."""
+        server, wal, backend = {}, {}, {}
         for name, text in self.options.items():
             if name in SETTINGS:
-                setting, parse = SETTINGS[name]
-                settings[setting] = parse(text)
+                server[name] = text
             elif name.startswith("wal."):
-                wal[name.removeprefix("wal.")] = OptionText(text)
+                wal[name.removeprefix("wal.")] = text
             else:
-                backend[name] = OptionText(text)
-        return {"backend_options": backend, "wal_options": wal, **settings}
+                backend[name] = text
+        server = {"backend": self.backend, **server}
+        return {
+            "server": server,
+            "wal.segment": wal,
+            f"backend.{self.backend}": backend,
+        }
+
+    def arguments(self) -> dict[str, Any]:
+        """Return the keyword arguments for ``revstore.open``."""
+        server, wal, backend = self._sections().values()
+        return {
+            "backend_options": {k: OptionText(v) for k, v in backend.items()},
+            "wal_options": {k: OptionText(v) for k, v in wal.items()},
+            **{
+                k: parse(server[f]) for f, (k, parse) in SETTINGS.items() if f in server
+            },
+        }
 
     def flags(self) -> list[str]:
         """Return the flags for ``revstore serve``."""
-        flags = [f"--backend={self.backend}", *self.more_flags]
-        for name, text in self.options.items():
-            if name in SETTINGS:
-                flags.append(f"--{name}={text}")
-            elif name.startswith("wal."):
-                flags.append(f"--set=segment.{name.removeprefix('wal.')}={text}")
-            else:
-                flags.append(f"--set={self.backend}.{name}={text}")
-        return flags
+        server, wal, backend = self._sections().values()
+        flags = [f"--{k}={v}" for k, v in server.items()]
+        flags += [f"--set=segment.{k}={v}" for k, v in wal.items()]
+        flags += [f"--set={self.backend}.{k}={v}" for k, v in backend.items()]
+        return [*flags, *self.extra_flags]
 
     def to_toml(self) -> str:
-        """Return the configuration file of a server with these settings."""
-        server = [f'backend = "{self.backend}"']
-        tables: dict[str, list[str]] = {}
-        for name, text in self.options.items():
-            value = text if text.replace(".", "").isdigit() else f'"{text}"'
-            if name in SETTINGS:
-                server.append(f"{name} = {value}")
-            elif name.startswith("wal."):
-                wal = tables.setdefault("wal.segment", [])
-                wal.append(f"{name.removeprefix('wal.')} = {value}")
-            else:
-                backend_table = tables.setdefault(f"backend.{self.backend}", [])
-                backend_table.append(f"{name} = {value}")
-        parts = ["\n".join(["[server]", *server])]
-        parts += ["\n".join([f"[{name}]", *lines]) for name, lines in tables.items()]
-        return "\n\n".join(parts) + "\n"
+        """Return the equivalent server configuration file."""
+        lines = []
+        for section, options in self._sections().items():
+            lines += [f"\n[{section}]"] if options else []
+            for name, text in options.items():
+                value = text if text.replace(".", "").isdigit() else f'"{text}"'
+                lines.append(f"{name} = {value}")
+        return "\n".join(lines).lstrip() + "\n"
 
 
 def parse_subject(text: str) -> Subject:
-    """Parse the name of a subject.
-
-    Raises:
-        UsageError: the backend is not installed, or an option has no value.
-        PluginError, ConfigError: the backend or an option is invalid.
-    """
+    """Parse a subject, and validate its backend and options."""
     backend, _, rest = text.partition(":")
     options = {}
     for part in filter(None, rest.split(",")):
@@ -122,26 +111,21 @@ def parse_subject(text: str) -> Subject:
     if backend not in known:
         others = ", ".join([*known, *RAW, ETCD])
         raise UsageError(f"unknown backend {backend!r}; valid names: {others}")
-    arguments = subject.arguments()["backend_options"]
-    plugins.convert_options("backend", backend, arguments)  # type: ignore[arg-type]  # raises
+    plugins.convert_options("backend", backend, subject.arguments()["backend_options"])
     return subject
 
 
 def parse_subjects(names: Sequence[str], level: str) -> list[Subject]:
-    """Parse subjects, and check that they support the level.
-
-    Raises: as ``parse_subject``.
-    """
+    """Parse subjects and check that they can run at ``level``."""
     subjects: list[Subject] = []
     for name in names:
         subject, copies = parse_subject(name), names[: len(subjects)].count(name)
         if copies:
-            # Comparing a subject with itself shows the random variation.
+            # Comparing a subject with itself reveals the noise level.
             subject = msgspec.structs.replace(subject, name=f"{name} ({copies + 1})")
+        if subject.backend in RAW and level != EMBEDDED:
+            raise UsageError(f"{subject.backend} is not a server")
+        if subject.backend == ETCD and level == EMBEDDED:
+            raise UsageError("etcd requires --as server")
         subjects.append(subject)
-    unsupported = RAW if level != EMBEDDED else (ETCD,)
-    for subject in subjects:
-        if subject.backend in unsupported:
-            hint = "is not a server" if level != EMBEDDED else "needs --as server"
-            raise UsageError(f"{subject.backend} {hint}")
     return subjects

@@ -1,33 +1,27 @@
-"""Formats results as tables, for terminals and Markdown pages."""
+"""Formats results as plain-text and Markdown tables."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from math import inf
 
 import msgspec
 
 from revstore_bench.results import (
     METRICS,
     Contest,
+    Contests,
     Result,
-    metric_of,
+    Run,
+    get_metric,
     show,
     subject_names,
 )
-from revstore_bench.statistics import Ratio, paired_ratio
+from revstore_bench.statistics import Ratio, paired_ratio, unpaired_ratio
 from revstore_bench.verdict import find_winner
 
-HIDDEN = {
-    "p50_us",
-    "p999_us",
-    "max_us",
-    "memory_mb",
-    "disk_mb",
-    "written",
-    "open_ms",
-    "shrunk_mb",
-}
-"""Omitted from the short table unless they decide a contest."""
+KEY_METRICS = ("rate", "p99_us", "cpu_us", "generator_us", "seconds", "max_us during")
+"""Prefixes of the metrics that the target table shows even without a target."""
 
 Row = Sequence[str]
 
@@ -35,55 +29,89 @@ Row = Sequence[str]
 def plain(rows: Sequence[Row]) -> str:
     """Format rows with aligned columns; the first row is the header."""
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    lines = []
-    for row in rows:
-        cells = [cell.ljust(width) for cell, width in zip(row, widths, strict=True)]
-        lines.append("  ".join(cells).rstrip())
-    return "\n".join(lines) + "\n"
+    return "".join("  ".join(map(str.ljust, r, widths)).rstrip() + "\n" for r in rows)
 
 
 def markdown(rows: Sequence[Row]) -> str:
-    """Format rows as a Markdown table."""
     header, *rest = rows
     rows = [header, ["---"] * len(header), *rest]
     return "".join(f"| {' | '.join(row)} |\n" for row in rows)
 
 
-def winner_table(contests: Sequence[tuple[Contest, Sequence[Result]]]) -> list[Row]:
+def winner_table(contests: Contests) -> list[Row]:
     """Return one row per contest: the deciding metric and the verdict."""
     names = subject_names([result for _, results in contests for result in results])
     rows: list[Row] = [["workload", *names, "verdict"]]
     for contest, results in contests:
-        by_subject = {result.subject: result for result in results}
-        metric = contest.decided_by
-        cells = [
-            show(metric, by_subject[name].median(metric)) if name in by_subject else "-"
-            for name in names
-        ]
-        verdict = find_winner(contest, results)
+        cells = _medians(results, contest.decided_by, names)
+        verdict = find_winner(results)
         rows.append([contest.title, *cells, verdict.text if verdict else "no results"])
     return rows
 
 
-def metrics_of(results: Sequence[Result]) -> list[str]:
+def _medians(results: Sequence[Result], metric: str, names: list[str]) -> list[str]:
+    medians = {result.subject: result.median(metric) for result in results}
+    return [show(metric, medians.get(name)) for name in names]
+
+
+def metric_names(results: Sequence[Result]) -> list[str]:
     """Return the names of all metrics in the results, in the order of ``METRICS``."""
-    names = {
-        metric for result in results for sample in result.samples for metric in sample
-    }
+    names = {metric for r in results for sample in r.samples for metric in sample}
     order = list(METRICS)
     return sorted(names, key=lambda name: (order.index(name.split()[0]), name))
 
 
 def details(contest: Contest, results: Sequence[Result]) -> list[Row]:
     rows: list[Row] = [[contest.title, *[result.subject for result in results]]]
-    for metric in metrics_of(results):
+    for metric in metric_names(results):
         medians = [show(metric, result.median(metric)) for result in results]
-        rows.append([metric_of(metric).title, *medians])
+        rows.append([get_metric(metric).title, *medians])
     return rows
 
 
+def changed_rows(old: Run, new: Run) -> list[Row]:
+    """Return a table of the metrics that changed significantly between two runs."""
+    baseline = {result.key: result for result in old.results}
+    table: list[Row] = [["workload", "backend", "metric", "before", "now", "change"]]
+    for result in new.results:
+        if (previous := baseline.get(result.key)) is None:
+            continue
+        for metric in metric_names([result]):
+            ratio = unpaired_ratio(result.values(metric), previous.values(metric))
+            if ratio is None or not ratio.differs:
+                continue
+            better = (ratio.value > 1) is get_metric(metric).higher_is_better
+            change = f"{ratio.value:.2f} x, {'better' if better else 'worse'}"
+            values = [show(metric, item.median(metric)) for item in (previous, result)]
+            title = get_metric(metric).title
+            table.append([result.contest.title, result.subject, title, *values, change])
+    if not table[1:]:
+        table.append(["no significant change", "", "", "", "", ""])
+    return table
+
+
+def calibration_report(run: Run) -> str:
+    """Compare two identical subjects and a deliberately slower third."""
+    rows: list[Row] = [["workload", "rounds", "second / first", "slower / first"]]
+    false_positives: list[bool] = []
+    for contest, (first, second, slower) in run.contests():
+        for metric in metric_names([first]):
+            ratio = subject_ratio([second, first], metric)
+            if ratio and ratio.high < inf:
+                false_positives.append(ratio.differs)
+        ratios = [subject_ratio([r, first], "rate") for r in (second, slower)]
+        cells = [
+            f"{r.value:.2f}{' significant' * r.differs}" if r else "-" for r in ratios
+        ]
+        rows.append([contest.name, str(len(first.samples)), *cells])
+    return (
+        f"Throughput:\n{plain(rows)}\nThe two identical stores differ in "
+        f"{sum(false_positives)} of {len(false_positives)} metrics; up to 5% is normal."
+    )
+
+
 class Target(msgspec.Struct, frozen=True):
-    """A target for a metric of a contest, or for the ratio of two subjects."""
+    """A bound on one subject's metric, or on the ratio between two subjects."""
 
     contest: str
     metric: str = "rate"
@@ -98,35 +126,32 @@ class Target(msgspec.Struct, frozen=True):
             return f"{self.subject} {sign} {show(self.metric, bound)}"
         return f"{sign} {bound:g} x"
 
+    def status(self, results: Sequence[Result]) -> str:
+        ratio = subject_ratio(results, self.metric)
+        medians = {result.subject: result.median(self.metric) for result in results}
+        value = ratio.value if ratio and not self.subject else medians.get(self.subject)
+        if value is None:
+            return "NO RESULT"
+        return "yes" if self.at_least <= value <= self.at_most else "NO"
 
-def target_table(
-    contests: Sequence[tuple[Contest, Sequence[Result]]], targets: Sequence[Target] = ()
-) -> list[Row]:
+
+def target_table(contests: Contests, targets: Sequence[Target]) -> list[Row]:
     """Return one row per metric, with the ratio of the first two subjects."""
     names = subject_names([result for _, results in contests for result in results])
     rows: list[Row] = [["load", *names, "ratio", "target", "met"]]
     for contest, results in contests:
-        by_subject = {result.subject: result for result in results}
-        contest_targets = [t for t in targets if t.contest == contest.name]
-        target_metrics = {target.metric for target in contest_targets}
-        for metric in metrics_of(results):
-            if metric in HIDDEN and metric not in {*target_metrics, contest.decided_by}:
-                continue
-            medians = [
-                by_subject[name].median(metric) if name in by_subject else None
-                for name in names
-            ]
-            ratio = ratio_of(results, metric)
-            ratio_text = f"{ratio.value:.2f} x" if ratio else ""
-            title = contest.title
+        for metric in metric_names(results):
+            key, title = (contest.name, metric), contest.title
+            matching = [t for t in targets if (t.contest, t.metric) == key]
             if metric != contest.decided_by:
-                title += f": {metric_of(metric).title}"
-            cells = [title, *[show(metric, value) for value in medians], ratio_text]
-            metric_targets = [t for t in contest_targets if t.metric == metric]
-            rows += [
-                [*cells, target.text(), _is_met(target, by_subject, ratio)]
-                for target in metric_targets
-            ] or [[*cells, "", ""]]
+                if not matching and not metric.startswith(KEY_METRICS):
+                    continue
+                title += f": {get_metric(metric).title}"
+            ratio = subject_ratio(results, metric)
+            ratio_text = f"{ratio.value:.2f} x" if ratio else ""
+            cells = [title, *_medians(results, metric, names), ratio_text]
+            checks = [[t.text(), t.status(results)] for t in matching] or [["", ""]]
+            rows += [cells + check for check in checks]
         for result in results:
             if result.problem:
                 title = f"{result.subject}: {result.problem[:80]}"
@@ -134,18 +159,8 @@ def target_table(
     return rows
 
 
-def ratio_of(results: Sequence[Result], metric: str) -> Ratio | None:
+def subject_ratio(results: Sequence[Result], metric: str) -> Ratio | None:
     """Return the ratio of the first subject to the second."""
     if len(results) < 2:
         return None
     return paired_ratio(results[0].values(metric), results[1].values(metric))
-
-
-def _is_met(target: Target, by_subject: dict[str, Result], ratio: Ratio | None) -> str:
-    value = ratio.value if ratio else None
-    if target.subject:
-        result = by_subject.get(target.subject)
-        value = result.median(target.metric) if result else None
-    if value is None:
-        return "NO RESULT"
-    return "yes" if target.at_least <= value <= target.at_most else "NO"

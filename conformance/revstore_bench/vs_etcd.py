@@ -1,4 +1,4 @@
-"""Compares revstore with etcd, using etcd's benchmark tool, h2load and our loads."""
+"""Compares revstore with etcd using etcd's benchmark tool, h2load and our client."""
 
 from __future__ import annotations
 
@@ -14,40 +14,35 @@ from typing import Any
 
 from revstore.proto import rpc_pb2
 from revstore_bench.connection import Connection
-from revstore_bench.contests import ServerWork, Work, WorkloadWork
-from revstore_bench.interference import InterferenceWork
-from revstore_bench.measure import Sample, Task, Usage, fill
-from revstore_bench.processes import (
-    MeasureError,
-    anonymous_mb,
-    run_in_process,
-)
+from revstore_bench.contests import Benchmark, WorkloadBenchmark
+from revstore_bench.interference import InterferenceBenchmark
+from revstore_bench.measure import Sample, Usage
+from revstore_bench.processes import MeasurementError, anonymous_mb
 from revstore_bench.remote import (
     KEEP_ALIVE,
     PUT,
     RANGE,
     WATCH,
+    Caller,
+    get_revision,
     grant_leases,
-    put_op,
-    revision_of,
 )
 from revstore_bench.results import Contest
-from revstore_bench.runner import Suite
-from revstore_bench.servers import disk_mb
+from revstore_bench.runner import Entry
+from revstore_bench.servers import Cluster, disk_mb
 from revstore_bench.subjects import CLUSTER, ETCD, SERVER, Subject
 from revstore_bench.tables import Target
 from revstore_bench.workload import Workload
 
 TIMEOUT_S = 300
-FIRST_CALLS = 1000
+INITIAL_CALLS = 1000
 PUT_RATE = 1000
 MANY_CLIENTS = "--clients 1000 --conns 100"
 PUTS = "--key-size 32 --val-size 256 --key-space-size 200000"
-KEY = b"bench"
-GRPC = ("content-type: application/grpc", "te: trailers")
+PUT_REQUEST = rpc_pb2.PutRequest(key=b"bench", value=bytes(256))
+GET_REQUEST = rpc_pb2.RangeRequest(key=b"bench")
 RENEW_S = 10.0
 STREAMS_PER_CLIENT = 100
-"""Streams per idle client."""
 
 TARGETS = (
     Target("tool-puts", at_least=1.8),
@@ -66,37 +61,37 @@ TARGETS = (
 )
 
 
-def suite(flags: Sequence[str] = (), *, small: bool = False) -> Suite:
-    """Return all loads, for revstore with these flags and for etcd."""
-    ours = Subject("revstore", "lmdb", more_flags=tuple(flags))
-    both = [ours, Subject(ETCD, ETCD)]
-    return Suite([(work, both) for work in works(small=small)], TARGETS)
-
-
-def works(*, small: bool) -> list[Work]:
-    """Return the loads of etcd's tool, of ``h2load`` if installed, and our own."""
-    works: list[Work] = [
-        ToolWork("tool-puts", "1000 puts, random keys", f"put {MANY_CLIENTS} {PUTS}"),
-        ToolWork("tool-txns", "1000 transactions", f"txn-put {MANY_CLIENTS} {PUTS}"),
-        ToolWork("tool-gets", "1000 linearizable gets", f"range bench {MANY_CLIENTS}"),
-        ToolWork("tool-put", "one put at a time", f"put {PUTS}"),
-        ToolWork("tool-get", "one get at a time", "range bench"),
-        ToolWork("tool-leases", "leases kept alive", "lease-keepalive --clients 100"),
-        ToolWork(
-            "tool-watch",
-            f"100 watchers, {PUT_RATE} puts/s",
-            f"watch-latency --put-rate {PUT_RATE}",
-            decided_by="p99_us",
+def suite(flags: tuple[str, ...], small: bool) -> list[Entry]:
+    watch = f"watch-latency --put-rate {PUT_RATE}"
+    benchmarks: list[Benchmark] = [
+        ToolBenchmark(
+            "tool-puts", "1000 puts, random keys", f"put {MANY_CLIENTS} {PUTS}"
+        ),
+        ToolBenchmark(
+            "tool-txns", "1000 transactions", f"txn-put {MANY_CLIENTS} {PUTS}"
+        ),
+        ToolBenchmark(
+            "tool-gets", "1000 linearizable gets", f"range bench {MANY_CLIENTS}"
+        ),
+        ToolBenchmark("tool-put", "one put at a time", f"put {PUTS}"),
+        ToolBenchmark("tool-get", "one get at a time", "range bench"),
+        ToolBenchmark(
+            "tool-leases", "leases kept alive", "lease-keepalive --clients 100"
+        ),
+        ToolBenchmark(
+            "tool-watch", f"100 watchers, {PUT_RATE} puts/s", watch, "p99_us"
         ),
     ]
     if shutil.which("h2load"):
-        works += [H2loadWork("h2load-puts", PUT), H2loadWork("h2load-gets", RANGE)]
+        benchmarks.append(H2loadBenchmark("h2load-puts", "1000 puts, one key", PUT))
+        benchmarks.append(
+            H2loadBenchmark("h2load-gets", "1000 linearizable gets, one key", RANGE)
+        )
 
     def load(name: str, title: str, level: str, clients: int, **fields: Any) -> None:
-        names = ("tls", "follower")
-        options = {key: fields.pop(key) for key in names if key in fields}
+        options = {key: fields.pop(key, False) for key in ("tls", "follower")}
         workload = Workload(name=name, title=title, clients=clients, **fields)
-        works.append(WorkloadWork(workload, level, **options))
+        benchmarks.append(WorkloadBenchmark(workload, level, **options))
 
     get, put = {"get": 1.0}, {"put": 1.0}
     load("three-puts", "three members: 1000 puts", CLUSTER, 1000, mix=put)
@@ -109,56 +104,48 @@ def works(*, small: bool) -> list[Work]:
         name = f"ranges-{clients}"
         load(name, title, SERVER, clients, mix={"range": 1.0}, **sizes)
     load("tls", "1000 puts over TLS", SERVER, 1000, mix=put, tls=True)
-    works.append(InterferenceWork(10_000 if small else 100_000))
-    works.append(SizeWork(50_000 if small else 1_000_000))
-    works.append(IdleWork(1000 if small else 10_000))
-    return works
+    benchmarks.append(InterferenceBenchmark(10_000 if small else 100_000))
+    benchmarks.append(SizeBenchmark(50_000 if small else 1_000_000))
+    benchmarks.append(IdleBenchmark(1000 if small else 10_000))
+    subjects = [Subject("revstore", "lmdb", extra_flags=flags), Subject(ETCD, ETCD)]
+    return [(bench, subjects) for bench in benchmarks]
 
 
-class ToolWork(ServerWork):
-    """A load generated by etcd's ``benchmark``."""
+class ToolBenchmark(Benchmark):
+    """Generates load with etcd's ``benchmark`` tool."""
 
-    def __init__(
-        self, name: str, title: str, arguments: str, *, decided_by: str = "rate"
-    ) -> None:
-        title = f"etcd's benchmark: {title}"
-        super().__init__(
-            Contest(name=name, title=title, level=SERVER, decided_by=decided_by)
-        )
-        self._arguments = arguments.split()
-        self._total, self._rates = FIRST_CALLS, [0.0]
+    warmups = 1
+    program, label = "benchmark", "etcd's benchmark"
 
-    def begin(self, subject: Subject, directory: Path) -> None:
-        if shutil.which("benchmark") is None:
-            raise MeasureError("run this with 'make vs-etcd', which builds the tool")
-        super().begin(subject, directory)
-        self._put_key(subject)
+    def __init__(self, name: str, title: str, load: str, metric: str = "rate") -> None:
+        super().__init__(Contest(name, f"{self.label}: {title}", SERVER, metric))
+        self._load, self._is_watch = load, load.startswith("watch")
+        self._total, self._rates = INITIAL_CALLS, [0.0]
 
-    def _put_key(self, subject: Subject) -> None:
-        """Write the key that the gets read."""
-        with self.clusters[subject.name].connect() as connection:
-            pair = put_op(KEY, bytes(256)).request_put
-            connection.request(PUT, pair.SerializeToString())
+    def set_up(self, subject: Subject, directory: Path) -> None:
+        if shutil.which(self.program) is None:
+            raise MeasurementError(
+                "run this with 'make vs-etcd', which builds the tool"
+            )
+        super().set_up(subject, directory)
+        self.clusters[subject.name].members[0].request(PUT, PUT_REQUEST)
 
-    def begin_round(self, seconds: float) -> None:
-        is_watch = "watch-latency" in self._arguments
-        if rate := PUT_RATE if is_watch else min(self._rates, default=0.0):
+    def start_round(self, subjects: Sequence[Subject], seconds: float) -> None:
+        if rate := PUT_RATE if self._is_watch else min(self._rates, default=0.0):
             self._total = max(100, int(rate * seconds))
         self._rates = []
 
     def sample(self, subject: Subject) -> Sample:
         cluster = self.clusters[subject.name]
-        usage = Usage(cluster.pids)
-        command = self._command(cluster.members[0].port)
-        before = os.times()
+        command = [self.program, *self._arguments(cluster)]
+        usage, before = Usage(cluster.pids), os.times()
         process = subprocess.run(
             command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False
         )
         if process.returncode or "Error distribution" in process.stdout:
-            raise MeasureError(
-                f"{' '.join(command)}: {(process.stdout + process.stderr)[-300:]}"
-            )
-        sample = self._read(process.stdout)
+            output = process.stdout + process.stderr
+            raise MeasurementError(f"{' '.join(command)}: {output[-300:]}")
+        sample = self._parse(process.stdout)
         after = os.times()
         generator_s = after.children_user - before.children_user
         generator_s += after.children_system - before.children_system
@@ -166,132 +153,92 @@ class ToolWork(ServerWork):
         self._rates.append(sample["rate"])
         return {**sample, "cpu_us": usage.cpu_s() * 1e6 / self._total}
 
-    def _command(self, port: int) -> list[str]:
-        total = "--put-total" if "watch-latency" in self._arguments else "--total"
-        endpoints = ["--endpoints", f"127.0.0.1:{port}"]
-        return ["benchmark", *endpoints, *self._arguments, total, str(self._total)]
+    def _arguments(self, cluster: Cluster) -> list[str]:
+        total = "--put-total" if self._is_watch else "--total"
+        endpoint = f"127.0.0.1:{cluster.members[0].port}"
+        return f"--endpoints {endpoint} {self._load} {total} {self._total}".split()
 
-    def _read(self, output: str) -> Sample:
-        """Parse the last summary; for watches, it covers the events."""
-        rates = re.findall(r"Requests/sec:\s+([\d.]+)", output)
-        sample = {"rate": float(rates[-1])}
-        for metric, percentile in (("p50_us", "50"), ("p99_us", "99")):
-            sample[metric] = (
-                float(re.findall(rf" {percentile}% in ([\d.]+)", output)[-1]) * 1e6
+    def _parse(self, output: str) -> Sample:
+        # Use the last summary: for watches, that is the one about events.
+        rate, p50, p99 = (
+            float(re.findall(rf"{label}\s+([\d.]+)", output)[-1])
+            for label in ("Requests/sec:", " 50% in", " 99% in")
+        )
+        return {"rate": rate, "p50_us": p50 * 1e6, "p99_us": p99 * 1e6}
+
+
+class H2loadBenchmark(ToolBenchmark):
+    """Generates load with the much cheaper ``h2load``; ``load`` is the RPC path."""
+
+    program = label = "h2load"
+
+    def sample(self, subject: Subject) -> Sample:
+        with Connection(self.clusters[subject.name].members[0].port) as connection:
+            previous_revision = get_revision(connection)
+            sample = super().sample(subject)
+            new_revisions = get_revision(connection) - previous_revision
+        if self._load == PUT and new_revisions != self._total:
+            raise MeasurementError(
+                f"{self._total} puts created {new_revisions} revisions"
             )
         return sample
 
+    def _arguments(self, cluster: Cluster) -> list[str]:
+        data = (PUT_REQUEST if self._load == PUT else GET_REQUEST).SerializeToString()
+        body = cluster.directory / "body"
+        body.write_bytes(b"\0" + len(data).to_bytes(4, "big") + data)
+        headers = ["-H", "content-type: application/grpc", "-H", "te: trailers"]
+        url = f"http://127.0.0.1:{cluster.members[0].port}{self._load}"
+        return [f"-n{self._total}", "-c50", "-m20", f"-d{body}", *headers, url]
 
-class H2loadWork(ToolWork):
-    """1000 concurrent gets or puts by ``h2load``, which has little overhead."""
-
-    def __init__(self, name: str, path: str) -> None:
-        operations = "puts" if path == PUT else "linearizable gets"
-        super().__init__(name, "", "")
-        title = f"h2load: 1000 {operations}, one key"
-        self.contest = Contest(name=name, title=title, level=SERVER)
-        self._path = path
-
-    def begin(self, subject: Subject, directory: Path) -> None:
-        ServerWork.begin(self, subject, directory)
-        self._put_key(subject)
-        self._body_file = directory / "body"
-        request = (
-            put_op(KEY, bytes(256)).request_put
-            if self._path == PUT
-            else rpc_pb2.RangeRequest(key=KEY)
-        )
-        message = request.SerializeToString()
-        self._body_file.write_bytes(b"\0" + len(message).to_bytes(4, "big") + message)
-
-    def sample(self, subject: Subject) -> Sample:
-        with self.clusters[subject.name].connect() as connection:
-            previous_revision = revision_of(connection)
-            sample = super().sample(subject)
-            new_revisions = revision_of(connection) - previous_revision
-        if self._path == PUT and new_revisions != self._total:
-            raise MeasureError(f"{self._total} puts created {new_revisions} revisions")
-        return sample
-
-    def _command(self, port: int) -> list[str]:
-        headers = [part for header in GRPC for part in ("-H", header)]
-        load = [
-            "-n",
-            str(self._total),
-            "-c",
-            "50",
-            "-m",
-            "20",
-            "-d",
-            str(self._body_file),
-        ]
-        return ["h2load", *load, *headers, f"http://127.0.0.1:{port}{self._path}"]
-
-    def _read(self, output: str) -> Sample:
+    def _parse(self, output: str) -> Sample:
         rate = re.search(r"finished in .*?, ([\d.]+) req/s", output)
         if rate is None or " 0 failed, 0 errored" not in output:
-            raise MeasureError(f"h2load: {output[-300:]}")
+            raise MeasurementError(f"h2load: {output[-300:]}")
         return {"rate": float(rate[1])}
 
 
-class SizeWork(ServerWork):
-    """Disk space and memory for the same keys, after a restart."""
+class SizeBenchmark(Benchmark):
+    """Disk and memory usage after a restart."""
 
-    warm_ups, rounds_max = 0, 3
+    rounds_max = 3
 
     def __init__(self, keys: int) -> None:
         title = f"{keys:,} keys of 100 bytes, after a restart"
-        super().__init__(
-            Contest(name="size", title=title, decided_by="disk_mb", level=SERVER)
+        super().__init__(Contest("size", title, SERVER, "disk_mb"))
+        self.workload = Workload(
+            mix={"get": 1}, keys=keys, value_bytes=100, clients=100
         )
-        self._workload = Workload(
-            mix={"get": 1.0}, keys=keys, value_bytes=100, clients=100
-        )
-
-    def begin(self, subject: Subject, directory: Path) -> None:
-        super().begin(subject, directory)
-        port = self.clusters[subject.name].members[0].port
-        task = Task(
-            subject=subject, workload=self._workload, directory=directory, port=port
-        )
-        run_in_process(fill, task)
 
     def sample(self, subject: Subject) -> Sample:
         cluster = self.clusters[subject.name]
         cluster.members[0].stop()
         sample = {"disk_mb": disk_mb(cluster.directory)}
-        begin = time.perf_counter()
+        start = time.perf_counter()
         cluster.members[0].start()
         cluster.leader()
-        sample["open_ms"] = (time.perf_counter() - begin) * 1e3
+        sample["open_ms"] = (time.perf_counter() - start) * 1e3
         return {**sample, "memory_mb": anonymous_mb(cluster.members[0].pid)}
 
 
-class IdleWork(ServerWork):
-    """Idle clients: watch streams without events, and leases that are kept alive."""
-
-    warm_ups = 0
+class IdleBenchmark(Benchmark):
+    """The cost of idle clients, which hold quiet watches and keep leases alive."""
 
     def __init__(self, count: int) -> None:
         title = f"{count:,} idle watch streams, {count:,} leases kept alive"
-        super().__init__(
-            Contest(name="idle", title=title, decided_by="memory_mb", level=SERVER)
-        )
-        self._count, self._seconds = count, 1.0
+        super().__init__(Contest("idle", title, SERVER, "memory_mb"))
+        self._count = count
 
-    def begin(self, subject: Subject, directory: Path) -> None:
-        super().begin(subject, directory)
-        with self.clusters[subject.name].connect() as connection:
+    def set_up(self, subject: Subject, directory: Path) -> None:
+        super().set_up(subject, directory)
+        with Connection(self.clusters[subject.name].members[0].port) as connection:
             grant_leases(connection, self._count)
-
-    def begin_round(self, seconds: float) -> None:
-        self._seconds = seconds
 
     def sample(self, subject: Subject) -> Sample:
         cluster = self.clusters[subject.name]
         with ExitStack() as stack:
             connections = [
-                stack.enter_context(cluster.connect())
+                stack.enter_context(Caller(cluster.members[0].port))
                 for _ in range(self._count // STREAMS_PER_CLIENT)
             ]
             for number, connection in enumerate(connections):
@@ -301,21 +248,16 @@ class IdleWork(ServerWork):
             cpu_us = usage.cpu_s() * 1e6 / max(1, renewed)
             return {"memory_mb": anonymous_mb(cluster.pids[0]), "cpu_us": cpu_us}
 
-    def _keep_alive(self, connections: Sequence[Connection]) -> int:
-        """Renew all leases evenly over time; return the number of renewals."""
-        streams: dict[int, int] = {}
-        begin, renewed = time.monotonic(), 0
-        while (elapsed := time.monotonic() - begin) < self._seconds:
+    def _keep_alive(self, callers: Sequence[Caller]) -> int:
+        """Renew the leases at a steady rate; return the number of renewals."""
+        start, renewed = time.monotonic(), 0
+        while (elapsed := time.monotonic() - start) < self.sample_s:
             due = int(elapsed * self._count / RENEW_S)
             for lease in range(renewed, due):
-                client = lease % len(connections)
+                caller = callers[lease % len(callers)]
                 renew = rpc_pb2.LeaseKeepAliveRequest(ID=lease % self._count + 1)
-                message = renew.SerializeToString()
-                if client in streams:
-                    connections[client].send(streams[client], message)
-                else:
-                    streams[client] = connections[client].open(KEEP_ALIVE, message)
-                connections[client].flush()
+                caller.start((KEEP_ALIVE, renew.SerializeToString()))
+                caller.flush()
             renewed = due
             time.sleep(0.01)
         return renewed

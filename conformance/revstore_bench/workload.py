@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import tomllib
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from difflib import get_close_matches
 from importlib import resources
 from pathlib import Path
@@ -15,34 +15,25 @@ from revstore.errors import UsageError
 
 WRITES = frozenset({"put", "insert", "update", "take"})
 """Operations that create a revision."""
-OPERATIONS = {
-    "get": "read one key",
-    "put": "overwrite one key, or `batch` keys in one transaction",
-    "insert": "add one key, or `batch` keys in one transaction",
-    "update": "read and write one key in one transaction",
-    "range": "read `rows` keys in key order",
-    "take": "read and delete the oldest key",
-    "renew": "keep a lease alive",
-    "compact": "delete the history",
-}
+OPERATIONS = ("get", "put", "insert", "update", "range", "take", "renew", "compact")
+"""Described in docs/benchmarks.md."""
 
 
 class Workload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A workload; all fields except for ``mix`` have defaults."""
+    """A data set and a mix of operations to run on it."""
 
     mix: dict[str, float]
     """Relative weight of each operation in ``OPERATIONS``."""
     name: str = ""
     title: str = ""
-    """A short description."""
     keys: int = 20_000
-    """Number of keys before the load starts."""
+    """Initial number of keys."""
     key_bytes: int = 32
     value_bytes: int = 256
     choice: Literal["uniform", "zipfian", "latest"] = "uniform"
     """Distribution of the keys that are read and overwritten."""
     key_order: Literal["random", "time"] = "random"
-    """Position of new keys: anywhere, or after all others."""
+    """Where new keys are inserted: at random, or at the end."""
     batch: int = 1
     """Keys written per transaction by a put or an insert."""
     rows: int = 100
@@ -50,7 +41,7 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     clients: int = 16
     """Number of concurrent callers; embedded stores have one."""
     watchers: int = 0
-    """Number of watchers of all keys during the load."""
+    """Number of watchers, each watching all keys."""
     leases: int = 0
     held_range: bool = False
     """Keep a range over all keys open during the load."""
@@ -59,24 +50,15 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     crash: bool = False
     """Kill the process first, so that opening the store includes recovery."""
     shrinks: bool = False
-    """At the end, measure the space after deleting half of the keys."""
+    """Also measure disk usage after deleting half the keys."""
     decided_by: Literal["rate", "p50_us", "p99_us", "open_ms", "disk_mb"] = "rate"
     """The metric that determines the winner."""
 
     def __post_init__(self) -> None:
-        unknown = set(self.mix) - set(OPERATIONS)
-        if unknown:
-            name = min(unknown)
-            close = get_close_matches(name, OPERATIONS, n=1)
-            hint = f"; did you mean {close[0]!r}?" if close else "."
-            raise ValueError(
-                f"unknown operation {name!r} in mix{hint} "
-                f"Valid operations: {', '.join(OPERATIONS)}"
-            )
+        if unknown := set(self.mix) - set(OPERATIONS):
+            raise ValueError(_unknown("operation", min(unknown), OPERATIONS))
         if not self.mix or min(self.mix.values()) < 0 or not sum(self.mix.values()):
-            raise ValueError(
-                "mix must have an operation with a weight above 0, and none below"
-            )
+            raise ValueError("mix needs a weight above 0, and no negative weights")
         if min(self.keys, self.batch, self.rows, self.clients) < 1:
             raise ValueError("keys, batch, rows and clients must be at least 1")
         if self.key_bytes < 16 or self.value_bytes < 0:
@@ -88,7 +70,6 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
     @property
     def writes(self) -> bool:
-        """True if an operation creates a revision."""
         return not WRITES.isdisjoint(self.mix)
 
     @property
@@ -98,11 +79,11 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
     @property
     def keys_per_operation(self) -> int:
-        """Number of keys that count for the throughput of an operation."""
+        """Number of keys that one operation contributes to the throughput."""
         return self.batch if self.writes else 1
 
 
-def built_in() -> dict[str, Workload]:
+def builtin_workloads() -> dict[str, Workload]:
     """Return the built-in workloads, in file order."""
     text = (resources.files(__package__) / "workloads.toml").read_text()
     return {
@@ -112,36 +93,27 @@ def built_in() -> dict[str, Workload]:
 
 
 def find_workload(text: str) -> Workload:
-    """Find a workload by name, or load it from a TOML file.
-
-    Raises:
-        UsageError: the workload is unknown, or its file is invalid.
-    """
+    """Look up a built-in workload by name, or load one from a TOML file."""
     path = Path(text)
     if path.suffix == ".toml":
         try:
             fields = tomllib.loads(path.read_text())
         except (OSError, ValueError) as exc:
-            raise UsageError(f"cannot read the workload {text}: {exc}") from exc
+            raise UsageError(f"cannot read workload {text}: {exc}") from exc
         return _convert({"name": path.stem, **fields}, text)
-    known = built_in()
+    known = builtin_workloads()
     if text not in known:
-        close = get_close_matches(text, known, n=1)
-        hint = f"; did you mean {close[0]!r}?" if close else "."
-        raise UsageError(
-            f"unknown workload {text!r}{hint} Valid names: {', '.join(known)}, "
-            "or the path of a .toml file"
-        )
+        raise UsageError(f"{_unknown('workload', text, known)}, or a .toml file")
     return known[text]
 
 
 def find_workloads(names: Sequence[str]) -> list[Workload]:
-    """Find several workloads; without names, return all built-in ones."""
-    return [find_workload(name) for name in names] or list(built_in().values())
+    """Look up workloads, defaulting to all the built-in ones."""
+    return [find_workload(name) for name in names] or list(builtin_workloads().values())
 
 
 def to_toml(workload: Workload) -> str:
-    """Format a workload as TOML, without default values."""
+    """Format a workload as TOML, omitting default values."""
     fields: Mapping[str, Any] = msgspec.to_builtins(workload)
     defaults = msgspec.to_builtins(Workload(mix={"get": 1}))
     lines = [
@@ -151,6 +123,12 @@ def to_toml(workload: Workload) -> str:
     ]
     weights = [f"{name} = {weight:g}" for name, weight in workload.mix.items()]
     return "\n".join([*lines, "", "[mix]", *weights]) + "\n"
+
+
+def _unknown(kind: str, name: str, valid: Collection[str]) -> str:
+    close = get_close_matches(name, valid, n=1)
+    hint = f"; did you mean {close[0]!r}?" if close else "."
+    return f"unknown {kind} {name!r}{hint} Valid names: {', '.join(valid)}"
 
 
 def _convert(fields: Mapping[str, Any], source: str) -> Workload:

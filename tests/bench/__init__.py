@@ -1,1 +1,1 @@
-"""Tests of ``revstore bench``."""
+"""Tests for ``revstore bench``."""

@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -14,31 +15,27 @@ import pytest
 from revstore.cli.main import main
 from revstore_bench import vs_etcd
 from revstore_bench.connection import Connection, LoadError
-from revstore_bench.contests import Work, WorkloadWork, run_contest
-from revstore_bench.interference import InterferenceWork
+from revstore_bench.contests import Benchmark, WorkloadBenchmark, run_contest
+from revstore_bench.interference import InterferenceBenchmark
 from revstore_bench.record import read_metrics
 from revstore_bench.remote import RANGE, Clients
-from revstore_bench.results import Result, load
+from revstore_bench.results import Result, Run, load
 from revstore_bench.servers import Cluster
 from revstore_bench.subjects import CLUSTER, EMBEDDED, SERVER, Subject, parse_subject
-from revstore_bench.workload import Workload, built_in
+from revstore_bench.workload import Workload, builtin_workloads
 from tests.support.etcd import ETCD, NO_ETCD
 
 LMDB = Subject("lmdb", "lmdb")
 SMALL: dict[str, Any] = {"keys": 200, "value_bytes": 50, "clients": 4}
 TINY = 0.01
-"""Duration of a contest in seconds; gives the minimum of rounds and operations."""
+"""A time budget so short that only the minimum number of rounds runs."""
 
 
-def ignore_progress(text: str) -> None:
-    """Discard the progress messages."""
-
-
-def run(work: Work, directory: Path, *subjects: Subject) -> list[Result]:
-    """Run a contest that is as short as possible, and return its results."""
-    results: list[Result] = []
-    run_contest(work, subjects, directory, TINY, ignore_progress, results)
-    return results
+def run(bench: Benchmark, directory: Path, *subjects: Subject) -> list[Result]:
+    """Run at most one warm-up round, then two measured rounds."""
+    bench.warmups, bench.rounds_max = min(1, bench.warmups), 2
+    run_contest(bench, subjects, directory, TINY, outcome := Run({}))
+    return outcome.results
 
 
 @pytest.mark.slow
@@ -52,11 +49,7 @@ def test_compare_and_report(
     assert main([*command, "--workload=mine.toml", f"--minutes={TINY}"]) == 0
     assert "lmdb" in capsys.readouterr().out
     saved = load([Path("results.parquet")])
-    assert [result.subject for result in saved.results] == [
-        "lmdb",
-        "memory",
-        "raw-sqlite",
-    ]
+    assert [r.subject for r in saved.results] == ["lmdb", "memory", "raw-sqlite"]
     assert all(r.values("rate") and r.values("disk_mb") for r in saved.results)
     assert main(["bench", "report", "results.parquet", "--html", "page.html"]) == 0
     page = Path("page.html").read_text()
@@ -69,56 +62,48 @@ def test_compare_and_report(
 @pytest.mark.parametrize("name", ["kubernetes", "leases", "time-series"])
 @pytest.mark.parametrize("level", [EMBEDDED, SERVER])
 def test_every_kind_of_operation_works(level: str, name: str, tmp_path: Path) -> None:
-    """A contest fails if the store's revision does not match the number of writes."""
-    workload = built_in()[name]
-    (result,) = run(WorkloadWork(workload, level), tmp_path, LMDB)
+    """The workload runs, and creates exactly one revision per write."""
+    (result,) = run(WorkloadBenchmark(builtin_workloads()[name], level), tmp_path, LMDB)
     assert not result.problem
     assert min(result.values("rate")) > 0
 
 
 def test_unsupported_operations_are_reported(tmp_path: Path) -> None:
-    """A raw engine without leases reports a reason, and has no samples."""
-    work = WorkloadWork(built_in()["leases"], EMBEDDED)
-    (result,) = run(work, tmp_path / "new", parse_subject("raw-lmdb"))
-    assert "does not support the operation" in result.problem
+    """A raw engine has no leases, so it yields an error instead of samples."""
+    bench = WorkloadBenchmark(builtin_workloads()["leases"], EMBEDDED)
+    (result,) = run(bench, tmp_path / "new", parse_subject("raw-lmdb"))
+    assert "does not support 'renew'" in result.problem
     assert not result.samples
 
 
 @pytest.mark.slow
-def test_load_fails_if_the_server_returns_errors(tmp_path: Path) -> None:
-    """Error responses raise LoadError; they must not count as fast calls."""
-    with Cluster(LMDB, tmp_path) as cluster:
-        clients = Clients(cluster.members[0].port, 3)
-        with pytest.raises(LoadError, match="key is not provided"):
+def test_server_errors_and_metrics(tmp_path: Path) -> None:
+    """Errors fail the load rather than count as fast calls; metrics count RPCs."""
+    with closing(Cluster(LMDB, tmp_path)) as cluster:
+        port = cluster.members[0].port
+        assert read_metrics(f"http://127.0.0.1:{port}")["Put"] >= 1
+        clients = Clients(port, 3)
+        with closing(clients), pytest.raises(LoadError, match="key is not provided"):
             clients.run([(RANGE, b"")] * 5)
-        clients.close()
-
-
-@pytest.mark.slow
-def test_recorded_metrics_include_calls(tmp_path: Path) -> None:
-    """Calls are read from a server's metrics by method name."""
-    with Cluster(LMDB, tmp_path) as cluster:
-        metrics = read_metrics(f"http://127.0.0.1:{cluster.members[0].port}")
-    assert metrics["Put"] >= 1
 
 
 @pytest.mark.slow
 @pytest.mark.etcd
 @pytest.mark.skipif(ETCD is None, reason=NO_ETCD)
 @pytest.mark.parametrize(
-    "work",
+    "bench",
     [
-        WorkloadWork(Workload(mix={"put": 1}, **SMALL), SERVER, tls=True),
-        WorkloadWork(Workload(mix={"get": 1}, **SMALL), CLUSTER, follower=True),
-        InterferenceWork(10_000),
-        vs_etcd.SizeWork(200),
-        vs_etcd.IdleWork(100),
+        WorkloadBenchmark(Workload(mix={"put": 1}, **SMALL), SERVER, tls=True),
+        WorkloadBenchmark(Workload(mix={"get": 1}, **SMALL), CLUSTER, follower=True),
+        InterferenceBenchmark(10_000),
+        vs_etcd.SizeBenchmark(200),
+        vs_etcd.IdleBenchmark(100),
     ],
-    ids=["tls", "follower", "beside", "size", "idle"],
+    ids=["tls", "follower", "interference", "size", "idle"],
 )
-def test_loads_run_on_revstore_and_etcd(work: Work, tmp_path: Path) -> None:
-    """Both servers return all metrics without errors, and no metric is negative."""
-    results = run(work, tmp_path, LMDB, Subject("etcd", "etcd"))
+def test_loads_run_on_revstore_and_etcd(bench: Benchmark, tmp_path: Path) -> None:
+    """The benchmark succeeds on both servers, and no metric is negative."""
+    results = run(bench, tmp_path, LMDB, Subject("etcd", "etcd"))
     assert [result.problem for result in results] == ["", ""]
     assert all(min(result.samples[0].values()) >= 0 for result in results)
 
@@ -138,35 +123,26 @@ def test_ctrl_c_keeps_results(tmp_path: Path) -> None:
             assert process.poll() is None
         process.send_signal(signal.SIGINT)
         text, _ = process.communicate()
-    assert "stopped: these are the results so far" in text
+    assert "interrupted; showing partial results" in text
     assert [path.name for path in tmp_path.iterdir()] == ["results.parquet"]
 
 
-def test_messages_are_reassembled(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Messages are complete, however the stream is split."""
+@pytest.mark.parametrize("step", [1, 4, 5, 6, 999, 2000])
+def test_messages_are_reassembled(step: int) -> None:
+    """Messages are reassembled no matter how the stream is split."""
     expected = [b"first", b"", b"x" * 1000, b"last"]
     body = b"".join(b"\0" + len(m).to_bytes(4, "big") + m for m in expected)
-    for step in (1, 4, 5, 6, 999, len(body)):
-        pieces = iter(
-            [body[start : start + step] for start in range(0, len(body), step)]
-        )
-
-        def receive(
-            _: Connection, keep: dict[int, list[bytes]], rest: Any = pieces
-        ) -> None:
-            keep[1] = [next(rest)]
-
-        monkeypatch.setattr(Connection, "receive", receive)
-        connection = object.__new__(Connection)
-        connection._partial_messages = {}
-        messages = []
-        for _ in range(0, len(body), step):
-            messages += [message for _, message in connection.messages()]
-        assert messages == expected, step
+    pieces = [body[start : start + step] for start in range(0, len(body), step)]
+    connection: Any = object.__new__(Connection)
+    connection._partial_messages, messages = {}, []
+    connection.receive = lambda keep: keep.update({1: [pieces.pop(0)]})
+    while pieces:
+        messages += [message for _, message in connection.messages()]
+    assert messages == expected
 
 
 def test_unknown_names_get_a_hint(capsys: pytest.CaptureFixture[str]) -> None:
-    """The error for a misspelt backend or workload lists the valid names."""
+    """The error for a misspelled backend or workload lists the valid names."""
     assert main(["bench", "compare", "lmbd"]) == 2
     assert "valid names: lmdb" in capsys.readouterr().err
     assert main(["bench", "compare", "lmdb", "--workload", "quue"]) == 2

@@ -1,18 +1,20 @@
-"""The time of a section excludes inner sections and the cost of the measurement."""
+"""The section profiler."""
 
 from __future__ import annotations
+
+from dataclasses import dataclass
 
 import pytest
 
 from revstore_bench.meter import Meter
 
 
+@dataclass
 class Clock:
     """A clock that advances by a fixed step whenever it is read."""
 
-    def __init__(self, step: int) -> None:
-        self.now = 0
-        self.step = step
+    step: int
+    now: int = 0
 
     def __call__(self) -> int:
         self.now += self.step
@@ -45,7 +47,7 @@ def test_inner_sections_and_overhead_are_excluded(step: int) -> None:
 
 
 def test_exception_ends_a_section() -> None:
-    """After an exception, time counts for the outer section again."""
+    """After an exception, time is charged to the outer section again."""
     clock = Clock(0)
     meter = Meter(clock)
 

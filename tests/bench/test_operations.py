@@ -1,4 +1,4 @@
-"""Workloads and the operations that are generated from them."""
+"""Workloads and operation generation."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ import pytest
 from revstore.errors import UsageError
 from revstore_bench.operations import Generator
 from revstore_bench.record import estimate
-from revstore_bench.workload import Workload, built_in, find_workload, to_toml
+from revstore_bench.workload import Workload, builtin_workloads, find_workload, to_toml
 
 
-@pytest.mark.parametrize("name", built_in())
-def test_operations_fit_the_store(name: str) -> None:
+@pytest.mark.parametrize("name", builtin_workloads())
+def test_operations_are_valid(name: str) -> None:
     """Operations only use existing keys, and a batch never contains a key twice."""
-    workload = built_in()[name]
+    workload = builtin_workloads()[name]
     generator, same = Generator(workload), Generator(workload)
     live = {key for batch in generator.fill() for key, _ in batch}
     assert len(live) == workload.keys
@@ -39,8 +39,8 @@ def test_operations_fit_the_store(name: str) -> None:
 
 
 def test_toml_round_trip(tmp_path: Path) -> None:
-    """A workload that is written as TOML and loaded again is unchanged."""
-    for name, workload in built_in().items():
+    """Workloads survive a round trip through TOML."""
+    for name, workload in builtin_workloads().items():
         path = tmp_path / f"{name}.toml"
         path.write_text(to_toml(workload))
         assert find_workload(str(path)) == workload
@@ -57,9 +57,7 @@ def test_toml_round_trip(tmp_path: Path) -> None:
         ("mix = ", "cannot read"),
     ],
 )
-def test_invalid_workloads_are_rejected(
-    text: str, message: str, tmp_path: Path
-) -> None:
+def test_invalid_workload(text: str, message: str, tmp_path: Path) -> None:
     """The error names the invalid field."""
     path = tmp_path / "mine.toml"
     path.write_text(text)

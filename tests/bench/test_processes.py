@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from revstore_bench.processes import MeasureError, run_in_turns
+from revstore_bench.processes import MeasurementError, run_in_turns
 
 PROGRAM = """
 import os
@@ -22,11 +22,11 @@ for letter in {letters!r}:
 
 @pytest.mark.slow
 def test_processes_alternate(tmp_path: Path) -> None:
-    """They run strictly in turn, and one that dies does not affect the others."""
+    """Processes take strict turns, and one dying does not affect the others."""
     path = tmp_path / "turns"
     programs = [PROGRAM.format(letters=s, path=str(path)) for s in ("aaa", "b!", "cc")]
     first, dead, _ = run_in_turns(exec, programs)
     assert path.read_text() == "abcaca"
     assert first.result() is None
-    with pytest.raises(MeasureError, match="without a result"):
+    with pytest.raises(MeasurementError, match="without a result"):
         dead.result()

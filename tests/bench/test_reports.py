@@ -1,0 +1,121 @@
+"""Verdicts, recommendations and the generated backend guide."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from revstore.config.profiles import PROFILES
+from revstore_bench.advise import decide
+from revstore_bench.guide import render
+from revstore_bench.results import Contest, Result, Run, load, save
+from revstore_bench.tables import calibration_report, changed_rows
+from revstore_bench.verdict import candidates, find_winner, summary
+
+DOCS = Path(__file__).parents[2] / "docs"
+RUNS = [DOCS / "runs" / f"{name}.parquet" for name in ("embedded", "sync", "server")]
+NOISE = (0.98, 1.0, 1.01, 0.99, 1.0, 1.02, 1.0, 0.99)
+
+
+def results(name: str, **rates: float) -> list[Result]:
+    """Return slightly noisy results for one contest."""
+    contest = Contest(name, name.title())
+    samples = {s: [{"rate": rate * n} for n in NOISE] for s, rate in rates.items()}
+    return [Result(contest, s.replace("_", "-"), "synced", samples[s]) for s in rates]
+
+
+def queue_run(**rates: float) -> Run:
+    return Run({}, results("queue", **rates))
+
+
+def test_summary() -> None:
+    """The summary ignores raw engines, and reports leads, ties and short runs."""
+    run = queue_run(lmdb=2000, rocksdb=1000, raw_lmdb=9000)
+    assert summary(run) == ["lmdb wins queue (2.00 x)."]
+    for result in run.results:
+        del result.samples[4:]
+    assert summary(run) == ["Too few rounds to tell (increase --minutes): queue."]
+    (line,) = summary(queue_run(lmdb=1000, rocksdb=1000))
+    assert line == "No significant difference at the top: queue."
+
+
+def test_durability_classes_are_ranked_separately() -> None:
+    """A store that can lose acknowledged writes never beats a durable one."""
+    run = queue_run(lmdb=1000, relaxed=9000)
+    run.results[1].durability = "not synced"
+    assert summary(run) == []
+    verdict = find_winner(run.results)
+    assert verdict is not None
+    assert verdict.winners == ["lmdb"]
+
+
+def test_changes_since_a_baseline() -> None:
+    """Only significant changes are listed, as better or worse."""
+    old, new = queue_run(lmdb=1000, rocksdb=1000), queue_run(lmdb=500, rocksdb=1000)
+    _, *changed = changed_rows(old, new)
+    assert [(row[1], row[-1]) for row in changed] == [("lmdb", "0.50 x, worse")]
+
+
+@pytest.mark.parametrize(("lmdb_rate", "winner"), [(2000, "lmdb"), (1000, "rocksdb")])
+def test_recommendation_prefers_speed_then_size(lmdb_rate: int, winner: str) -> None:
+    """Disk usage only breaks throughput ties."""
+    lmdb, rocksdb = both = results("queue", lmdb=lmdb_rate, rocksdb=1000)
+    lmdb.samples[-1]["disk_mb"], rocksdb.samples[-1]["disk_mb"] = 90, 10
+    verdict = find_winner(both)
+    assert verdict is not None
+    assert decide(verdict, both)[0] == winner
+
+
+def test_guide_recommends_a_backend_per_workload() -> None:
+    """``memory`` and engines without revisions are compared separately."""
+    reads = results("reads", lmdb=200.0, rocksdb=100.0, memory=400.0, raw_lmdb=800.0)
+    reads += results("reads", raw_sqlite=600.0)
+    writes = results("writes", lmdb=50.0, rocksdb=100.0, memory=100.0)
+    page = render(Run({"processor": "one"}, [*reads, *writes]))
+    assert "| Reads | **`lmdb`** | 2.00 x |" in page
+    assert "| Writes | **`rocksdb`** | 2.00 x |" in page
+    in_memory, alone = page.index("fits in memory"), page.index("something else")
+    assert "| Reads | `memory` | 2.00 x |" in page[in_memory:alone]
+    assert "| Writes |" not in page[in_memory:alone]
+    assert "| Reads | `raw-lmdb` | 4.00 x |" in page[alone:]
+
+
+def test_published_guide_is_up_to_date() -> None:
+    """The guide matches what ``make choose`` generates from the committed runs."""
+    assert (DOCS / "choosing-a-backend.md").read_text() == render(load(RUNS))
+
+
+def test_profiles_use_the_winning_backend() -> None:
+    """Each profile's backend wins the workload listed in docs/profiles.md."""
+    verdicts = {
+        c.name: find_winner(candidates(r)) for c, r in load(RUNS[:1]).contests()
+    }
+    for profile, workload in {
+        "read-heavy": "ycsb-b",
+        "write-heavy": "bulk-load",
+        "kubernetes": "kubernetes",
+        "embedded": "configuration",
+    }.items():
+        verdict = verdicts[workload]
+        assert verdict is not None
+        assert PROFILES[profile].settings["backend"] in verdict.winners
+
+
+def test_calibration_counts_false_positives() -> None:
+    """The report counts differences between identical stores and flags the slow one."""
+    quiet = results("a", first=100.0, second=100.0, slower=90.0)
+    noisy = results("b", first=100.0, second=120.0, slower=100.0)
+    text = calibration_report(Run({}, quiet + noisy))
+    assert "0.90 significant" in text
+    assert "differ in 1 of 2 metrics" in text
+
+
+def test_later_file_replaces_a_contest(tmp_path: Path) -> None:
+    """Subjects from different runs are never compared."""
+    first, second = tmp_path / "1.parquet", tmp_path / "2.parquet"
+    machine = {"processor": "one"}
+    save(Run(machine, results("a", lmdb=1.0) + results("b", lmdb=1.0)), first)
+    save(Run(machine, results("b", rocksdb=1.0)), second)
+    found = [(r.contest.name, r.subject) for r in load([first, second]).results]
+    assert found == [("a", "lmdb"), ("b", "rocksdb")]
