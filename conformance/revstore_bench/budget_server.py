@@ -82,9 +82,9 @@ def patch_coarse(meter: Meter) -> None:
 
 def patch_callbacks(meter: Meter, section: str) -> None:
     """Time the callbacks that the replica schedules on the event loop."""
-    meter.patch(section, AsyncNode, "_awake", "_tick")
-    meter.patch(section, Pump, "_requested", "_look", "_turn")
-    meter.patch(section, Replica, "settle")
+    meter.patch(section, AsyncNode, "_on_wake", "_tick")
+    meter.patch(section, Pump, "_on_request", "_check_queue", "_run")
+    meter.patch(section, Replica, "run_background_work")
 
 
 def patch_fine(meter: Meter, replica: Replica) -> None:
@@ -100,7 +100,7 @@ def patch_fine(meter: Meter, replica: Replica) -> None:
     meter.patch(CONSENSUS, Proposals, "add")
     meter.patch(LOG, type(replica.wal), "append")
     meter.patch(APPLY, Applier, "_apply", "_apply_puts")
-    meter.patch(APPLY, kv.KvService, "_read_range")
+    meter.patch(APPLY, kv.KvService, "_read_key", "_read_range")
     meter.patch(ENCODE, kv.KvService, "_answer")
     meter.patch(ENCODE, kv, "reply_with")
     meter.patch(ENCODE, Headers, "with_revision")
