@@ -1,27 +1,22 @@
-"""Range tombstones and deferred results change nothing that a client can observe.
-
-Two members apply the same random requests. One finishes each request immediately. The
-other postpones as much as it can, and continues at random times.
-"""
+"""Range tombstones, deferred results and prescans are invisible to clients."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
 from random import Random
 from typing import Any
 
 import pytest
 from tests.api.member import FakeMember
 from tests.mvcc.generate import KEYS, Generator
-from tests.support.applying import hash_all
 from tests.support.clock import ManualClock
+from tests.support.store import finish_compaction, hash_all
 from tests.watch.support import Sink
 
-from revstore.common.steps import Steps, advance
+from revstore.common.steps import Steps, advance, finish
 from revstore.proto import rpc_pb2
 from revstore.requests import Tag
-from revstore.state.apply import kv, txn
+from revstore.state.apply import comparisons, kv, txn
 from revstore.state.apply.dispatch import Unfinished
 from revstore.state.apply.responses import DeferredResult
 from revstore.state.mvcc import layers, system, write
@@ -33,8 +28,8 @@ from revstore.state.watch.hub import WatchHub, WatchOptions
 LEASES = (7, -3)
 
 
-class Pair:
-    """The two members."""
+class MemberPair:
+    """Two members with the same input: one is eager, the other defers all it can."""
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
@@ -71,15 +66,15 @@ class Pair:
         self.checks.append(check())
 
     def write(self) -> None:
-        requests, head = self.requests, self.eager.store.revision
+        requests, revision = self.requests, self.eager.store.revision
         lease = self.random.choice(LEASES)
         leased = requests.puts()
         for op in leased.success:
             op.request_put.lease = lease
         wide = requests.delete()
         wide.range_end = b"\0"
-        # Not validated, like some transactions that etcd logs.
-        mixed = requests.any_txn(head)
+        # Unvalidated, like some transactions in etcd's log.
+        mixed = requests.any_txn(revision)
         for _ in range(2):
             at = self.random.randint(0, len(mixed.success))
             mixed.success.insert(at, rpc_pb2.RequestOp(request_delete_range=wide))
@@ -89,7 +84,7 @@ class Pair:
             (Tag.DELETE_RANGE, wide),
             (Tag.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease)),
             *[(Tag.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=lease, TTL=9))] * 2,
-            *[(Tag.TXN, t) for t in (leased, leased, mixed, requests.txn(head))],
+            *[(Tag.TXN, t) for t in (leased, leased, mixed, requests.txn(revision))],
             (Tag.TXN, requests.puts()),
         ]
         self.apply(*self.random.choice(choices))
@@ -128,19 +123,16 @@ class Pair:
             hub.open_stream(sink).create(create)
 
     def resume(self) -> bool:
-        """Run one step of all postponed work; return True if there is more."""
+        """Run one step of all deferred work; return True if any remains."""
         store = self.lazy.store
         store.expand_step()
         store.compaction_step()
         self.hub.notify(store.drain_events())
         self.checks = [
-            check
-            for check in self.checks
-            if self.random.random() < 0.8 or advance(check)
+            c for c in self.checks if self.random.random() < 0.8 or advance(c)
         ]
-        return any(
-            [self.hub.step(), self.eager.hub.step(), store.expanding, self.checks]
-        )
+        watching = self.hub.step() | self.eager.hub.step()
+        return watching or store.expanding or bool(self.checks)
 
     def begin_or_end_flush(self) -> None:
         job, self.flush = self.flush, None
@@ -155,32 +147,23 @@ class Pair:
             pass
         if self.flush:
             self.begin_or_end_flush()
-        for store in (self.eager.store, self.lazy.store):
-            while store.compaction_pending():
-                store.flush()
-                store.compaction_step()
+        finish_compaction(self.eager.store)
+        finish_compaction(self.lazy.store)
 
 
-@pytest.fixture(params=range(12))
-def pair(
-    request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
-) -> Iterator[Pair]:
-    """Yield two members with tiny size thresholds; the parameter is the seed."""
+@pytest.mark.slow
+@pytest.mark.parametrize("compacts", [False, True])
+@pytest.mark.parametrize("seed", range(12))
+def test_deferred_work(
+    seed: int, compacts: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Both members have the same responses, reads, hashes, events and stored rows."""
     for module in (layers, store_module, system, write):
         monkeypatch.setattr(module, "PAGE_ROWS", 2)
     monkeypatch.setattr(write, "BLOCK_ROWS", 2)
     monkeypatch.setattr(write, "INDEX_MASK", 1)
     monkeypatch.setattr(txn, "ROWS_MANY", 2)
-    pair = Pair(request.param)
-    yield pair
-    pair.eager.close()
-    pair.lazy.close()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("compacts", [False, True])
-def test_postponed_work_has_the_same_results(pair: Pair, compacts: bool) -> None:
-    """Responses, reads, hashes, watch events and all stored rows are equal."""
+    pair = MemberPair(seed)
     rare = pair.compact if compacts else pair.observe
     actions = [pair.write, pair.resume, pair.read, pair.begin_or_end_flush, rare]
     for action in pair.random.choices(actions, [30, 30, 15, 10, 2], k=800):
@@ -191,3 +174,31 @@ def test_postponed_work_has_the_same_results(pair: Pair, compacts: bool) -> None
         expected, actual = ([e for r in s.take() for e in r.events] for s in sinks)
         assert actual == expected
     assert min(pair.counts["deferred"], pair.counts["overtaken"]) > 5
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_prescans_agree_with_scans(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A prescan stays valid across writes, range tombstones and compactions."""
+    monkeypatch.setattr(write, "PAGE_ROWS", 2)
+    monkeypatch.setattr(comparisons, "_CHANGES_LIMITS", (4, 1000))
+    random, member = Random(seed), FakeMember()
+    requests, store, machine = Generator(random), member.store, member.machine
+    store.uses_range_tombstones = True
+    decisions: Counter[bool | None] = Counter()
+    for _ in range(100):
+        compares = [requests.compare() for _ in range(40)]
+        finish(machine.prescans.scan(compares, store.begin_read()))
+        for _ in range(random.randrange(4)):
+            machine.apply(Tag.TXN, requests.puts(), None)
+            machine.apply(Tag.TXN, requests.any_txn(store.revision), None)
+        if random.random() < 0.1:
+            request = rpc_pb2.CompactionRequest(revision=store.revision)
+            machine.apply(Tag.COMPACTION, request, None)
+        if random.random() < 0.5:
+            store.flush()
+        for compare in compares:
+            decision = finish(machine.prescans.decide(store.view(), compare))
+            expected = finish(comparisons.all_hold(store.view(), [compare]))
+            assert decision in (None, expected)
+            decisions[decision] += 1
+    assert min(decisions[True], decisions[False]) > 20

@@ -1,11 +1,17 @@
-"""Applying malformed, oversized and deeply nested entries."""
+"""Applying entries: malformed, oversized or deeply nested ones, and plain puts."""
 
 from __future__ import annotations
 
 from pathlib import Path
+from random import Random
+from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from google.protobuf.message import DecodeError
+from hypothesis import example, given
+from hypothesis import strategies as st
+from tests.apply import ops
 from tests.fuzz.wire import length_field, nested_txn
 from tests.replica.virtual import VirtualShell
 
@@ -15,24 +21,38 @@ from revstore.proto import rpc_pb2
 from revstore.requests import Tag
 from revstore.state.apply import entries, kv, sizes, txn
 from revstore.state.apply.cluster import NO_CHANGE, decode_conf_change
-from revstore.state.apply.puts import PlainPuts
+from revstore.state.apply.puts import PlainPuts, read_entry_put, read_put, read_txn_put
 from revstore.state.apply.requests import PARSERS, TXN_DEPTH_MAX, parse_txn
+from revstore.state.mvcc.records import FIELDS
 from revstore.state.mvcc.store import Store
 from revstore.types import ApplyResult, Entry, EntryType
 
 PUT_DEEP = length_field(2, length_field(2, length_field(1, b"deep")))
-"""A transaction's branch with one put."""
+"""A transaction branch containing one put."""
+READERS = {Tag.PUT: read_put, Tag.TXN: read_txn_put}
+PUTS = st.builds(
+    rpc_pb2.PutRequest,
+    key=st.binary(max_size=3) | st.sampled_from([b"k" * 127, b"k" * 128]),
+    value=st.binary(max_size=3)
+    | st.sampled_from([b"v" * 127, b"v" * 128, b"v" * 16384]),
+    lease=st.sampled_from([0, 0, 0, 1]),
+    prev_kv=st.sampled_from([False, False, True]),
+)
 
 
-@pytest.fixture
-def shell(tmp_path: Path) -> VirtualShell:
-    """A member with one key."""
+def open_member(path: Path) -> VirtualShell:
+    """Start a member that holds the key "a"."""
     shell = VirtualShell()
-    shell.open(tmp_path)
+    shell.open(path)
     shell.settle()
     shell.put(b"a", b"1")
     shell.settle()
     return shell
+
+
+@pytest.fixture
+def shell(tmp_path: Path) -> VirtualShell:
+    return open_member(tmp_path)
 
 
 @pytest.mark.parametrize("depth", [0, 48, 49, 50, 97, 98, 99, TXN_DEPTH_MAX])
@@ -42,18 +62,14 @@ def test_log_and_api_accept_same_transactions(depth: int) -> None:
     request = parse_txn(payload)
     entry = entries.decode(entries.RequestEncoder(1).encode(Tag.TXN, payload))
     assert entry.request == payload
-    parsed = PARSERS[entry.tag](entry.request)
-    assert parsed == request
-    levels = 0
-    while request.success[0].HasField("request_txn"):
+    assert PARSERS[entry.tag](entry.request) == request
+    for _ in range(depth):
         request = request.success[0].request_txn
-        levels += 1
-    assert levels == depth
     assert request.success[0].request_put.key == b"deep"
 
 
-def test_deeper_transactions_are_rejected_as_in_etcd() -> None:
-    """Each level counts as an operation, so there are too many."""
+def test_excessive_nesting_is_rejected() -> None:
+    """As in etcd, each nesting level counts toward the operation limit."""
     with pytest.raises(ApiError, match="too many operations"):
         parse_txn(nested_txn(TXN_DEPTH_MAX + 1, b"", 2))
     with pytest.raises(DecodeError):
@@ -62,22 +78,17 @@ def test_deeper_transactions_are_rejected_as_in_etcd() -> None:
 
 def test_all_fields_survive_deep_parsing() -> None:
     """Sibling fields of a deeply nested transaction are parsed normally."""
-    request = rpc_pb2.TxnRequest()
+    request = ops.txn(ops.put(b"p"), ops.nested(), failure=[ops.delete(b"d"), {}])
     request.compare.add(key=b"k", target=rpc_pb2.Compare.VALUE, value=b"v")
-    request.success.add().request_put.key = b"p"
-    request.failure.add().request_delete_range.key = b"d"
-    request.failure.add()
-    request.success.add().request_txn.SetInParent()
-    raw = request.SerializeToString()
     deep = length_field(3, length_field(4, nested_txn(70, b"", 3)))
-    parsed = parse_txn(raw + deep)
+    parsed = parse_txn(request.SerializeToString() + deep)
     assert parsed.failure[2].request_txn.failure[0].HasField("request_txn")
     del parsed.failure[2]
     assert parsed == request
 
 
-def skipped(shell: VirtualShell, data: bytes) -> ApiError:
-    """Return why an entry was skipped; check that it had no effect on the member."""
+def skip_reason(shell: VirtualShell, data: bytes) -> ApiError:
+    """Check that an entry is skipped without side effects, and return the error."""
     replica = shell.replica
     before = replica.store.hash_kv(0)
     replica.consensus.propose([data])
@@ -92,10 +103,8 @@ def skipped(shell: VirtualShell, data: bytes) -> ApiError:
     return result
 
 
-def test_member_starts_despite_invalid_entries(
-    shell: VirtualShell, tmp_path: Path
-) -> None:
-    """Entries that are unreadable or too large for a backend are skipped."""
+def test_invalid_entries_are_skipped(shell: VirtualShell, tmp_path: Path) -> None:
+    """Unreadable and oversized entries are skipped, including during replay."""
     encoder = entries.RequestEncoder(1)
     too_deep = nested_txn(TXN_DEPTH_MAX + 1, PUT_DEEP, 2)
     long_key = rpc_pb2.PutRequest(key=bytes(sizes.USER_KEY_BYTES_MAX + 1))
@@ -106,7 +115,7 @@ def test_member_starts_despite_invalid_entries(
         (encoder.encode(Tag.TXN, too_deep), "too many operations"),
         (encoder.encode(Tag.PUT, long_key.SerializeToString()), "2097153 bytes"),
     ):
-        assert reason in str(skipped(shell, data))
+        assert reason in str(skip_reason(shell, data))
     before = shell.replica.store.hash_kv(0)
     shell.crash()
     shell.open(tmp_path)
@@ -130,12 +139,9 @@ def test_apply_bug_does_not_stop_member(
 ) -> None:
     """A request that fails halfway is rolled back and returns an error."""
     before = shell.replica.store.hash_kv(0)
-    request = rpc_pb2.TxnRequest()
-    request.success.add().request_put.key = b"a"
-    request.success.add().request_delete_range.key = b"b"
     with monkeypatch.context() as patched:
         patched.setattr(txn, "delete_range", lambda *_, **__: 1 // 0)
-        response = shell.propose(Tag.TXN, request)
+        response = shell.propose(Tag.TXN, ops.txn(ops.put(b"a"), ops.delete(b"b")))
         shell.settle()
     assert "ZeroDivisionError" in str(response[0])
     store = shell.replica.store
@@ -151,36 +157,27 @@ def test_failing_disk_stops_the_member(
     shell: VirtualShell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A storage error is not caused by the entry, so the member stops."""
-
-    def fail(*_: object) -> None:
-        raise StorageError("the disk is gone")
-
-    monkeypatch.setattr(Store, "begin", fail)
+    monkeypatch.setattr(Store, "begin", Mock(side_effect=StorageError("disk failure")))
     response = shell.put(b"b")
     shell.settle()
-    assert "the disk is gone" in str(response[0])
+    assert "disk failure" in str(response[0])
     assert shell.replica.stopped
 
 
-@pytest.mark.parametrize(
-    "tag", [Tag.PUT, Tag.TXN, Tag.AUTH_USER_ADD, Tag.AUTH_ROLE_ADD]
-)
-def test_oversized_keys_and_names(tag: Tag) -> None:
+def test_oversized_keys_and_names() -> None:
     """All request types share one limit, and the error states it."""
     longest = "k" * sizes.USER_KEY_BYTES_MAX
     for key, rejected in ((longest, False), (longest + "k", True)):
         requests = {
             Tag.PUT: rpc_pb2.PutRequest(key=key.encode()),
-            Tag.TXN: rpc_pb2.TxnRequest(),
+            Tag.TXN: ops.txn(failure=[ops.nested(ops.put(key.encode()))]),
             Tag.AUTH_USER_ADD: rpc_pb2.AuthUserAddRequest(name=key),
             Tag.AUTH_ROLE_ADD: rpc_pb2.AuthRoleAddRequest(name=key),
         }
-        txn = requests[Tag.TXN]
-        assert isinstance(txn, rpc_pb2.TxnRequest)
-        txn.failure.add().request_txn.success.add().request_put.key = key.encode()
-        error = sizes.size_refusal(tag, requests[tag], len(key) + 100)
-        assert (error is not None) == rejected
-        assert error is None or str(sizes.USER_KEY_BYTES_MAX) in error.message
+        for tag, request in requests.items():
+            error = sizes.size_refusal(tag, request, len(key) + 100)
+            assert (error is not None) == rejected, tag
+            assert error is None or str(sizes.USER_KEY_BYTES_MAX) in error.message
     plain = PlainPuts([(longest.encode() + b"k", b"", 0)])
     assert sizes.size_refusal(Tag.TXN, plain, len(plain.payload)) is not None
 
@@ -193,3 +190,90 @@ def test_largest_request() -> None:
     assert error is not None
     assert error.code == errors.Code.INVALID_ARGUMENT
     assert f"{sizes.REQUEST_BYTES_MAX}" in error.message
+
+
+@given(PUTS, st.integers(0, 12), st.none() | st.integers(0, 255))
+@example(rpc_pb2.PutRequest(key=b"k", value=b"v" * 128), 3, 0x80)
+def test_fast_path_matches_parser(
+    put: rpc_pb2.PutRequest, at: int, byte: int | None
+) -> None:
+    """For any request or entry, the fast path matches the parser or defers to it."""
+    in_txn = ops.txn(rpc_pb2.RequestOp(request_put=put))
+    for tag, request in ((Tag.PUT, put), (Tag.TXN, in_txn)):
+        data = request.SerializeToString()
+        if byte is not None and at < len(data):
+            data = data[:at] + bytes([byte]) + data[at + 1 :]
+        decoded = READERS[tag](data)
+        assert decoded is None or decoded.message() == type(request).FromString(data)
+        plain = 0 < len(put.key) < 128 and put.value and not (put.lease or put.prev_kv)
+        assert byte is not None or (decoded is not None) == bool(plain)
+        entry = entries.RequestEncoder(1).encode(tag, data)
+        assert read_entry_put(entry) == decoded
+        assert read_entry_put(entry + b"\x08\x01") is None
+        assert read_entry_put(entry[:at]) is None
+
+
+def propose_fast(shell: VirtualShell, tag: Tag, request: Any) -> list[Any]:
+    """Propose a request like the API does, using the fast path where possible."""
+    payload = request.SerializeToString()
+    decoded = READERS[tag](payload) if tag in READERS else None
+    if decoded is None:
+        return shell.propose(tag, request)
+    responses: list[ApplyResult | ApiError] = []
+    shell.replica.propose(tag, payload, decoded, responses.append)
+    return responses
+
+
+def random_request(random: Random, value: bytes) -> tuple[Tag, Any]:
+    """Return a plain put 90% of the time, and otherwise another kind of request."""
+    key = b"%d" % random.randrange(9)
+    action = random.choice(["ACTIVATE", "DEACTIVATE", "DEACTIVATE"])
+    choices = [
+        (Tag.PUT, rpc_pb2.PutRequest(key=key, value=value)),
+        (Tag.TXN, ops.txn(ops.put(key, value))),
+        (Tag.DELETE_RANGE, rpc_pb2.DeleteRangeRequest(key=key)),
+        (Tag.PUT, rpc_pb2.PutRequest(key=key, prev_kv=True)),
+        (Tag.PUT, rpc_pb2.PutRequest(key=key, value=b"v", lease=7)),
+        (Tag.ALARM, rpc_pb2.AlarmRequest(action=action, memberID=1, alarm="NOSPACE")),
+    ]
+    return random.choice(choices[:2] if random.random() < 0.9 else choices[2:])
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_grouped_puts_match_individual_puts(tmp_path: Path, seed: int) -> None:
+    """Members must agree whether or not they apply puts in groups."""
+    outcomes = []
+    for propose in (propose_fast, VirtualShell.propose):
+        shell, random = open_member(tmp_path / propose.__name__), Random(seed)
+        shell.propose(Tag.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=7, TTL=1000))
+        requests = [random_request(random, b"v%d" % number) for number in range(400)]
+        responses = [propose(shell, *request) for request in requests]
+        shell.settle()
+        store = shell.replica.store
+        events = store.events(2, 1000, 1 << 20)[0]
+        state = (store.hash_kv(), store.applied_index, events)
+        outcomes.append(([repr(response) for response in responses], state))
+        shell.close()
+    assert outcomes[0] == outcomes[1]
+
+
+def test_failed_put_does_not_fail_its_group(
+    shell: VirtualShell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An internal error has the same effect no matter how the puts are grouped."""
+    shell.put(b"bad", b"1")
+    shell.settle()
+
+    def broken(row: bytes, position: int) -> Any:
+        if b"bad" in row:
+            raise ValueError("a bug")
+        return FIELDS(row, position)
+
+    monkeypatch.setattr("revstore.state.mvcc.write.FIELDS", broken)
+    keys = [b"a", b"a", b"bad", b"b", b"a"]
+    puts = [rpc_pb2.PutRequest(key=key, value=b"2") for key in keys]
+    responses = [propose_fast(shell, Tag.PUT, put) for put in puts]
+    shell.settle()
+    failed = [isinstance(response[0], ApiError) for response in responses]
+    assert failed == [False, False, True, False, False]
+    assert shell.replica.store.revision == 3 + 4

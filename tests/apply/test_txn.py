@@ -1,57 +1,52 @@
-"""Transactions: all or nothing, the same on every member."""
+"""Transactions are validated, atomic, and deterministic across members."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from random import Random
 
 import pytest
+from tests.apply.ops import delete, get, nested, put, txn
 from tests.mvcc.generate import Generator
-from tests.support.applying import hash_all, whole
+from tests.support.store import (
+    add_lease,
+    finish_compaction,
+    get_kv,
+    hash_all,
+    memory_store,
+    outcome,
+)
 
 from revstore import errors
 from revstore.common.steps import finish
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2
-from revstore.state.apply import kv, txn
-from revstore.state.mvcc.records import decode_kv
+from revstore.state.apply import kv
+from revstore.state.apply.txn import (
+    apply_puts,
+    apply_txn,
+    is_read_only,
+    is_serializable,
+    read_txn,
+)
+from revstore.state.apply.validate import check_txn_request
 from revstore.state.mvcc.store import Store
-from revstore.state.mvcc.tables import KEYSPACES, LEASE, lease_key_prefix
-from revstore_memory.backend import MemoryBackend
+from revstore.types import ApplyResult
 
 
-@pytest.fixture
-def store() -> Iterator[Store]:
-    """A store with keys a and b."""
-    store = Store(MemoryBackend(KEYSPACES))
+def make_store() -> Store:
+    store = memory_store()
     for key in (b"a", b"b"):
         kv.apply_put(store, rpc_pb2.PutRequest(key=key, value=b"1"))
-    yield store
-    store.close()
+    return store
 
 
-def put(key: bytes, value: bytes = b"x", **fields: int) -> rpc_pb2.RequestOp:
-    request = rpc_pb2.PutRequest(key=key, value=value, lease=fields.pop("lease", 0))
-    for name, flag in fields.items():
-        setattr(request, name, bool(flag))
-    return rpc_pb2.RequestOp(request_put=request)
+store = pytest.fixture(make_store, name="store")
 
 
-def get(key: bytes, revision: int = 0, serializable: bool = False) -> rpc_pb2.RequestOp:
-    return rpc_pb2.RequestOp(
-        request_range=rpc_pb2.RangeRequest(
-            key=key, revision=revision, serializable=serializable
-        )
-    )
-
-
-def delete(key: bytes, end: bytes = b"") -> rpc_pb2.RequestOp:
-    request = rpc_pb2.DeleteRangeRequest(key=key, range_end=end)
-    return rpc_pb2.RequestOp(request_delete_range=request)
-
-
-def nested(*ops: rpc_pb2.RequestOp) -> rpc_pb2.RequestOp:
-    return rpc_pb2.RequestOp(request_txn=rpc_pb2.TxnRequest(success=ops))
+def apply(store: Store, request: rpc_pb2.TxnRequest) -> ApplyResult:
+    steps = apply_txn(store, request)
+    applied = steps if isinstance(steps, ApplyResult) else finish(steps)
+    return applied if isinstance(applied, ApplyResult) else finish(applied.steps)
 
 
 def state(store: Store) -> tuple[int, int, int]:
@@ -62,21 +57,12 @@ def state(store: Store) -> tuple[int, int, int]:
     ("bad", "error"),
     [
         (put(b"c", lease=99), errors.LEASE_NOT_FOUND),
-        (put(b"c", b"", ignore_value=1), errors.KEY_NOT_FOUND),
-        (put(b"c", ignore_lease=1), errors.KEY_NOT_FOUND),
-        (put(b"c", b"", ignore_value=1, lease=99), errors.KEY_NOT_FOUND),
+        (put(b"c", ignore_value=True), errors.KEY_NOT_FOUND),
+        (put(b"c", ignore_lease=True), errors.KEY_NOT_FOUND),
+        (put(b"c", ignore_value=True, lease=99), errors.KEY_NOT_FOUND),
         (get(b"a", revision=4), errors.FUTURE_REV),
         (get(b"a", revision=1), errors.COMPACTED),
         (put(b"w"), errors.DUPLICATE_KEY),
-    ],
-    ids=[
-        "lease",
-        "value",
-        "ignore-lease",
-        "value and lease",
-        "future",
-        "compacted",
-        "put",
     ],
 )
 @pytest.mark.parametrize("deep", [False, True])
@@ -85,17 +71,14 @@ def test_error_rolls_back_transaction(
 ) -> None:
     """A failure at any depth leaves the store unchanged and usable.
 
-    etcd panicked or applied one half when an operation failed after the first write
-    (issues 14110, 14211, 18799, 20059), and missed the checks of nested puts (pull
+    etcd panicked or applied half the transaction when an operation failed after the
+    first write (issues 14110, 14211, 18799, 20059), and did not check nested puts (pull
     requests 21681 and 21685).
     """
     store.compact(2)
     before = state(store)
     op = nested(nested(bad)) if deep else bad
-    request = rpc_pb2.TxnRequest(success=[put(b"w"), delete(b"a"), op])
-    with pytest.raises(ApiError) as caught:
-        whole(txn.apply_txn(store, request))
-    assert caught.value == error
+    assert outcome(apply, store, txn(put(b"w"), delete(b"a"), op)) == error
     assert state(store) == before
     assert store.drain_events()[2:] == []
     kv.apply_put(store, rpc_pb2.PutRequest(key=b"w"))
@@ -104,147 +87,106 @@ def test_error_rolls_back_transaction(
 
 def test_standalone_put_checks_lease_first(store: Store) -> None:
     """A put in a transaction checks its key first instead; both match etcd."""
-    with pytest.raises(ApiError) as caught:
-        kv.apply_put(store, put(b"c", b"", ignore_value=1, lease=99).request_put)
-    assert caught.value == errors.LEASE_NOT_FOUND
+    request = rpc_pb2.PutRequest(key=b"c", ignore_value=True, lease=99)
+    assert outcome(kv.apply_put, store, request) == errors.LEASE_NOT_FOUND
 
 
 def test_members_agree_on_compacted_revisions(store: Store) -> None:
     """The outcome does not depend on whether the rows were physically deleted.
 
-    etcd up to 3.6 lets the proposer fail such a transaction and the others apply it
-    (issue 18667).
+    In etcd up to 3.6, such a transaction fails on the proposer but is applied by the
+    other members (issue 18667).
     """
-    request = rpc_pb2.TxnRequest(success=[put(b"w"), get(b"a", revision=2)])
-    outcomes = []
-    for physically in (False, True):
-        member = Store(MemoryBackend(KEYSPACES))
-        for key in (b"a", b"a", b"a"):
-            kv.apply_put(member, rpc_pb2.PutRequest(key=key))
-        member.compact(3)
-        while physically and member.compaction_pending():
-            if not member.compaction_step():
-                member.flush()
-        with pytest.raises(ApiError) as caught:
-            whole(txn.apply_txn(member, request))
-        outcomes.append((caught.value, member.revision, member.get(b"w")))
-        member.close()
-    assert outcomes == [(errors.COMPACTED, 4, None)] * 2
+    kv.apply_put(store, rpc_pb2.PutRequest(key=b"a"))
+    store.compact(4)
+    request = txn(put(b"w"), get(b"a", revision=2))
+    for _ in range(2):
+        assert outcome(apply, store, request) == errors.COMPACTED
+        assert (store.revision, store.get(b"w")) == (4, None)
+        finish_compaction(store)
 
 
 @pytest.mark.parametrize(
-    ("revision", "compacted", "error"),
-    [
-        (-1, False, None),
-        (-2, False, errors.COMPACTED),
-        (-1, True, errors.COMPACTED),
-        (2, True, errors.COMPACTED),
-        (3, True, None),
-    ],
+    ("compacted", "valid", "invalid"), [(False, -1, -2), (True, 3, -1), (True, 3, 2)]
 )
-def test_negative_revisions_are_pinned(
-    store: Store, revision: int, compacted: bool, error: ApiError | None
+def test_negative_revisions(
+    store: Store, compacted: bool, valid: int, invalid: int
 ) -> None:
     """A range in a transaction treats -1 as "now" until the first compaction.
 
-    etcd compares with the compact revision, which is -1 before the first one, and does
-    not document it (issue 13871). A standalone range accepts any negative number.
+    This is undocumented etcd behavior (issue 13871): it compares against the compact
+    revision, which starts at -1. A standalone range accepts any negative revision.
     """
     if compacted:
         store.compact(3)
-    request = rpc_pb2.TxnRequest(success=[get(b"a", revision=revision)])
-    if error is None:
-        whole(txn.apply_txn(store, request))
-    else:
-        with pytest.raises(ApiError) as caught:
-            whole(txn.apply_txn(store, request))
-        assert caught.value == error
-    alone = rpc_pb2.RangeRequest(key=b"a", revision=min(revision, -1))
-    assert kv.apply_range(store, alone).body
+    apply(store, txn(get(b"a", revision=valid)))
+    assert outcome(apply, store, txn(get(b"a", revision=invalid))) == errors.COMPACTED
+    standalone = rpc_pb2.RangeRequest(key=b"a", revision=min(invalid, -1))
+    assert kv.apply_range(store, standalone).body
 
 
 def test_put_fast_path_matches_general_path(store: Store) -> None:
     """Both paths return identical bytes for a list of plain puts."""
-    ops = [put(b"a"), put(b"n"), put(b"o", b"")]
-    short = whole(txn.apply_txn(store, rpc_pb2.TxnRequest(success=ops)))
-    twin = Store(MemoryBackend(KEYSPACES))
-    for key in (b"a", b"b"):
-        kv.apply_put(twin, rpc_pb2.PutRequest(key=key, value=b"1"))
+    twin, puts = make_store(), [put(b"a", b"x"), put(b"n", b"x"), put(b"o")]
     always = rpc_pb2.Compare(key=b"a", target=rpc_pb2.Compare.VALUE, value=b"1")
-    long = whole(txn.apply_txn(twin, rpc_pb2.TxnRequest(compare=[always], success=ops)))
-    assert short == long
+    assert apply(store, txn(*puts)) == apply(twin, txn(*puts, compare=[always]))
     assert state(store) == state(twin)
-    items = [(b"a", b"2", 0), (b"p", b"3", 0)]
-    many = whole(
-        txn.apply_txn(
-            twin,
-            rpc_pb2.TxnRequest(success=[put(key, value) for key, value, _ in items]),
-        )
-    )
-    assert txn.apply_puts(store, items) == many
-    assert state(store) == state(twin)
-    empty = whole(txn.apply_txn(twin, rpc_pb2.TxnRequest()))
-    assert txn.apply_puts(store, []) == empty
-    twin.close()
+    for items in ([(b"a", b"2", 0), (b"p", b"3", 0)], []):
+        request = txn(*(put(key, value) for key, value, _ in items))
+        assert apply_puts(store, items) == apply(twin, request)
+        assert state(store) == state(twin)
 
 
 def test_read_only_means_top_level_ranges(store: Store) -> None:
     """Nesting or a write in either branch makes it a write transaction."""
-    reads = rpc_pb2.TxnRequest(success=[get(b"a")], failure=[get(b"b")])
-    assert txn.is_read_only(reads)
-    assert txn.is_read_only(rpc_pb2.TxnRequest())
+    reads = txn(get(b"a"), failure=[get(b"b")])
+    assert is_read_only(reads)
+    assert is_read_only(txn())
     for op in (put(b"a"), delete(b"a"), nested(get(b"a")), rpc_pb2.RequestOp()):
-        assert not txn.is_read_only(rpc_pb2.TxnRequest(failure=[op]))
-    assert not txn.is_serializable(reads)
+        assert not is_read_only(txn(failure=[op]))
+    assert not is_serializable(reads)
     local = get(b"a", serializable=True)
-    assert txn.is_serializable(rpc_pb2.TxnRequest(success=[local], failure=[local]))
-    body = b"".join(
-        finish(store.read(lambda txn_request: txn.read_txn(txn_request, reads)))
-    )
-    assert body == whole(txn.apply_txn(store, reads)).body
+    assert is_serializable(txn(local, failure=[local]))
+    parts = finish(store.read(lambda reader: read_txn(reader, reads)))
+    assert b"".join(parts) == apply(store, reads).body
 
 
-def test_range_compare_stops_at_first_mismatch(store: Store) -> None:
+def test_range_comparison(store: Store) -> None:
     """Every key in the range must match; an empty range counts as one missing key."""
 
-    def holds(end: bytes, **fields: int) -> bool:
-        compare = rpc_pb2.Compare(key=b"a", range_end=end, **fields)  # type: ignore[arg-type]  # numbers for enums
-        result = whole(txn.apply_txn(store, rpc_pb2.TxnRequest(compare=[compare])))
-        return rpc_pb2.TxnResponse.FromString(result.body).succeeded
+    def holds(end: bytes, target: str, result: str, revision: int = 0) -> bool:
+        compare = rpc_pb2.Compare(key=b"a", range_end=end, target=target, result=result)
+        compare.create_revision = revision
+        body = apply(store, txn(compare=[compare])).body
+        return rpc_pb2.TxnResponse.FromString(body).succeeded
 
-    greater, create = 1, 1
-    assert holds(b"\x00", target=create, result=greater, create_revision=1)
-    assert not holds(b"\x00", target=create, result=greater, create_revision=2)
-    assert holds(b"aa", target=create, result=greater, create_revision=1)
-    assert holds(b"A", target=create, result=0, create_revision=0)
-    assert not holds(b"A", target=3, result=3)
+    assert holds(b"\x00", "CREATE", "GREATER", 1)
+    assert not holds(b"\x00", "CREATE", "GREATER", 2)
+    assert holds(b"aa", "CREATE", "GREATER", 1)
+    assert holds(b"A", "CREATE", "EQUAL", 0)
+    assert not holds(b"A", "VALUE", "NOT_EQUAL")
 
 
-def test_keeping_value_or_lease(store: Store) -> None:
+def test_ignore_value_and_lease(store: Store) -> None:
     """ignore_value and ignore_lease keep the previous value and lease."""
-    store.system_put(LEASE, lease_key_prefix(7), b"")
+    add_lease(store, 7)
     kv.apply_put(store, rpc_pb2.PutRequest(key=b"a", value=b"kept", lease=7))
     kv.apply_put(store, rpc_pb2.PutRequest(key=b"a", value=b"new", ignore_lease=True))
-    row = store.get(b"a")
-    assert row is not None
-    assert (decode_kv(row).value, decode_kv(row).lease) == (b"new", 7)
+    assert (get_kv(store, b"a").value, get_kv(store, b"a").lease) == (b"new", 7)
     kv.apply_put(store, rpc_pb2.PutRequest(key=b"a", ignore_value=True))
-    row = store.get(b"a")
-    assert row is not None
-    assert (decode_kv(row).value, decode_kv(row).lease) == (b"new", 0)
+    assert (get_kv(store, b"a").value, get_kv(store, b"a").lease) == (b"new", 0)
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_unchecked_requests_do_no_harm(seed: int) -> None:
+def test_unvalidated_requests_are_safe(seed: int) -> None:
     """Unvalidated requests either succeed or raise ApiError.
 
     Unknown enum values and missing fields crashed etcd 3.4 (Range with sort_target 9).
     """
-    random = Random(seed)
-    make = Generator(random, [b"", b"a", b"b", b"c"])
-    store = Store(MemoryBackend(KEYSPACES))
+    random, store = Random(seed), memory_store()
+    requests = Generator(random, [b"", b"a", b"b", b"c"])
     for _ in range(150):
-        request = make.any_txn(store.revision)
+        request = requests.any_txn(store.revision)
         for op in request.success:
             op.request_range.sort_target = random.choice([0, 9])  # type: ignore[assignment]  # out of range on purpose
         for compare in request.compare:
@@ -253,10 +195,72 @@ def test_unchecked_requests_do_no_harm(seed: int) -> None:
         if random.random() < 0.2:
             request.success.add()
         before = state(store)
-        try:
-            whole(txn.apply_txn(store, request))
-        except ApiError:
+        if isinstance(outcome(apply, store, request), ApiError):
             assert state(store) == before, (seed, request)
         if random.random() < 0.2:
             store.flush()
-    store.close()
+
+
+def validate(request: rpc_pb2.TxnRequest, max_ops: int = 128) -> ApiError | None:
+    return outcome(check_txn_request, request, max_ops)
+
+
+@pytest.mark.parametrize(
+    ("candidate", "rejected"),
+    [
+        (txn(put(b"a"), put(b"a")), True),
+        (txn(put(b"a"), failure=[put(b"a")]), False),
+        (txn(put(b"a"), delete(b"a")), True),
+        (txn(delete(b"a"), put(b"a")), True),
+        (txn(put(b"b"), delete(b"a", b"b")), False),
+        (txn(put(b"b"), delete(b"a", b"c")), True),
+        (txn(put(b"b"), delete(b"c", b"a")), False),
+        (txn(delete(b"a", b"z"), delete(b"a")), False),
+        (txn(put(b"a"), nested(put(b"a"))), True),
+        (txn(nested(put(b"a")), put(b"a")), True),
+        (txn(nested(put(b"a"), failure=[put(b"a")])), False),
+        (txn(nested(put(b"a"), failure=[put(b"a")]), put(b"a")), True),
+        (txn(delete(b"a", b"z"), nested(failure=[put(b"b")])), True),
+        (txn(put(b"b"), nested(failure=[nested(delete(b"a", b"z"))])), True),
+        (txn(nested(put(b"a")), nested(put(b"a"))), True),
+        (txn(nested(delete(b"a"), failure=[put(b"a")])), False),
+        (txn(put(b"b"), delete(b"a", b"\x00")), True),
+        (txn(put(b"a"), delete(b"b", b"\x00")), False),
+        (txn(nested(put(b"a")), nested(delete(b"a"))), True),
+    ],
+)
+def test_duplicate_keys(candidate: rpc_pb2.TxnRequest, rejected: bool) -> None:
+    """One execution path may not put a key twice, or put and delete it."""
+    assert validate(candidate) == (errors.DUPLICATE_KEY if rejected else None)
+
+
+def test_operation_limit_spans_nesting() -> None:
+    """Each level gets the budget left over from the levels above."""
+    many = [put(b"%d" % number) for number in range(5)]
+    for request, cost in (
+        (txn(*many), 5),
+        (txn(failure=many), 5),
+        (txn(nested(*many)), 6),
+        (txn(nested(nested(nested(put(b"a"))))), 4),
+        (txn(compare=[rpc_pb2.Compare(key=b"a")] * 3), 3),
+    ):
+        assert validate(request, cost) is None
+        assert validate(request, cost - 1) == errors.TOO_MANY_OPS
+
+
+def test_operations_are_validated_at_every_depth() -> None:
+    """A nested operation gets the same error as a standalone request."""
+    assert validate(txn(compare=[rpc_pb2.Compare()])) == errors.EMPTY_KEY
+    for op, error in (
+        (put(b""), errors.EMPTY_KEY),
+        (delete(b""), errors.EMPTY_KEY),
+        (get(b""), errors.EMPTY_KEY),
+        (nested(compare=[rpc_pb2.Compare()]), errors.EMPTY_KEY),
+        (rpc_pb2.RequestOp(), errors.KEY_NOT_FOUND),
+        (put(b"a", b"v", ignore_value=True), errors.VALUE_PROVIDED),
+        (put(b"a", lease=1, ignore_lease=True), errors.LEASE_PROVIDED),
+        (get(b"a", sort_target=9), errors.INVALID_SORT_OPTION),
+    ):
+        assert validate(txn(op)) == error
+        assert validate(txn(failure=[op])) == error
+        assert validate(txn(nested(nested(failure=[op])))) == error

@@ -6,15 +6,18 @@ import errno
 import shutil
 import tempfile
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import lmdb
 import pytest
 
 from revstore.errors import StorageError
 from revstore.interfaces.backend import Backend, Durability, Snapshot, WriteBatch
+from revstore_conformance.backend.harness import read_all, write_pairs
 from revstore_lmdb import directory as lmdb_directory
 from revstore_lmdb import rewrite
 from revstore_lmdb.backend import LmdbBackend
@@ -25,6 +28,7 @@ from revstore_rocksdb.plugin import RocksdbOptions
 
 NAMES = ("one", "two")
 Content = dict[str, dict[bytes, bytes]]
+OpenBackend = Callable[[Path], Backend]
 
 
 def open_lmdb(path: Path, map_bytes: int = 1 << 30) -> Backend:
@@ -41,13 +45,17 @@ OPENERS = [open_lmdb, open_rocksdb]
 
 
 def content(snapshot: Snapshot) -> Content:
-    return {
-        name: {key: row for part in snapshot.scan(name, b"", None) for key, row in part}
-        for name in NAMES
-    }
+    return {name: dict(read_all(snapshot, name)) for name in NAMES}
 
 
-def change(backend: Backend, expected: Content, random: Random, count: int) -> None:
+def latest(backend: Backend) -> Content:
+    with backend.snapshot() as snapshot:
+        return content(snapshot)
+
+
+def write_random(
+    backend: Backend, expected: Content, random: Random, count: int
+) -> None:
     """Apply a random batch to both the backend and ``expected``."""
     batch = WriteBatch()
     for name in NAMES:
@@ -67,8 +75,7 @@ def change(backend: Backend, expected: Content, random: Random, count: int) -> N
                 rows.pop(key, None)
             else:
                 puts[key] = random.randbytes(random.choice([0, 40, 300, 5000]))
-        for key, value in puts.items():
-            batch.put(name, key, value)
+        batch.keyspace(name).puts = list(puts.items())
         rows.update(puts)
     backend.write(batch, Durability.ORDERED)
 
@@ -78,7 +85,7 @@ def change(backend: Backend, expected: Content, random: Random, count: int) -> N
 def test_reads_and_writes_between_steps(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
-    open_backend: Callable[[Path], Backend],
+    open_backend: OpenBackend,
     seed: int,
 ) -> None:
     """Writes between steps are kept, even after a crash at any step."""
@@ -88,55 +95,41 @@ def test_reads_and_writes_between_steps(
     expected: Content = {name: {} for name in NAMES}
     backend = open_backend(tmp_path / "store")
     for _ in range(10):
-        change(backend, expected, random, 300)
+        write_random(backend, expected, random, 300)
     old = backend.snapshot()
     before = {name: dict(rows) for name, rows in expected.items()}
-    steps = 0
-    for _ in backend.compact():
-        steps += 1
-        if steps < 30:
-            change(backend, expected, random, 20)
-        with backend.snapshot() as view:
-            assert content(view) == expected, f"seed {seed}, step {steps}"
-        if open_backend is open_lmdb and not steps % 5:
-            crashed = tmp_path / f"crash-{steps}"
-            shutil.copytree(tmp_path / "store", crashed)
-            recovered = open_backend(crashed)
-            with recovered.snapshot() as view:
-                assert content(view) == expected, f"seed {seed}, crash at {steps}"
-            recovered.close()
-    assert steps
+    for step, _ in enumerate(backend.compact(), 1):
+        if step < 30:
+            write_random(backend, expected, random, 20)
+        assert latest(backend) == expected, f"step {step}"
+        if open_backend is open_lmdb and not step % 5:
+            crashed = shutil.copytree(tmp_path / "store", tmp_path / f"crash-{step}")
+            with closing(open_backend(crashed)) as recovered:
+                assert latest(recovered) == expected, f"crash at step {step}"
+    assert expected != before, "no step ran"
     assert content(old) == before
     old.close()
-    change(backend, expected, random, 20)
+    write_random(backend, expected, random, 20)
     assert backend.verify() == []
     backend.close()
-    backend = open_backend(tmp_path / "store")
-    with backend.snapshot() as view:
-        assert content(view) == expected
-    backend.close()
+    with closing(open_backend(tmp_path / "store")) as reopened:
+        assert latest(reopened) == expected
 
 
 @pytest.mark.parametrize("open_backend", OPENERS)
-def test_deleted_data_is_reclaimed(
-    tmp_path: Path, open_backend: Callable[[Path], Backend]
-) -> None:
+def test_deleted_data_is_reclaimed(tmp_path: Path, open_backend: OpenBackend) -> None:
     """Defragmentation shrinks the files after most of the data is deleted."""
     backend = open_backend(tmp_path)
     random = Random(1)
     for _ in range(20):
-        batch = WriteBatch()
-        for _ in range(50):
-            batch.put("one", random.randbytes(16), random.randbytes(10_000))
-        backend.write(batch, Durability.ORDERED)
+        pairs = [(random.randbytes(16), random.randbytes(10_000)) for _ in range(50)]
+        write_pairs(backend, "one", pairs, Durability.ORDERED)
     full = backend.stats().size_bytes
     batch = WriteBatch()
     batch.delete_range("one", b"\x10", None)
     backend.write(batch, Durability.ORDERED)
-    for _ in backend.compact():
-        pass
-    stats = backend.stats()
-    assert stats.size_bytes < full / 5
+    list(backend.compact())
+    assert backend.stats().size_bytes < full / 5
     on_disk = sum(path.stat().st_blocks * 512 for path in tmp_path.rglob("*"))
     assert on_disk < full / 4
     backend.close()
@@ -161,19 +154,15 @@ def test_abandoned_defragmentation_cleans_up(tmp_path: Path) -> None:
 
 
 def test_map_growth_aborts_defragmentation(tmp_path: Path) -> None:
-    """LMDB cannot grow its map under the copy's reader; the store stays usable."""
+    """Growing the map invalidates the copy's reader, but the store stays usable."""
     backend = open_lmdb(tmp_path, map_bytes=1 << 20)
     steps = backend.compact()
     next(steps)
-    batch = WriteBatch()
-    batch.put("one", b"large", bytes(2 << 20))
-    backend.write(batch, Durability.ORDERED)
+    write_pairs(backend, "one", [(b"large", bytes(2 << 20))], Durability.ORDERED)
     with pytest.raises(StorageError, match="the map grew"):
         next(steps)
-    for _ in backend.compact():
-        pass
-    with backend.snapshot() as snapshot:
-        assert snapshot.get("one", b"large") == bytes(2 << 20)
+    list(backend.compact())
+    assert latest(backend)["one"] == {b"large": bytes(2 << 20)}
     backend.close()
 
 
@@ -186,16 +175,11 @@ def test_copy_needs_free_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     backend.close()
 
 
-def test_full_disk_is_reported_as_no_space(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """LMDB itself reports a short write as an I/O error."""
+def test_full_disk_is_detected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """LMDB reports a short write as a generic I/O error, so we probe for ENOSPC."""
     error = lmdb.DiskError("mdb_txn_commit: Input/output error")
     vars(error)["code"] = errno.EIO  # Real LMDB errors have this attribute.
     assert lmdb_directory.explain(error, tmp_path) == str(error)
-
-    def full(**_: object) -> None:
-        raise OSError(errno.ENOSPC, "No space left on device")
-
+    full = Mock(side_effect=OSError(errno.ENOSPC, "No space left on device"))
     monkeypatch.setattr(tempfile, "TemporaryFile", full)
     assert lmdb_directory.explain(error, tmp_path) == "No space left on device"

@@ -1,37 +1,31 @@
-"""Stores for the tests of MVCC."""
+"""Store and backend fixtures."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
-from random import Random
 
 import pytest
-from tests.mvcc.harness import Harness, open_backend
+from tests.mvcc.harness import MakeBackend, open_backend
+from tests.support.store import memory_store
 
 from revstore.interfaces.backend import Backend
 from revstore.state.mvcc.store import Store
 
-BACKENDS = ["memory", "lmdb", "rocksdb"]
 
-
-@pytest.fixture(params=BACKENDS)
-def make_backend(
-    request: pytest.FixtureRequest, tmp_path: Path
-) -> Callable[[], Backend]:
-    """Opens the same backend each time it is called."""
+@pytest.fixture(params=["memory", "lmdb", "rocksdb"])
+def make_backend(request: pytest.FixtureRequest, tmp_path: Path) -> MakeBackend:
+    """Return a function that (re)opens the backend under test."""
     return lambda: open_backend(request.param, tmp_path)
 
 
 @pytest.fixture
-def harness(tmp_path: Path) -> Iterator[Harness]:
-    """A store in memory with its model."""
-    harness = Harness(lambda: open_backend("memory", tmp_path), Random(1))
-    yield harness
-    harness.close()
+def backend(make_backend: MakeBackend) -> Iterator[Backend]:
+    with closing(make_backend()) as backend:
+        yield backend
 
 
 @pytest.fixture
-def store(harness: Harness) -> Store:
-    """A store in memory."""
-    return harness.store
+def store() -> Store:
+    return memory_store()

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from random import Random
+
+from tests.apply import ops
 
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2
@@ -29,13 +32,11 @@ VALUES = [b"", b"1", b"two", b"v" * 130, b"\x00\xff" * 9]
 ORDERS = ["NONE", "NONE", "ASCEND", "DESCEND"]
 TARGETS = ["KEY", "KEY", "VERSION", "CREATE", "MOD", "VALUE"]
 RESULTS = ["EQUAL", "GREATER", "LESS", "NOT_EQUAL"]
-COMPARED = ["VERSION", "CREATE", "MOD", "VALUE", "LEASE"]
+COMPARE_TARGETS = ["VERSION", "CREATE", "MOD", "VALUE", "LEASE"]
 LEASES = [0, 0, 0, 7, -3]
 
 
 class Generator:
-    """Requests from a seed."""
-
     def __init__(self, random: Random, keys: Sequence[bytes] = KEYS) -> None:
         self.random = random
         self.keys = keys
@@ -93,7 +94,7 @@ class Generator:
             key=self.key(),
             range_end=self.end() if random.random() < 0.3 else b"",
             result=random.choice(RESULTS),
-            target=random.choice(COMPARED),
+            target=random.choice(COMPARE_TARGETS),
         )
         union = random.choice(
             ["version", "create_revision", "mod_revision", "value", "lease", ""]
@@ -104,7 +105,7 @@ class Generator:
             setattr(compare, union, random.choice([0, 1, 2, 7]))
         return compare
 
-    def op(self, head: int, depth: int) -> rpc_pb2.RequestOp:
+    def op(self, current: int, depth: int) -> rpc_pb2.RequestOp:
         random = self.random
         kind = random.randrange(10)
         if kind < 5:
@@ -112,42 +113,32 @@ class Generator:
         if kind < 7:
             return rpc_pb2.RequestOp(request_delete_range=self.delete())
         if kind < 9 or depth == 0:
-            revision = random.choice([0, 0, 0, 0, -1, head, head - 1, head + 1])
+            revision = random.choice(
+                [0, 0, 0, 0, -1, current, current - 1, current + 1]
+            )
             return rpc_pb2.RequestOp(request_range=self.range(revision))
-        return rpc_pb2.RequestOp(request_txn=self._txn(head, depth - 1))
+        return rpc_pb2.RequestOp(request_txn=self._txn(current, depth - 1))
 
-    def _txn(self, head: int, depth: int) -> rpc_pb2.TxnRequest:
+    def _txn(self, current: int, depth: int) -> rpc_pb2.TxnRequest:
         random = self.random
         return rpc_pb2.TxnRequest(
             compare=[self.compare() for _ in range(random.choice([0, 0, 1, 2]))],
-            success=[self.op(head, depth) for _ in range(random.randrange(5))],
-            failure=[self.op(head, depth) for _ in range(random.randrange(3))],
+            success=[self.op(current, depth) for _ in range(random.randrange(5))],
+            failure=[self.op(current, depth) for _ in range(random.randrange(3))],
         )
 
-    def any_txn(self, head: int) -> rpc_pb2.TxnRequest:
-        """A transaction that may be invalid."""
-        return self._txn(head, 2)
+    def any_txn(self, current: int) -> rpc_pb2.TxnRequest:
+        """Return a transaction that may be invalid."""
+        return self._txn(current, 2)
 
-    def txn(self, head: int) -> rpc_pb2.TxnRequest:
-        """A transaction that passes validation."""
+    def txn(self, current: int) -> rpc_pb2.TxnRequest:
+        """Return a transaction that passes validation."""
         while True:
-            request = self._txn(head, 2)
-            try:
-                check_txn_request(request, 128)
-            except ApiError:
-                continue
-            return request
+            with suppress(ApiError):
+                check_txn_request(request := self.any_txn(current), 128)
+                return request
 
     def puts(self) -> rpc_pb2.TxnRequest:
-        """A transaction of plain puts."""
+        """Return a transaction of plain puts."""
         keys = self.random.sample(KEYS, self.random.randint(1, 6))
-        return rpc_pb2.TxnRequest(
-            success=[
-                rpc_pb2.RequestOp(
-                    request_put=rpc_pb2.PutRequest(
-                        key=key, value=self.random.choice(VALUES)
-                    )
-                )
-                for key in keys
-            ]
-        )
+        return ops.txn(*(ops.put(key, self.random.choice(VALUES)) for key in keys))

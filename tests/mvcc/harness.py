@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from importlib import import_module
 from pathlib import Path
 from random import Random
 from typing import Any
 
-import pytest
+from tests.mvcc.generate import KEYS
 from tests.mvcc.model import Model
+from tests.support.store import ALL, add_lease, all_keys, finish_compaction, outcome
 
-from revstore.common.steps import Steps, finish
+from revstore.common.steps import Steps, advance, finish
 from revstore.errors import ApiError
 from revstore.hookspecs import BackendPlugin
 from revstore.interfaces.backend import Backend
@@ -18,123 +20,87 @@ from revstore.proto import rpc_pb2
 from revstore.proto.kv_pb2 import KeyValue
 from revstore.state.apply import kv, txn
 from revstore.state.apply.responses import Applied
-from revstore.state.mvcc import write
+from revstore.state.mvcc import tables, write
 from revstore.state.mvcc.flush import FlushJob
-from revstore.state.mvcc.hashing import HashJob
 from revstore.state.mvcc.options import StoreOptions
-from revstore.state.mvcc.query import RangeQuery, RangeResult, range_body
+from revstore.state.mvcc.query import RangeResult, range_body
 from revstore.state.mvcc.ranges import read_range
 from revstore.state.mvcc.records import key_of
 from revstore.state.mvcc.store import Store
-from revstore.state.mvcc.tables import (
-    CHANGES,
-    CURRENT,
-    KEYSPACES,
-    LEASE,
-    LEASE_KEY,
-    REPLACED,
-    VERSIONS,
-    lease_key_prefix,
-    put_key,
-    split_log_key,
-    version_key,
-)
 from revstore.state.mvcc.transfer import StoreView
 from revstore.types import ApplyResult
+from revstore_conformance.backend.harness import contents
 
-Outcome = tuple[int, bytes] | ApiError
-Entry = tuple[str, Any]
+Outcome = ApplyResult | ApiError
+MakeBackend = Callable[[], Backend]
 
-ALL = RangeQuery(b"\x00", b"\x00")
 OPTIONS = StoreOptions(compaction_batch_limit=7)
+APPLIERS: dict[type, Callable[[Store, Any], Any]] = {
+    rpc_pb2.PutRequest: kv.apply_put,
+    rpc_pb2.DeleteRangeRequest: kv.apply_delete_range,
+    rpc_pb2.TxnRequest: txn.apply_txn,
+    rpc_pb2.CompactionRequest: kv.apply_compaction,
+    rpc_pb2.LeaseGrantRequest: lambda store, request: add_lease(store, request.ID),
+}
 
 
 def open_backend(name: str, directory: Path) -> Backend:
-    """A shipped backend by name."""
-    module = __import__(f"revstore_{name}.plugin", fromlist=["plugin"])
+    module = import_module(f"revstore_{name}.plugin")
     plugins: list[BackendPlugin] = []
     module.revstore_register_backend(plugins.append)
-    return plugins[0].factory(directory, KEYSPACES, plugins[0].options())
+    return plugins[0].factory(directory, tables.KEYSPACES, plugins[0].options())
 
 
 class Harness:
-    """Feeds the same entries to the store and the model."""
+    """Feeds the same requests to the store and the model."""
 
     def __init__(
-        self,
-        make: Callable[[], Backend],
-        random: Random,
-        options: StoreOptions = OPTIONS,
+        self, make_backend: MakeBackend, seed: int = 1, options: StoreOptions = OPTIONS
     ) -> None:
-        self.make = make
-        self.random = random
-        self.options = options
-        self.backend = make()
+        self.make_backend, self.options = make_backend, options
+        self.random = Random(seed)
+        self.backend = make_backend()
         self.store = Store(self.backend, options)
         self.model = Model()
-        self.entries: list[Entry] = []
-        self.outcomes: list[Outcome] = []
+        self.log: list[tuple[Any, Outcome]] = []
         self.job: FlushJob | None = None
         self.drained: list[tuple[int, int, bool, bytes]] = []
-        self.readers: list[tuple[Steps[bytes], rpc_pb2.RangeResponse]] = []
-        """Ranges in progress, with their expected results."""
-        self.jobs: list[tuple[HashJob, int]] = []
-        """Hashes in progress, with their expected results."""
+        self.readers: list[Steps[None]] = []
+        """Ranges and hashes in progress; each one checks its own result."""
 
     def close(self) -> None:
         self.readers.clear()
-        self.jobs.clear()
         self.store.close()
         self.backend.close()
 
-    # Entries
-
-    def apply(self, kind: str, request: Any) -> Outcome:
-        """Apply an entry to both and compare the responses."""
-        entry = (kind, request)
-        self.entries.append(entry)
-        expected = self._expected(entry)
-        got = self._apply(len(self.entries), entry)
-        self.outcomes.append(got)
-        if isinstance(expected, ApiError) or isinstance(got, ApiError):
-            assert got == expected, (entry, got, expected)
+    def apply(self, request: Any) -> None:
+        """Apply a request to both and compare the responses."""
+        expected = outcome(self.model.apply, request)
+        actual = self._apply(len(self.log) + 1, request)
+        self.log.append((request, actual))
+        if isinstance(expected, ApiError) or isinstance(actual, ApiError):
+            assert actual == expected, request
         else:
-            response = type(expected[1]).FromString(got[1])
-            expected[1].ClearField("header")
-            assert (got[0], response) == expected, (entry, got[0], response, expected)
+            assert actual.revision == self.model.revision, request
+            expected.ClearField("header")
+            assert type(expected).FromString(actual.body) == expected, request
         assert self.store.revision == self.model.revision
-        self._drain()
-        return got
+        events = self.store.drain_events()
+        self.drained += [(e.revision, e.sub, e.deleted, e.kv) for e in events]
 
-    def _apply(self, index: int, entry: Entry) -> Outcome:
-        kind, request = entry
-        store = self.store
-        functions: dict[str, Callable[[Store, Any], Any]] = {
-            "put": kv.apply_put,
-            "delete": kv.apply_delete_range,
-            "txn": txn.apply_txn,
-            "compact": kv.apply_compaction,
-        }
-        try:
-            if kind == "grant":
-                store.system_put(LEASE, lease_key_prefix(request), b"granted")
-                return store.revision, b""
-            result = functions[kind](store, request)
-            if not isinstance(result, ApplyResult):
-                result = self._apply_in_steps(result)
-            return result.revision, result.body
-        except ApiError as exc:
-            return exc
-        finally:
-            store.set_applied(index, 1)
+    def _apply(self, index: int, request: Any) -> Outcome:
+        result: Any = outcome(APPLIERS[type(request)], self.store, request)
+        is_done = isinstance(result, ApplyResult | ApiError)
+        final: Outcome = result if is_done else outcome(self._apply_in_steps, result)
+        self.store.set_applied(index, 1)
+        return final
 
     def _apply_in_steps(self, steps: Steps[Applied]) -> ApplyResult:
-        """Between steps, reads see the old state and nothing is flushed."""
+        """Check that between steps, reads see the old state and nothing is flushed."""
         store = self.store
         before = store.range(ALL)
         leases = {lease: store.lease_keys(lease) for lease in self.model.leases}
-        # These exist during replay.
-        store.drain_events()
+        store.drain_events()  # Replay leaves events undrained.
         try:
             while True:
                 try:
@@ -153,32 +119,6 @@ class Harness:
         finally:
             store.half_applied = False
         return result if isinstance(result, ApplyResult) else finish(result.steps)
-
-    def _expected(self, entry: Entry) -> tuple[int, Any] | ApiError:
-        kind, request = entry
-        model = self.model
-        try:
-            if kind == "grant":
-                model.leases.add(request)
-                return model.revision, rpc_pb2.LeaseGrantResponse()
-            if kind == "compact":
-                model.compact(request.revision)
-                return model.revision, rpc_pb2.CompactionResponse()
-            if kind == "put":
-                model.check_put(request)
-            function = {"put": model.put, "delete": model.delete, "txn": model.txn}
-            response: Any = function[kind](request)  # type: ignore[operator]  # by kind
-            return model.commit(), response
-        except ApiError as exc:
-            return exc
-
-    def _drain(self) -> None:
-        self.drained += [
-            (event.revision, event.sub, event.deleted, event.kv)
-            for event in self.store.drain_events()
-        ]
-
-    # Store lifecycle
 
     def begin_flush(self) -> None:
         if self.job is None:
@@ -200,159 +140,118 @@ class Harness:
             self.job.run()
         self.job = None
         self.readers.clear()
-        self.jobs.clear()
         self.store.close()
         if reopen and self.backend.capabilities.persistent:
             self.backend.close()
-            self.backend = self.make()
+            self.backend = self.make_backend()
         self.store = Store(self.backend, self.options)
         assert self.store.revision <= self.model.revision
-        for index in range(self.store.applied_index, len(self.entries)):
-            again = self._apply(index + 1, self.entries[index])
-            assert again == self.outcomes[index], (index, self.entries[index])
+        for index in range(self.store.applied_index, len(self.log)):
+            request, expected = self.log[index]
+            assert self._apply(index + 1, request) == expected, (index, request)
         assert self.store.revision == self.model.revision
         assert self.store.compact_revision == self.model.compact_revision
         self.store.drain_events()
 
     def compact_physically(self) -> None:
-        """Do all pending compaction."""
         self.finish_readers()
         self.end_flush()
-        for _ in range(10_000):
-            if not self.store.compaction_pending():
-                break
-            if not self.store.compaction_step():
-                self.store.flush()
-        assert not self.store.compaction_pending()
-        self.store.flush()
+        finish_compaction(self.store)
 
-    # Checks
+    def readable_revision(self) -> int:
+        return self.random.randint(self.model.oldest_revision, self.model.revision)
 
-    def read(self, request: rpc_pb2.RangeRequest) -> None:
-        """Compare a range."""
-        expected: rpc_pb2.RangeResponse | ApiError
-        try:
-            expected = self.model.range(request)
-        except ApiError as exc:
-            expected = exc
-        if isinstance(expected, ApiError):
-            with pytest.raises(ApiError) as caught:
-                kv.apply_range(self.store, request)
-            assert caught.value == expected
-            return
-        head = expected.header.revision
+    def check_range(self, request: rpc_pb2.RangeRequest) -> None:
+        expected = outcome(self.model.range, request)
+        actual = outcome(kv.apply_range, self.store, request)
+        if isinstance(expected, ApiError) or isinstance(actual, ApiError):
+            assert actual == expected, request
+        else:
+            response = rpc_pb2.RangeResponse.FromString(actual.body)
+            response.header.revision = actual.revision
+            assert response == expected, request
+
+    def range_reader(self, request: rpc_pb2.RangeRequest) -> Steps[None]:
+        store, expected = self.store, self.model.range(request)
         expected.ClearField("header")
-        result = kv.apply_range(self.store, request)
-        assert rpc_pb2.RangeResponse.FromString(result.body) == expected, request
-        assert result.revision == head
-
-    def start_reader(self, request: rpc_pb2.RangeRequest) -> None:
-        """Start a range that runs in small steps, interleaved with other operations."""
-        try:
-            expected = self.model.range(request)
-        except ApiError:
-            return
-        expected.ClearField("header")
-        steps = self._steps(request, page_rows=self.random.randint(1, 3))
-        self.readers.append((steps, expected))
-        self.step_reader(-1)
-
-    def _steps(self, request: rpc_pb2.RangeRequest, page_rows: int) -> Steps[bytes]:
-        """The steps of a range; the result is its body."""
-        store = self.store
-        with store.pin(request.revision if request.revision > 0 else store.revision):
+        with store.pin(request.revision or store.revision):
             rows: list[bytes] = []
-            view = store.view(request.revision, page_rows)
+            view = store.view(request.revision, self.random.randint(1, 3))
             more, keys = yield from read_range(view, kv.query_of(request), rows.extend)
-        return range_body(RangeResult(rows, more, keys, 0))
+        body = range_body(RangeResult(rows, more, keys, 0))
+        assert rpc_pb2.RangeResponse.FromString(body) == expected
 
-    def step_reader(self, number: int | None = None) -> None:
-        """Advance one of the ranges in progress."""
-        if self.readers:
-            if number is None:
-                number = self.random.randrange(len(self.readers))
-            steps, expected = reader = self.readers[number]
-            body: bytes | None = None
-            try:
-                next(steps)
-            except StopIteration as end:
-                body = end.value
-            if body is not None:
-                assert rpc_pb2.RangeResponse.FromString(body) == expected
-                self.readers.remove(reader)
-
-    def start_job(self) -> None:
-        """Start a hash that is interleaved with other operations."""
-        first = max(self.model.compact_revision, 1)
-        revision = self.random.randint(first, self.model.revision)
+    def hash_reader(self) -> Steps[None]:
+        revision = self.readable_revision()
+        expected = self.model.hash_kv(revision, self.model.compact_revision)
         job = self.store.hash_kv_job(revision)
         if job.step(3):
-            return
-        expected = self.model.hash_kv(revision, self.model.compact_revision)
-        self.jobs.append((job, expected))
+            return  # Possibly a cached hash; see check_hashes.
+        yield
+        while not job.step(3):
+            yield
+        assert job.result.hash == expected
 
-    def step_job(self) -> None:
-        """Advance one of the hashes in progress."""
-        if self.jobs:
-            job, expected = entry = self.random.choice(self.jobs)
-            if job.step(3):
-                assert job.result.hash == expected
-                self.jobs.remove(entry)
+    def start_reader(self, reader: Steps[None]) -> None:
+        if advance(reader):
+            self.readers.append(reader)
+
+    def step_reader(self) -> None:
+        if self.readers and not advance(reader := self.random.choice(self.readers)):
+            self.readers.remove(reader)
 
     def finish_readers(self) -> None:
-        """End everything that is in progress."""
         while self.readers:
             self.step_reader()
-        while self.jobs:
-            self.step_job()
+
+    def check_all(self) -> None:
+        """Run the expensive comparisons."""
+        self.check_history()
+        self.check_hashes()
+        self.check_chunks(0, 3)
+        self.check_chunks(self.readable_revision(), 2)
+        live = self.model.now()
+        for lease in self.model.leases:
+            assert self.store.lease_exists(lease)
+            keys = [key for key, kv in live.items() if kv.lease == lease]
+            assert self.store.lease_keys(lease) == keys
 
     def check_chunks(self, revision: int, rows: int) -> None:
         """Check that a chunked range matches a single range."""
-        query = RangeQuery(b"\x00", b"\x00", revision=revision)
-        got: list[bytes] = []
-        for chunk in self.store.range_chunks(query, rows):
-            got += chunk.kvs
-        assert got == self.store.range(query).kvs
-        assert chunk.count == len(got)
-        assert not chunk.more
+        query = all_keys(revision)
+        chunks = list(self.store.range_chunks(query, rows))
+        actual = [row for chunk in chunks for row in chunk.kvs]
+        assert actual == self.store.range(query).kvs
+        assert (chunks[-1].count, chunks[-1].more) == (len(actual), False)
 
     def check_history(self) -> None:
         """Check that the history, read in whole revisions, matches the model."""
-        first = max(self.model.compact_revision, 1)
-        rows = [(*row[:3], row[3].SerializeToString()) for row in self.model.events(1)]
+        rows = [(*row[:3], row[3].SerializeToString()) for row in self.model.rows]
         assert self.drained == rows, "drained events"
-        wanted = [row for row in rows if row[0] >= first]
-        got = []
-        following = first
+        actual, next_revision = [], self.model.oldest_revision
         limit, size = self.random.choice([(1, 1), (3, 10**6), (100, 50)])
-        while following <= self.store.revision:
-            events, resume = self.store.events(following, limit, size)
-            assert resume > following
-            got += [(e.revision, e.sub, e.deleted, e.kv) for e in events]
-            following = resume
-        assert got == wanted
+        while next_revision <= self.store.revision:
+            events, resume = self.store.events(next_revision, limit, size)
+            assert resume > next_revision
+            actual += [(e.revision, e.sub, e.deleted, e.kv) for e in events]
+            next_revision = resume
+        assert actual == [row for row in rows if row[0] >= self.model.oldest_revision]
 
     def check_hashes(self) -> None:
-        """HashKV at every readable revision."""
-        for revision in range(self.model.compact_revision, self.model.revision + 1):
-            if revision <= 0:
-                continue
+        """Check HashKV at every readable revision."""
+        for revision in range(self.model.oldest_revision, self.model.revision + 1):
             result = self.store.hash_kv(revision)
-            compact = self.model.compact_revision
-            cached = result.compact_revision != compact
-            if cached:
+            compact = result.compact_revision
+            if cached := compact != self.model.compact_revision:
                 # A compaction's hash uses the previous compact revision.
-                compact = result.compact_revision
                 assert (compact, revision) in self.model.compactions
             expected = self.model.hash_kv(revision, compact, cached)
             assert result.hash == expected, (revision, compact)
             assert result.hash_revision == revision
 
     def check_tables(self) -> None:
-        """The backend holds exactly what the model calls for, each value once.
-
-        Only right after a flush and with no compaction pending.
-        """
+        """Finish compacting, then check the backend's exact contents."""
+        self.compact_physically()
         compacted = self.model.compact_revision
         rows = self.model.rows_after_compaction(compacted)
         log = {row[:3]: row[3].SerializeToString() for row in rows}
@@ -363,43 +262,30 @@ class Harness:
             if main > compacted:
                 before = self.model.state(main - 1).get(row.key)
                 if before is not None:
-                    row_key = put_key(main, row.key)
-                    replaced[row_key] = before.SerializeToString()
+                    replaced[tables.put_key(main, row.key)] = before.SerializeToString()
                 if deleted or not row.version & write.INDEX_MASK:
-                    versions.add(version_key(row.key, main))
+                    versions.add(tables.version_key(row.key, main))
         with self.backend.snapshot() as snapshot:
-
-            def table(name: str) -> dict[bytes, bytes]:
-                return dict(p for part in snapshot.scan(name, b"", None) for p in part)
-
             actual = [pair for part in StoreView(snapshot).log_rows() for pair in part]
             assert actual == sorted(actual)
-            assert {split_log_key(key): row for key, row in actual} == log
-            assert len(table(CHANGES)) == len(log)
-            assert table(REPLACED) == replaced
-            assert set(table(VERSIONS)) == versions
-            current = {key: kv.SerializeToString() for key, kv in live.items()}
-            assert table(CURRENT) == current
-            leases = {
-                lease_key_prefix(kv.lease) + key for key, kv in live.items() if kv.lease
-            }
-            assert set(table(LEASE_KEY)) == leases
+            assert {tables.split_log_key(key): row for key, row in actual} == log
+        stored = contents(self.backend, tuple(tables.KEYSPACES))
+        assert len(stored[tables.CHANGES]) == len(log)
+        assert dict(stored[tables.REPLACED]) == replaced
+        assert {key for key, _ in stored[tables.VERSIONS]} == versions
+        current = [(key, kv.SerializeToString()) for key, kv in live.items()]
+        assert stored[tables.CURRENT] == current
+        assert {key for key, _ in stored[tables.LEASE_KEY]} == {
+            tables.lease_key_prefix(kv.lease) + key
+            for key, kv in live.items()
+            if kv.lease
+        }
 
-    def check_leases(self) -> None:
-        """Check each lease's sorted keys."""
-        live = self.model.now()
-        for lease in self.model.leases:
-            assert self.store.lease_exists(lease)
-            keys = [key for key, kv in live.items() if kv.lease == lease]
-            assert self.store.lease_keys(lease) == keys
-
-    def check_gets(self, keys: list[bytes]) -> None:
-        """Single rows at readable revisions."""
-        head = self.model.revision
-        first = max(self.model.compact_revision, 1)
-        for revision in {first, head, self.random.randint(first, head)}:
+    def check_gets(self) -> None:
+        oldest, newest = self.model.oldest_revision, self.model.revision
+        for revision in {oldest, newest, self.readable_revision()}:
             state = self.model.state(revision)
-            for key in keys:
+            for key in KEYS:
                 row = self.store.get(key, revision)
                 actual = None if row is None else KeyValue.FromString(row)
                 assert actual == state.get(key), (key, revision)

@@ -3,76 +3,59 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from random import Random
+from contextlib import closing
 
 import pytest
-from tests.mvcc.generate import KEYS, Generator
-from tests.mvcc.harness import Harness
+from tests.mvcc.generate import Generator
+from tests.mvcc.harness import Harness, MakeBackend
+from tests.support.store import memory_backend
 
-from revstore.interfaces.backend import Backend
 from revstore.proto import rpc_pb2
 from revstore.state.apply import txn
 from revstore.state.mvcc import counts, flush, layers, write
+from revstore.state.mvcc.store import Store
+from revstore.state.mvcc.tables import LEASE
+from revstore.state.mvcc.transfer import LogLoader, StoreView
 
-SEEDS = range(6)
-STEPS = 250
 
-
-def step(harness: Harness, make: Generator, random: Random) -> None:
-    """Run one random operation on the store."""
-    model = harness.model
-    choice = random.randrange(100)
-    if choice < 30:
-        harness.apply("put", make.put())
-    elif choice < 38:
-        harness.apply("delete", make.delete())
-    elif choice < 50:
-        harness.apply("txn", make.txn(model.revision))
-    elif choice < 56:
-        harness.apply("txn", make.puts())
-    elif choice < 60:
-        harness.apply("grant", random.choice([7, -3]))
-    elif choice < 64:
-        low = max(model.compact_revision - 1, model.revision - 20)
-        revision = random.randint(low, model.revision + 1)
-        harness.apply("compact", rpc_pb2.CompactionRequest(revision=revision))
-    elif choice < 70:
-        harness.begin_flush()
-    elif choice < 76:
-        harness.end_flush()
-    elif choice < 79:
-        harness.flush()
-    elif choice < 82:
-        harness.crash(reopen=random.random() < 0.3)
-    elif choice < 86:
-        harness.store.compaction_step()
-    elif choice < 88:
-        low = max(model.compact_revision, 1)
-        revision = random.choice([0, random.randint(low, model.revision)])
-        harness.start_reader(make.range(revision))
-    elif choice < 90:
-        harness.step_reader()
-        harness.step_reader()
-    elif choice < 91:
-        harness.start_job()
-    elif choice < 93:
-        harness.step_job()
-    elif choice < 98:
-        low = max(model.compact_revision - 1, -1)
-        revision = random.choice([0, random.randint(low, model.revision + 1)])
-        harness.read(make.range(revision))
-    else:
-        harness.check_gets(KEYS)
+def random_step(harness: Harness) -> None:
+    random, model = harness.random, harness.model
+    requests, revision = Generator(random), model.revision
+    compact_at = random.randint(
+        max(model.compact_revision - 1, revision - 20), revision + 1
+    )
+    maybe_readable = random.randint(max(model.compact_revision - 1, -1), revision + 1)
+    readable = random.choice([0, harness.readable_revision()])
+    actions: dict[Callable[[], object], int] = {
+        lambda: harness.apply(requests.put()): 30,
+        lambda: harness.apply(requests.delete()): 8,
+        lambda: harness.apply(requests.txn(revision)): 12,
+        lambda: harness.apply(requests.puts()): 6,
+        lambda: harness.apply(rpc_pb2.LeaseGrantRequest(ID=random.choice([7, -3]))): 4,
+        lambda: harness.apply(rpc_pb2.CompactionRequest(revision=compact_at)): 4,
+        harness.begin_flush: 6,
+        harness.end_flush: 6,
+        harness.flush: 3,
+        lambda: harness.crash(reopen=random.random() < 0.3): 3,
+        harness.store.compaction_step: 4,
+        lambda: harness.start_reader(harness.range_reader(requests.range(readable))): 2,
+        lambda: harness.start_reader(harness.hash_reader()): 1,
+        harness.step_reader: 6,
+        lambda: harness.check_range(requests.range(0)): 3,
+        lambda: harness.check_range(requests.range(maybe_readable)): 3,
+        harness.check_gets: 2,
+    }
+    random.choices(list(actions), list(actions.values()))[0]()
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", range(6))
 def test_random_history_matches_model(
-    make_backend: Callable[[], Backend], seed: int, monkeypatch: pytest.MonkeyPatch
+    make_backend: MakeBackend, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Reads match the model across puts, deletes, flushes, compactions and crashes."""
     if seed % 2:
-        # Every second version is indexed, and no event keeps a deleted row.
+        # Index every other version, and keep no deleted rows in events.
         monkeypatch.setattr(write, "INDEX_MASK", 1)
         monkeypatch.setattr(write, "_PREV_BYTES_MAX", -1)
         monkeypatch.setattr(flush, "_AHEAD_BYTES", 20)
@@ -82,31 +65,43 @@ def test_random_history_matches_model(
         monkeypatch.setattr(layers, "PAGE_ROWS", 3)
         monkeypatch.setattr(write, "PAGE_ROWS", 2)
         monkeypatch.setattr(txn, "ROWS_MANY", 2)
-    random = Random(seed)
-    harness = Harness(make_backend, random)
-    make = Generator(random)
-    try:
-        for number in range(STEPS):
-            step(harness, make, random)
-            if number % 50 == 49:
-                check_all(harness, random)
-        harness.compact_physically()
-        check_all(harness, random)
+    with closing(Harness(make_backend, seed)) as harness:
+        for _ in range(5):
+            for _ in range(50):
+                random_step(harness)
+            harness.check_all()
         harness.check_tables()
-    except BaseException as exc:
-        exc.add_note(
-            f"replay: pytest tests/mvcc/test_model.py -n 0 -k 'model and {seed}'"
-        )
-        raise
-    finally:
-        harness.close()
+        harness.check_all()
 
 
-def check_all(harness: Harness, random: Random) -> None:
-    """Run the expensive comparisons."""
-    harness.check_history()
-    harness.check_leases()
-    harness.check_hashes()
-    first = max(harness.model.compact_revision, 1)
-    harness.check_chunks(0, 3)
-    harness.check_chunks(random.randint(first, harness.model.revision), 2)
+def migrate(harness: Harness, make_backend: MakeBackend) -> None:
+    """Switch the harness to a copy of its store in another backend."""
+    harness.finish_readers()
+    harness.flush()
+    with harness.backend.snapshot() as snapshot:
+        view, target = StoreView(snapshot), make_backend()
+        loader = LogLoader(target)
+        for rows in view.log_rows():
+            loader.add(rows)
+        loader.finish(view.state)
+        leases = view.system_scan(LEASE)
+    harness.close()
+    harness.backend, harness.make_backend = target, make_backend
+    harness.store = Store(target, harness.options)
+    for key, value in leases:
+        harness.store.system_put(LEASE, key, value)
+    harness.store.flush()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(4))
+def test_copy_behaves_like_original(make_backend: MakeBackend, seed: int) -> None:
+    """A copy matches the model before and after more writes, even mid-compaction."""
+    with closing(Harness(memory_backend, seed)) as harness:
+        for step in range(240):
+            if step == 120:
+                migrate(harness, make_backend)
+                harness.check_all()
+            random_step(harness)
+        harness.check_tables()
+        harness.check_all()

@@ -1,4 +1,4 @@
-"""Rows and row keys as bytes."""
+"""Row and row key encodings."""
 
 from __future__ import annotations
 
@@ -16,22 +16,17 @@ I64 = st.integers(1, 2**63 - 1)
 LEASE = st.integers(-(2**63), 2**63 - 1)
 KEY = st.binary(max_size=300)
 VALUE = st.one_of(st.binary(max_size=300), st.just(b"v" * 3000))
-ODD_KEY = st.lists(st.sampled_from([0, 1, 97, 254, 255]), max_size=5).map(bytes)
+TRICKY_KEY = st.lists(st.sampled_from([0, 1, 97, 254, 255]), max_size=5).map(bytes)
+REVISION = st.integers(0, 2**62)
 
 
 @given(KEY, I64, I64, I64, VALUE, LEASE)
 def test_rows_match_protobuf(
     key: bytes, create: int, mod: int, version: int, value: bytes, lease: int
 ) -> None:
-    """A row equals the serialized message and every field is read back from it."""
-    message = KeyValue(
-        key=key,
-        create_revision=create,
-        mod_revision=mod,
-        version=version,
-        value=value,
-        lease=lease,
-    )
+    """A row is identical to the serialized message, and its fields read back."""
+    message = KeyValue(key=key, version=version, value=value, lease=lease)
+    message.create_revision, message.mod_revision = create, mod
     row = records.encode_kv(key, create, mod, version, value, lease)
     assert row == message.SerializeToString()
     assert records.key_of(row) == key
@@ -42,18 +37,15 @@ def test_rows_match_protobuf(
 
 
 @given(KEY)
-def test_tombstone_is_the_key_alone(key: bytes) -> None:
-    """The row of a deletion is a KeyValue with nothing but the key."""
+def test_tombstone_contains_only_the_key(key: bytes) -> None:
+    """A tombstone is a KeyValue with only the key set."""
     row = records.encode_tombstone(key)
     assert row == KeyValue(key=key).SerializeToString()
     assert records.key_of(row) == key
     assert records.mod_of(row, key) == 0
 
 
-REVISION = st.integers(0, 2**62)
-
-
-@given(REVISION, st.integers(1, 2**40), ODD_KEY, REVISION, st.booleans())
+@given(REVISION, st.integers(1, 2**40), TRICKY_KEY, REVISION, st.booleans())
 def test_changes_round_trip(
     main: int, sub: int, key: bytes, replaced: int, flag: bool
 ) -> None:
@@ -69,40 +61,37 @@ def test_changes_round_trip(
     assert deletion == Change(main, sub, True, key, replaced, True)
 
 
-@given(st.lists(st.tuples(REVISION, st.booleans(), ODD_KEY), max_size=20))
+@given(st.lists(st.tuples(REVISION, st.booleans(), TRICKY_KEY), max_size=20))
 def test_changes_sort_by_revision(rows: list[tuple[int, bool, bytes]]) -> None:
-    """Row keys of CHANGES sort as (revision, deleted, the rest) do."""
-
-    def row_key(row: tuple[int, bool, bytes]) -> bytes:
-        return tables.revision_prefix(*row[:2]) + row[2]
-
-    assert sorted(rows, key=row_key) == sorted(rows)
+    """CHANGES row keys sort by (revision, deleted, suffix)."""
+    by_key = sorted(rows, key=lambda row: tables.revision_prefix(*row[:2]) + row[2])
+    assert by_key == sorted(rows)
 
 
-@given(st.lists(st.tuples(ODD_KEY, st.integers(0, 2**63 - 1)), max_size=20))
+@given(st.lists(st.tuples(TRICKY_KEY, st.integers(0, 2**63 - 1)), max_size=20))
 def test_versions_sort_by_key_then_revision(pairs: list[tuple[bytes, int]]) -> None:
     """VERSIONS rows sort by (key, revision) for arbitrary key bytes."""
     rows = sorted(tables.version_key(key, main) for key, main in pairs)
     assert [tables.split_version_key(row) for row in rows] == sorted(pairs)
 
 
-@given(ODD_KEY, ODD_KEY, st.integers(0, 2**63 - 1))
+@given(TRICKY_KEY, TRICKY_KEY, st.integers(0, 2**63 - 1))
 def test_version_bound_separates_keys(key: bytes, other: bytes, main: int) -> None:
-    """Rows of ``other`` sort at or after the bound of ``key`` iff other >= key."""
-    behind = tables.version_key(other, main) >= tables.version_bound(key)
-    assert behind == (other >= key)
+    """Rows for ``other`` sort at or after ``key``'s bound iff other >= key."""
+    after = tables.version_key(other, main) >= tables.version_bound(key)
+    assert after == (other >= key)
 
 
 @given(st.lists(LEASE, max_size=20))
-def test_lease_prefixes_sort_as_ids(leases: list[int]) -> None:
-    """Negative ids come before positive ones."""
+def test_lease_prefixes_sort_by_id(leases: list[int]) -> None:
+    """Negative IDs sort before positive ones."""
     rows = sorted(tables.lease_key_prefix(lease) for lease in leases)
     assert [tables.lease_of_prefix(row) for row in rows] == sorted(leases)
 
 
 @pytest.mark.parametrize("lease", [-(2**63), -1, 0, 2**63 - 1])
-def test_keys_of_a_lease_are_a_range(lease: int) -> None:
-    """The range of a lease holds its rows and those of no other lease."""
+def test_lease_keys_are_contiguous(lease: int) -> None:
+    """A lease's key range covers its own rows and no others."""
     lo, hi = tables.lease_key_bounds(lease)
     row = tables.lease_key_prefix(lease) + b"\xff" * 9
     assert lo <= row
@@ -112,25 +101,17 @@ def test_keys_of_a_lease_are_a_range(lease: int) -> None:
 
 
 def test_log_keys_match_etcd() -> None:
-    """8 bytes main, an underscore, 8 bytes sub, and a t for a deletion."""
+    """The layout is main (8 bytes), "_", sub (8 bytes), and "t" for a tombstone."""
     key = tables.log_key(5, 2000, True)
     assert key == bytes(7) + b"\x05_" + bytes(6) + b"\x07\xd0t"
     assert tables.split_log_key(key) == (5, 2000, True)
     assert tables.split_log_key(tables.log_key(1, 0, False)) == (1, 0, False)
 
 
-@pytest.mark.parametrize(
-    ("key", "end", "expected"),
-    [
-        (b"a", b"", (b"a", b"a\x00")),
-        (b"a", b"\x00", (b"a", None)),
-        (b"a", b"c", (b"a", b"c")),
-        (b"c", b"a", None),
-        (b"a", b"a", None),
-    ],
-)
-def test_range_end_conventions(
-    key: bytes, end: bytes, expected: tuple[bytes, bytes | None] | None
-) -> None:
-    """Empty end: one key; zero byte: to the end; end not beyond the key: nothing."""
-    assert bounds(key, end) == expected
+def test_range_end_conventions() -> None:
+    """An empty end means one key, a zero byte is unbounded, and end <= key is empty."""
+    assert bounds(b"a", b"") == (b"a", b"a\x00")
+    assert bounds(b"a", b"\x00") == (b"a", None)
+    assert bounds(b"a", b"c") == (b"a", b"c")
+    assert bounds(b"c", b"a") is None
+    assert bounds(b"a", b"a") is None

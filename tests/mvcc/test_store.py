@@ -2,48 +2,55 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from itertools import combinations
+from random import Random
+from unittest.mock import Mock, patch
 
 import pytest
-from tests.mvcc.harness import Harness
+from tests.support.store import (
+    ALL,
+    add_lease,
+    all_keys,
+    compact,
+    delete,
+    get_kv,
+    memory_backend,
+    memory_store,
+    put,
+    put_keys,
+)
 
 from revstore import errors
 from revstore.common.steps import finish
-from revstore.errors import (
-    ApiError,
-    CorruptionError,
-    FormatError,
-    PoisonedError,
-    StorageError,
-    UsageError,
-)
-from revstore.interfaces.backend import Backend, Durability, WriteBatch
+from revstore.errors import CorruptionError, FormatError, StorageError
+from revstore.interfaces.backend import Backend
+from revstore.state.mvcc import counts
+from revstore.state.mvcc.flush import FlushJob
 from revstore.state.mvcc.history import PAGE_BYTES
 from revstore.state.mvcc.log import read_page
-from revstore.state.mvcc.options import StoreOptions
+from revstore.state.mvcc.overlay import Overlay
 from revstore.state.mvcc.query import RangeQuery
 from revstore.state.mvcc.ranges import Totals
 from revstore.state.mvcc.records import decode_kv
 from revstore.state.mvcc.store import Store
-from revstore.state.mvcc.tables import (
-    LEASE,
-    LEASE_KEY,
-    META,
-    SUPERSEDED,
-    lease_key_prefix,
-)
-
-ALL = RangeQuery(b"\x00", b"\x00")
+from revstore.state.mvcc.tables import CURRENT, LEASE, LEASE_KEY, META, SUPERSEDED
+from revstore_conformance.backend.harness import write_pairs
 
 
-def put(store: Store, key: bytes, value: bytes = b"v", lease: int = 0) -> int:
-    txn = store.begin()
-    txn.put(key, value, lease)
-    return txn.commit()
+@contextmanager
+def flushing(store: Store, sync: bool = False) -> Iterator[FlushJob]:
+    """Keep a flush in progress for the duration of the block."""
+    job = store.begin_flush(sync=sync)
+    assert job is not None
+    yield job
+    job.run()
+    store.end_flush(job)
 
 
 def test_fresh_store_is_at_revision_one(store: Store) -> None:
-    """The first change gets revision 2, and compaction never happened."""
+    """A new store is uncompacted, and its first change gets revision 2."""
     assert (store.revision, store.compact_revision) == (1, -1)
     assert put(store, b"a") == 2
 
@@ -52,46 +59,84 @@ def test_key_lifecycle(store: Store) -> None:
     """The create revision and version reset after a deletion."""
     for value in (b"1", b"2"):
         put(store, b"a", value)
-    txn = store.begin()
-    txn.delete_range(b"a")
-    txn.commit()
+    delete(store, b"a")
     put(store, b"a", b"3")
-    row = store.get(b"a")
-    assert row is not None
-    kv = decode_kv(row)
-    assert (kv.create_revision, kv.mod_revision, kv.version) == (5, 5, 1)
-    old = store.get(b"a", 3)
-    assert old is not None
-    kv = decode_kv(old)
-    assert (kv.create_revision, kv.mod_revision, kv.version) == (2, 3, 2)
+    new, old = get_kv(store, b"a"), get_kv(store, b"a", 3)
+    assert (new.create_revision, new.mod_revision, new.version) == (5, 5, 1)
+    assert (old.create_revision, old.mod_revision, old.version) == (2, 3, 2)
     assert store.get(b"a", 4) is None
 
 
 def test_range_step_is_bounded_in_bytes(store: Store) -> None:
     """Large unflushed values are read in several steps, like flushed ones."""
-    value = bytes(PAGE_BYTES // 4)
-    for number in range(40):
-        put(store, b"%02d" % number, value)
+    keys = [b"%02d" % number for number in range(40)]
+    for key in keys:
+        put(store, key, bytes(PAGE_BYTES // 4))
     steps: list[list[bytes]] = []
-    begun = store.begin_range(ALL, lambda rows: steps.append(list(rows)))
-    assert not isinstance(begun, Totals)
-    assert finish(begun).keys == 40
-    assert [decode_kv(row).key for rows in steps for row in rows] == [
-        b"%02d" % number for number in range(40)
-    ]
+    reader = store.begin_range(ALL, lambda rows: steps.append(list(rows)))
+    assert not isinstance(reader, Totals)
+    assert finish(reader).keys == 40
+    assert [decode_kv(row).key for rows in steps for row in rows] == keys
     assert max(sum(map(len, rows)) for rows in steps) <= 2 * PAGE_BYTES
+
+
+def test_cached_counts(backend: Backend, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Counts are correct in any order and after every flush, and need few scans."""
+    monkeypatch.setattr(counts, "BLOCK_KEYS", 3)
+    random, store = Random(1), Store(backend)
+    keys = [b"%02d" % number for number in range(40)]
+    spans = list(combinations([*keys, b"\0"], 2))
+    live: set[bytes] = set()
+    for _ in range(4):
+        live.update(random.sample(keys, 12))
+        put_keys(store, *live)
+        store.flush()
+        snapshot = store.layers.snapshot = Mock(wraps=store.layers.snapshot)
+        random.shuffle(spans)
+        for lo, hi in spans:
+            expected = sum(lo <= key and (key < hi or hi == b"\0") for key in live)
+            assert store.range(RangeQuery(lo, hi, count_only=True)).count == expected
+        snapshot.reset_mock()
+        store.range(RangeQuery(keys[1], keys[-1], count_only=True))
+        assert snapshot.count_some.call_count <= 2, "only the two ends are rescanned"
+
+
+def test_overlay_sorts_its_keys() -> None:
+    """Single, adjacent and scattered keys all end up sorted."""
+    random = Random(1)
+    overlay = Overlay()
+    remaining = [b"%05d" % number for number in range(5000)]
+    expected: list[bytes] = []
+    while remaining:
+        count = random.choice((1, 1, 2, 300))
+        if random.random() < 0.5:
+            random.shuffle(remaining)
+        overlay.new_keys += remaining[:count]
+        expected += remaining[:count]
+        del remaining[:count]
+        assert overlay.keys_in(b"", None) == sorted(expected)
+
+
+def test_flush_writes_each_key_once_in_order(store: Store) -> None:
+    """Backends write sorted keys fastest."""
+    random = Random(1)
+    for _ in range(3000):
+        put(store, b"%d" % random.randrange(2000))
+    with patch.object(store._backend, "write") as write:
+        store.flush()
+    keys = [key for key, _ in write.call_args_list[0].args[0].keyspaces[CURRENT].puts]
+    assert len(keys) > 1000
+    assert keys == sorted(set(keys))
 
 
 def test_multibyte_versions(store: Store) -> None:
     """The version stays correct when its varint grows."""
     for _ in range(300):
         put(store, b"a")
-    row = store.get(b"a")
-    assert row is not None
-    assert decode_kv(row).version == 300
+    assert get_kv(store, b"a").version == 300
 
 
-def test_nothing_changed_means_no_revision(store: Store) -> None:
+def test_empty_transaction(store: Store) -> None:
     """A transaction without changes leaves the revision alone."""
     txn = store.begin()
     assert txn.delete_range(b"a", b"z") == []
@@ -116,16 +161,13 @@ def test_transaction_shares_one_revision(store: Store) -> None:
     assert store.drain_events() == []
 
 
-def test_events_wait_to_be_drained(store: Store) -> None:
+def test_events_are_kept_until_drained(store: Store) -> None:
     """Undrained events survive a flush and are returned once, in order."""
     put(store, b"a")
     store.drain_events()
     put(store, b"b")
-    job = store.begin_flush()
-    assert job is not None
-    put(store, b"c")
-    job.run()
-    store.end_flush(job)
+    with flushing(store):
+        put(store, b"c")
     store.flush()
     put(store, b"d")
     assert [event.key for event in store.drain_events()] == [b"b", b"c", b"d"]
@@ -133,10 +175,10 @@ def test_events_wait_to_be_drained(store: Store) -> None:
 
 
 @pytest.mark.parametrize("flushed", [False, True])
-def test_aborted_transaction_leaves_nothing(store: Store, flushed: bool) -> None:
-    """After abort every read is as before: rows, leases, counts and events."""
-    store.system_put(LEASE, lease_key_prefix(7), b"")
-    store.system_put(LEASE, lease_key_prefix(8), b"")
+def test_abort_has_no_effect(store: Store, flushed: bool) -> None:
+    """An aborted transaction leaves rows, leases, counts and events unchanged."""
+    add_lease(store, 7)
+    add_lease(store, 8)
     put(store, b"a", b"1", 7)
     put(store, b"b", b"2", 7)
     if flushed:
@@ -160,13 +202,8 @@ def test_aborted_transaction_leaves_nothing(store: Store, flushed: bool) -> None
 
 @pytest.mark.parametrize("exists", [True, False])
 @pytest.mark.parametrize("puts_last", [True, False])
-def test_last_change_in_revision_wins(
-    store: Store, exists: bool, puts_last: bool
-) -> None:
-    """A key deleted and put in one transaction, as etcd allows, keeps its last state.
-
-    The history has every change until the revision is compacted.
-    """
+def test_last_change_wins(store: Store, exists: bool, puts_last: bool) -> None:
+    """etcd lets a transaction put and delete one key; history keeps every change."""
     put(store, b"a" if exists else b"b")
     txn = store.begin()
     for _ in range(2):
@@ -182,10 +219,7 @@ def test_last_change_in_revision_wins(
         page = read_page(store._layers, (3, 0), 3, 100)
         assert [event.sub for event in page.events] == list(range(changes))
         store.flush()
-    store.compact(3)
-    while store.compaction_pending():
-        store.compaction_step()
-        store.flush()
+    compact(store)
     assert store.system_scan(SUPERSEDED, b"", None) == []
 
 
@@ -217,89 +251,48 @@ def test_large_deletes_do_not_retain_old_rows(store: Store) -> None:
     assert store.get(b"39", revision - 1) is not None
 
 
-def test_rejects_future_revisions(store: Store) -> None:
-    """Reads beyond the current revision fail with FUTURE_REV."""
-    put(store, b"a")
-    for read in (
-        lambda: store.get(b"a", 3),
-        lambda: store.range(RangeQuery(b"a", revision=3)),
-        lambda: next(store.range_chunks(RangeQuery(b"a", revision=3))),
-    ):
-        with pytest.raises(ApiError) as caught:
-            read()
-        assert caught.value == errors.FUTURE_REV
-
-
-def test_data_and_applied_index_are_atomic(
-    make_backend: Callable[[], Backend], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_data_and_applied_index_are_atomic(backend: Backend) -> None:
     """After any crash, the applied index is consistent with the data.
 
-    etcd 3.5.0 to 3.5.2 committed them separately (issue 13766): after a crash entries
-    were applied twice or never, and members diverged.
+    etcd 3.5.0 to 3.5.2 committed them separately (issue 13766), so a crash could repeat
+    or skip entries and make members diverge.
     """
-    backend = make_backend()
     store = Store(backend)
-    batches: list[set[str]] = []
-    write = backend.write
-
-    def recorded(batch: WriteBatch, durability: Durability) -> None:
-        batches.append({name for name, part in batch.keyspaces.items() if part.puts})
-        write(batch, durability)
-
-    monkeypatch.setattr(backend, "write", recorded)
-    for index in range(1, 20):
-        put(store, b"counter", b"%d" % index)
-        store.set_applied(index, 3)
-        if index % 3 == 0:
-            store.flush(sync=False)
-        again = Store(backend)
-        row = again.get(b"counter")
-        value = 0 if row is None else int(decode_kv(row).value)
-        assert again.applied_index == value == again.revision - 1
-        assert again.applied_term == (3 if value else 0)
-        again.close()
-    assert all(META in names for names in batches)
-    store.close()
-    backend.close()
+    with patch.object(backend, "write", wraps=backend.write) as write:
+        for index in range(1, 20):
+            put(store, b"counter", b"%d" % index)
+            store.set_applied(index, 3)
+            if index % 3 == 0:
+                store.flush(sync=False)
+            with closing(Store(backend)) as recovered:
+                row = recovered.get(b"counter")
+                value = 0 if row is None else int(decode_kv(row).value)
+                assert recovered.applied_index == value == recovered.revision - 1
+                assert recovered.applied_term == (3 if value else 0)
+    assert all(call.args[0].keyspaces[META].puts for call in write.call_args_list)
 
 
 def test_reads_and_writes_continue_during_flush(store: Store) -> None:
     """Frozen changes stay readable, and are merged with new writes."""
     put(store, b"a", b"1")
     put(store, b"b", b"1")
-    job = store.begin_flush()
-    assert job is not None
-    assert store.begin_flush() is None
-    put(store, b"a", b"2")
-    txn = store.begin()
-    txn.delete_range(b"b")
-    txn.commit()
-    put(store, b"c", b"3")
-    expected = store.range(ALL).kvs
-    old = [store.range(RangeQuery(b"\x00", b"\x00", revision=r)).kvs for r in (2, 3, 4)]
-    job.run()
-    store.end_flush(job)
-    assert store.range(ALL).kvs == expected
+    with flushing(store):
+        assert store.begin_flush() is None
+        put(store, b"a", b"2")
+        delete(store, b"b")
+        put(store, b"c", b"3")
+        expected = {r: store.range(all_keys(r)).kvs for r in (0, 2, 3, 4)}
+    assert store.range(ALL).kvs == expected[0]
     store.flush()
-    assert store.range(ALL).kvs == expected
-    again = [
-        store.range(RangeQuery(b"\x00", b"\x00", revision=r)).kvs for r in (2, 3, 4)
-    ]
-    assert again == old
-    assert [decode_kv(row).key for row in expected] == [b"a", b"c"]
+    assert {r: store.range(all_keys(r)).kvs for r in expected} == expected
+    assert [decode_kv(row).key for row in expected[0]] == [b"a", b"c"]
 
 
-def test_flush_triggers(harness: Harness) -> None:
+def test_flush_triggers() -> None:
     """Event count, size or age triggers a flush, but only if there are changes."""
-    options = StoreOptions(
-        flush_events=3,
-        flush_bytes=10_000,
-        flush_interval_s=1.0,
-        overlay_events_max=5,
-        overlay_bytes_max=1 << 20,
+    store = memory_store(
+        flush_events=3, flush_bytes=10_000, flush_interval_s=1.0, overlay_events_max=5
     )
-    store = Store(harness.backend, options)
     assert not store.needs_flush(0.0)
     put(store, b"a")
     assert not store.needs_flush(5.0)
@@ -313,36 +306,29 @@ def test_flush_triggers(harness: Harness) -> None:
         put(store, b"a")
     assert store.needs_flush(6.0)
     assert not store.overloaded()
-    job = store.begin_flush()
-    assert job is not None
-    for _ in range(5):
-        assert not store.overloaded()
-        put(store, b"a")
-    assert store.overloaded(), "the next batch is full"
-    job.run()
-    store.end_flush(job)
+    with flushing(store):
+        for _ in range(5):
+            assert not store.overloaded()
+            put(store, b"a")
+        assert store.overloaded(), "the next batch is full"
     store.flush()
     assert not store.overloaded()
     store.set_applied(9, 1)
     store.flush()
     assert not store.needs_flush(100.0)
-    store.close()
 
 
-def test_bookkeeping_counts_for_overload_only(harness: Harness) -> None:
+def test_bookkeeping_only_counts_toward_overload() -> None:
     """The flush threshold counts row bytes; overload counts all memory."""
-    options = StoreOptions(flush_bytes=1000, overlay_bytes_max=1000)
-    store = Store(harness.backend, options)
+    store = memory_store(flush_bytes=1000, overlay_bytes_max=1000)
     for _ in range(5):
         put(store, b"a")
     assert not store.needs_flush(0.0)
     assert store.overloaded()
-    store.close()
 
 
-def test_durable_means_synced(make_backend: Callable[[], Backend]) -> None:
+def test_durable_index(backend: Backend) -> None:
     """The durable index advances only on synced flushes to a persistent backend."""
-    backend = make_backend()
     persistent = backend.capabilities.persistent
     store = Store(backend)
     put(store, b"a")
@@ -353,62 +339,42 @@ def test_durable_means_synced(make_backend: Callable[[], Backend]) -> None:
     assert store.durable_index == (4 if persistent else 0)
     put(store, b"a")
     store.set_applied(6, 1)
-    job = store.begin_flush(sync=True)
-    assert job is not None
-    job.run()
-    store.end_flush(job)
+    with flushing(store, sync=True):
+        assert store.durable_index < 6
     assert store.durable_index == (6 if persistent else 0)
-    store.close()
-    backend.close()
 
 
-def test_failed_flush_poisons_the_store(
-    store: Store, harness: Harness, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_failed_flush_poisons_the_store(store: Store) -> None:
     """After a failed write, reads still work but writes stop until a reopen."""
-
-    def broken(batch: WriteBatch, durability: Durability) -> None:
-        raise StorageError("no space left")
-
     put(store, b"a")
-    with monkeypatch.context() as patch:
-        patch.setattr(harness.backend, "write", broken)
-        with pytest.raises(StorageError, match="no space left"):
-            store.flush()
+    disk_full = patch.object(store._backend, "write", side_effect=StorageError("full"))
+    with disk_full, pytest.raises(StorageError, match="full"):
+        store.flush()
     put(store, b"b")
-    with pytest.raises(PoisonedError, match="reopen"):
+    with pytest.raises(errors.PoisonedError, match="reopen"):
         store.begin_flush()
     assert store.range(ALL).count == 2
 
 
-def test_only_the_running_job_can_be_ended(store: Store) -> None:
-    """A job can end only once, and no other flush can start before that."""
+def test_one_flush_at_a_time(store: Store) -> None:
+    """Flushes cannot overlap, and each can be completed only once."""
     put(store, b"a")
-    job = store.begin_flush()
-    assert job is not None
-    with pytest.raises(UsageError):
+    with flushing(store) as job, pytest.raises(errors.UsageError):
         store.flush()
-    job.run()
-    store.end_flush(job)
-    with pytest.raises(UsageError):
+    with pytest.raises(errors.UsageError):
         store.end_flush(job)
 
 
-def test_newer_formats_and_damage_are_rejected(harness: Harness) -> None:
-    """META of a newer revstore gives FormatError, anything else CorruptionError."""
+def test_invalid_state_row_is_rejected() -> None:
+    """A newer format raises FormatError; anything else raises CorruptionError."""
     for row, error in (
         (b'{"format": 99, "shape": []}', FormatError),
         (b"\x00garbage", CorruptionError),
         (b'{"format": 1, "revision": "x"}', CorruptionError),
     ):
-        batch = WriteBatch()
-        batch.put(META, b"state", row)
-        harness.backend.write(batch, Durability.VOLATILE)
+        write_pairs(backend := memory_backend(), META, [(b"state", row)])
         with pytest.raises(error):
-            Store(harness.backend)
-    batch = WriteBatch()
-    batch.delete(META, b"state")
-    harness.backend.write(batch, Durability.VOLATILE)
+            Store(backend)
 
 
 def test_system_rows_use_overlay(store: Store) -> None:
@@ -416,24 +382,21 @@ def test_system_rows_use_overlay(store: Store) -> None:
     store.system_put(LEASE, b"b", b"1")
     store.flush()
     store.system_put(LEASE, b"a", b"2")
-    job = store.begin_flush()
-    assert job is not None
-    store.system_delete(LEASE, b"b")
-    store.system_put(LEASE, b"c", b"3")
-    assert store.system_get(LEASE, b"b") is None
-    assert store.system_get(LEASE, b"a") == b"2"
-    assert store.system_scan(LEASE, b"a") == [(b"a", b"2"), (b"c", b"3")]
-    assert store.system_scan(LEASE, b"b", b"c") == []
-    job.run()
-    store.end_flush(job)
+    with flushing(store):
+        store.system_delete(LEASE, b"b")
+        store.system_put(LEASE, b"c", b"3")
+        assert store.system_get(LEASE, b"b") is None
+        assert store.system_get(LEASE, b"a") == b"2"
+        assert store.system_scan(LEASE, b"a") == [(b"a", b"2"), (b"c", b"3")]
+        assert store.system_scan(LEASE, b"b", b"c") == []
     store.flush()
     assert store.system_scan(LEASE) == [(b"a", b"2"), (b"c", b"3")]
 
 
-def test_leases_follow_their_keys(store: Store) -> None:
-    """A put moves or detaches a lease, a delete detaches it; negative ids work."""
+def test_lease_attachment(store: Store) -> None:
+    """Puts and deletes update a lease's key list, even for negative lease IDs."""
     for lease in (-3, 7):
-        store.system_put(LEASE, lease_key_prefix(lease), b"")
+        add_lease(store, lease)
     put(store, b"a", lease=-3)
     put(store, b"b", lease=-3)
     put(store, b"long" + b"v" * 200, b"v" * 300, lease=-3)
@@ -442,9 +405,7 @@ def test_leases_follow_their_keys(store: Store) -> None:
     put(store, b"b")
     assert store.lease_keys(-3) == [b"long" + b"v" * 200]
     assert store.lease_keys(7) == [b"a"]
-    txn = store.begin()
-    txn.delete_range(b"\x00", b"\x00")
-    txn.commit()
+    delete(store, b"\x00", b"\x00")
     assert store.lease_keys(-3) == store.lease_keys(7) == []
     store.flush()
     assert store.system_scan(LEASE_KEY) == []
@@ -452,24 +413,25 @@ def test_leases_follow_their_keys(store: Store) -> None:
     assert not store.lease_exists(8)
 
 
-def test_history_comes_in_whole_revisions(store: Store) -> None:
+def test_history_is_read_in_whole_revisions(store: Store) -> None:
     """Events are split only between revisions, both in memory and in the backend."""
     for _ in range(4):
-        txn = store.begin()
-        txn.put_all([(b"%d" % number, b"v" * 50, 0) for number in range(5)])
-        txn.commit()
+        put_keys(store, b"a", b"b", b"c", b"d", b"e")
         if store.revision == 3:
             store.flush()
-    events, following = store.events(1, 100, 1)
-    assert ([event.revision for event in events], following) == ([2] * 5, 3)
-    events, following = store.events(2, 2, 10**6)
-    assert ([event.revision for event in events], following) == ([2] * 5 + [3] * 5, 4)
-    events, following = store.events(3, 100, 10**6)
-    assert (len(events), following) == (15, 6)
+    events, next_revision = store.events(1, 100, 1)
+    assert ([event.revision for event in events], next_revision) == ([2] * 5, 3)
+    events, next_revision = store.events(2, 2, 10**6)
+    assert ([event.revision for event in events], next_revision) == (
+        [2] * 5 + [3] * 5,
+        4,
+    )
+    events, next_revision = store.events(3, 100, 10**6)
+    assert (len(events), next_revision) == (15, 6)
     assert store.events(6, 100, 10**6) == ([], 6)
 
 
-def test_closing_twice_is_allowed(store: Store) -> None:
+def test_close_is_idempotent(store: Store) -> None:
     """A closed store can be closed again."""
     store.close()
     store.close()

@@ -1,80 +1,36 @@
-"""Copying a store's contents between backends."""
+"""Loading a store from etcd's history rows, and upgrading from data format 1.
+
+``format_1.json`` holds every row of a store written by the format 1 code and stopped
+mid-compaction, along with what that code read back from it.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import itertools
+import json
+from contextlib import closing, suppress
 from pathlib import Path
-from random import Random
+from unittest.mock import DEFAULT, patch
+from zlib import crc32
 
 import pytest
-from tests.mvcc.generate import Generator
-from tests.mvcc.harness import Harness, open_backend
-from tests.mvcc.test_model import check_all, step
+from tests.support.store import all_keys, compact, finish_compaction, memory_backend
 
-from revstore.errors import CorruptionError
+from revstore.errors import CorruptionError, FormatError, StorageError
 from revstore.interfaces.backend import Backend
+from revstore.state.mvcc import upgrade
 from revstore.state.mvcc.records import encode_kv, encode_tombstone
 from revstore.state.mvcc.state import StoreState
 from revstore.state.mvcc.store import Store
-from revstore.state.mvcc.tables import LEASE, log_key
+from revstore.state.mvcc.tables import FORMAT_1_INDEX, FORMAT_1_LOG, log_key
 from revstore.state.mvcc.transfer import LogLoader, StoreView
+from revstore_conformance.backend.harness import contents, write_pairs
 
-STEPS = 120
-
-
-def move(harness: Harness, target: Backend) -> None:
-    """Continue with a copy of the store in another backend."""
-    harness.finish_readers()
-    harness.flush()
-    with harness.backend.snapshot() as snapshot:
-        view = StoreView(snapshot)
-        loader = LogLoader(target)
-        for rows in view.log_rows():
-            loader.add(rows)
-        loader.finish(view.state)
-        leases = view.system_scan(LEASE)
-    harness.store.close()
-    harness.backend.close()
-    harness.backend = target
-    harness.store = Store(target, harness.options)
-    for key, value in leases:
-        harness.store.system_put(LEASE, key, value)
-    harness.store.flush()
+OLD = json.loads(Path(__file__).with_name("format_1.json").read_bytes())
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(4))
-def test_copy_behaves_like_original(
-    make_backend: Callable[[], Backend], tmp_path: Path, seed: int
-) -> None:
-    """A copy matches the model before and after more writes, even mid-compaction."""
-    random = Random(seed)
-    make = Generator(random)
-    harness = Harness(lambda: open_backend("memory", tmp_path), random)
-    try:
-        for _ in range(STEPS):
-            step(harness, make, random)
-        move(harness, make_backend())
-        harness.make = make_backend
-        check_all(harness, random)
-        for _ in range(STEPS):
-            step(harness, make, random)
-        harness.compact_physically()
-        check_all(harness, random)
-        harness.check_tables()
-    except BaseException as exc:
-        exc.add_note(
-            f"replay: pytest tests/mvcc/test_transfer.py -n 0 -k 'original and {seed}'"
-        )
-        raise
-    finally:
-        harness.close()
-
-
-def test_key_that_etcd_changed_twice_in_a_revision(
-    make_backend: Callable[[], Backend],
-) -> None:
-    """The history has every change, and the last one determines the state."""
+def test_key_changed_twice_in_one_revision(backend: Backend) -> None:
+    """The history keeps every change, and the last one determines the state."""
     rows = [
         (log_key(2, 0, False), encode_kv(b"a", 2, 2, 1, b"old", 0)),
         (log_key(3, 0, False), encode_kv(b"a", 2, 3, 2, b"", 7)),
@@ -84,34 +40,68 @@ def test_key_that_etcd_changed_twice_in_a_revision(
         (log_key(4, 1, False), encode_kv(b"b", 4, 4, 1, b"", 0)),
         (log_key(5, 0, False), encode_kv(b"a", 5, 5, 1, b"new", 0)),
     ]
-    backend = make_backend()
     loader = LogLoader(backend)
     for row in rows:
         loader.add([row])
     loader.finish(StoreState())
     store = Store(backend)
-    assert [event.kv for event in store.events(1, 10, 10**6)[0]] == [
-        row for _, row in rows
-    ]
+    assert [e.kv for e in store.events(1, 10, 10**6)[0]] == [row for _, row in rows]
     assert store.lease_keys(7) == []
-    store.compact(5)
-    while store.compaction_pending():
-        if not store.compaction_step():
-            store.flush()
-    store.flush()
+    compact(store)
     with backend.snapshot() as snapshot:
-        left = [row for part in StoreView(snapshot).log_rows() for row in part]
-    assert left == [rows[5], rows[6]]
-    store.close()
-    backend.close()
+        remaining = [row for part in StoreView(snapshot).log_rows() for row in part]
+    assert remaining == [rows[5], rows[6]]
 
 
-def test_rows_out_of_order_are_rejected(tmp_path: Path) -> None:
+def test_rows_out_of_order_are_rejected() -> None:
     """Out-of-order history is treated as corruption."""
-    row_key = (2).to_bytes(8, "big") + b"_" + bytes(8)
-    backend = open_backend("memory", tmp_path)
-    loader = LogLoader(backend)
-    loader.add([(row_key, b"\x0a\x01a")])
-    with pytest.raises(CorruptionError):
-        loader.add([(row_key, b"\x0a\x01a")])
-    loader.close()
+    rows = [(log_key(2, 0, False), b"\x0a\x01a")]
+    with closing(LogLoader(memory_backend())) as loader:
+        loader.add(rows)
+        with pytest.raises(CorruptionError):
+            loader.add(rows)
+
+
+def load_format_1(backend: Backend) -> None:
+    for keyspace, pairs in OLD["rows"].items():
+        rows = [(bytes.fromhex(key), bytes.fromhex(value)) for key, value in pairs]
+        write_pairs(backend, keyspace, rows)
+
+
+def check_contents(store: Store) -> None:
+    first, current = OLD["compact_revision"], OLD["revision"]
+    assert (store.compact_revision, store.revision) == (first, current)
+    for revision in range(first, current + 1):
+        result = store.range(all_keys(revision))
+        assert crc32(b"".join(result.kvs)) == OLD["ranges"][str(revision)], revision
+    for revision in range(first + 1, current + 1):
+        assert store.hash_kv(revision).hash == OLD["hashes"][str(revision)], revision
+    events, _ = store.events(first, 10**6, 10**9)
+    lines = (b"%d %d %d %s" % (e.revision, e.sub, e.deleted, e.kv) for e in events)
+    assert crc32(b"".join(lines)) == OLD["events"]
+
+
+def test_upgrade_preserves_contents(backend: Backend) -> None:
+    """Ranges, events and hashes match at every revision, even after compaction."""
+    load_format_1(backend)
+    with backend.snapshot() as snapshot, pytest.raises(FormatError, match="convert"):
+        StoreView(snapshot)
+    store = Store(backend)
+    check_contents(store)
+    finish_compaction(store)
+    check_contents(store)
+    assert not any(contents(backend, (FORMAT_1_LOG, FORMAT_1_INDEX)).values())
+
+
+def test_interrupted_upgrade_restarts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """After a crash at any write, the next open completes the conversion."""
+    monkeypatch.setattr(upgrade, "BATCH_ROWS", 20)
+    for writes in itertools.count():
+        load_format_1(backend := memory_backend())
+        effects = [DEFAULT] * writes + [StorageError("power failure")]
+        crash = patch.object(backend, "write", wraps=backend.write, side_effect=effects)
+        with crash, suppress(StorageError):
+            Store(backend).close()
+            break
+        check_contents(Store(backend))
+    assert writes > 3

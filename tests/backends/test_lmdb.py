@@ -5,13 +5,13 @@ from __future__ import annotations
 import errno
 import mmap
 import os
-import resource
 import subprocess
 import sys
 import textwrap
 import threading
-import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -20,141 +20,122 @@ from unittest import mock
 import lmdb
 import pytest
 
-from revstore.errors import (
-    CorruptionError,
-    FormatError,
-    LockedError,
-    PoisonedError,
-    StorageError,
-)
+from revstore import errors
+from revstore.errors import CorruptionError, FormatError, PoisonedError, StorageError
 from revstore.interfaces.backend import Durability, WriteBatch
-from revstore_conformance.backend.harness import BackendHarness, read_all, write_pairs
+from revstore_conformance.backend.harness import read_all, write_pairs
+from revstore_lmdb import layers
 from revstore_lmdb.backend import LmdbBackend
-from revstore_lmdb.plugin import LmdbOptions, make_backend
+from revstore_lmdb.plugin import LmdbOptions
 from revstore_lmdb.writes import ascends
 
 MIB = 1024 * 1024
-VALUE = bytes(100)
+
+
+def open_lmdb(path: Path, **options: Any) -> LmdbBackend:
+    return LmdbBackend(path, ["rows"], LmdbOptions(**options))
 
 
 @pytest.fixture
 def store(tmp_path: Path) -> Iterator[LmdbBackend]:
-    """A backend with one keyspace."""
-    backend = LmdbBackend(tmp_path, ["rows"], LmdbOptions())
-    yield backend
-    backend.close()
+    with closing(open_lmdb(tmp_path)) as backend:
+        yield backend
 
 
 def test_file_holds_at_most_two_versions_of_a_page(store: LmdbBackend) -> None:
-    """Large batches reuse the pages that the batch before them replaced.
+    """Each batch reuses the pages freed by the previous one.
 
-    LMDB reuses them one commit later, so the file grew to three times its data.
+    Left alone, LMDB waits one more commit, and the file grows to three times the data.
     """
-    batch = WriteBatch()
-    batch.keyspace("rows").puts = [(b"%05d" % number, VALUE) for number in range(9999)]
+    pairs = [(b"%05d" % number, bytes(100)) for number in range(9999)]
     for _ in range(6):
-        with store.snapshot():  # as the store above does during a flush
-            store.write(batch, Durability.ORDERED)
+        with store.snapshot():  # The MVCC store holds one during a flush.
+            write_pairs(store, "rows", pairs, Durability.ORDERED)
     stats = store.stats()
     assert stats.size_bytes < 2.2 * stats.size_in_use_bytes
 
 
 def test_append_mode_drops_unsorted_keys(tmp_path: Path) -> None:
     """putmulti(append=True) silently stops at an unsorted key, so we check first."""
-    with (
-        lmdb.open(str(tmp_path), max_dbs=1) as env,
-        env.begin(write=True) as txn,
-        txn.cursor() as cursor,
-    ):
+    with lmdb.open(str(tmp_path)) as env, env.begin(write=True) as txn:
+        cursor = txn.cursor()
         consumed, _ = cursor.putmulti([(b"b", b""), (b"a", b"")], append=True)
         assert consumed < 2 or [key for key, _ in cursor] == [b"b"]
-    assert not ascends([b"c", b"c"])
-    assert not ascends([b"d", b"c"])
-    assert not ascends([b"", b"c"])
-    assert not ascends([b"c" * 511])
+    for keys in ([b"c", b"c"], [b"d", b"c"], [b"", b"c"], [b"c" * 511]):
+        assert not ascends(keys)
     assert ascends([b"c", b"d"])
 
 
-def test_environment_is_never_unsynced(store: LmdbBackend) -> None:
-    """sync=False may corrupt the file at a power cut: only the meta page may lag."""
+def test_data_pages_are_always_synced(store: LmdbBackend) -> None:
+    """sync=False can corrupt the file on power loss; only the meta page may lag."""
     flags = store._env.flags()
     assert flags["sync"]
-    assert not flags["metasync"]
-    assert not flags["writemap"]
-    assert not flags["map_async"]
+    assert not any(flags[name] for name in ("metasync", "writemap", "map_async"))
 
 
-def test_sync_level_syncs_the_meta_page(
-    store: LmdbBackend, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Without metasync a commit may be undone: SYNC adds a sync, ORDERED does not."""
-    synced: list[bool] = []
-
-    env = store._env
-
-    def sync(force: bool) -> None:
-        synced.append(force)
-        env.sync(force)
-
-    monkeypatch.setattr(store, "_env", mock.Mock(wraps=env, sync=sync))
-    write_pairs(store, "rows", [(b"a", b"")], Durability.ORDERED)
-    assert synced == []
-    write_pairs(store, "rows", [(b"a", b"")], Durability.SYNC)
-    assert synced == [True]
+def test_sync_level_syncs_the_meta_page(store: LmdbBackend) -> None:
+    """Without metasync a commit can be lost, so SYNC adds an explicit sync."""
+    with mock.patch.object(store, "_env", wraps=store._env) as env:
+        write_pairs(store, "rows", [(b"a", b"")], Durability.ORDERED)
+        env.sync.assert_not_called()
+        write_pairs(store, "rows", [(b"a", b"")], Durability.SYNC)
+        env.sync.assert_called_once_with(True)
 
 
-def test_directory_lock_excludes_other_processes(store: LmdbBackend) -> None:
+def open_in_subprocess(path: Path, before: str = "", after: str = "") -> str:
+    """Open ``backend`` in a new process, between two snippets; return all output."""
+    code = f"""
+import pathlib, resource
+from revstore.interfaces.backend import Durability, WriteBatch
+from revstore_lmdb.plugin import make_backend
+{before}
+backend = make_backend(pathlib.Path({str(path)!r}), ["rows"], None)
+{textwrap.dedent(after)}
+"""
+    process = subprocess.run([sys.executable, "-c", code], capture_output=True)
+    return (process.stdout + process.stderr).decode()
+
+
+def test_directory_lock_is_exclusive(store: LmdbBackend, tmp_path: Path) -> None:
     """LMDB lets several processes write to one file; the directory lock does not."""
-    directory = store._directory
-    code = textwrap.dedent(
-        f"""
-        from pathlib import Path
-        from revstore.errors import LockedError
-        from revstore_lmdb.plugin import make_backend
-        try:
-            make_backend(Path({str(directory)!r}), ["rows"], None)
-        except LockedError:
-            raise SystemExit(7)
-        """
-    )
-    assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 7
-    with pytest.raises(LockedError, match="open already in this process"):
-        make_backend(directory, ["rows"], None)
+    assert "LockedError:" in open_in_subprocess(tmp_path)
+    with pytest.raises(errors.LockedError, match="in this process"):
+        open_lmdb(tmp_path)
 
 
 def test_lock_is_free_after_a_failed_open(tmp_path: Path) -> None:
-    """An open that fails releases the directory, so that the next can succeed."""
-    make_backend(tmp_path, ["rows"], None).close()
+    """A failed open releases the directory lock."""
+    open_lmdb(tmp_path).close()
     (tmp_path / "data.mdb").write_bytes(b"no database" * 1000)
     for _ in range(2):
         with pytest.raises(CorruptionError, match="not an LMDB file"):
-            make_backend(tmp_path, ["rows"], None)
+            open_lmdb(tmp_path)
     (tmp_path / "data.mdb").unlink()
-    make_backend(tmp_path, ["rows"], None).close()
+    open_lmdb(tmp_path).close()
     (tmp_path / "format").unlink()
     with pytest.raises(CorruptionError, match="no file 'format'"):
-        make_backend(tmp_path, ["rows"], None)
+        open_lmdb(tmp_path)
 
 
 def test_newer_layout_is_rejected(tmp_path: Path) -> None:
     """A store with an unknown layout raises FormatError and says what to do."""
-    make_backend(tmp_path, ["rows"], None).close()
+    open_lmdb(tmp_path).close()
     (tmp_path / "format").write_text("revstore-lmdb layout 99 engine 0.9\n")
     with pytest.raises(FormatError, match="newer revstore"):
-        make_backend(tmp_path, ["rows"], None)
+        open_lmdb(tmp_path)
 
 
 def test_other_lmdb_version_is_rejected(tmp_path: Path) -> None:
     """LMDB 0.9 and 1.0 use different formats; the error names the option to fix."""
-    make_backend(tmp_path, ["rows"], LmdbOptions(engine="1.0")).close()
+    open_lmdb(tmp_path, engine="1.0").close()
     with pytest.raises(FormatError, match="option engine"):
-        make_backend(tmp_path, ["rows"], LmdbOptions(engine="0.9"))
-    make_backend(tmp_path, ["rows"], LmdbOptions(engine="1.0")).close()
+        open_lmdb(tmp_path, engine="0.9")
+    open_lmdb(tmp_path, engine="1.0").close()
 
 
 def test_too_many_readers_is_a_clear_error(tmp_path: Path) -> None:
-    """MDB_READERS_FULL (default 126) names the option; closing one helps."""
-    backend = make_backend(tmp_path, ["rows"], LmdbOptions(readers_max=3))
+    """MDB_READERS_FULL names the option to raise; closing a reader frees a slot."""
+    backend = open_lmdb(tmp_path, readers_max=3)
     held = [backend.snapshot() for _ in range(3)]
     with pytest.raises(StorageError, match="readers_max"):
         backend.snapshot()
@@ -164,16 +145,15 @@ def test_too_many_readers_is_a_clear_error(tmp_path: Path) -> None:
 
 
 def test_growth_keeps_old_and_new_readers(tmp_path: Path) -> None:
-    """set_mapsize ends all read transactions, but our read views stay valid."""
-    backend = make_backend(tmp_path, ["rows"], LmdbOptions(map_bytes=MIB))
+    """set_mapsize invalidates read transactions, but our read views stay valid."""
+    backend = open_lmdb(tmp_path, map_bytes=MIB)
     write_pairs(backend, "rows", [(b"a", b"old"), (b"k" * 900, b"long")])
     old = [backend.snapshot(), backend.snapshot()]
     write_pairs(backend, "rows", [(b"a", b"new")])
     recent = backend.snapshot()
     before = backend.stats().engine["map_bytes"]
     for number in range(8):
-        pairs = [(b"b%d" % number, bytes(MIB))]
-        write_pairs(backend, "rows", pairs)
+        write_pairs(backend, "rows", [(b"b%d" % number, bytes(MIB))])
         if number == 4:
             recent.close()
             recent = backend.snapshot()
@@ -186,7 +166,7 @@ def test_growth_keeps_old_and_new_readers(tmp_path: Path) -> None:
     assert list(tmp_path.glob("copy-*"))
     for view in old:
         view.close()
-    assert not list(tmp_path.glob("copy-*")) or len(list(tmp_path.glob("copy-*"))) == 1
+    assert len(list(tmp_path.glob("copy-*"))) <= 1
     backend.close()
     assert not list(tmp_path.glob("copy-*"))
 
@@ -195,26 +175,30 @@ def test_growth_keeps_old_and_new_readers(tmp_path: Path) -> None:
 def test_readers_after_failed_growth(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failure: str
 ) -> None:
-    """Readers continue or get LMDB's error. They used to hang."""
-    backend = make_backend(tmp_path, ["rows"], LmdbOptions(map_bytes=MIB))
+    """Readers either keep working or get an error; they never hang."""
+    backend = open_lmdb(tmp_path, map_bytes=MIB)
     write_pairs(backend, "rows", [(b"k", b"1")])
     old = backend.snapshot()
     write_pairs(backend, "rows", [(b"k", b"2")])
     new = backend.snapshot()
+    env: Any = backend._env
 
-    def fail(*_: object, **__: object) -> None:
+    def fail(target: Any, *_: object, **__: object) -> None:
+        if failure == "disk":
+            Path(target, "data.mdb").touch()  # Leave a partial copy behind.
+        elif failure == "map":
+            env.close()  # LMDB does this when set_mapsize fails.
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     if failure == "address space":
         monkeypatch.setattr(mmap, "mmap", fail)
     else:
-        environment = FailingGrowth(backend, failure)
-        monkeypatch.setattr(backend, "_env", environment)
+        monkeypatch.setattr(backend, "_env", spy := mock.Mock(wraps=env))
+        setattr(spy, "copy" if failure == "disk" else "set_mapsize", fail)
     with pytest.raises(StorageError, match="No space left on device"):
         write_pairs(backend, "rows", [(b"large", bytes(2 * MIB))])
-    assert [path.name for path in tmp_path.glob("copy-*")] == (
-        ["copy-1"] * (failure == "map")
-    )
+    copies = [path.name for path in tmp_path.glob("copy-*")]
+    assert copies == (["copy-1"] if failure == "map" else [])
     if failure == "map":
         assert old.get("rows", b"k") == b"1"
         with pytest.raises(StorageError):
@@ -225,101 +209,58 @@ def test_readers_after_failed_growth(
         assert [view.get("rows", b"k") for view in (old, new)] == [b"1", b"2"]
     monkeypatch.undo()
     backend.close()
-    backend = make_backend(tmp_path, ["rows"], LmdbOptions(map_bytes=MIB))
+    backend = open_lmdb(tmp_path, map_bytes=MIB)
     write_pairs(backend, "rows", [(b"large", bytes(2 * MIB))])
     assert backend.snapshot().get("rows", b"k") == b"2"
     backend.close()
 
 
-class FailingGrowth:
-    """An environment that fails to copy or grow."""
-
-    def __init__(self, backend: Any, failure: str) -> None:
-        self._env = backend._env
-        self._failure = failure
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._env, name)
-
-    def copy(self, path: str, **options: Any) -> None:
-        """Leave a partial copy behind if the disk is full."""
-        if self._failure == "disk":
-            Path(path, "data.mdb").touch()
-            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-        self._env.copy(path, **options)
-
-    def set_mapsize(self, size: int) -> None:
-        """Close the environment and fail, as LMDB does."""
-        self._env.close()
-        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-
-
 def test_growth_while_other_threads_read(tmp_path: Path) -> None:
     """Growing the map does not disturb reads on other threads."""
-    backend = make_backend(tmp_path, ["rows"], LmdbOptions(map_bytes=MIB))
+    backend = open_lmdb(tmp_path, map_bytes=MIB)
     pairs = [(b"%04d" % number, b"v%d" % number) for number in range(300)]
     write_pairs(backend, "rows", pairs)
-    done = threading.Event()
-    rounds = [0, 0]
-    failures: list[BaseException] = []
+    done, started = threading.Event(), threading.Barrier(3, timeout=60)
 
-    def read(reader: int) -> None:
-        try:
-            while not done.wait(0.001):
-                with backend.snapshot() as snapshot:
-                    for _ in range(3):
-                        assert read_all(snapshot, "rows", hi=b"a") == pairs
-                        assert snapshot.get("rows", b"0042") == b"v42"
-                        assert snapshot.count("rows", b"0100", b"0200") == 100
-                rounds[reader] += 1
-        except BaseException as exc:
-            failures.append(exc)
+    def read() -> None:
+        started.wait()
+        while True:
+            with backend.snapshot() as snapshot:
+                for _ in range(3):
+                    assert read_all(snapshot, "rows", hi=b"a") == pairs
+                    assert snapshot.get("rows", b"0042") == b"v42"
+                    assert snapshot.count("rows", b"0100", b"0200") == 100
+            if done.wait(0.001):
+                return
 
-    threads = [threading.Thread(target=read, args=(reader,)) for reader in (0, 1)]
-    for thread in threads:
-        thread.start()
     map_bytes = {backend.stats().engine["map_bytes"]}
-    for number in range(12):
-        write_pairs(backend, "rows", [(b"big%d" % number, bytes(MIB))])
-        map_bytes.add(backend.stats().engine["map_bytes"])
-    deadline = time.monotonic() + 60
-    while min(rounds) == 0 and not failures and time.monotonic() < deadline:
-        threads[0].join(0.01)
-    done.set()
-    for thread in threads:
-        thread.join()
-    backend.close()
-    assert failures == []
-    assert min(rounds) > 0
+    with closing(backend), ThreadPoolExecutor(2) as pool, ExitStack() as stack:
+        stack.callback(done.set)
+        readers = [pool.submit(read), pool.submit(read)]
+        started.wait()
+        for number in range(12):
+            write_pairs(backend, "rows", [(b"big%d" % number, bytes(MIB))])
+            map_bytes.add(backend.stats().engine["map_bytes"])
+    assert [reader.exception() for reader in readers] == [None, None]
     assert len(map_bytes) > 3
 
 
 def test_limited_address_space(tmp_path: Path) -> None:
     """If a 1 TiB map is not available, the backend starts smaller and grows."""
-    code = textwrap.dedent(
-        f"""
-        import resource
-        from pathlib import Path
-        from revstore.interfaces.backend import Durability, WriteBatch
-        from revstore_lmdb.plugin import make_backend
-        resource.setrlimit(resource.RLIMIT_AS, (1 << 31, resource.RLIM_INFINITY))
-        backend = make_backend(Path({str(tmp_path)!r}), ["rows"], None)
+    limit = "resource.setrlimit(resource.RLIMIT_AS, (1 << 31, resource.RLIM_INFINITY))"
+    write = """
         assert backend.stats().engine["map_bytes"] < 1 << 31
         batch = WriteBatch()
         batch.put("rows", b"key", b"value")
         backend.write(batch, Durability.SYNC)
         backend.close()
-        """
-    )
-    assert resource.getrlimit(resource.RLIMIT_AS)[1] == resource.RLIM_INFINITY
-    subprocess.run([sys.executable, "-c", code], check=True)
+        print("ok")
+    """
+    assert open_in_subprocess(tmp_path, limit, write) == "ok\n"
 
 
-def test_engine_failure_poisons(
-    store: LmdbBackend, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_failure_poisons(store: LmdbBackend, monkeypatch: pytest.MonkeyPatch) -> None:
     """A failed sync is not retried: the kernel may have dropped the pages."""
-
     sync = mock.Mock(side_effect=lmdb.DiskError("mdb_env_sync", 5))
     monkeypatch.setattr(store, "_env", mock.Mock(wraps=store._env, sync=sync))
     with pytest.raises(StorageError, match="fixing the cause") as caught:
@@ -332,17 +273,14 @@ def test_engine_failure_poisons(
 
 
 def test_keyspace_without_long_keys_has_no_layers(store: LmdbBackend) -> None:
-    """Layers exist only while long keys do, and their ids are never used twice."""
-    from revstore_lmdb import layers
-
+    """Layers exist only while long keys do, and their IDs are never reused."""
     space = store._spaces["rows"]
 
     def entries() -> int:
         with store._env.begin() as txn:
-            assert layers.has_layers(txn, space) == (
-                txn.stat(space.layers)["entries"] > 1
-            )
-            return int(txn.stat(space.layers)["entries"])
+            count: int = txn.stat(space.layers)["entries"]
+            assert layers.has_layers(txn, space) == (count > 1)
+            return count
 
     write_pairs(store, "rows", [(b"k" * 510, b"direct")])
     assert entries() == 0
@@ -390,9 +328,8 @@ def test_unclosed_snapshot_frees_its_reader_slot(store: LmdbBackend) -> None:
 
 
 def test_stale_copies_are_removed_at_open(tmp_path: Path) -> None:
-    """A process that died while the map grew leaves no copy behind."""
+    """Copies left by a crash during map growth are cleaned up."""
     (tmp_path / "copy-7").mkdir()
     (tmp_path / "copy-7" / "data.mdb").write_bytes(b"x")
-    with BackendHarness("revstore_lmdb.plugin", tmp_path) as harness:
-        harness.open(tmp_path)
+    with closing(open_lmdb(tmp_path)):
         assert not list(tmp_path.glob("copy-*"))

@@ -6,7 +6,9 @@ workaround is no longer needed.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -24,28 +26,25 @@ from revstore_rocksdb.plugin import RocksdbOptions, make_backend
 MIB = 1024 * 1024
 ROWS = ("rows",)
 CACHE_CAPACITY = "rocksdb.block-cache-capacity"
+WRITE_STALL = Exception("Result incomplete: Write stall")
+
+
+def open_rocksdb(path: Path, **options: Any) -> RocksdbBackend:
+    return RocksdbBackend(path, ROWS, RocksdbOptions(**options))
 
 
 @pytest.fixture
 def store(tmp_path: Path) -> Iterator[RocksdbBackend]:
-    """A backend with one keyspace."""
-    backend = RocksdbBackend(tmp_path, ROWS, RocksdbOptions())
-    yield backend
-    backend.close()
+    with closing(open_rocksdb(tmp_path)) as backend:
+        yield backend
 
 
-class Engine:
-    """The engine with some of its methods replaced."""
-
-    def __init__(self, engine: Any, **replaced: Any) -> None:
-        self.__dict__.update(replaced, engine=engine)
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self.engine, name)
+def spy_on_driver(store: RocksdbBackend) -> Any:
+    return mock.patch.object(store, "_db", wraps=store._db)
 
 
 def test_driver_snapshot_iterates_over_newest_data(tmp_path: Path) -> None:
-    """Snapshot.items and iter ignore the snapshot, only Snapshot[key] reads it."""
+    """Snapshot.items and iter ignore the snapshot; only Snapshot[key] honors it."""
     database = open_database(tmp_path, RocksdbOptions())
     database.put(b"a", b"old")
     snapshot = database.snapshot()
@@ -73,34 +72,17 @@ def test_get_many_reads_from_the_snapshot(store: RocksdbBackend) -> None:
         store.write(batch, Durability.ORDERED)
         assert snapshot.get_many("rows", keys) == expected
     with store.snapshot() as snapshot:
-        assert snapshot.get_many("rows", keys) == [
-            None,
-            b"new",
-            *[b"old"] * 4,
-            None,
-            b"new",
-        ]
+        expected = [None, b"new", *[b"old"] * 4, None, b"new"]
+        assert snapshot.get_many("rows", keys) == expected
 
 
 def test_failed_multi_get_falls_back_to_single_reads(store: RocksdbBackend) -> None:
     """After a multi-get error, keys are read one by one to find the real failure."""
-
-    def broken(_rows: object) -> None:
-        raise Exception("Corruption: block checksum mismatch")
-
     keys = [b"%d" % number for number in range(8)]
     write_pairs(store, "rows", [(key, b"value") for key in keys])
-    engine = Engine(store._db, get=broken)
-    with store.snapshot() as snapshot, mock.patch.object(store, "_db", engine):
+    with store.snapshot() as snapshot, spy_on_driver(store) as driver:
+        driver.get.side_effect = Exception("Corruption: block checksum mismatch")
         assert snapshot.get_many("rows", keys) == [b"value"] * 8
-
-
-def damage(directory: Path) -> None:
-    """Overwrite the middle of the largest table file."""
-    table = max(directory.glob("*.sst"), key=lambda path: path.stat().st_size)
-    with table.open("r+b") as file:
-        file.seek(table.stat().st_size // 2)
-        file.write(b"\xff" * 200)
 
 
 def test_scans_raise_on_corruption(tmp_path: Path) -> None:
@@ -109,10 +91,12 @@ def test_scans_raise_on_corruption(tmp_path: Path) -> None:
     backend = RocksdbBackend(tmp_path, ROWS, options)
     pairs = [(b"%06d" % number, bytes(100)) for number in range(5000)]
     write_pairs(backend, "rows", pairs)
-    for _ in backend.compact():
-        pass
+    list(backend.compact())
     backend.close()
-    damage(tmp_path)
+    table = max(tmp_path.glob("*.sst"), key=lambda path: path.stat().st_size)
+    with table.open("r+b") as file:
+        file.seek(table.stat().st_size // 2)
+        file.write(b"\xff" * 200)
     backend = RocksdbBackend(tmp_path, ROWS, options)
     assert len(list(backend._db.items())) < len(pairs)
     with backend.snapshot() as snapshot:
@@ -159,12 +143,9 @@ def test_missing_key_is_distinguished_from_failure(store: RocksdbBackend) -> Non
     """The driver raises a bare Exception for both; we return None or raise."""
     with store.snapshot() as snapshot:
         assert snapshot.get("rows", b"absent") is None
-
-        class Failing:
-            def __getitem__(self, key: bytes) -> bytes:
-                raise Exception("IO error: disk on fire")
-
-        snapshot._reader = Failing()  # type: ignore[attr-defined] # a private field
+        reader = mock.MagicMock()
+        reader.__getitem__.side_effect = Exception("IO error: disk on fire")
+        snapshot._reader = reader  # type: ignore[attr-defined] # a private field
         with pytest.raises(StorageError, match="disk on fire"):
             snapshot.get("rows", b"absent")
 
@@ -173,77 +154,39 @@ def test_iterator_bounds_are_never_set() -> None:
     """The driver frees the upper bound and uses the lower bound as the upper."""
     package = Path(__file__).parents[2] / "backends" / "revstore_rocksdb"
     for module in package.glob("*.py"):
-        text = module.read_text()
-        assert "set_iterate" not in text
-        assert ".items(" not in text.replace("keyspaces.items(", "").replace(
-            "``items()``", ""
-        )
+        assert not re.search(r"set_iterate|(?<!keyspaces)\.items\(", module.read_text())
 
 
-def test_stalled_write_is_retried(
-    store: RocksdbBackend, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_stalled_write_is_retried(store: RocksdbBackend) -> None:
     """Stalling inside RocksDB would block every thread, so we wait outside it."""
-    engine = store._db
-    stalls_left = 3
-    options: list[bool] = []
-
-    def write(batch: Any, write_options: Any) -> None:
-        nonlocal stalls_left
-        options.append(write_options.no_slowdown)
-        if stalls_left:
-            stalls_left -= 1
-            raise Exception("Result incomplete: Write stall")
-        engine.write(batch, write_options)
-
-    monkeypatch.setattr(store, "_db", Engine(engine, write=write))
-    write_pairs(store, "rows", [(b"a", b"v")])
-    monkeypatch.setattr(store, "_db", engine)
+    with spy_on_driver(store) as driver:
+        driver.write.side_effect = [*[WRITE_STALL] * 3, mock.DEFAULT]
+        write_pairs(store, "rows", [(b"a", b"v")])
     assert contents(store, ROWS)["rows"] == [(b"a", b"v")]
     assert store.stats().engine["stalls"] == 3
-    assert options == [True] * 4
+    assert [call.args[1].no_slowdown for call in driver.write.mock_calls] == [True] * 4
 
 
-def test_endless_stall_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stall_times_out(tmp_path: Path) -> None:
     """A write that stays stalled fails instead of waiting forever."""
-    store = RocksdbBackend(tmp_path, ROWS, RocksdbOptions(stall_seconds_max=0))
-    engine = store._db
-
-    def stall(batch: Any, write_options: Any) -> None:
-        raise Exception("Result incomplete: Write stall")
-
-    monkeypatch.setattr(store, "_db", Engine(engine, write=stall))
-    with pytest.raises(StorageError, match="stalled"):
-        write_pairs(store, "rows", [(b"a", b"v")])
-    with pytest.raises(PoisonedError):
-        write_pairs(store, "rows", [(b"a", b"v")])
-    monkeypatch.setattr(store, "_db", engine)
-    store.close()
+    store = open_rocksdb(tmp_path, stall_seconds_max=0)
+    with closing(store), spy_on_driver(store) as driver:
+        driver.write.side_effect = WRITE_STALL
+        with pytest.raises(StorageError, match="stalled"):
+            write_pairs(store, "rows", [(b"a", b"v")])
+        with pytest.raises(PoisonedError):
+            write_pairs(store, "rows", [(b"a", b"v")])
 
 
-def test_sync_goes_through_flush_wal(
-    store: RocksdbBackend, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A synced write would hold the interpreter lock during fsync; flush_wal does not.
-
-    A batch that needs no sync of its own is synced before the next one.
-    """
-    engine = store._db
-    calls: list[object] = []
-
-    def write(batch: Any, write_options: Any) -> None:
-        calls.append(("write", write_options.sync))
-        engine.write(batch, write_options)
-
-    def flush_wal(sync: bool) -> None:
-        calls.append(("flush_wal", sync))
-        engine.flush_wal(sync)
-
-    spy = Engine(engine, write=write, flush_wal=flush_wal)
-    monkeypatch.setattr(store, "_db", spy)
-    write_pairs(store, "rows", [(b"a", b"")], Durability.ORDERED)
-    write_pairs(store, "rows", [(b"a", b"")], Durability.SYNC)
-    assert calls == [("write", False), ("flush_wal", True)] * 2
+def test_sync_goes_through_flush_wal(store: RocksdbBackend) -> None:
+    """A synced write would hold the GIL during fsync, whereas flush_wal releases it."""
+    with spy_on_driver(store) as driver:
+        # An ORDERED batch is synced just before the next batch is written.
+        write_pairs(store, "rows", [(b"a", b"")], Durability.ORDERED)
+        write_pairs(store, "rows", [(b"a", b"")], Durability.SYNC)
+    calls = [call for call in driver.mock_calls if call[0] in ("write", "flush_wal")]
+    assert calls == [mock.call.write(mock.ANY, mock.ANY), mock.call.flush_wal(True)] * 2
+    assert not any(call.args[1].sync for call in driver.write.mock_calls)
 
 
 def test_inverted_range_delete_is_skipped(store: RocksdbBackend) -> None:
@@ -255,13 +198,10 @@ def test_inverted_range_delete_is_skipped(store: RocksdbBackend) -> None:
     write_pairs(store, "rows", [(b"a", b"v")], Durability.SYNC)
 
 
-def test_ranges_are_deleted_by_row_or_by_tombstone(
-    store: RocksdbBackend, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_range_delete_strategy(store: RocksdbBackend) -> None:
     """A small range is deleted row by row, a large one with a range tombstone."""
     pairs = [(b"%04d" % number, b"v") for number in range(RANGE_ROWS_FEW * 3)]
     write_pairs(store, "rows", pairs)
-
     small, large = mock.Mock(), mock.Mock()
     store._add_range(small, b"\x010000", b"\x01%04d" % RANGE_ROWS_FEW)
     store._add_range(large, b"\x010000", b"\x01%04d" % (RANGE_ROWS_FEW + 1))
@@ -271,22 +211,18 @@ def test_ranges_are_deleted_by_row_or_by_tombstone(
 
 def test_close_releases_the_lock_despite_open_scans(tmp_path: Path) -> None:
     """A live iterator keeps the database locked, so close() releases them all."""
-    backend = RocksdbBackend(tmp_path, ROWS, RocksdbOptions())
+    backend = open_rocksdb(tmp_path)
     write_pairs(backend, "rows", [(b"%d" % number, b"v") for number in range(99)])
     snapshots = [backend.snapshot() for _ in range(3)]
     scans = [view.scan("rows", b"", None, chunk=2) for view in snapshots]
     for scan in scans:
         next(scan)
-    caught = None
     snapshots[0].close()
-    try:
+    with pytest.raises(StorageError) as caught:
         next(scans[0])
-    except StorageError as exc:
-        caught = exc
     backend.close()
-    reopened = RocksdbBackend(tmp_path, ROWS, RocksdbOptions())
-    reopened.close()
-    assert caught is not None
+    open_rocksdb(tmp_path).close()
+    assert caught.value.__traceback__, "even a live traceback must not hold the lock"
 
 
 def test_newer_layout_is_rejected(tmp_path: Path) -> None:
@@ -300,8 +236,8 @@ def test_newer_layout_is_rejected(tmp_path: Path) -> None:
             make_backend(tmp_path, ROWS, None)
 
 
-def test_unreadable_files_are_corruption(tmp_path: Path) -> None:
-    """Files that the engine does not accept raise CorruptionError."""
+def test_unreadable_files(tmp_path: Path) -> None:
+    """Files that RocksDB cannot parse raise CorruptionError."""
     make_backend(tmp_path, ROWS, None).close()
     (tmp_path / "CURRENT").write_text("nonsense\n")
     with pytest.raises(CorruptionError):
@@ -317,11 +253,8 @@ def test_prefixes_are_kept(tmp_path: Path) -> None:
     backend = RocksdbBackend(tmp_path, ("c", "a", "b"), RocksdbOptions())
     assert {name: backend._prefixes[name] for name in before} == before
     assert backend._prefixes["c"] not in before.values()
-    assert contents(backend, ("a", "b", "c")) == {
-        "a": [(b"k", b"in a")],
-        "b": [],
-        "c": [],
-    }
+    expected = {"a": [(b"k", b"in a")], "b": [], "c": []}
+    assert contents(backend, ("a", "b", "c")) == expected
     backend.close()
 
 
@@ -341,9 +274,9 @@ def test_wrong_key_type_does_not_poison(store: RocksdbBackend) -> None:
     write_pairs(store, "rows", [(b"k", b"v")])
 
 
-def test_driver_opens_an_old_database_with_its_old_options(tmp_path: Path) -> None:
-    """Options given for an existing database without its column family are ignored."""
-    RocksdbBackend(tmp_path, ROWS, RocksdbOptions()).close()
+def test_driver_ignores_options_on_reopen(tmp_path: Path) -> None:
+    """Options for an existing database only apply if passed per column family."""
+    open_rocksdb(tmp_path).close()
     table = rocksdict.BlockBasedOptions()
     table.set_block_cache(rocksdict.Cache(48 * MIB))
     options = rocksdict.Options(raw_mode=True)
@@ -354,12 +287,7 @@ def test_driver_opens_an_old_database_with_its_old_options(tmp_path: Path) -> No
 
 
 def test_options_apply_on_reopen(tmp_path: Path) -> None:
-    """An existing store gets the requested cache size.
-
-    The cache used to drop to 8 MiB on reopen, so a random read among three million rows
-    took 200 us instead of 8.
-    """
+    """An existing store gets the requested cache size; 8 MiB makes reads 25x slower."""
     for size in (64 * MIB, 32 * MIB, 128 * MIB):
-        store = RocksdbBackend(tmp_path, ROWS, RocksdbOptions(block_cache_bytes=size))
-        assert store._db.property_int_value(CACHE_CAPACITY) == size
-        store.close()
+        with closing(open_rocksdb(tmp_path, block_cache_bytes=size)) as store:
+            assert store._db.property_int_value(CACHE_CAPACITY) == size
