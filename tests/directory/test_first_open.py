@@ -146,7 +146,7 @@ def test_cleanup_spares_another_stores_wal(tmp_path: Path) -> None:
     shell.put(b"k")
     shell.settle()
     shell.close()
-    with pytest.raises(ConfigError, match="has files already"):
+    with pytest.raises(ConfigError, match="is not empty"):
         shell.open(first, wal_dir=log)
     shell.open(second, wal_dir=log)
     shell.settle()
@@ -160,7 +160,7 @@ def test_foreign_wal_is_rejected(tmp_path: Path) -> None:
         shell = VirtualShell()
         shell.open(tmp_path / name, wal_dir=tmp_path / f"log-{name}")
         shell.close()
-    with pytest.raises(ConfigError, match="log of another data directory"):
+    with pytest.raises(ConfigError, match="belongs to another data"):
         VirtualShell().open(tmp_path / "one", wal_dir=tmp_path / "log-two")
 
 
@@ -185,10 +185,10 @@ def test_unmounted_wal_is_detected(tmp_path: Path) -> None:
     shell = VirtualShell()
     shell.open(tmp_path / "data", wal_dir=tmp_path / "log")
     shell.close()
-    with pytest.raises(ConfigError, match=r"made in .*/log\)"):
+    with pytest.raises(ConfigError, match=r"originally in .*/log\)"):
         shell.open(tmp_path / "data")
     (tmp_path / "log").rename(tmp_path / "moved")
-    with pytest.raises(ConfigError, match="mount the disk"):
+    with pytest.raises(ConfigError, match="mount the log"):
         shell.open(tmp_path / "data", wal_dir=tmp_path / "log")
     shell.open(tmp_path / "data", wal_dir=tmp_path / "moved")
     shell.close()

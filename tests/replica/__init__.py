@@ -1,1 +1,1 @@
-"""Tests of the replica and its shells."""
+"""Replica tests."""

@@ -5,27 +5,35 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from itertools import permutations
 from pathlib import Path
 from typing import Any
 
 from google.protobuf.message import Message as ProtoMessage
 
 from revstore.api.inprocess import DirectCall, DirectStream, invoke, open_stream
-from revstore.api.service import Services, build_table
+from revstore.api.service import build_table
 from revstore.common.closing import Closing
-from revstore.errors import CorruptionError
+from revstore.errors import ApiError
 from revstore.interfaces.consensus import Message, MessageType
 from revstore.proto import rpc_pb2
 from revstore.replica.peers.codec import MessageEncoder, decode_message
 from revstore.replica.replica import Replica
 from revstore.replica.settings import PluginChoice
-from revstore.replica.snapshots import OutgoingSnapshot, SnapshotRejected
+from revstore.replica.snapshots import (
+    IncomingSnapshot,
+    OutgoingSnapshot,
+    SnapshotRejected,
+)
 from tests.replica.virtual import VirtualShell
+from tests.support.clock import ManualClock
 
 UNSYNCED_LOG = {"segment_bytes": 1 << 20, "unsafe_no_fsync": True}
 """These tests do not simulate power failures."""
 REQUEST = b"\x00\x01"
-"""First bytes of a request from one member to another."""
+"""The prefix of a peer call request."""
+
+PACKAGE = "/etcdserverpb."
 
 
 class VirtualMember(VirtualShell):
@@ -37,7 +45,6 @@ class VirtualMember(VirtualShell):
         self.cluster = cluster
         self.name = name
         self.paused = False
-        self.table: Services
         self.encoder = MessageEncoder()
 
     def start(self, **settings: Any) -> None:
@@ -54,55 +61,56 @@ class VirtualMember(VirtualShell):
             seed=sum(self.name.encode()),
             **options,
         )
-        replica.send = partial(self._send, replica)
-        replica.send_call = partial(self._send_call, replica)
+        self.id = replica.member_id
+        replica.send, replica.send_call = self._send, self._send_call
         self.table = build_table(replica)
 
-    def _send(self, replica: Replica, messages: Sequence[Message]) -> None:
+    def _send(self, messages: Sequence[Message]) -> None:
         for message in messages:
             if message.type is MessageType.SNAP:
-                replica.snapshots.start_sending(
-                    message, partial(self.cluster.deliver, self)
-                )
-                continue
-            data = self.encoder.encode(message)
-            self.cluster.wire.append((replica.member_id, message.to, data))
+                deliver = partial(self.cluster.deliver, self)
+                self.replica.snapshots.start_sending(message, deliver)
+            else:
+                data = self.encoder.encode(message)
+                self.cluster.wire.append((self.id, message.to, data))
 
-    def _send_call(self, replica: Replica, member: int, payload: bytes) -> bool:
-        link = (replica.member_id, member)
-        self.cluster.wire.append((*link, payload))
-        return link not in self.cluster.cut_links
-
-    @property
-    def up(self) -> bool:
-        """True if the member is running."""
-        return self.member is not None and not self.paused
+    def _send_call(self, member: int, payload: bytes) -> bool:
+        self.cluster.wire.append((self.id, member, payload))
+        return (self.id, member) not in self.cluster.cut_links
 
     def call(
         self, path: str, request: ProtoMessage, metadata: Mapping[str, str] = {}
     ) -> DirectCall:
-        """Start a unary call of a client."""
-        message = request.SerializeToString()
-        return self.raw_call(f"/etcdserverpb.{path}", message, metadata)
+        """Start a unary client call."""
+        return self.raw_call(PACKAGE + path, request.SerializeToString(), metadata)
 
     def raw_call(
-        self, path: str, message: bytes, metadata: Mapping[str, str] = {}
+        self, path: str, data: bytes, metadata: Mapping[str, str] = {}
     ) -> DirectCall:
-        """Start a unary call with any bytes as its request."""
-        return invoke(self.table, path, message, metadata)
+        return invoke(self.table, path, data, metadata)
+
+    def request(self, path: str, request: ProtoMessage) -> bytes:
+        """Make a call that must succeed, and return its response."""
+        outcome = self.cluster.wait(self.call(path, request))
+        assert isinstance(outcome, bytes), outcome
+        return outcome
+
+    def write(self, key: bytes, value: bytes = b"v") -> None:
+        """Put a key and wait for the acknowledgement."""
+        self.request("KV/Put", rpc_pb2.PutRequest(key=key, value=value))
 
     def stream(self, path: str, metadata: Mapping[str, str] = {}) -> DirectStream:
-        """Open a client's stream."""
-        return open_stream(self.table, f"/etcdserverpb.{path}", metadata)
+        return open_stream(self.table, PACKAGE + path.removeprefix(PACKAGE), metadata)
 
 
-def renew(stream: DirectStream, lease_id: int) -> None:
-    """Request a renewal on a LeaseKeepAlive stream."""
-    stream.push(rpc_pb2.LeaseKeepAliveRequest(ID=lease_id).SerializeToString())
+def copy_snapshot(outgoing: OutgoingSnapshot, incoming: IncomingSnapshot) -> None:
+    for chunk in iter(outgoing.read, None):
+        incoming.write(chunk)
+    incoming.finish()
 
 
 class VirtualCluster(Closing):
-    """Running members a, b, c and so on. At first, there is no leader."""
+    """Members named a, b, c and so on, initially without a leader."""
 
     def __init__(
         self,
@@ -111,23 +119,18 @@ class VirtualCluster(Closing):
         backends: Mapping[str, str] = {},
         **settings: Any,
     ) -> None:
-        """``backends`` contains backends by member name; the default is "memory"."""
-        self.clock = VirtualShell().clock
+        """``backends`` maps member names to backends; the default is "memory"."""
+        self.clock = ManualClock()
         self.settings = settings
         self.backends = backends
         names = [chr(ord("a") + number) for number in range(count)]
         self.urls = {name: (f"http://{name}:2380",) for name in names}
         self.wire: deque[tuple[int, int, bytes]] = deque()
         self.cut_links: set[tuple[int, int]] = set()
-        self.dropped = 0
-        self.should_drop: Callable[[int, int, bytes], bool]
-        """Returns True for payloads to drop. Payloads on cut links are always
-        dropped."""
-        self.stop_dropping()
-        self.deliver: Callable[[VirtualMember, OutgoingSnapshot], None] = (
-            self.deliver_snapshot
-        )
-        """Delivers the snapshots that members send."""
+        self.should_drop: Callable[[int, int, bytes], bool] = lambda *_: False
+        """A filter on (sender, receiver, payload), in addition to ``cut_links``."""
+        self.deliver: Callable[[VirtualMember, OutgoingSnapshot], None]
+        self.deliver = self.deliver_snapshot
         self.members = {name: VirtualMember(self, name, path / name) for name in names}
         for member in self.members.values():
             member.start()
@@ -138,7 +141,7 @@ class VirtualCluster(Closing):
     @property
     def up(self) -> list[VirtualMember]:
         """The running members."""
-        return [member for member in self.members.values() if member.up]
+        return [m for m in self.members.values() if m.member and not m.paused]
 
     def settle(self) -> None:
         """Deliver messages and run members until nothing changes."""
@@ -149,51 +152,40 @@ class VirtualCluster(Closing):
                 return
             self._deliver()
 
+    def _route(self, sender: int, to: int) -> Replica | None:
+        if (sender, to) in self.cut_links:
+            return None
+        return next((member.replica for member in self.up if member.id == to), None)
+
     def _deliver(self) -> None:
-        members = {member.replica.member_id: member for member in self.up}
         for _ in range(len(self.wire)):
             sender, to, data = self.wire.popleft()
-            target = members.get(to)
-            dropped = (sender, to) in self.cut_links or self.should_drop(
-                sender, to, data
-            )
-            if target is None or dropped:
-                self.dropped += 1
+            target = self._route(sender, to)
+            if self.should_drop(sender, to, data) or target is None:
                 continue
             if data[0] == 0:
-                target.replica.receive_call(sender, data)
-                continue
-            target.replica.receive((decode_message(data),))
+                target.receive_call(sender, data)
+            else:
+                target.receive((decode_message(data),))
 
     def deliver_snapshot(
         self, sender: VirtualMember, outgoing: OutgoingSnapshot
     ) -> None:
-        """Deliver a complete snapshot immediately."""
-        finish = partial(sender.replica.snapshots.finish_sending, outgoing)
-        to = outgoing.message.to
-        target = {member.replica.member_id: member for member in self.up}.get(to)
-        if target is None or (sender.replica.member_id, to) in self.cut_links:
-            finish("the member cannot be reached")
-            return
-        receiver = target.replica.snapshots
+        """Transfer a whole snapshot at once."""
+        target = self._route(sender.id, outgoing.message.to)
         try:
-            incoming = receiver.accept_offer(sender.replica.member_id, outgoing.offer)
+            if target is None:
+                raise SnapshotRejected("unreachable")
+            incoming = target.snapshots.accept_offer(sender.id, outgoing.offer)
         except SnapshotRejected as exc:
-            finish(f"{exc}")
+            sender.replica.snapshots.finish_sending(outgoing, f"{exc}")
             return
-        try:
-            while (piece := outgoing.read()) is not None:
-                incoming.write(piece)
-            incoming.finish()
-        except CorruptionError as exc:
-            receiver.discard(incoming)
-            finish(f"{exc}")
-            return
-        receiver.finish_receiving(incoming)
-        finish()
+        copy_snapshot(outgoing, incoming)
+        target.snapshots.finish_receiving(incoming)
+        sender.replica.snapshots.finish_sending(outgoing)
 
     def advance(self, seconds: float) -> None:
-        """Advance the clock in heartbeat intervals, and run the members after each."""
+        """Advance the clock one heartbeat at a time, settling after each."""
         heartbeat = self.up[0].replica.settings.heartbeat_s
         for _ in range(round(seconds / heartbeat)):
             self.clock.time += heartbeat
@@ -205,72 +197,58 @@ class VirtualCluster(Closing):
         """Advance the clock until a condition is true; fail after ``seconds``."""
         end = self.clock.time + seconds
         while not condition():
-            assert self.clock.time < end, f"not within {seconds} virtual seconds"
+            assert self.clock.time < end, f"timed out after {seconds} virtual seconds"
             self.advance(0.1)
+
+    def wait(self, call: DirectCall) -> bytes | ApiError | None:
+        """Advance the clock until a call completes, and return its outcome."""
+        self.until(lambda: call.outcome is not None)
+        return call.outcome
 
     def leaders(self) -> list[VirtualMember]:
         """Return the running members that consider themselves leader."""
         return [member for member in self.up if member.replica.is_leader]
 
     def elect(self, name: str) -> VirtualMember:
-        """Make a member the leader, and wait until all members know it."""
-        self.members[name].replica.consensus.campaign()
-        leader = self.members[name].replica.member_id
-
-        def is_known() -> bool:
-            return all(member.replica.leader == leader for member in self.up)
-
-        if not is_known():
-            self.until(is_known)
+        """Make a member the leader, and wait until everyone agrees."""
+        leader = self[name]
+        leader.replica.consensus.campaign()
+        self.until(lambda: all(m.replica.leader == leader.id for m in self.up))
         self.advance(0.2)
-        return self.members[name]
+        return leader
 
-    def followers(self) -> list[VirtualMember]:
-        """Return the running members that are not leader."""
-        return [member for member in self.up if not member.replica.is_leader]
-
-    def partition(self, *names: str) -> None:
-        """Cut all links between these members and the others."""
-        inside = {self.members[name].replica.member_id for name in names}
-        for member in self.members.values():
-            for other in self.members.values():
-                pair = (member.replica.member_id, other.replica.member_id)
-                if (pair[0] in inside) != (pair[1] in inside):
-                    self.cut_links.add(pair)
+    def partition(self, name: str) -> None:
+        """Cut all links to and from a member."""
+        links = permutations((member.id for member in self.members.values()), 2)
+        self.cut_links |= {link for link in links if self[name].id in link}
 
     def drop_raft_messages_to(self, name: str) -> None:
-        """Drop all Raft messages to a member, but no calls."""
-        target = self.members[name].replica.member_id
+        """Drop Raft messages to a member, but let peer calls through."""
+        target = self[name].id
         self.should_drop = lambda sender, to, data: to == target and data[0] != 0
 
     def stop_dropping(self) -> None:
-        """Deliver all messages again."""
         self.should_drop = lambda sender, to, data: False
 
     def record_calls(self) -> list[tuple[int, bytes]]:
-        """Return a list to which calls between members are added, as (sender,
-        payload)."""
+        """Return a list that collects (sender, payload) for each peer request."""
         calls: list[tuple[int, bytes]] = []
+        should_drop = self.should_drop
 
         def record(sender: int, to: int, data: bytes) -> bool:
             if data[:2] == REQUEST:
                 calls.append((sender, data))
-            return False
+            return should_drop(sender, to, data)
 
         self.should_drop = record
         return calls
 
     def heal(self) -> None:
-        """Restore all links."""
         self.cut_links.clear()
-
-    def grant(self, name: str, lease_id: int, ttl: int) -> None:
-        """Grant a lease through a member."""
-        request = rpc_pb2.LeaseGrantRequest(ID=lease_id, TTL=ttl)
-        call = self.members[name].call("Lease/LeaseGrant", request)
-        self.until(lambda: call.outcome is not None)
-        call.result()
 
     def close(self) -> None:
         for member in self.members.values():
             member.close()
+
+
+MakeCluster = Callable[..., VirtualCluster]

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
@@ -26,40 +24,29 @@ ALL_KEYS: dict[str, Any] = {"key": b"\0", "range_end": b"\0"}
 
 
 @pytest.fixture
-def shell(tmp_path: Path) -> Iterator[VirtualShell]:
-    """Yield a member that applies in steps, with many keys attached to one lease."""
-    shell = VirtualShell()
-    open_filled(shell, tmp_path)
-    yield shell
-    shell.close()
-
-
-def open_filled(shell: VirtualShell, path: Path, **settings: Any) -> None:
-    """Open a member that applies in steps, and put many keys."""
-    shell.open(path, **settings)
-    shell.settle()
+def shell(shell: VirtualShell, request: pytest.FixtureRequest) -> VirtualShell:
+    """Return a member that applies in steps, with many keys attached to one lease."""
+    shell.serve(backend=getattr(request, "param", "memory"))
     shell.replica.applier.use_steps()
     shell.propose(Tag.LEASE_GRANT, r.LeaseGrantRequest(ID=7, TTL=1000))
     for first in range(0, KEYS, 100):
-        puts = [
-            r.RequestOp(request_put=r.PutRequest(key=b"key%05d" % number, lease=7))
-            for number in range(first, first + 100)
-        ]
-        shell.propose(Tag.TXN, r.TxnRequest(success=puts))
+        txn = r.TxnRequest()
+        for number in range(first, first + 100):
+            txn.success.add(request_put=r.PutRequest(key=b"key%05d" % number, lease=7))
+        shell.propose(Tag.TXN, txn)
     shell.settle()
+    return shell
 
 
 def begin(shell: VirtualShell, tag: Tag, request: Any) -> list[Any]:
-    """Propose a request, and apply the first steps."""
+    """Propose a request and run its first steps."""
     results = shell.propose(tag, request)
-    shell.replica.pump()
-    shell.replica.wal.sync()
-    shell.replica.pump()
+    shell.sync()
     return results
 
 
-COMPARE = r.Compare(**ALL_KEYS, target=0, result=1, version=0)  # type: ignore[arg-type]  # numbers for enums
-SORT = r.RangeRequest(**ALL_KEYS, sort_order=1, sort_target=4, limit=1)  # type: ignore[arg-type]  # numbers for enums
+COMPARE = r.Compare(**ALL_KEYS, target="VERSION", result="GREATER", version=0)
+SORT = r.RangeRequest(**ALL_KEYS, sort_order="ASCEND", sort_target="VALUE", limit=1)
 PUT = r.RequestOp(request_put=r.PutRequest(key=b"new"))
 DELETE = r.DeleteRangeRequest(**ALL_KEYS, prev_kv=True)
 NESTED = r.TxnRequest()
@@ -71,24 +58,19 @@ IN_STEPS = {
     "compares": (r.TxnRequest(compare=[COMPARE] * 3, success=[PUT]), KEYS + 1),
     "puts": (NESTED, KEYS + 2000),
 }
+DELETE_TXN = r.TxnRequest(success=[r.RequestOp(request_delete_range=DELETE)])
+SORT_TXN = r.TxnRequest(success=[PUT, *[r.RequestOp(request_range=SORT)] * 3])
 POSTPONED = {
     "delete": (Tag.DELETE_RANGE, DELETE, 0),
-    "delete in a transaction": (
-        Tag.TXN,
-        r.TxnRequest(success=[r.RequestOp(request_delete_range=DELETE)]),
-        0,
-    ),
+    "delete in a transaction": (Tag.TXN, DELETE_TXN, 0),
     "revoke": (Tag.LEASE_REVOKE, r.LeaseRevokeRequest(ID=7), 0),
-    "sorts": (
-        Tag.TXN,
-        r.TxnRequest(success=[PUT, *[r.RequestOp(request_range=SORT)] * 3]),
-        KEYS + 1,
-    ),
+    "sorts": (Tag.TXN, SORT_TXN, KEYS + 1),
 }
+on_lmdb = pytest.mark.parametrize("shell", ["lmdb"], indirect=True)
 
 
 def begin_nested(shell: VirtualShell) -> list[Any]:
-    """Apply a part of the puts of ``NESTED``."""
+    """Apply only some of the puts in ``NESTED``."""
     results = begin(shell, Tag.TXN, NESTED)
     while shell.replica.store.layers.get(b"new0.0") is None:
         shell.run_next()
@@ -96,7 +78,7 @@ def begin_nested(shell: VirtualShell) -> list[Any]:
 
 
 @pytest.mark.parametrize("name", POSTPONED)
-def test_a_put_does_not_wait_for_postponed_work(shell: VirtualShell, name: str) -> None:
+def test_put_overtakes_postponed_work(shell: VirtualShell, name: str) -> None:
     """A put is applied after a long request, but before its events or its result."""
     tag, request, remaining = POSTPONED[name]
     replica, store = shell.replica, shell.replica.store
@@ -114,8 +96,8 @@ def test_a_put_does_not_wait_for_postponed_work(shell: VirtualShell, name: str) 
     assert not replica.busy()
 
 
-def test_a_compaction_waits_for_the_events_of_a_deletion(shell: VirtualShell) -> None:
-    """A live watcher gets the previous pairs, although a compaction follows at once."""
+def test_compaction_waits_for_delete_events(shell: VirtualShell) -> None:
+    """A live watcher gets previous values even if a compaction follows immediately."""
     replica, sink = shell.replica, Sink()
     replica.hub.open_stream(sink).create(r.WatchCreateRequest(**ALL_KEYS, prev_kv=True))
     begin(shell, Tag.DELETE_RANGE, DELETE)
@@ -129,7 +111,7 @@ def test_a_compaction_waits_for_the_events_of_a_deletion(shell: VirtualShell) ->
 
 
 def test_repeated_deletions_do_not_prevent_flushes(shell: VirtualShell) -> None:
-    """A flush starts, although another large deletion is always waiting."""
+    """A flush starts even though there is always another large delete queued."""
     for _ in range(40):
         shell.put(b"a")
         results = begin(shell, Tag.DELETE_RANGE, DELETE)
@@ -142,9 +124,9 @@ def test_repeated_deletions_do_not_prevent_flushes(shell: VirtualShell) -> None:
 
 
 def test_deferred_results_are_limited(shell: VirtualShell) -> None:
-    """Further entries wait, so the usual timeout and limit of proposals apply."""
+    """Further entries wait, so the usual proposal timeout and limit apply."""
     for _ in range(2 * DEFERRED_MAX):
-        begin(shell, *POSTPONED["sorts"][:2])
+        begin(shell, Tag.TXN, SORT_TXN)
     assert len(shell.replica.applier.deferred) == DEFERRED_MAX
 
 
@@ -163,21 +145,19 @@ def test_deferred_ranges_copy_few_changes(
     assert {response.response_range.count for response in responses} == {KEYS + 2000}
 
 
-def test_a_range_tombstone_is_stored_at_shutdown(tmp_path: Path) -> None:
-    """The last flush has all events, and the client learns that the member stopped."""
-    shell = VirtualShell()
-    open_filled(shell, tmp_path, backend="lmdb")
+@on_lmdb
+def test_range_tombstone_is_flushed_on_close(shell: VirtualShell) -> None:
+    """The final flush includes all events, and the client gets STOPPED."""
     results = begin(shell, Tag.DELETE_RANGE, DELETE)
     assert shell.replica.store.expanding
     shell.close()
     assert results == [errors.STOPPED]
-    store = shell.open(tmp_path, backend="lmdb").store
+    store = shell.open(shell.path, backend="lmdb").store
     assert store.range(COUNT_ALL).count == 0
     assert len(store.events(store.revision, 1, 1)[0]) == KEYS
-    shell.close()
 
 
-def test_a_failed_deferred_result_is_a_timeout(shell: VirtualShell) -> None:
+def test_failed_deferred_result_is_a_timeout(shell: VirtualShell) -> None:
     """The write has taken effect, so its error must not be one that clients retry."""
     results = begin(shell, Tag.DELETE_RANGE, DELETE)
     shell.replica.store.suspend()
@@ -188,11 +168,8 @@ def test_a_failed_deferred_result_is_a_timeout(shell: VirtualShell) -> None:
 
 
 @pytest.mark.parametrize("name", IN_STEPS)
-def test_reads_return_the_previous_revision_during_a_long_request(
-    shell: VirtualShell, name: str
-) -> None:
-    """Until a long request is applied completely, reads return the previous revision,
-    and later proposals wait."""
+def test_reads_during_long_request(shell: VirtualShell, name: str) -> None:
+    """Reads see the previous revision, and later proposals wait."""
     request, remaining = IN_STEPS[name]
     replica, store = shell.replica, shell.replica.store
     revision = store.revision
@@ -218,27 +195,21 @@ def test_reads_return_the_previous_revision_during_a_long_request(
     assert later[0].revision == revision + 2
 
 
-def test_a_partly_applied_entry_is_applied_again_after_a_restart(
-    tmp_path: Path,
-) -> None:
-    """The partial changes are discarded when the member stops, and the log is replayed
-    at the next start."""
-    shell = VirtualShell()
-    open_filled(shell, tmp_path, backend="lmdb")
+@on_lmdb
+def test_partial_entry_is_replayed_on_restart(shell: VirtualShell) -> None:
+    """Shutdown discards the partial changes, and startup applies the entry again."""
     results = begin_nested(shell)
     assert not results
     shell.close()
     assert results == [errors.STOPPED]
-    replica = shell.open(tmp_path, backend="lmdb")
+    replica = shell.open(shell.path, backend="lmdb")
     assert replica.store.range(COUNT_ALL).count == KEYS
     shell.settle()
     assert replica.store.range(COUNT_ALL).count == KEYS + 2000
-    shell.close()
 
 
-def test_a_partly_applied_entry_can_be_dropped(shell: VirtualShell) -> None:
-    """Before a snapshot is installed, partial changes are undone, and the client gets a
-    timeout."""
+def test_drop_partial_entry(shell: VirtualShell) -> None:
+    """Partial changes are rolled back, and the client gets a timeout."""
     store = shell.replica.store
     before = store.range(RangeQuery(b"\0", b"\0"))
     results = begin_nested(shell)
@@ -248,9 +219,8 @@ def test_a_partly_applied_entry_can_be_dropped(shell: VirtualShell) -> None:
     assert len(store.lease_keys(7)) == KEYS
 
 
-def test_a_flush_waits_for_the_current_entry(shell: VirtualShell) -> None:
-    """A read view that is requested during a long request includes the whole
-    request."""
+def test_flush_waits_for_current_entry(shell: VirtualShell) -> None:
+    """A read view requested in the middle of an entry includes all of it."""
     readers: list[Any] = []
     results = begin(shell, Tag.DELETE_RANGE, r.DeleteRangeRequest(**ALL_KEYS))
     shell.replica.open_snapshot(readers.append)
@@ -263,7 +233,7 @@ def test_a_flush_waits_for_the_current_entry(shell: VirtualShell) -> None:
     readers[0].close()
 
 
-def test_a_read_view_opens_although_writes_continue(shell: VirtualShell) -> None:
+def test_read_view_opens_under_write_load(shell: VirtualShell) -> None:
     """Backups and snapshots wait for one flush, not for a pause between writes."""
     readers: list[Any] = []
     begin(shell, Tag.PUT, r.PutRequest(key=b"before"))

@@ -26,8 +26,7 @@ from tests.replica.virtual import VirtualShell
 
 
 def test_proposals_during_a_sync_form_one_batch(shell: VirtualShell) -> None:
-    """Proposals that arrive during a sync do not request a pump, and form the next
-    batch."""
+    """Proposals that arrive during a sync are queued without requesting a pump."""
     shell.serve()
     replica = shell.replica
     replica.log_appender.wakes = True
@@ -50,8 +49,7 @@ def test_proposals_during_a_sync_form_one_batch(shell: VirtualShell) -> None:
 
 
 def test_every_batch_requests_a_pump_without_a_log_thread(shell: VirtualShell) -> None:
-    """Without a log thread, nothing wakes the shell after a sync. So the first proposal
-    of each batch must request a pump."""
+    """Nothing wakes the shell after a sync, so each batch has to request a pump."""
     shell.serve()
     with mock.patch.object(shell, "request_pump") as request_pump:
         shell.put(b"a")
@@ -61,15 +59,18 @@ def test_every_batch_requests_a_pump_without_a_log_thread(shell: VirtualShell) -
     shell.settle()
 
 
+@pytest.fixture
+def delay() -> BatchDelay:
+    """Return a delay for a transport that delivers calls one at a time."""
+    delay = BatchDelay()
+    delay.calls_arrive_singly = True
+    return delay
+
+
 def run_delay(
-    delay: BatchDelay,
-    clients: int,
-    *,
-    is_only_member: bool = True,
-    iteration_s: float = 0.0,
+    delay: BatchDelay, clients: int, iteration_s: float, is_only_member: bool = True
 ) -> tuple[int, float]:
-    """Add one proposal per delay, up to ``clients``; return the batch size and the
-    time."""
+    """Add one proposal per step; return the batch size and the total delay."""
     now, queued = 0.0, min(clients, 1)
     wait = delay.begin(now, queued, clients, is_only_member=is_only_member)
     while wait is not None:
@@ -80,7 +81,7 @@ def run_delay(
 
 
 @pytest.mark.parametrize("clients", [0, 1, 20])
-def test_the_delay_ends_without_new_proposals(clients: int) -> None:
+def test_delay_ends_without_new_proposals(clients: int) -> None:
     """The delay ends after a few iterations without new proposals."""
     iteration_s = DELAY_MAX_S / 100
     batch, duration_s = run_delay(BatchDelay(), clients, iteration_s=iteration_s)
@@ -88,47 +89,31 @@ def test_the_delay_ends_without_new_proposals(clients: int) -> None:
     assert duration_s <= (clients + QUIET_ITERATIONS) * iteration_s
 
 
-def test_the_delay_is_limited() -> None:
-    """The delay is limited, even if proposals keep arriving."""
+def test_delay_is_capped(delay: BatchDelay) -> None:
+    """The delay ends even if proposals keep arriving."""
     assert run_delay(BatchDelay(), 10**6, iteration_s=0.001)[1] <= DELAY_MAX_S + 0.001
-    singly = BatchDelay()
-    singly.calls_arrive_singly = True
-    assert (
-        run_delay(singly, 10**6, is_only_member=False)[1]
-        <= SLEEP_TOTAL_MAX_S + 2 * SLEEP_S
-    )
+    _, total_s = run_delay(delay, 10**6, 0.0, is_only_member=False)
+    assert total_s <= SLEEP_TOTAL_MAX_S + 2 * SLEEP_S
 
 
-@pytest.mark.parametrize(
-    ("is_only_member", "full_batch"),
-    [(True, FULL_BATCH), (False, FULL_BATCH_WITH_PEERS)],
-)
-def test_a_full_batch_ends_the_delay(is_only_member: bool, full_batch: int) -> None:
-    """A batch with enough proposals is not delayed. With other members, more are
-    needed."""
-    delay = BatchDelay()
-    delay.calls_arrive_singly = True
-    assert (
-        delay.begin(0.0, full_batch - 1, 1000, is_only_member=is_only_member) == SLEEP_S
-    )
+@pytest.mark.parametrize("alone", [True, False])
+def test_full_batch_ends_delay(delay: BatchDelay, alone: bool) -> None:
+    """A full batch is proposed at once. The threshold is higher in a cluster."""
+    full_batch = FULL_BATCH if alone else FULL_BATCH_WITH_PEERS
+    assert delay.begin(0.0, full_batch - 1, 1000, is_only_member=alone) == SLEEP_S
     assert delay.next(0.0, full_batch) is None
 
 
-def test_a_cluster_waits_for_half_of_the_clients() -> None:
-    """With other members, a sleep continues until half of the clients have sent a
-    request."""
-    delay = BatchDelay()
-    delay.calls_arrive_singly = True
+def test_cluster_waits_for_half_the_clients(delay: BatchDelay) -> None:
+    """In a cluster, the loop sleeps until half the clients have sent a request."""
     delay.begin(0.0, 49, 100, is_only_member=False)
     assert delay.next(0.0, 49) == SLEEP_S
     assert delay.next(0.0, 50) == SLEEP_S
     assert delay.next(0.0, 50) is None
 
 
-def test_sleeping_is_disabled_after_small_batches() -> None:
-    """With few clients, sleeping is disabled, and retried later."""
-    delay = BatchDelay()
-    delay.calls_arrive_singly = True
+def test_sleeping_is_disabled_after_small_batches(delay: BatchDelay) -> None:
+    """With few clients, sleeping is disabled for a while and then tried again."""
     slept = 0
     for _ in range(3 * (SMALL_BATCHES_MAX + RETRY_BATCHES)):
         wait = delay.begin(0.0, 1, 1, is_only_member=True)
@@ -140,7 +125,7 @@ def test_sleeping_is_disabled_after_small_batches() -> None:
 
 
 class FakeReplica:
-    """Records calls of ``pump``."""
+    """Records the ``propose`` argument of each ``pump`` call."""
 
     def __init__(self) -> None:
         self.queued_proposals = self.pending_proposals = 0
@@ -150,7 +135,6 @@ class FakeReplica:
         self.pumps: list[bool] = []
 
     def pump(self, *, background: bool, propose: bool) -> None:
-        """Record whether to propose."""
         self.pumps.append(propose)
 
     def run_background_work(self) -> None:
@@ -158,16 +142,14 @@ class FakeReplica:
 
 
 def make_pump() -> tuple[VirtualShell, FakeReplica, Pump]:
-    """Return a ``Pump`` with its shell and replica."""
     shell, replica = VirtualShell(), FakeReplica()
     pump = Pump(shell)
     pump.replica = cast(Replica, replica)
     return shell, replica, pump
 
 
-def test_a_sleep_delays_only_proposals() -> None:
-    """Other work is processed during a sleep. Regression: responses of other members
-    were delayed."""
+def test_sleep_delays_only_proposals() -> None:
+    """Other work, such as handling peer responses, continues during a sleep."""
     shell, replica, pump = make_pump()
     pump.delay.calls_arrive_singly = True
     replica.queued_proposals, replica.pending_proposals = 1, SLEEP_PROPOSALS_MIN
@@ -188,9 +170,8 @@ def test_a_sleep_delays_only_proposals() -> None:
 @pytest.mark.parametrize(
     ("pause_s", "awake"), [(BUSY_WAIT_S / 2, True), (BUSY_WAIT_S, False)]
 )
-def test_the_loop_busy_waits_for_a_fast_client(pause_s: float, awake: bool) -> None:
-    """After the second request of a client that sends the next one immediately, the
-    loop busy-waits for a limited time."""
+def test_busy_wait_for_fast_client(pause_s: float, awake: bool) -> None:
+    """The loop spins briefly if a client sends its requests back to back."""
     shell, replica, pump = make_pump()
     replica.has_background_work = True
     for _ in range(3):

@@ -1,8 +1,9 @@
-"""All reads process a limited number of rows per iteration of the loop."""
+"""Every read processes a bounded number of rows per loop iteration."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import product
 from typing import Any
 
 import pytest
@@ -21,50 +22,33 @@ ROWS_PER_ITERATION_MAX = 6 * PAGE_ROWS
 
 ALL: dict[str, Any] = {"key": b"\0", "range_end": b"\0"}
 LEASE = 7
-ABSENT = 1 << 60
+FUTURE_REVISION = 1 << 60
+
+RANGE = r.RequestOp(request_range=r.RangeRequest(**ALL))
+COMPARE = r.Compare(**ALL, target="VERSION", result="GREATER", version=0)
 
 
-def ranges(count: int, **fields: Any) -> r.TxnRequest:
-    """Return a transaction with several ranges over all keys."""
-    request = r.RangeRequest(**ALL, **fields)
-    return r.TxnRequest(success=[r.RequestOp(request_range=request)] * count)
-
-
-def compares(count: int) -> r.TxnRequest:
-    """Return a transaction with several comparisons of all keys."""
-    compare = r.Compare(**ALL, target=0, result=1, version=0)  # type: ignore[arg-type]  # numbers for enums
-    return r.TxnRequest(compare=[compare] * count)
-
-
-READS: dict[str, tuple[str, Message]] = {
-    "plain": ("KV/Range", r.RangeRequest(**ALL)),
-    "limit": ("KV/Range", r.RangeRequest(**ALL, limit=1)),
-    "keys only": ("KV/Range", r.RangeRequest(**ALL, keys_only=True)),
-    "filter": ("KV/Range", r.RangeRequest(**ALL, min_mod_revision=ABSENT)),
-    "old revision": ("KV/Range", r.RangeRequest(**ALL, revision=KEYS // 2)),
-    "count of old": (
-        "KV/Range",
-        r.RangeRequest(**ALL, revision=KEYS // 2, count_only=True),
-    ),
-    "comparisons": ("KV/Txn", compares(3)),
-    "ranges": ("KV/Txn", ranges(3)),
-    "keys of a lease": (
-        "Lease/LeaseTimeToLive",
-        r.LeaseTimeToLiveRequest(ID=LEASE, keys=True),
-    ),
-    "hash of keys": ("Maintenance/HashKV", r.HashKVRequest()),
-    "hash": ("Maintenance/Hash", r.HashRequest()),
-}
-for order in (0, 1, 2):
-    for target in range(5):
-        for limit in (0, 3, KEYS // 2):
-            sort = r.RangeRequest(
-                **ALL,
-                sort_order=order,  # type: ignore[arg-type]  # numbers for enums
-                sort_target=target,  # type: ignore[arg-type]  # numbers for enums
-                limit=limit,
-            )
-            READS[f"order {order} of {target}, limit {limit}"] = ("KV/Range", sort)
+RANGES: list[dict[str, Any]] = [
+    {},
+    {"limit": 1},
+    {"keys_only": True},
+    {"min_mod_revision": FUTURE_REVISION},
+    {"revision": KEYS // 2},
+    {"revision": KEYS // 2, "count_only": True},
+]
+SORTS: list[dict[str, Any]] = [
+    {"sort_order": order, "sort_target": target, "limit": limit}
+    for order, target, limit in product(range(3), range(5), (0, 3, KEYS // 2))
+]
+READS: list[tuple[str, Message]] = [
+    *[("KV/Range", r.RangeRequest(**ALL, **fields)) for fields in RANGES],
+    ("KV/Txn", r.TxnRequest(compare=[COMPARE] * 3)),
+    ("KV/Txn", r.TxnRequest(success=[RANGE] * 3)),
+    ("Lease/LeaseTimeToLive", r.LeaseTimeToLiveRequest(ID=LEASE, keys=True)),
+    ("Maintenance/HashKV", r.HashKVRequest()),
+    ("Maintenance/Hash", r.HashRequest()),
+    *[("KV/Range", r.RangeRequest(**ALL, **fields)) for fields in SORTS],
+]
 
 
 class RowCounter:
@@ -112,16 +96,15 @@ def member() -> Iterator[FakeMember]:
     member.close()
 
 
-@pytest.mark.parametrize("name", READS)
-def test_an_iteration_reads_few_rows(
-    member: FakeMember, monkeypatch: pytest.MonkeyPatch, name: str
+@pytest.mark.parametrize(("path", "message"), READS)
+def test_rows_per_iteration(
+    member: FakeMember, monkeypatch: pytest.MonkeyPatch, path: str, message: Message
 ) -> None:
-    """No iteration of the loop reads more than a few pages."""
-    path, request = READS[name]
-    if name == "hash":
+    """No loop iteration reads more than a few pages."""
+    if path == "Maintenance/Hash":
         member.store.flush()
     rows = RowCounter(monkeypatch)
-    call = member.begin(path, request)
+    call = member.begin(path, message)
     rows_max = rows.take()
     while member.turn():
         rows_max = max(rows_max, rows.take())
@@ -129,7 +112,7 @@ def test_an_iteration_reads_few_rows(
     assert call.result()
 
 
-def test_a_large_transaction_is_validated_in_steps(member: FakeMember) -> None:
+def test_large_txn_is_validated_in_steps(member: FakeMember) -> None:
     """Other requests can run before a duplicate in the last branch is found."""
     request = r.TxnRequest()
     for outer in range(40):

@@ -1,92 +1,53 @@
-"""Errors of requests that time out, and notifications about a lost leader."""
+"""Timeout errors name their likely cause, and a lost leader is reported."""
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from revstore import errors
 from revstore.replica.leadership import Leadership
 
-TIMEOUT_S = 1.0
 
-
-class FakeReplica(SimpleNamespace):
-    """The attributes that ``Leadership`` uses."""
-
-    now = 100.0
-
-    def __init__(self, **attributes: Any) -> None:
-        super().__init__(
-            leader=1,
-            is_leader=False,
-            member_id=2,
-            reaches=None,
-            on_leader_lost=None,
-            settings=SimpleNamespace(election_timeout_s=TIMEOUT_S),
-            clock=SimpleNamespace(now=lambda: self.now),
-        )
-        self.consensus = SimpleNamespace(
-            status=lambda: SimpleNamespace(
-                conf_state=SimpleNamespace(voters=(1, 2, 3)), role=None
-            )
-        )
-        self.__dict__.update(attributes)
-
-
-def make_leadership(**attributes: Any) -> Leadership:
-    """Return the leadership of a replica whose leader was elected at second 100."""
-    leadership = Leadership(FakeReplica(**attributes))  # type: ignore[arg-type]  # duck-typed
-    leadership.on_leader_changed()
-    return leadership
-
-
-def test_a_timeout_shortly_before_an_election_is_a_leader_failure() -> None:
-    """Requests that started up to two election timeouts before the current leader was
-    elected may have been lost with the previous one."""
-    assert make_leadership().timeout_error(99.0) is errors.TIMEOUT_DUE_TO_LEADER_FAIL
-    assert make_leadership().timeout_error(97.0) is errors.TIMEOUT
-    assert make_leadership().timeout_error(100.5) is errors.TIMEOUT
+def make_replica(member_id: int) -> Mock:
+    """Return one of three members at time 100. Member 1 is the leader."""
+    replica = Mock(leader=1, member_id=member_id, is_leader=member_id == 1)
+    replica.settings.election_timeout_s = 1.0
+    replica.clock.now.return_value = 100.0
+    replica.consensus.status().conf_state.voters = (1, 2, 3)
+    return replica
 
 
 @pytest.mark.parametrize(
-    ("attributes", "error"),
+    ("member", "reachable", "started_at", "error"),
     [
-        ({"reaches": lambda member: True}, errors.TIMEOUT),
-        ({"reaches": lambda member: False}, errors.TIMEOUT_DUE_TO_CONNECTION_LOST),
-        (
-            {"reaches": lambda member: False, "is_leader": True, "member_id": 1},
-            errors.TIMEOUT_DUE_TO_CONNECTION_LOST,
-        ),
-        (
-            {"reaches": lambda member: member == 3, "is_leader": True, "member_id": 1},
-            errors.TIMEOUT,
-        ),
+        (2, None, 99.0, errors.TIMEOUT_DUE_TO_LEADER_FAIL),
+        (2, None, 97.0, errors.TIMEOUT),
+        (2, None, 100.5, errors.TIMEOUT),
+        (2, {1, 3}, 105.0, errors.TIMEOUT),
+        (2, set(), 105.0, errors.TIMEOUT_DUE_TO_CONNECTION_LOST),
+        (1, set(), 105.0, errors.TIMEOUT_DUE_TO_CONNECTION_LOST),
+        (1, {3}, 105.0, errors.TIMEOUT),
     ],
 )
-def test_a_timeout_after_a_lost_connection(
-    attributes: dict[str, Any], error: Exception
+def test_timeout_error(
+    member: int, reachable: set[int] | None, started_at: float, error: Exception
 ) -> None:
-    """The error is different if a follower has lost its leader, or the leader its
-    quorum."""
-    assert make_leadership(**attributes).timeout_error(105.0) is error
+    """The error blames a recent election, or an unreachable leader or quorum."""
+    replica = make_replica(member)
+    replica.is_reachable = None if reachable is None else reachable.__contains__
+    leadership = Leadership(replica)
+    leadership.on_leader_changed()
+    assert leadership.timeout_error(started_at) is error
 
 
-def test_a_lost_leader_is_reported_once() -> None:
-    """The callback is called after three election timeouts, and again only after there
-    was another leader."""
-    calls: list[float] = []
-    replica = FakeReplica(leader=0)
-    replica.on_leader_lost = lambda: calls.append(1.0)
-    leadership = Leadership(replica)  # type: ignore[arg-type]  # duck-typed
-    for second in range(10):
-        leadership.tick(200.0 + second)
-    assert len(calls) == 1
-    replica.leader = 3
-    leadership.tick(300.0)
-    replica.leader = 0
-    for second in range(10):
-        leadership.tick(400.0 + second)
-    assert len(calls) == 2
+def test_leader_loss_is_reported_once() -> None:
+    """The callback does not fire again until there has been another leader."""
+    replica = make_replica(2)
+    leadership = Leadership(replica)
+    for start, leader, calls in ((200, 0, 1), (300, 3, 1), (400, 0, 2)):
+        replica.leader = leader
+        for second in range(10):
+            leadership.tick(start + second)
+        assert replica.on_leader_lost.call_count == calls

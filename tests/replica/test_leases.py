@@ -1,184 +1,267 @@
-"""Leases during leader changes: they do not expire too early, and do not live
-forever."""
+"""Leases in a cluster: forwarding to the leader, and leader changes."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from pathlib import Path
-
 import pytest
 
+from revstore import errors
 from revstore.proto import raft_internal_pb2
 from revstore.proto import rpc_pb2 as r
 from revstore.state.lease import lessor
 from revstore.types import EntryType
-from tests.replica.cluster import VirtualCluster, VirtualMember, renew
+from tests.replica.cluster import MakeCluster, VirtualCluster, VirtualMember
+
+LEASE, UNKNOWN = 7, 99
+APPEND = b"\x08\x03"
+"""The prefix of an encoded MsgApp."""
 
 
-def lease_exists(cluster: VirtualCluster, lease_id: int) -> list[bool]:
-    """Return for each running member whether it has the lease."""
-    return [member.replica.store.lease_exists(lease_id) for member in cluster.up]
+class KeepAliveStream:
+    """A keep-alive stream that starts by renewing one lease."""
+
+    def __init__(self, member: VirtualMember, lease_id: int = LEASE) -> None:
+        self.stream = member.stream("Lease/LeaseKeepAlive")
+        self._responses: list[r.LeaseKeepAliveResponse] = []
+        self.renew(lease_id)
+
+    def renew(self, lease_id: int = LEASE) -> None:
+        self.stream.push(r.LeaseKeepAliveRequest(ID=lease_id).SerializeToString())
+
+    def responses(self) -> list[tuple[int, int]]:
+        """Return (lease id, TTL) for every response so far."""
+        assert self.stream.error is None
+        for message in iter(self.stream.take, None):
+            self._responses.append(r.LeaseKeepAliveResponse.FromString(message))
+        return [(response.ID, response.TTL) for response in self._responses]
 
 
-def remaining_s(member: VirtualMember, lease_id: int) -> int:
-    """Return the remaining time of a lease on a leader."""
-    ttls = member.replica.lessor.time_to_live(lease_id)
-    assert ttls is not None
-    return ttls[0]
+def grant(member: VirtualMember, ttl: int = 20, lease_id: int = LEASE) -> None:
+    member.request("Lease/LeaseGrant", r.LeaseGrantRequest(ID=lease_id, TTL=ttl))
+
+
+def query(member: VirtualMember, lease_id: int) -> r.LeaseTimeToLiveResponse:
+    call = member.call("Lease/LeaseTimeToLive", r.LeaseTimeToLiveRequest(ID=lease_id))
+    member.cluster.settle()
+    return r.LeaseTimeToLiveResponse.FromString(call.result())
+
+
+def exists_after(cluster: VirtualCluster, seconds: float) -> list[bool]:
+    """Advance the clock and return whether each running member has the lease."""
+    cluster.advance(seconds)
+    return [member.replica.store.lease_exists(LEASE) for member in cluster.up]
 
 
 def count_revocations(member: VirtualMember) -> int:
-    """Return the number of lease revocations in a member's log, committed or not."""
-    wal = member.replica.wal
-    count = 0
-    for entry in wal.read(wal.first_index(), wal.last_index() + 1):
-        if entry.type is EntryType.NORMAL and entry.data:
-            request = raft_internal_pb2.InternalRaftRequest.FromString(entry.data)
-            count += request.HasField("lease_revoke")
-    return count
+    """Count the revocations in a member's log, committed or not."""
+    wal, parse = member.replica.wal, raft_internal_pb2.InternalRaftRequest.FromString
+    return sum(
+        entry.type is EntryType.NORMAL and parse(entry.data).HasField("lease_revoke")
+        for entry in wal.read(wal.first_index(), wal.last_index() + 1)
+    )
 
 
-def wait_for_new_leader(cluster: VirtualCluster, name: str) -> VirtualMember:
-    """Wait until a different member is the leader."""
-
-    def new_leaders() -> list[VirtualMember]:
-        return [leader for leader in cluster.leaders() if leader.name != name]
-
-    cluster.until(new_leaders)
-    return new_leaders()[0]
-
-
-def test_a_new_leader_extends_leases(cluster: VirtualCluster) -> None:
-    """A new leader extends each lease by its full TTL, because it has no record of
-    renewals. Then the lease expires."""
-    cluster.grant("b", 7, ttl=5)
-    cluster.advance(4.0)
+def fail_over(cluster: VirtualCluster) -> VirtualMember:
+    """Pause the first leader and return its successor."""
     cluster["a"].paused = True
-    leader = wait_for_new_leader(cluster, "a")
-    cluster.advance(0.5)
-    assert remaining_s(leader, 7) >= 4
-    cluster.advance(4.0)
-    assert all(lease_exists(cluster, 7))
-    cluster.advance(4.0)
-    assert not any(lease_exists(cluster, 7))
+    cluster.until(cluster.leaders)
+    return cluster.leaders()[0]
 
 
-@pytest.mark.parametrize("is_partitioned", [False, True])
-def test_a_paused_leader_does_not_revoke_renewed_leases(
-    cluster: VirtualCluster, is_partitioned: bool
-) -> None:
-    """etcd #15247: a leader was paused, and another one was elected and renewed the
-    lease. When the old one resumed, it considered the lease expired and revoked it."""
-    cluster.grant("b", 7, ttl=3)
-    cluster["a"].paused = True
-    leader = wait_for_new_leader(cluster, "a")
-    stream = leader.stream("Lease/LeaseKeepAlive")
+def test_follower_forwards_requests(cluster: VirtualCluster) -> None:
+    """A follower's clients can renew a lease and query its TTL."""
+    grant(cluster["b"], ttl=4)
+    client = KeepAliveStream(cluster["b"])
     for _ in range(4):
-        renew(stream, 7)
-        cluster.advance(2.0)
-    assert all(lease_exists(cluster, 7))
-    if is_partitioned:
+        cluster.advance(3.0)
+        client.renew()
+        cluster.settle()
+    assert client.responses() == [(LEASE, 4)] * 5
+    cluster.advance(0.8)
+    response = query(cluster["c"], LEASE)
+    assert (response.TTL, response.grantedTTL) == (3, 4)
+    assert response.header.member_id == cluster["c"].id
+    assert not any(exists_after(cluster, 6.0))
+
+
+def test_unknown_lease(cluster: VirtualCluster) -> None:
+    """A renewal returns TTL 0 and a query returns -1, rather than an error."""
+    client = KeepAliveStream(cluster["b"], UNKNOWN)
+    assert query(cluster["b"], UNKNOWN).TTL == -1
+    assert client.responses() == [(UNKNOWN, 0)]
+
+
+def test_single_member(make_cluster: MakeCluster) -> None:
+    """A single member renews leases itself."""
+    member = make_cluster(count=1)["a"]
+    grant(member)
+    client = KeepAliveStream(member)
+    member.settle()
+    assert client.responses() == [(LEASE, 20)]
+
+
+def test_renewals_survive_failover(cluster: VirtualCluster) -> None:
+    """The new leader executes its own pending renewal, and the follower resends."""
+    grant(cluster["b"])
+    cluster["a"].paused = True
+    clients = [KeepAliveStream(cluster[name]) for name in "bc"]
+    cluster.settle()
+    assert not any(client.responses() for client in clients)
+    fail_over(cluster)
+    cluster.advance(2.0)
+    assert [client.responses() for client in clients] == [[(LEASE, 20)]] * 2
+    assert len(cluster.leaders()) == 1
+
+
+def test_deposed_leader_forwards_renewals(cluster: VirtualCluster) -> None:
+    """A renewal that was pending on the old leader goes to the new one."""
+    grant(cluster["a"])
+    cluster.partition("a")
+    client = KeepAliveStream(cluster["a"])
+    cluster.until(lambda: set(cluster.leaders()) - {cluster["a"]})
+    cluster.heal()
+    cluster.advance(2.0)
+    assert client.responses() == [(LEASE, 20)]
+
+
+def test_renewal_without_leader(cluster: VirtualCluster) -> None:
+    """It fails with NO_LEADER, but not before the request timeout."""
+    grant(cluster["b"], ttl=50)
+    cluster.partition("b")
+    cluster.advance(5.0)
+    assert cluster["b"].replica.leader == 0
+    client = KeepAliveStream(cluster["b"])
+    cluster.advance(cluster["b"].replica.settings.request_timeout_s - 0.3)
+    assert client.responses() == []
+    cluster.advance(0.5)
+    assert client.stream.error == errors.NO_LEADER
+
+
+def test_lost_renewal_is_retried(cluster: VirtualCluster) -> None:
+    """A renewal that the network drops twice still succeeds."""
+    grant(cluster["b"])
+    drops = iter([True, True])
+    cluster.should_drop = lambda sender, to, data: data[0] == 0 and next(drops, False)
+    client = KeepAliveStream(cluster["b"])
+    cluster.until(lambda: client.responses() == [(LEASE, 20)], 6.0)
+    assert list(drops) == []
+
+
+def test_lagging_follower_can_renew(cluster: VirtualCluster) -> None:
+    """It forwards the renewal even before it has applied the grant (etcd #13932)."""
+    cluster.drop_raft_messages_to("b")
+    grant(cluster["a"])
+    assert not cluster["b"].replica.store.lease_exists(LEASE)
+    client = KeepAliveStream(cluster["b"])
+    cluster.settle()
+    assert client.responses() == [(LEASE, 20)]
+
+
+def test_renewals_are_batched(cluster: VirtualCluster) -> None:
+    """Concurrent renewals share messages, and each stream's responses stay in order."""
+    grant(cluster["b"])
+    grant(cluster["b"], lease_id=8)
+    calls = cluster.record_calls()
+    expected = [(LEASE, 20)] * 200 + [(UNKNOWN, 0)] * 200 + [(8, 20)] * 200
+    clients = [KeepAliveStream(cluster["b"]) for _ in range(3)]
+    for lease_id, _ in expected[1:]:
+        for client in clients:
+            client.renew(lease_id)
+    cluster.settle()
+    assert [client.responses() for client in clients] == [expected] * 3
+    assert len(calls) == 2
+
+
+def test_invalid_batch_response(cluster: VirtualCluster) -> None:
+    """A malformed or incomplete response fails the batch's requests."""
+    grant(cluster["b"])
+    for response in (b"\xc1", b"\x90", b"\x91\x92\xcd\x12\x67\xa1x"):
+        stream = KeepAliveStream(cluster["b"]).stream
+        cluster["b"].run_due()
+        _, _, request = cluster.wire.pop()
+        payload = b"\x00\x02" + request[2:10] + response
+        cluster["b"].replica.receive_call(cluster["a"].id, payload)
+        assert stream.error is not None
+        code = errors.Code.UNKNOWN if response[0] == 0x91 else errors.Code.INTERNAL
+        assert stream.error.code == code
+
+
+def test_stop_fails_forwarded_requests(cluster: VirtualCluster) -> None:
+    """Requests that are waiting for the leader fail with STOPPED."""
+    grant(cluster["b"])
+    cluster.partition("b")
+    client = KeepAliveStream(cluster["b"])
+    cluster["b"].replica.stop()
+    assert client.stream.error == errors.STOPPED
+
+
+def test_new_leader_extends_leases(cluster: VirtualCluster) -> None:
+    """It has no record of renewals, so every lease gets its full TTL again."""
+    grant(cluster["b"], ttl=5)
+    cluster.advance(4.0)
+    leader = fail_over(cluster)
+    cluster.advance(0.5)
+    assert query(leader, LEASE).TTL >= 4
+    assert all(exists_after(cluster, 4.0))
+    assert not any(exists_after(cluster, 4.0))
+
+
+@pytest.mark.parametrize("partitioned", [False, True])
+def test_stale_leader_cannot_revoke(cluster: VirtualCluster, partitioned: bool) -> None:
+    """A resumed leader must not revoke a lease its successor renewed (etcd #15247)."""
+    grant(cluster["b"], ttl=3)
+    client = KeepAliveStream(fail_over(cluster))
+    for _ in range(4):
+        client.renew()
+        assert all(exists_after(cluster, 2.0))
+    if partitioned:
         cluster.partition("a")
-    before = count_revocations(cluster["a"])
     cluster["a"].paused = False
     assert cluster["a"].replica.is_leader
     for _ in range(4):
-        renew(stream, 7)
+        client.renew()
         cluster.advance(1.0)
-    assert count_revocations(cluster["a"]) == before
-    cluster.heal()
-    cluster.advance(1.0)
-    assert lease_exists(cluster, 7) == [True, True, True]
-    assert stream.error is None
-
-
-def test_a_partitioned_leader_does_not_revoke_leases(cluster: VirtualCluster) -> None:
-    """A leader without a quorum does not propose revocations, which could be committed
-    later."""
-    cluster.grant("b", 7, ttl=3)
-    cluster.advance(1.0)
-    cluster.partition("a")
-    cluster.advance(6.0)
     assert count_revocations(cluster["a"]) == 0
-    assert lease_exists(cluster, 7)[0]
-
-
-def test_an_uncommitted_revocation_is_dropped(cluster: VirtualCluster) -> None:
-    """If a leader fails before it can commit a revocation, the next leader first
-    extends the lease."""
-    cluster.grant("b", 7, ttl=3)
-    cluster.until(lambda: remaining_s(cluster["a"], 7) == 0)
-    leader_id = cluster["a"].replica.member_id
-    # Drop only appends, so that the leader can still confirm its leadership.
-    cluster.should_drop = lambda sender, to, data: (
-        sender == leader_id and b"\x08\x03" in data[:3]
-    )
-    cluster.advance(0.7)
-    leader = (
-        wait_for_new_leader(cluster, "a") if not cluster.leaders() else cluster["a"]
-    )
-    cluster["a"].paused = leader.name == "a"
-    leader = wait_for_new_leader(cluster, "a")
-    cluster.stop_dropping()
-    cluster["a"].paused = False
-    cluster.advance(2.0)
-    assert all(lease_exists(cluster, 7))
-    cluster.advance(5.0)
-    assert not any(lease_exists(cluster, 7))
-
-
-@pytest.fixture
-def checkpointed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> Iterator[VirtualCluster]:
-    """Yield three members that checkpoint leases every two seconds."""
-    monkeypatch.setattr(lessor, "CHECKPOINT_INTERVAL_S", 2.0)
-    cluster = VirtualCluster(tmp_path, lease_checkpoints=True)
-    cluster.elect("a")
-    yield cluster
-    cluster.close()
-
-
-def test_a_new_leader_uses_checkpoints(checkpointed: VirtualCluster) -> None:
-    """With checkpoints, a new leader extends a long lease only by its remaining
-    time."""
-    cluster = checkpointed
-    cluster.grant("b", 7, ttl=100)
-    cluster.advance(10.0)
-    cluster["a"].paused = True
-    leader = wait_for_new_leader(cluster, "a")
-    cluster.advance(0.5)
-    assert 80 <= remaining_s(leader, 7) <= 94
-
-
-def test_a_renewal_resets_the_checkpoint(checkpointed: VirtualCluster) -> None:
-    """etcd #13508: after a renewal, the next leader extended the lease only by the time
-    of an older checkpoint."""
-    cluster = checkpointed
-    cluster.grant("b", 7, ttl=100)
-    cluster.advance(10.0)
-    stream = cluster["c"].stream("Lease/LeaseKeepAlive")
-    renew(stream, 7)
-    cluster.advance(0.5)
-    message = stream.take()
-    assert message is not None
-    assert r.LeaseKeepAliveResponse.FromString(message).TTL == 100
-    cluster["a"].paused = True
-    leader = wait_for_new_leader(cluster, "a")
-    cluster.advance(0.5)
-    assert remaining_s(leader, 7) >= 99
-
-
-def test_a_former_leader_forwards_renewals(cluster: VirtualCluster) -> None:
-    """Renewals on a stream to a former leader are forwarded to the new one."""
-    cluster.grant("a", 7, ttl=20)
-    stream = cluster["a"].stream("Lease/LeaseKeepAlive")
-    cluster.partition("a")
-    renew(stream, 7)
-    wait_for_new_leader(cluster, "a")
     cluster.heal()
-    cluster.advance(2.0)
-    message = stream.take()
-    assert stream.error is None
-    assert message is not None
-    assert r.LeaseKeepAliveResponse.FromString(message).TTL == 20
+    assert exists_after(cluster, 1.0) == [True] * 3
+    assert client.stream.error is None
+
+
+def test_partitioned_leader_cannot_revoke(cluster: VirtualCluster) -> None:
+    """Without a quorum it proposes no revocations, since they might commit later."""
+    grant(cluster["b"], ttl=3)
+    cluster.advance(1.0)
+    cluster.partition("a")
+    assert exists_after(cluster, 6.0)[0]
+    assert count_revocations(cluster["a"]) == 0
+
+
+def test_uncommitted_revocation_is_dropped(cluster: VirtualCluster) -> None:
+    """If the leader fails before the commit, its successor extends the lease."""
+    grant(cluster["b"], ttl=3)
+    # Heartbeats still get through, so the leader can confirm its leadership.
+    cluster.should_drop = lambda sender, to, data: data.startswith(APPEND)
+    cluster.until(lambda: count_revocations(cluster["a"]))
+    cluster.stop_dropping()
+    fail_over(cluster)
+    cluster["a"].paused = False
+    assert all(exists_after(cluster, 2.0))
+    assert not any(exists_after(cluster, 5.0))
+
+
+@pytest.mark.parametrize("renewed", [False, True])
+def test_checkpoints(
+    make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch, renewed: bool
+) -> None:
+    """A new leader resumes from the checkpoint; a renewal resets it (etcd #13508)."""
+    monkeypatch.setattr(lessor, "CHECKPOINT_INTERVAL_S", 2.0)
+    cluster = make_cluster(lease_checkpoints=True)
+    grant(cluster["b"], ttl=100)
+    cluster.advance(10.0)
+    if renewed:
+        client = KeepAliveStream(cluster["c"])
+        cluster.advance(0.5)
+        assert client.responses() == [(LEASE, 100)]
+    leader = fail_over(cluster)
+    cluster.advance(0.5)
+    ttl = query(leader, LEASE).TTL
+    assert ttl >= 99 if renewed else 80 <= ttl <= 94

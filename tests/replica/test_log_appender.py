@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import cast
 from unittest import mock
 
@@ -11,14 +11,10 @@ import pytest
 from revstore.errors import StorageError
 from revstore.interfaces.consensus import Persist
 from revstore.interfaces.wal import Wal
-from revstore.replica.log_appender import (
-    LOOP_SYNC_MAX_S,
-    LOOP_SYNC_PAUSE,
-    LogAppender,
-)
+from revstore.replica.log_appender import LOOP_SYNC_MAX_S, LOOP_SYNC_PAUSE, LogAppender
 from revstore.replica.shell import Shell
-from revstore.types import Entry, HardState
-from tests.replica.virtual import VirtualClock
+from revstore.types import Entry
+from tests.support.clock import ManualClock
 
 OnDurable = Callable[[StorageError | None], None]
 
@@ -26,24 +22,18 @@ OnDurable = Callable[[StorageError | None], None]
 class FakeWal:
     """Records which thread syncs each batch. Syncs on the loop complete immediately."""
 
-    def __init__(self, clock: VirtualClock) -> None:
+    def __init__(self, clock: ManualClock) -> None:
         self.clock = clock
         self.sync_s = 0.0
         self.failure: StorageError | None = None
         self.threads: list[str] = []
         self.pending: list[OnDurable] = []
 
-    def append(
-        self, state: HardState | None, entries: Sequence[Entry], done: OnDurable
-    ) -> None:
-        """Add a batch, which the test completes."""
+    def append(self, state: object, entries: object, done: OnDurable) -> None:
         self.threads.append("thread")
         self.pending.append(done)
 
-    def append_here(
-        self, state: HardState | None, entries: Sequence[Entry], done: OnDurable
-    ) -> None:
-        """Complete a batch after ``sync_s``."""
+    def append_here(self, state: object, entries: object, done: OnDurable) -> None:
         self.threads.append("loop")
         self.clock.time += self.sync_s
         done(self.failure)
@@ -53,7 +43,7 @@ class Fixture:
     """A ``LogAppender`` that may sync on the loop, with its shell and log."""
 
     def __init__(self) -> None:
-        self.shell = mock.Mock(clock=VirtualClock())
+        self.shell = mock.Mock(clock=ManualClock())
         self.wal = FakeWal(self.shell.clock)
         self.log_appender = LogAppender(cast(Wal, self.wal), cast(Shell, self.shell))
         self.log_appender.may_sync_on_loop = True
@@ -68,7 +58,7 @@ class Fixture:
         return self.wal.threads[-1]
 
 
-def test_a_single_request_is_synced_on_the_loop() -> None:
+def test_single_request_syncs_on_loop() -> None:
     """The batch is durable when ``add`` returns, and the shell is not woken."""
     log = Fixture()
     assert log.add() == "loop"
@@ -77,9 +67,8 @@ def test_a_single_request_is_synced_on_the_loop() -> None:
     assert not log.shell.wake.called
 
 
-def test_other_batches_are_synced_by_the_thread() -> None:
-    """The thread syncs a batch if the loop may not, if other requests are waiting, or
-    if it does not have exactly one entry."""
+def test_other_batches_sync_on_thread() -> None:
+    """The loop syncs only if it is allowed to, is idle, and has exactly one entry."""
     log = Fixture()
     log.log_appender.may_sync_on_loop = False
     assert log.add() == "thread"
@@ -95,7 +84,7 @@ def test_other_batches_are_synced_by_the_thread() -> None:
     assert log.add() == "loop"
 
 
-def test_a_slow_sync_pauses_syncs_on_the_loop() -> None:
+def test_slow_sync_pauses_loop_syncs() -> None:
     """The pause is a multiple of the sync's duration."""
     log = Fixture()
     log.wal.sync_s = LOOP_SYNC_MAX_S / 2
@@ -108,7 +97,7 @@ def test_a_slow_sync_pauses_syncs_on_the_loop() -> None:
     assert log.add() == "loop"
 
 
-def test_a_failed_sync_on_the_loop_raises() -> None:
+def test_failed_loop_sync_raises() -> None:
     """After a failed sync on the loop, ``durable`` raises the error."""
     log = Fixture()
     log.wal.failure = StorageError("the disk is gone")

@@ -1,10 +1,8 @@
-"""Members that have lost their data, or have the data of an old copy or another
-member."""
+"""Members whose data was wiped, rolled back, or copied from another member."""
 
 from __future__ import annotations
 
 import shutil
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -12,71 +10,48 @@ import pytest
 from revstore.errors import ConfigError, OutdatedError
 from revstore.proto import rpc_pb2
 from revstore.replica.startup.bootstrap import announce
-from tests.replica.cluster import VirtualCluster, VirtualMember
-
-RESTART_UNIX_TIME = 2000.0
-"""Unix time of a start on an empty disk."""
+from tests.replica.cluster import MakeCluster, VirtualCluster
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[VirtualCluster]:
-    """Yield three members that have announced themselves; member a is the leader."""
-    cluster = VirtualCluster(tmp_path, backends={"c": "lmdb"})
-    cluster.elect("a")
-    for member in cluster.members.values():
+def cluster(make_cluster: MakeCluster) -> VirtualCluster:
+    """Return a cluster whose members have published their log ids."""
+    cluster = make_cluster(backends={"c": "lmdb"})
+    for member in cluster.up:
         announce(member.replica, lambda: None)
         cluster.advance(0.2)
-    yield cluster
-    cluster.close()
+    return cluster
 
 
-def put(member: VirtualMember, value: bytes) -> None:
-    """Put a key; fail if that is not acknowledged."""
-    call = member.call("KV/Put", rpc_pb2.PutRequest(key=b"x", value=value))
-    member.cluster.until(lambda: call.outcome is not None)
-    call.result()
-
-
-def get(member: VirtualMember) -> bytes:
-    """Return the value of a linearizable read."""
-    call = member.call("KV/Range", rpc_pb2.RangeRequest(key=b"x"))
-    member.cluster.until(lambda: call.outcome is not None)
-    return rpc_pb2.RangeResponse.FromString(call.result()).kvs[0].value
-
-
-def test_votes_of_a_wiped_member_do_not_count(cluster: VirtualCluster) -> None:
-    """If no other member is running, a member with an empty disk starts as a new one.
-    But it cannot help to elect a leader without acknowledged entries, and stops when it
-    detects its loss."""
-    put(cluster["a"], b"0")
+def test_wiped_member_cannot_vote(cluster: VirtualCluster) -> None:
+    """It cannot help elect a stale leader, and stops once it detects the loss."""
+    cluster["a"].write(b"x", b"0")
     cluster.partition("b")
-    put(cluster["a"], b"1")
+    cluster["a"].write(b"x", b"1")
     for name in ("a", "c"):
         cluster[name].crash()
     shutil.rmtree(cluster["c"].path)
     cluster.heal()
-    cluster["c"].start(unix_time=RESTART_UNIX_TIME)
+    cluster["c"].start(unix_time=2000.0)  # A later time gives a new log id.
     cluster.advance(20)
     assert cluster.leaders() == []
     cluster["a"].start()
     cluster.until(cluster.leaders)
-    assert get(cluster.leaders()[0]) == b"1"
+    response = cluster.leaders()[0].request("KV/Range", rpc_pb2.RangeRequest(key=b"x"))
+    assert rpc_pb2.RangeResponse.FromString(response).kvs[0].value == b"1"
     wiped = cluster["c"].replica
     cluster.until(lambda: wiped.cluster.member(wiped.member_id))
     announce(wiped, lambda: None)
     assert isinstance(wiped.failure, OutdatedError)
 
 
-def test_an_old_copy_of_the_data_is_detected(
-    cluster: VirtualCluster, tmp_path: Path
-) -> None:
-    """A member with an old copy of its data stops when the leader sends a commit index
-    that its log lacks. Further starts fail, even without a leader."""
+def test_detects_stale_copy(cluster: VirtualCluster, tmp_path: Path) -> None:
+    """The member stops at a commit index beyond its log, and will not restart."""
     member = cluster["c"]
     member.close()
     shutil.copytree(member.path, tmp_path / "copy")
     member.start()
-    put(cluster["a"], b"1")
+    cluster["a"].write(b"x", b"1")
     member.close()
     shutil.rmtree(member.path)
     shutil.move(tmp_path / "copy", member.path)
@@ -93,7 +68,7 @@ def test_an_old_copy_of_the_data_is_detected(
     member.start()
 
 
-def test_the_data_of_another_member_is_rejected(cluster: VirtualCluster) -> None:
+def test_rejects_another_members_data(cluster: VirtualCluster) -> None:
     """Two members with the same id could vote twice."""
     for name in ("b", "c"):
         cluster[name].close()

@@ -1,12 +1,12 @@
-"""Messages between members are encoded as etcd's raftpb, and validated when they are
-decoded."""
+"""Raft messages are encoded exactly as in etcd, and validated on decoding."""
 
 from __future__ import annotations
 
+from contextlib import suppress
 from random import Random
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from revstore.errors import TransportError
@@ -18,7 +18,7 @@ from revstore.replica.peers.codec import (
     MessageEncoder,
     decode_message,
     encode_message,
-    lane_of,
+    message_lane,
 )
 from revstore.types import ConfState, Entry, EntryType, SnapshotMeta
 from revstore_net.peers.backoff import Backoff
@@ -28,19 +28,12 @@ IDS = st.lists(NUMBERS, max_size=4).map(tuple)
 ENTRIES = st.builds(
     Entry, NUMBERS, NUMBERS, st.binary(max_size=300), st.sampled_from(EntryType)
 )
-SNAPSHOTS = st.builds(
-    Snapshot,
-    st.builds(
-        SnapshotMeta,
-        NUMBERS,
-        NUMBERS,
-        st.builds(ConfState, IDS, IDS, IDS, IDS, st.booleans()),
-    ),
-    st.binary(max_size=50),
-)
+CONF_STATES = st.builds(ConfState, IDS, IDS, IDS, IDS, st.booleans())
+METAS = st.builds(SnapshotMeta, NUMBERS, NUMBERS, CONF_STATES)
+SNAPSHOTS = st.builds(Snapshot, METAS, st.binary(max_size=50))
 
 
-def messages(responses: int = 2) -> st.SearchStrategy[Message]:
+def messages(responses: st.SearchStrategy[object]) -> st.SearchStrategy[Message]:
     """Generate valid messages."""
     return st.builds(
         Message,
@@ -57,15 +50,12 @@ def messages(responses: int = 2) -> st.SearchStrategy[Message]:
         reject=st.booleans(),
         reject_hint=NUMBERS,
         context=st.binary(max_size=40),
-        responses=st.lists(messages(0), max_size=2).map(tuple)
-        if responses
-        else st.just(()),
+        responses=responses,
     )
 
 
 def to_protobuf(message: Message) -> raft_pb2.Message:
-    """Convert a message with the protobuf library, and set all fields that gogoproto
-    always writes."""
+    """Build a reference message with every field that gogoproto always writes."""
     result = raft_pb2.Message(
         type=int(message.type),  # type: ignore[arg-type] # open enum
         to=message.to,
@@ -76,13 +66,13 @@ def to_protobuf(message: Message) -> raft_pb2.Message:
         vote=message.vote,
         reject=message.reject,
         rejectHint=message.reject_hint,
+        context=message.context or None,
+        responses=map(to_protobuf, message.responses),
     )
     setattr(result, "from", message.sender)
     for entry in message.entries:
         item = result.entries.add(
-            Type=int(entry.type),
-            Term=entry.term,
-            Index=entry.index,
+            Type=int(entry.type), Term=entry.term, Index=entry.index
         )
         if entry.data:
             item.Data = entry.data
@@ -98,26 +88,21 @@ def to_protobuf(message: Message) -> raft_pb2.Message:
         snapshot.metadata.conf_state.learners.extend(conf.learners)
         snapshot.metadata.conf_state.voters_outgoing.extend(conf.voters_outgoing)
         snapshot.metadata.conf_state.learners_next.extend(conf.learners_next)
-    if message.context:
-        result.context = message.context
-    for response in message.responses:
-        result.responses.append(to_protobuf(response))
     return result
 
 
 @settings(max_examples=150)
-@given(messages())
-def test_encoding_equals_protobuf(message: Message) -> None:
-    """The encoder writes the same bytes as protobuf, and the decoder restores the
-    message."""
+@given(messages(st.lists(messages(st.just(())), max_size=2).map(tuple)))
+def test_matches_protobuf(message: Message) -> None:
+    """The encoder produces the same bytes as protobuf, and decoding round-trips."""
     result = encode_message(message)
     assert result == to_protobuf(message).SerializeToString()
     assert decode_message(result) == message
 
 
 @pytest.mark.parametrize("middle", [127, 16_383, 16_384, 2 * 16_384, 2**21, 2**63])
-def test_consecutive_entries_equal_protobuf(middle: int) -> None:
-    """Entries are encoded correctly when the length of their index or data changes."""
+def test_varint_boundaries(middle: int) -> None:
+    """Entries are encoded correctly where an index or length needs another byte."""
     sizes = [0, 1, 117, 127, 128, 16_370, 16_383, 16_384]
     entries = tuple(
         Entry(4, middle - 4 + number, b"x" * size) for number, size in enumerate(sizes)
@@ -126,8 +111,8 @@ def test_consecutive_entries_equal_protobuf(middle: int) -> None:
     assert encode_message(message) == to_protobuf(message).SerializeToString()
 
 
-def test_a_heartbeat_has_etcds_bytes() -> None:
-    """A heartbeat is encoded like in etcd."""
+def test_heartbeat_bytes() -> None:
+    """A heartbeat matches etcd's encoding byte for byte."""
     message = Message(MessageType.HEARTBEAT, to=2, sender=1, term=5, commit=300)
     assert encode_message(message).hex(" ") == (
         "08 08 10 02 18 01 20 05 28 00 30 00 40 ac 02 50 00 58 00 68 00"
@@ -165,28 +150,13 @@ def test_forwarded_proposals_are_not_cached() -> None:
 @pytest.mark.parametrize("kind", sorted(set(MessageType) - SENT_TYPES))
 def test_local_messages_are_rejected(kind: MessageType) -> None:
     """Message types that are only used within a member are rejected."""
-    with pytest.raises(TransportError, match="do not send"):
+    with pytest.raises(TransportError, match="local or unknown"):
         decode_message(encode_message(Message(kind)))
 
 
-@pytest.mark.parametrize(
-    "payload",
-    [b"", b"\x08\x63", b"\x10\x02", b"\xff", b"\x08\x03\x3a\x05\x08", b"\x08\x08" * 9],
-    ids=["empty", "unknown type", "no type", "garbage", "cut entry", "repeated"],
-)
-def test_invalid_bytes_raise_a_transport_error(payload: bytes) -> None:
-    """Invalid bytes raise TransportError, or are decoded as a valid message."""
-    try:
-        result = decode_message(payload)
-    except TransportError:
-        return
-    assert result.type in SENT_TYPES
-
-
-def test_entries_of_unknown_type_are_rejected() -> None:
-    """An unknown entry type is rejected. A missing one means a normal entry, as written
-    by etcd 3.7."""
-    with pytest.raises(TransportError, match="no known type"):
+def test_entry_types() -> None:
+    """An unknown type is rejected; a missing one means NORMAL, as in etcd 3.7."""
+    with pytest.raises(TransportError, match="unknown type"):
         decode_message(b"\x08\x03\x3a\x06\x08\x09\x10\x01\x18\x01")
     result = decode_message(b"\x08\x03\x3a\x04\x10\x01\x18\x01")
     assert result.entries == (Entry(1, 1),)
@@ -194,26 +164,29 @@ def test_entries_of_unknown_type_are_rejected() -> None:
 
 @settings(max_examples=150)
 @given(st.binary(max_size=60))
-def test_random_bytes_raise_only_transport_errors(payload: bytes) -> None:
-    """Random bytes are a valid message, or raise TransportError."""
-    try:
-        decode_message(payload)
-    except TransportError:
-        pass
+@example(b"")
+@example(b"\x08\x63")  # Unknown type.
+@example(b"\x10\x02")  # No type.
+@example(b"\xff")
+@example(b"\x08\x03\x3a\x05\x08")  # Truncated entry.
+@example(b"\x08\x08" * 9)
+def test_arbitrary_bytes(payload: bytes) -> None:
+    """Any input either decodes to a valid message or raises TransportError."""
+    with suppress(TransportError):
+        assert decode_message(payload).type in SENT_TYPES
 
 
 def test_lanes() -> None:
-    """Entries use the lane LOG, snapshots BULK, and all others CONTROL."""
-    lanes = {kind: lane_of(Message(kind)) for kind in SENT_TYPES}
+    """Entries use the LOG lane, snapshots BULK, and everything else CONTROL."""
+    lanes = {kind: message_lane(Message(kind)) for kind in SENT_TYPES}
     assert lanes.pop(MessageType.APP) is Lane.LOG
     assert lanes.pop(MessageType.PROP) is Lane.LOG
     assert lanes.pop(MessageType.SNAP) is Lane.BULK
     assert set(lanes.values()) == {Lane.CONTROL}
 
 
-def test_backoff_grows_with_jitter_up_to_a_limit() -> None:
-    """Pauses double up to the limit, with up to 50 % jitter, and start again after
-    ``reset``."""
+def test_backoff() -> None:
+    """Delays double up to the limit, with up to 50% jitter, until they are reset."""
     backoff = Backoff(0.1, 1.0, Random(7))
     steps = [0.1, 0.2, 0.4, 0.8, 1.0, 1.0]
     pauses = [backoff.next_s() for _ in steps]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from revstore.errors import MEMBER_NOT_ENOUGH_STARTED, UNHEALTHY, ApiError
+from revstore.errors import MEMBER_NOT_ENOUGH_STARTED, UNHEALTHY
 from revstore.replica.membership import quorum_error
 from revstore.requests import MemberChange, MemberChangeKind
 
@@ -13,7 +13,7 @@ PROMOTE = MemberChangeKind.PROMOTE
 
 
 @pytest.mark.parametrize(
-    ("kind", "voters", "started", "connected", "expected"),
+    ("kind", "voters", "started", "connected", "error"),
     [
         (ADD, 1, 1, 1, None),
         (ADD, 2, 1, 1, MEMBER_NOT_ENOUGH_STARTED),
@@ -31,25 +31,16 @@ PROMOTE = MemberChangeKind.PROMOTE
     ],
 )
 def test_quorum(
-    kind: MemberChangeKind,
-    voters: int,
-    started: int,
-    connected: int,
-    expected: ApiError | None,
+    kind: MemberChangeKind, voters: int, started: int, connected: int, error: object
 ) -> None:
     """Member 1 requests the change, and the members with the highest ids are down."""
-    ids = set(range(1, voters + 1))
-    member = {ADD: 0, REMOVE: 1, PROMOTE: 9}[kind]
-    change = MemberChange(kind, member_id=member)
-    error = quorum_error(
-        change, ids, set(range(1, started + 1)), set(range(1, connected + 1))
-    )
-    assert error == expected
+    change = MemberChange(kind, member_id={ADD: 0, REMOVE: 1, PROMOTE: 9}[kind])
+    groups = [set(range(1, count + 1)) for count in (voters, started, connected)]
+    assert quorum_error(change, *groups) == error
 
 
 def test_learners_and_failed_members() -> None:
-    """Adding a learner also requires connected voters. A voter that is down can be
-    removed."""
+    """Adding a learner needs connected voters too, but a dead voter can be removed."""
     three, two = {1, 2, 3}, {1, 2}
     learner = MemberChange(ADD, is_learner=True)
     assert quorum_error(learner, three, three, two) == UNHEALTHY

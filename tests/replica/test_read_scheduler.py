@@ -1,10 +1,9 @@
-"""Long reads of several clients share the loop."""
+"""Long reads share the loop fairly."""
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Any
 
 import pytest
 
@@ -20,11 +19,16 @@ from revstore.replica.read_scheduler import (
 )
 
 
-class Loop:
-    """In each iteration, runs what was scheduled before it."""
+class FakeLoop:
+    """A loop with a scheduler, which records the steps and results of its reads."""
 
     def __init__(self) -> None:
         self.scheduled: deque[Callable[[], None]] = deque()
+        self.scheduler = ReadScheduler(self)
+        self.steps: list[str] = []
+        self.closed: list[str] = []
+        self.results: list[object] = []
+        self.canceled = False
 
     def schedule(self, work: Callable[[], None], delay_s: float = 0.0) -> None:
         self.scheduled.append(work)
@@ -33,115 +37,78 @@ class Loop:
         for _ in range(len(self.scheduled)):
             self.scheduled.popleft()()
 
+    def drain(self) -> None:
+        while self.scheduled:
+            self.iterate()
 
-class Client:
-    """Starts reads that record their steps in a shared log."""
+    def read(self, name: str, count: int, error: Exception | None = None) -> None:
+        """Start a read that returns its name, or raises, after ``count`` steps."""
 
-    def __init__(
-        self, read_scheduler: ReadScheduler, name: str, log: list[str]
-    ) -> None:
-        self.read_scheduler, self.name, self.log = read_scheduler, name, log
-        self.outcome: Any = None
-        self.canceled = False
+        def steps() -> Steps[str]:
+            try:
+                self.steps.append(name)
+                for _ in range(count - 1):
+                    yield
+                    self.steps.append(name)
+                if error is not None:
+                    raise error
+                return name
+            finally:
+                self.closed.append(name)
 
-    def read(self, steps: int) -> None:
-        self.read_scheduler.run(self.steps_of(steps), self.done, lambda: self.canceled)
-
-    def steps_of(self, steps: int) -> Steps[str]:
-        try:
-            for _ in range(steps - 1):
-                self.log.append(self.name)
-                yield
-            self.log.append(self.name)
-            return self.name.upper()
-        finally:
-            self.log.append(f"{self.name} ends")
-
-    def done(self, outcome: Any) -> None:
-        self.outcome = outcome
+        self.scheduler.run(steps(), self.results.append, lambda: self.canceled)
 
 
 @pytest.fixture
-def loop() -> Loop:
-    return Loop()
+def loop() -> FakeLoop:
+    return FakeLoop()
 
 
-@pytest.fixture
-def read_scheduler(loop: Loop) -> ReadScheduler:
-    return ReadScheduler(loop)
-
-
-def test_an_iteration_runs_one_incomplete_step(
-    loop: Loop, read_scheduler: ReadScheduler
-) -> None:
-    """In each iteration, only one step does not complete its read. The first step runs
-    immediately."""
-    log: list[str] = []
-    clients = [Client(read_scheduler, name, log) for name in "abc"]
-    for client in clients:
-        client.read(3)
-    assert log == ["a"]
-    before = 1
+def test_steps_per_iteration(loop: FakeLoop) -> None:
+    """The first step runs inline, and an iteration stops at an unfinished read."""
+    for name in "abc":
+        loop.read(name, 3)
+    assert loop.steps == ["a"]
     while loop.scheduled:
+        loop.steps.clear()
         loop.iterate()
-        steps = [entry for entry in log[before:] if " " not in entry]
-        assert (
-            len(steps) <= 2
-        )  # The last step of a read, and the first one of the next.
-        before = len(log)
-    assert [client.outcome for client in clients] == ["A", "B", "C"]
+        assert len(loop.steps) <= 2  # One read's last step and the next one's first.
+    assert loop.results == ["a", "b", "c"]
 
 
-def test_normal_reads_run_one_after_the_other(
-    loop: Loop, read_scheduler: ReadScheduler
-) -> None:
-    """Reads within the quantum are completed in order of arrival."""
-    log: list[str] = []
+def test_fifo_within_quantum(loop: FakeLoop) -> None:
+    """Reads that fit in one quantum run in arrival order."""
     for name in "ab":
-        Client(read_scheduler, name, log).read(QUANTUM_STEPS)
-    while loop.scheduled:
-        loop.iterate()
-    steps = [entry for entry in log if " " not in entry]
-    assert steps == ["a"] * QUANTUM_STEPS + ["b"] * QUANTUM_STEPS
+        loop.read(name, QUANTUM_STEPS)
+    loop.drain()
+    assert loop.steps == ["a"] * QUANTUM_STEPS + ["b"] * QUANTUM_STEPS
 
 
-def test_a_very_long_read_does_not_block_others(
-    loop: Loop, read_scheduler: ReadScheduler
-) -> None:
-    """After its quantum, a long read lets other reads run."""
-    log: list[str] = []
-    Client(read_scheduler, "long", log).read(100 * QUANTUM_STEPS)
-    short = Client(read_scheduler, "short", log)
-    short.read(2)
+def test_long_read_is_preempted(loop: FakeLoop) -> None:
+    """A long read yields to others after its quantum."""
+    loop.read("long", 100 * QUANTUM_STEPS)
+    loop.read("short", 2)
     for _ in range(QUANTUM_STEPS + 1):
         loop.iterate()
-    assert short.outcome == "SHORT"
+    assert loop.results == ["short"]
 
 
-def test_short_reads_share_an_iteration(
-    loop: Loop, read_scheduler: ReadScheduler
-) -> None:
-    """Several reads with a single step are completed in the same iteration."""
-    clients = [
-        Client(read_scheduler, f"{number}", []) for number in range(1 + COMPLETED_MAX)
-    ]
-    for client in clients:
-        client.read(1)
-    assert clients[0].outcome == "0"
-    assert clients[1].outcome is None
+def test_short_reads_share_an_iteration(loop: FakeLoop) -> None:
+    """Several single-step reads complete in one iteration."""
+    for number in range(1 + COMPLETED_MAX):
+        loop.read(f"{number}", 1)
+    assert loop.results == ["0"]
     loop.iterate()
-    assert all(client.outcome is not None for client in clients)
+    assert len(loop.results) == 1 + COMPLETED_MAX
 
 
-def test_a_canceled_read_is_closed(loop: Loop, read_scheduler: ReadScheduler) -> None:
-    """The steps of a canceled read are closed, so that it can clean up."""
-    log: list[str] = []
-    client = Client(read_scheduler, "a", log)
-    client.read(10)
-    client.canceled = True
+def test_cancellation(loop: FakeLoop) -> None:
+    """A canceled read is closed, so that it can clean up."""
+    loop.read("a", 10)
+    loop.canceled = True
     loop.iterate()
-    assert log == ["a", "a ends"]
-    assert client.outcome is None
+    assert loop.steps == loop.closed == ["a"]
+    assert loop.results == []
 
 
 @pytest.mark.parametrize(
@@ -152,34 +119,20 @@ def test_a_canceled_read_is_closed(loop: Loop, read_scheduler: ReadScheduler) ->
         (ZeroDivisionError(), INTERNAL_ERROR),
     ],
 )
-def test_an_exception_fails_only_its_read(
-    loop: Loop, read_scheduler: ReadScheduler, raised: Exception, error: Exception
-) -> None:
-    """An exception in a step is returned as an error, and does not affect other
-    reads."""
+def test_failing_read(loop: FakeLoop, raised: Exception, error: Exception) -> None:
+    """An exception becomes that read's error and does not affect the others."""
+    loop.read("a", 2, raised)
+    loop.read("b", 2)
+    loop.drain()
+    assert loop.results == [error, "b"]
 
-    def fails() -> Steps[str]:
-        yield
-        raise raised
 
-    results: list[object] = []
-    read_scheduler.run(fails(), results.append, lambda: False)
-    other = Client(read_scheduler, "b", [])
-    other.read(2)
-    while loop.scheduled:
+def test_concurrency_limit(loop: FakeLoop) -> None:
+    """Reads beyond the limit start only as earlier ones finish."""
+    for number in range(2 * STARTED_MAX):
+        loop.read(f"{number}", 2 * QUANTUM_STEPS)
+    while not loop.results:
         loop.iterate()
-    assert results == [error]
-    assert other.outcome == "B"
-
-
-def test_a_limited_number_of_reads_is_in_progress(loop: Loop) -> None:
-    """Further reads start only when earlier ones have ended."""
-    scheduler = ReadScheduler(loop)
-    log: list[str] = []
-    clients = [Client(scheduler, f"{n}", log) for n in range(2 * STARTED_MAX)]
-    for client in clients:
-        client.read(2 * QUANTUM_STEPS)
-    while loop.scheduled:
-        loop.iterate()
-    assert len(set(log[: log.index("0 ends")])) == STARTED_MAX
-    assert all(client.outcome for client in clients)
+    assert len(set(loop.steps)) == STARTED_MAX
+    loop.drain()
+    assert len(loop.results) == 2 * STARTED_MAX

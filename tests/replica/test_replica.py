@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import errno
 import os
-from pathlib import Path
 from typing import Any
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -19,15 +19,13 @@ from tests.replica.virtual import VirtualShell
 
 
 def test_results_wait_for_the_sync(shell: VirtualShell) -> None:
-    """A single member must not acknowledge a write before its log is synced (etcd
-    #14370)."""
+    """Even a single member syncs its log before acknowledging (etcd #14370)."""
     shell.serve()
     results = shell.put(b"k", b"v")
     shell.replica.pump()
     assert results == []
     assert shell.replica.store.get(b"k") is None
-    shell.replica.wal.sync()
-    shell.replica.pump()
+    shell.sync()
     assert results == [ApplyResult(2)]
     assert shell.replica.store.get(b"k") is not None
 
@@ -39,26 +37,22 @@ def test_proposals_during_a_sync_are_appended_later(shell: VirtualShell) -> None
     shell.replica.pump()
     second = shell.put(b"b")
     third = shell.put(b"c")
-    shell.replica.pump()
-    shell.replica.wal.sync()
-    shell.replica.pump()
+    shell.sync()
     revisions = [result[0].revision for result in (first, second, third)]
     assert revisions == [2, 3, 4]
 
 
-def test_reads_wait_for_the_replay(shell: VirtualShell, tmp_path: Path) -> None:
+def test_reads_wait_for_the_replay(shell: VirtualShell) -> None:
     """After a crash, reads wait until the log is replayed."""
     shell.serve()
-    shell.put(b"k", b"v")
-    shell.settle()
+    shell.wait(shell.put(b"k", b"v"))
     shell.crash()
-    replica = shell.open(tmp_path)
+    replica = shell.open(shell.path)
     reads: list[Any] = []
     replica.read(lambda error: reads.append((error, replica.store.get(b"k"))))
     replica.pump()
     assert reads == []
     shell.settle()
-    assert reads
     assert reads[0][0] is None
     assert reads[0][1] is not None
 
@@ -68,8 +62,7 @@ def test_acknowledged_writes_survive_a_crash(shell: VirtualShell, backend: str) 
     """All acknowledged writes exist after a crash, whether or not they were flushed."""
     shell.serve(backend=backend)
     for number in range(50):
-        shell.put(b"k%d" % number, b"v")
-        shell.settle()
+        shell.wait(shell.put(b"k%d" % number, b"v"))
         if number == 20:
             shell.advance(0.3)
     before = shell.replica.store.hash_kv(0)
@@ -81,14 +74,14 @@ def test_acknowledged_writes_survive_a_crash(shell: VirtualShell, backend: str) 
     assert replica.term == term + 1
 
 
-def test_ids_equal_etcds(shell: VirtualShell, tmp_path: Path) -> None:
-    """With default settings, member and cluster have the same ids as in etcd."""
-    replica = shell.open(tmp_path)
+def test_ids_match_etcd(shell: VirtualShell) -> None:
+    """With default settings, the member and cluster ids are the same as etcd's."""
+    replica = shell.open(shell.path)
     assert replica.member_id == 0x8E9E05C52164694D
     assert replica.cluster_id == 0xCDF818194E3A8C32
 
 
-def test_a_request_that_is_too_large_is_rejected(shell: VirtualShell) -> None:
+def test_rejects_oversized_request(shell: VirtualShell) -> None:
     """A proposal that exceeds ``max_request_bytes`` is rejected."""
     shell.serve(max_request_bytes=1000)
     results = shell.put(b"k", b"v" * 1000)
@@ -97,22 +90,14 @@ def test_a_request_that_is_too_large_is_rejected(shell: VirtualShell) -> None:
     assert shell.replica.store.revision == 1
 
 
-def test_a_failed_sync_stops_the_replica(
-    shell: VirtualShell, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """After a failed sync, pending and new requests fail."""
+def test_failed_sync_stops_replica(shell: VirtualShell) -> None:
+    """After a failed sync, both pending and new requests fail."""
     replica = shell.serve()
-
-    def fail(descriptor: int) -> None:
-        raise OSError(errno.EIO, "disk gone")
-
-    monkeypatch.setattr(os, "fdatasync", fail)
     results = shell.put(b"k")
+    error = OSError(errno.EIO, "disk gone")
+    with patch.object(os, "fdatasync", side_effect=error), pytest.raises(StorageError):
+        shell.sync()
     replica.pump()
-    with pytest.raises(StorageError):
-        replica.wal.sync()
-    replica.pump()
-    monkeypatch.undo()
     assert replica.stopped
     assert isinstance(results[0], ApiError)
     assert results[0].code == errors.Code.UNAVAILABLE
@@ -121,13 +106,11 @@ def test_a_failed_sync_stops_the_replica(
     assert isinstance(later[0], ApiError)
 
 
-def test_an_expired_lease_is_revoked(shell: VirtualShell) -> None:
+def test_expired_lease_is_revoked(shell: VirtualShell) -> None:
     """The leader revokes an expired lease, which deletes its keys."""
     shell.serve()
-    shell.propose(Tag.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(TTL=5, ID=7))
-    shell.settle()
-    shell.put(b"k", b"v", lease=7)
-    shell.settle()
+    shell.wait(shell.propose(Tag.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(TTL=5, ID=7)))
+    shell.wait(shell.put(b"k", b"v", lease=7))
     shell.advance(4.0)
     assert shell.replica.store.get(b"k") is not None
     shell.advance(3.0)
@@ -138,8 +121,7 @@ def test_an_expired_lease_is_revoked(shell: VirtualShell) -> None:
 def test_leases_are_extended_after_a_restart(shell: VirtualShell) -> None:
     """After a restart, each lease is extended by its full TTL."""
     shell.serve()
-    shell.propose(Tag.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(TTL=5, ID=7))
-    shell.settle()
+    shell.wait(shell.propose(Tag.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(TTL=5, ID=7)))
     shell.advance(4.0)
     shell.crash()
     shell.serve()
@@ -149,29 +131,22 @@ def test_leases_are_extended_after_a_restart(shell: VirtualShell) -> None:
     assert not shell.replica.store.lease_exists(7)
 
 
-def test_the_nospace_alarm_rejects_puts(shell: VirtualShell) -> None:
+def test_nospace_alarm_rejects_puts(shell: VirtualShell) -> None:
     """Puts are rejected until the alarm is cleared, even after a restart."""
     shell.serve()
-    raised = rpc_pb2.AlarmRequest(action=1, memberID=3, alarm=1)  # type: ignore[arg-type]
-    shell.propose(Tag.ALARM, raised)
-    shell.settle()
-    put = shell.put(b"k")
-    shell.settle()
-    assert put == [errors.NO_SPACE]
+    alarm = rpc_pb2.AlarmRequest(action="ACTIVATE", memberID=3, alarm="NOSPACE")
+    shell.wait(shell.propose(Tag.ALARM, alarm))
+    assert shell.wait(shell.put(b"k")) == errors.NO_SPACE
     shell.crash()
     shell.serve()
-    again = shell.put(b"k")
-    shell.settle()
-    assert again == [errors.NO_SPACE]
-    cleared = rpc_pb2.AlarmRequest(action=2, memberID=3, alarm=1)  # type: ignore[arg-type]
-    shell.propose(Tag.ALARM, cleared)
-    last = shell.put(b"k")
-    shell.settle()
-    assert last == [ApplyResult(2)]
+    assert shell.wait(shell.put(b"k")) == errors.NO_SPACE
+    alarm.action = alarm.DEACTIVATE
+    shell.propose(Tag.ALARM, alarm)
+    assert shell.wait(shell.put(b"k")) == ApplyResult(2)
 
 
-def test_the_alarm_is_raised_before_the_error_is_returned(shell: VirtualShell) -> None:
-    """A client that gets NO_SPACE finds the alarm in the alarm list."""
+def test_alarm_precedes_nospace_error(shell: VirtualShell) -> None:
+    """A client that gets NO_SPACE also sees the alarm."""
     replica = shell.serve(quota_bytes=1000)
     assert replica.has_space(10)
     assert not replica.has_space(2000)
@@ -193,8 +168,7 @@ def test_unsynced_entries_are_not_purged(shell: VirtualShell) -> None:
     """The log keeps all entries that the backend may need after a crash."""
     shell.serve(backend="lmdb", snapshot_count=20, catchup_entries=5)
     for number in range(100):
-        shell.put(b"k%d" % number)
-        shell.settle()
+        shell.wait(shell.put(b"k%d" % number))
         shell.clock.time += 0.2
         shell.replica.tick()
         shell.settle()
@@ -206,34 +180,28 @@ def test_unsynced_entries_are_not_purged(shell: VirtualShell) -> None:
     assert replica.store.revision == 101
 
 
-def test_a_log_without_applied_entries_is_rejected(
-    shell: VirtualShell, tmp_path: Path
-) -> None:
+def test_rejects_truncated_log(shell: VirtualShell) -> None:
     """A member does not start if the log lacks entries that the backend has applied."""
     shell.serve(backend="lmdb")
     for number in range(5):
-        shell.put(b"k%d" % number)
-        shell.settle()
+        shell.wait(shell.put(b"k%d" % number))
     shell.close()
-    for file in (tmp_path / "member" / "wal").glob("*.wal"):
+    for file in (shell.path / "member" / "wal").glob("*.wal"):
         file.unlink()
     with pytest.raises(CorruptionError, match="write-ahead log ends at"):
-        VirtualShell().open(tmp_path, backend="lmdb")
+        VirtualShell().open(shell.path, backend="lmdb")
 
 
-def test_a_directory_of_another_backend_is_rejected(
-    shell: VirtualShell, tmp_path: Path
-) -> None:
+def test_rejects_wrong_backend(shell: VirtualShell) -> None:
     """A data directory can only be opened with the backend that created it."""
-    shell.open(tmp_path, backend="lmdb")
+    shell.open(shell.path, backend="lmdb")
     shell.close()
     with pytest.raises(ConfigError, match="created with backend 'lmdb'"):
-        VirtualShell().open(tmp_path, backend="rocksdb")
+        VirtualShell().open(shell.path, backend="rocksdb")
 
 
 def test_proposals_time_out(shell: VirtualShell) -> None:
-    """A proposal whose entry does not become durable fails with etcd's timeout
-    error."""
+    """A proposal that never becomes durable fails with etcd's timeout error."""
     shell.serve()
     results = shell.put(b"k")
     shell.replica.pump()
@@ -242,25 +210,27 @@ def test_proposals_time_out(shell: VirtualShell) -> None:
     assert results == [errors.TIMEOUT]
 
 
-def test_automatic_compaction(shell: VirtualShell) -> None:
-    """In mode "revision", the store is compacted every five minutes, except for the
-    newest revisions."""
+@pytest.mark.parametrize(
+    ("mode", "retention", "expected"), [("revision", 3, 8), ("periodic", 100, 11)]
+)
+def test_auto_compaction(
+    shell: VirtualShell, mode: str, retention: int, expected: int
+) -> None:
+    """History is compacted once it is older than the retention."""
     shell.serve(
-        auto_compaction_mode="revision", auto_compaction_retention=3, heartbeat_s=10.0
+        auto_compaction_mode=mode, auto_compaction_retention=retention, heartbeat_s=10.0
     )
     for number in range(10):
-        shell.put(b"k%d" % number)
-        shell.settle()
-    shell.advance(310.0)
-    assert shell.replica.store.compact_revision == 8
+        shell.wait(shell.put(b"k%d" % number))
+    shell.advance(90.0)
+    assert shell.replica.store.compact_revision < 1
+    shell.advance(220.0)
+    assert shell.replica.store.compact_revision == expected
 
 
-def test_a_slow_disk_does_not_prevent_an_election(
-    shell: VirtualShell, tmp_path: Path
-) -> None:
-    """Regression: a single voter started a new campaign at each tick, and was never
-    elected on a slow disk."""
-    replica = shell.open(tmp_path, consensus=PluginChoice("raft"))
+def test_election_on_slow_disk(shell: VirtualShell) -> None:
+    """Regression: a single voter restarted its campaign on every tick."""
+    replica = shell.open(shell.path, consensus=PluginChoice("raft"))
     replica.pump()
     for _ in range(5):
         shell.clock.time += 0.1
@@ -268,15 +238,13 @@ def test_a_slow_disk_does_not_prevent_an_election(
     assert replica.consensus.status().term == 2
     shell.settle()
     assert replica.is_leader
-    results = shell.put(b"k")
-    shell.settle()
-    assert results == [ApplyResult(2)]
+    assert shell.wait(shell.put(b"k")) == ApplyResult(2)
 
 
-def test_a_lost_leader_is_reported_once(shell: VirtualShell, tmp_path: Path) -> None:
-    """The callback is called once, after three election timeouts without a leader."""
+def test_leader_loss_is_reported(shell: VirtualShell) -> None:
+    """The callback fires once, after three election timeouts without a leader."""
     replica = shell.open(
-        tmp_path,
+        shell.path,
         consensus=PluginChoice("raft"),
         name="a",
         initial_cluster={"a": ("http://a:1",), "b": ("http://b:1",)},
@@ -290,69 +258,48 @@ def test_a_lost_leader_is_reported_once(shell: VirtualShell, tmp_path: Path) -> 
     assert 3.0 <= calls[0] - start <= 3.3
 
 
-def test_a_downgrade_survives_a_restart(shell: VirtualShell) -> None:
-    """The status contains the target version of a downgrade until it is canceled."""
+def test_downgrade_survives_restart(shell: VirtualShell) -> None:
+    """The status reports the downgrade target until the downgrade is canceled."""
     shell.serve()
     begin = membership_pb2.DowngradeInfoSetRequest(enabled=True, ver="3.5.0")
-    shell.propose(Tag.DOWNGRADE_INFO_SET, begin)
-    shell.settle()
+    shell.wait(shell.propose(Tag.DOWNGRADE_INFO_SET, begin))
     shell.crash()
     shell.serve()
     assert shell.replica.status().downgrade_target == "3.5.0"
     end = membership_pb2.DowngradeInfoSetRequest(enabled=False)
-    shell.propose(Tag.DOWNGRADE_INFO_SET, end)
-    shell.settle()
+    shell.wait(shell.propose(Tag.DOWNGRADE_INFO_SET, end))
     assert shell.replica.status().downgrade_target == ""
 
 
-def test_an_error_during_apply_stops_the_replica(
-    shell: VirtualShell, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The entry is applied completely after a restart."""
+def test_apply_error_stops_replica(shell: VirtualShell) -> None:
+    """The entry is applied in full after a restart."""
     replica = shell.serve()
-
-    def broken(tag: int, request: object, info: object) -> ApplyResult:
-        raise KeyError("bug")
-
-    monkeypatch.setattr(replica.machine, "begin", broken)
     results = shell.put(b"k", b"v")
-    replica.pump()
-    replica.wal.sync()
-    replica.pump()
+    with patch.object(replica.machine, "begin", side_effect=KeyError("bug")):
+        shell.sync()
     assert replica.stopped
     assert isinstance(results[0], ApiError)
     shell.crash()
+    assert shell.serve().store.get(b"k") is not None
+
+
+def test_callback_errors_are_isolated(shell: VirtualShell) -> None:
+    """An exception in one request's callback does not affect other requests."""
     replica = shell.serve()
-    assert replica.store.get(b"k") is not None
-
-
-def test_an_exception_in_a_callback_is_isolated(shell: VirtualShell) -> None:
-    """An exception in the callback of one request does not affect other requests."""
-    replica = shell.serve()
-    request = rpc_pb2.PutRequest(key=b"a")
-
-    def broken(result: object) -> None:
-        raise KeyError("bug")
-
+    request, broken = rpc_pb2.PutRequest(key=b"a"), Mock(side_effect=KeyError("bug"))
     replica.propose(Tag.PUT, request.SerializeToString(), request, broken)
-    results = shell.put(b"b")
-    shell.settle()
-    assert results == [ApplyResult(3)]
+    assert shell.wait(shell.put(b"b")) == ApplyResult(3)
     assert not replica.stopped
 
 
-def test_the_cluster_version_has_no_patch_number(shell: VirtualShell) -> None:
-    """Regression: until the members had agreed, it was too high for etcd to join."""
-    shell.serve()
-    shell.replica.cluster.version = ""
+def test_cluster_version_has_no_patch_number(shell: VirtualShell) -> None:
+    """Regression: the initial version was too high for etcd members to join."""
+    shell.serve().cluster.version = ""
     assert shell.replica.cluster_version.endswith(".0")
 
 
-def test_a_failed_tick_stops_the_member(
-    shell: VirtualShell, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A member must not continue without heartbeats and timeouts."""
-    shell.serve()
-    monkeypatch.setattr(shell.replica.space, "measure", lambda: 1 / 0)
-    shell.replica.tick()
+def test_failed_tick_stops_replica(shell: VirtualShell) -> None:
+    """A member must not keep running without heartbeats and timeouts."""
+    with patch.object(shell.serve().space, "measure", side_effect=ZeroDivisionError):
+        shell.replica.tick()
     assert isinstance(shell.replica.failure, ZeroDivisionError)

@@ -2,78 +2,49 @@
 
 from __future__ import annotations
 
-import json
-from collections.abc import Iterator
-from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
-from revstore.proto import rpc_pb2
-from revstore.replica import applier as module
-from revstore.requests import Tag
+from revstore.replica import applier
 from tests.replica.virtual import VirtualShell
 
 
-@pytest.fixture
-def shell(tmp_path: Path) -> Iterator[VirtualShell]:
-    """Yield a member that logs requests after 300 ms."""
-    shell = VirtualShell()
-    shell.open(tmp_path, slow_request_s=0.3, slow_apply_s=0.1)
-    shell.settle()
-    yield shell
-    shell.close()
-
-
-def put(shell: VirtualShell) -> None:
-    """Propose a put without syncing the log."""
-    request = rpc_pb2.PutRequest(key=b"k")
-    payload = request.SerializeToString()
-    shell.replica.propose(Tag.PUT, payload, request, lambda _: None)
+def tick(shell: VirtualShell, seconds: float) -> None:
+    """Advance the clock without syncing the log."""
     shell.replica.pump()
+    shell.clock.time += seconds
+    shell.replica.tick()
 
 
-def take_warnings(caplog: pytest.LogCaptureFixture) -> list[dict[str, object]]:
-    """Return the fields of each warning since the last call."""
-    warnings = [
-        json.loads(json.dumps(record.__dict__["fields"])) for record in caplog.records
-    ]
-    caplog.clear()
-    return warnings
+def warnings(caplog: pytest.LogCaptureFixture) -> list[dict[str, object]]:
+    return [vars(record)["fields"] for record in caplog.records]
 
 
-def test_a_slow_pending_request_is_logged(
-    shell: VirtualShell, caplog: pytest.LogCaptureFixture
-) -> None:
-    """A request is logged once, while it is still pending."""
+def test_slow_request(shell: VirtualShell, caplog: pytest.LogCaptureFixture) -> None:
+    """Each request is logged once, while it is still pending."""
     caplog.set_level("WARNING")
-    put(shell)
-    shell.clock.time += 0.2
-    put(shell)
-    shell.replica.tick()
-    assert take_warnings(caplog) == []
-    shell.clock.time += 0.2
-    shell.replica.tick()
-    (fields,) = take_warnings(caplog)
+    shell.serve(slow_request_s=0.3)
+    shell.put(b"k")
+    tick(shell, 0.2)
+    assert warnings(caplog) == []
+    shell.put(b"k")
+    tick(shell, 0.2)
+    (fields,) = warnings(caplog)
     assert (fields["count"], fields["oldest"]) == (1, "PutRequest")
     assert (fields["took"], fields["expected_duration"]) == ("400ms", "300ms")
-    shell.clock.time += 0.2
-    shell.replica.tick()
-    assert [fields["count"] for fields in take_warnings(caplog)] == [1]
-    shell.replica.tick()
-    assert take_warnings(caplog) == []
+    for _ in range(2):
+        tick(shell, 0.2)
+        assert [fields["count"] for fields in warnings(caplog)] == [1, 1]
 
 
-def test_a_slow_apply_is_logged(
-    shell: VirtualShell,
-    caplog: pytest.LogCaptureFixture,
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """The log message contains the type of an entry that took long to apply."""
+def test_slow_apply(shell: VirtualShell, caplog: pytest.LogCaptureFixture) -> None:
+    """The warning gives the duration and the request type."""
     caplog.set_level("WARNING")
+    shell.serve(slow_apply_s=0.1)
     times = iter([0.0, 0.05, 0.05, 0.3])
-    monkeypatch.setattr(module, "perf_counter", lambda: next(times, 0.3))
-    put(shell)
-    put(shell)
-    shell.settle()
-    (fields,) = take_warnings(caplog)
+    with patch.object(applier, "perf_counter", lambda: next(times, 0.3)):
+        shell.put(b"k")
+        shell.wait(shell.put(b"k"))
+    (fields,) = warnings(caplog)
     assert (fields["took"], fields["request"]) == ("250ms", "PutRequest")

@@ -9,41 +9,30 @@ from pathlib import Path
 from random import Random
 from typing import Any, TypeVar
 
-from revstore.errors import ApiError
 from revstore.plugin.manager import PluginManager
 from revstore.proto import rpc_pb2
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings, PluginChoice
 from revstore.replica.startup.bootstrap import Member, close_member, open_member
 from revstore.requests import Tag
-from revstore.types import ApplyResult
+from tests.support.clock import ManualClock
 
 T = TypeVar("T")
 
 
-class VirtualClock:
-    """A clock that tests advance."""
-
-    def __init__(self) -> None:
-        self.time = 1000.0
-
-    def now(self) -> float:
-        return self.time
-
-
 class VirtualShell:
-    """A shell that runs callbacks only when a test requests it."""
+    """A ``Shell`` that runs callbacks only when the test says so."""
 
     def __init__(self, path: Path = Path()) -> None:
         self.path = path
-        self.clock = VirtualClock()
+        self.clock = ManualClock()
         self.thread_work: deque[Callable[[], None]] = deque()
         self._scheduled: list[tuple[float, int, Callable[[], None]]] = []
         self._number = 0
         self.member: Member | None = None
 
     def serve(self, **settings: Any) -> Replica:
-        """Open a member in ``path``, and replay its log."""
+        """Open a member in ``path`` and replay its log."""
         replica = self.open(self.path, **settings)
         self.settle()
         return replica
@@ -73,20 +62,17 @@ class VirtualShell:
         return self.member.replica
 
     def request_pump(self) -> None:
-        """See ``Shell``. Tests call ``pump`` themselves."""
+        """Do nothing; tests call ``pump`` themselves."""
 
-    def wake(self) -> None:
-        """See ``Shell``. Tests call ``pump`` themselves."""
+    wake = request_pump
 
     def schedule(self, work: Callable[[], None], delay_s: float = 0.0) -> None:
-        """See ``Shell``."""
         self._number += 1
         heapq.heappush(self._scheduled, (self.clock.time + delay_s, self._number, work))
 
     def run_in_thread(
         self, work: Callable[[], T], done: Callable[[T | Exception], None]
     ) -> None:
-        """See ``Shell``. The work is queued for ``run_thread_work``."""
 
         def run() -> None:
             result: T | Exception
@@ -99,53 +85,57 @@ class VirtualShell:
         self.thread_work.append(run)
 
     def run_thread_work(self) -> None:
-        """Run the queued work of the worker thread."""
         while self.thread_work:
             self.thread_work.popleft()()
 
     @property
     def has_scheduled(self) -> bool:
-        """True if callbacks are scheduled."""
         return bool(self._scheduled)
 
     def run_next(self) -> None:
-        """Run the next scheduled callback."""
         heapq.heappop(self._scheduled)[2]()
 
     def run_due(self) -> None:
-        """Run all callbacks that are due."""
         while self._scheduled and self._scheduled[0][0] <= self.clock.time:
             heapq.heappop(self._scheduled)[2]()
 
     def settle(self) -> None:
         """Sync, apply and complete all requests."""
         for _ in range(4):
-            self.replica.pump()
-            if not self.replica.stopped:
-                self.replica.wal.sync()
-            self.replica.pump()
+            self.sync()
             self.run_thread_work()
             self.run_due()
 
     def advance(self, seconds: float) -> None:
-        """Advance the clock in heartbeat intervals, and run the member after each."""
+        """Advance the clock one heartbeat at a time, settling after each."""
         step = self.replica.settings.heartbeat_s
         for _ in range(round(seconds / step)):
             self.clock.time += step
             self.replica.tick()
             self.settle()
 
+    def sync(self) -> None:
+        """Append, sync and apply queued proposals, without running callbacks."""
+        self.replica.pump()
+        if not self.replica.stopped:
+            self.replica.wal.sync()
+        self.replica.pump()
+
     def put(self, key: bytes, value: bytes = b"", lease: int = 0) -> list[Any]:
-        """Propose a put; the result is added to the returned list."""
         request = rpc_pb2.PutRequest(key=key, value=value, lease=lease)
         return self.propose(Tag.PUT, request)
 
     def propose(self, tag: Tag, request: Any) -> list[Any]:
-        """Propose a request; the result is added to the returned list."""
-        results: list[ApplyResult | ApiError] = []
-        payload = request.SerializeToString()
-        self.replica.propose(tag, payload, request, results.append)
+        """Propose a request and return a list that will receive its result."""
+        results: list[Any] = []
+        self.replica.propose(tag, request.SerializeToString(), request, results.append)
         return results
+
+    def wait(self, results: list[Any]) -> Any:
+        """Settle and return a proposal's result."""
+        self.settle()
+        (result,) = results
+        return result
 
     def close(self) -> None:
         if self.member is not None:

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
+from contextlib import closing
 from pathlib import Path
 
 from revstore.interfaces.backend import Backend, Pair
 from revstore.plugin.manager import PluginManager
+from revstore.replica.snapshot_inbox import FileInbox
 from revstore.state.apply.cluster import Cluster
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import KEYSPACES
-from revstore.state.snapshot.format import SnapshotHeader
 from revstore.state.snapshot.writer import describe, write_snapshot
 from revstore.types import ConfState
 
@@ -22,32 +22,26 @@ MEMBER_ID = 0xA1
 Content = Mapping[str, list[Pair]]
 
 
-@contextmanager
-def open_backend(name: str, path: Path) -> Iterator[Backend]:
-    """Open a backend in a directory."""
+def open_backend(name: str, path: Path) -> closing[Backend]:
     path.mkdir(parents=True, exist_ok=True)
-    backend = PluginManager().make_backend(name, path, KEYSPACES, {})
-    try:
-        yield backend
-    finally:
-        backend.close()
+    return closing(PluginManager().make_backend(name, path, KEYSPACES, {}))
 
 
-def fill(backend: Backend, keys: int, mark: bytes = b"v", first: int = 1) -> None:
+def fill(backend: Backend, keys: int, value: bytes = b"v") -> None:
     """Store a membership and some keys, as a member would."""
     store = Store(backend)
     Cluster(store).set_conf_state(ConfState(voters=(MEMBER_ID, 7), learners=(9,)))
     for number in range(keys):
         txn = store.begin()
-        txn.put(b"key/%06d" % number, mark * (1 + number % 50), 0)
+        txn.put(b"key/%06d" % number, value * (1 + number % 50), 0)
         txn.commit()
-        store.set_applied(first + number, 3)
+        store.set_applied(1 + number, 3)
     store.flush()
     store.close()
 
 
 def content(backend: Backend) -> Content:
-    """All rows of all keyspaces."""
+    """Return every row, by keyspace."""
     with backend.snapshot() as reader:
         return {
             name: [pair for part in reader.scan(name, b"", None) for pair in part]
@@ -55,10 +49,26 @@ def content(backend: Backend) -> Content:
         }
 
 
-def snapshot_of(
-    backend: Backend, compression: str | None = "lz4"
-) -> tuple[SnapshotHeader, list[bytes]]:
-    """A snapshot of a backend, in pieces."""
+def assert_same_data(first: Backend, second: Backend) -> None:
+    assert {**content(first), "meta": []} == {**content(second), "meta": []}
+
+
+def take_snapshot(backend: Backend, compression: str | None = "lz4") -> bytes:
     with backend.snapshot() as reader:
         header = describe(reader, CLUSTER_ID, MEMBER_ID)
-        return header, list(write_snapshot(reader, header, compression))
+        return b"".join(write_snapshot(reader, header, compression))
+
+
+def flip_bit(data: bytes) -> bytes:
+    corrupted = bytearray(data)
+    corrupted[len(data) // 2] ^= 1
+    return bytes(corrupted)
+
+
+def read_pending(inbox: FileInbox) -> bytes | None:
+    """Return the snapshot in the inbox, if any."""
+    file = inbox.open()
+    if file is None:
+        return None
+    with file:
+        return file.read()

@@ -8,15 +8,7 @@ import pytest
 
 from revstore.errors import StorageError
 from revstore.replica.snapshot_inbox import FileInbox
-
-
-def read_pending(inbox: FileInbox) -> bytes | None:
-    """Return the pending snapshot, or None."""
-    file = inbox.open()
-    if file is None:
-        return None
-    with file:
-        return file.read()
+from tests.snapshot.support import read_pending
 
 
 def test_committed_snapshot_is_pending_until_cleared(tmp_path: Path) -> None:
@@ -51,7 +43,6 @@ def test_new_spool_replaces_the_old_one(tmp_path: Path) -> None:
     new.finish()
     new.commit()
     assert read_pending(inbox) == b"new"
-    inbox.clear()
 
 
 def test_spool_left_by_a_crash_is_removed(tmp_path: Path) -> None:

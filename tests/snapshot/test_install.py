@@ -2,215 +2,153 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator
+from contextlib import closing
+from io import BytesIO
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any, cast
+from unittest.mock import DEFAULT, Mock
 
 import msgspec
 import pytest
 
 from revstore.errors import CorruptionError
-from revstore.interfaces.backend import Backend, Durability, WriteBatch
-from revstore.interfaces.wal import Wal
+from revstore.interfaces.backend import Backend, Durability
 from revstore.replica.snapshot_inbox import FileInbox
 from revstore.replica.snapshots import finish_install
 from revstore.state.snapshot import install
 from revstore.state.snapshot.install import Installation
-from revstore.state.snapshot.writer import write_snapshot
+from revstore.state.snapshot.writer import describe, write_snapshot
 from revstore.types import SnapshotMeta
-from tests.snapshot.support import BACKENDS, content, fill, open_backend, snapshot_of
+from tests.snapshot.support import (
+    BACKENDS,
+    content,
+    fill,
+    flip_bit,
+    open_backend,
+    read_pending,
+    take_snapshot,
+)
 
 
 class Crash(BaseException):
     """A simulated process crash."""
 
 
-def log_at(index: int) -> Wal:
+@pytest.fixture
+def source(tmp_path: Path) -> Iterator[Backend]:
+    """Yield a backend at applied index 300."""
+    with open_backend("memory", tmp_path / "source") as backend:
+        fill(backend, 300)
+        yield backend
+
+
+def log_at(index: int) -> Mock:
     """Return a stub WAL with a snapshot marker at ``index``."""
-    recovery = SimpleNamespace(snapshot=SnapshotMeta(index, 3))
-    return cast(Wal, SimpleNamespace(recovery=lambda: recovery))
+    return Mock(recovery=lambda: Mock(snapshot=SnapshotMeta(index, 3)))
 
 
-class CrashingBackend:
-    """A backend wrapper that crashes after a given number of writes."""
-
-    def __init__(self, backend: Backend, writes: int) -> None:
-        self.capabilities = backend.capabilities
-        self.snapshot = backend.snapshot
-        self._backend = backend
-        self._left = writes
-        self.levels: list[Durability] = []
-        self.bytes_max = 0
-
-    def write(self, batch: WriteBatch, durability: Durability) -> None:
-        """See ``Backend``."""
-        if not self._left:
-            raise Crash
-        self._left -= 1
-        self.levels.append(durability)
-        puts = [pair for part in batch.keyspaces.values() for pair in part.puts]
-        size = sum(len(key) + len(value) for key, value in puts)
-        self.bytes_max = max(self.bytes_max, size)
-        self._backend.write(batch, durability)
+def spy_on(backend: Backend) -> Mock:
+    return Mock(wraps=backend, capabilities=backend.capabilities)
 
 
-def crash_after(backend: Backend, writes: int) -> Any:
-    """See ``CrashingBackend``."""
-    return CrashingBackend(backend, writes)
+def make_inbox(path: Path, snapshot: bytes) -> FileInbox:
+    (path / "snapshot.in").write_bytes(snapshot)
+    return FileInbox(path / "snapshot.in")
 
 
-def put_in_inbox(inbox: FileInbox, pieces: Sequence[bytes]) -> None:
-    """Commit a snapshot to the inbox."""
-    spool = inbox.spool()
-    for piece in pieces:
-        spool.write(piece)
-    spool.finish()
-    spool.commit()
-
-
-def is_pending(inbox: FileInbox) -> bool:
-    """Return whether the inbox holds a snapshot."""
-    file = inbox.open()
-    if file is not None:
-        file.close()
-    return file is not None
-
-
-def install_all(backend: Backend, inbox: FileInbox) -> None:
-    """Run an installation to completion."""
-    file = inbox.open()
-    assert file is not None
-    installation = Installation(backend, file)
-    try:
+def install_all(backend: Backend, snapshot: bytes) -> None:
+    with closing(Installation(backend, BytesIO(snapshot))) as installation:
         while not installation.step():
             pass
-    finally:
-        installation.close()
 
 
 @pytest.mark.parametrize("target", BACKENDS)
-@pytest.mark.parametrize("source", BACKENDS)
-def test_install_between_any_two_backends(
-    tmp_path: Path, source: str, target: str
-) -> None:
+@pytest.mark.parametrize("origin", BACKENDS)
+def test_install_across_backends(tmp_path: Path, origin: str, target: str) -> None:
     """The snapshot's rows replace all old rows and survive a restart."""
-    inbox = FileInbox(tmp_path / "snapshot.in")
-    with open_backend(source, tmp_path / "a") as backend:
+    with open_backend(origin, tmp_path / "a") as backend:
         fill(backend, 400)
-        _, pieces = snapshot_of(backend)
-        expected = content(backend)
+        snapshot, expected = take_snapshot(backend), content(backend)
     with open_backend(target, tmp_path / "b") as backend:
         fill(backend, 450, b"old")
-        put_in_inbox(inbox, pieces)
-        install_all(backend, inbox)
+        install_all(backend, snapshot)
         assert content(backend) == expected
     if target != "memory":
         with open_backend(target, tmp_path / "b") as backend:
             assert content(backend) == expected
-    inbox.clear()
 
 
 @pytest.mark.parametrize("name", BACKENDS)
-def test_a_crash_at_any_step_is_finished_at_the_next_start(
-    tmp_path: Path, name: str, monkeypatch: pytest.MonkeyPatch
+def test_crash_at_any_step(
+    tmp_path: Path, source: Backend, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """However far the install got, recovery ends with exactly the snapshot."""
     monkeypatch.setattr(install, "BATCH_BYTES", 10_000)
     monkeypatch.setattr("revstore.state.snapshot.format.BATCH_BYTES", 4_000)
-    inbox = FileInbox(tmp_path / "snapshot.in")
-    with open_backend("memory", tmp_path / "a") as source:
-        fill(source, 300)
-        header, pieces = snapshot_of(source)
-        expected = content(source)
-    steps = 0
-    finished = False
+    snapshot, expected = take_snapshot(source), content(source)
+    steps, finished = 0, False
     while not finished:
         with open_backend(name, tmp_path / f"b{steps}") as backend:
             fill(backend, 50, b"old")
-            put_in_inbox(inbox, pieces)
-            kept = not backend.capabilities.persistent
+            inbox, crashing = make_inbox(tmp_path, snapshot), spy_on(backend)
+            crashing.write.side_effect = [*[DEFAULT] * steps, Crash]
             try:
-                install_all(crash_after(backend, steps), inbox)
+                install_all(crashing, snapshot)
                 finished = True
             except Crash:
                 assert content(backend) != expected
-            finish_install(backend, log_at(header.index), inbox)
+            finish_install(backend, log_at(300), inbox)
             assert content(backend) == expected, f"after {steps} writes"
-            assert is_pending(inbox) is kept
+            assert (read_pending(inbox) is None) is backend.capabilities.persistent
         steps += 1
     assert steps >= 12
 
 
 def test_steps_are_bounded_and_only_the_last_is_synced(tmp_path: Path) -> None:
     """Batches stay close to the size limit, and there is only one sync."""
-    inbox = FileInbox(tmp_path / "snapshot.in")
-    with open_backend("lmdb", tmp_path / "a") as backend:
+    with open_backend("lmdb", tmp_path) as backend:
         fill(backend, 20, b"x" * 40_000)
-        _, pieces = snapshot_of(backend)
-        put_in_inbox(inbox, pieces)
-        spy = crash_after(backend, 1000)
-        install_all(spy, inbox)
-    last = spy.levels.pop()
-    assert last is Durability.SYNC
-    assert set(spy.levels) == {Durability.ORDERED}
-    assert spy.bytes_max < install.BATCH_BYTES + 3 * (1 << 20)
-    inbox.clear()
+        spy = spy_on(backend)
+        install_all(spy, take_snapshot(backend))
+    writes = [call.args for call in spy.write.call_args_list]
+    assert writes[-1][1] is Durability.SYNC
+    assert {level for _, level in writes[:-1]} == {Durability.ORDERED}
+    for batch, _ in writes:
+        puts = [pair for part in batch.keyspaces.values() for pair in part.puts]
+        size = sum(len(key) + len(value) for key, value in puts)
+        assert size < install.BATCH_BYTES + (3 << 20)
 
 
-def test_snapshot_without_a_wal_marker_is_discarded(tmp_path: Path) -> None:
-    """The crash came before the WAL dropped anything, so the old state is kept."""
-    inbox = FileInbox(tmp_path / "snapshot.in")
-    with open_backend("memory", tmp_path / "a") as backend:
-        fill(backend, 30)
-        header, pieces = snapshot_of(backend)
-    with open_backend("memory", tmp_path / "b") as backend:
-        fill(backend, 10, b"old")
+@pytest.mark.parametrize(
+    ("name", "applied", "marker"), [("memory", 10, 299), ("lmdb", 310, 305)]
+)
+def test_leftover_snapshot_is_discarded(
+    tmp_path: Path, source: Backend, name: str, applied: int, marker: int
+) -> None:
+    """If the install never started or has already finished, the data is kept."""
+    inbox = make_inbox(tmp_path, take_snapshot(source))
+    with open_backend(name, tmp_path / "target") as backend:
+        fill(backend, applied, b"own")
         before = content(backend)
-        put_in_inbox(inbox, pieces)
-        finish_install(backend, log_at(header.index - 1), inbox)
+        finish_install(backend, log_at(marker), inbox)
         assert content(backend) == before
-    assert not is_pending(inbox)
+    assert read_pending(inbox) is None
 
 
-def test_finished_install_is_not_repeated(tmp_path: Path) -> None:
-    """A snapshot file resurrected by a power cut does not roll the member back."""
-    inbox = FileInbox(tmp_path / "snapshot.in")
-    with open_backend("lmdb", tmp_path / "a") as backend:
-        fill(backend, 30)
-        header, pieces = snapshot_of(backend)
-        fill(backend, 10, b"later", first=31)
-        before = content(backend)
-        put_in_inbox(inbox, pieces)
-        finish_install(backend, log_at(header.index + 5), inbox)
-        assert content(backend) == before
-    assert not is_pending(inbox)
-
-
-def test_corrupt_pending_snapshot_fails_startup(tmp_path: Path) -> None:
+def test_corrupt_snapshot_fails_startup(tmp_path: Path, source: Backend) -> None:
     """The backend may be half replaced, so the member has to be added again."""
-    inbox = FileInbox(tmp_path / "snapshot.in")
-    with open_backend("memory", tmp_path / "a") as backend:
-        fill(backend, 30)
-        header, pieces = snapshot_of(backend)
-        data = bytearray(b"".join(pieces))
-        data[len(data) // 2] ^= 4
-        put_in_inbox(inbox, [bytes(data)])
-        before = content(backend)
-        with pytest.raises(CorruptionError, match="delete its data directory"):
-            finish_install(backend, log_at(header.index), inbox)
-        assert content(backend) == before
-    assert is_pending(inbox)
+    inbox = make_inbox(tmp_path, flip_bit(take_snapshot(source)))
+    before = content(source)
+    with pytest.raises(CorruptionError, match="delete its data directory"):
+        finish_install(source, log_at(300), inbox)
+    assert content(source) == before
+    assert read_pending(inbox)
 
 
-def test_header_that_contradicts_the_rows_is_rejected(tmp_path: Path) -> None:
+def test_rejects_mismatched_header(source: Backend) -> None:
     """The header's index must match the applied index in the rows."""
-    inbox = FileInbox(tmp_path / "snapshot.in")
-    with open_backend("memory", tmp_path / "a") as backend:
-        fill(backend, 30)
-        with backend.snapshot() as reader:
-            header = msgspec.structs.replace(snapshot_of(backend)[0], index=31)
-            pieces = list(write_snapshot(reader, header))
-        put_in_inbox(inbox, pieces)
-        with pytest.raises(CorruptionError, match="is for entry 31"):
-            install_all(backend, inbox)
+    with source.snapshot() as reader:
+        header = msgspec.structs.replace(describe(reader, 1, 1), index=301)
+        snapshot = b"".join(write_snapshot(reader, header))
+    with pytest.raises(CorruptionError, match="is for entry 301"):
+        install_all(source, snapshot)

@@ -1,1 +1,1 @@
-"""One member: drives consensus, log and state."""
+"""The replica: drives a member's consensus, log and state machine."""

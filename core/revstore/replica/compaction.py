@@ -1,10 +1,9 @@
-"""Compaction in bounded steps, and automatic compaction by the leader.
+"""Runs compactions in bounded steps, and triggers auto-compaction on the leader.
 
-Automatic compaction works as in etcd (operations guide, "History compaction"). In mode
-*periodic* the revision is sampled ten times per period of min(retention, 1 h). After
-the first ``retention``, the store is compacted once per period, to the revision that
-was current one retention ago, unless nothing has changed. In mode *revision*, the store
-is compacted every five minutes to the current revision minus ``retention``.
+Auto-compaction follows etcd (operations guide, "History compaction"). Periodic mode
+samples the revision ten times per period, where the period is min(retention, 1 h), and
+compacts once per period to the revision that was current ``retention`` seconds ago.
+Revision mode compacts every five minutes and keeps the last ``retention`` revisions.
 """
 
 from __future__ import annotations
@@ -12,8 +11,9 @@ from __future__ import annotations
 from collections import deque
 
 from revstore.common import logs
-from revstore.errors import ApiError, StorageError
+from revstore.errors import ApiError
 from revstore.proto import rpc_pb2
+from revstore.replica.background import BackgroundTask
 from revstore.replica.flusher import Flusher
 from revstore.replica.proposals import Proposer
 from revstore.replica.view import ReplicaView
@@ -27,54 +27,8 @@ PERIOD_MAX_S = 3600.0
 SAMPLES_PER_PERIOD = 10
 
 
-class AutoCompactor:
-    """Decides when to compact, and to which revision. Sans-I/O: time is an argument."""
-
-    def __init__(self, mode: str, retention: float, now: float) -> None:
-        """``retention`` is in seconds in mode "periodic", in revisions in mode
-        "revision"."""
-        self._mode = mode
-        self._retention = retention
-        self._last_target = 0
-        if mode == "revision":
-            self._interval = REVISION_INTERVAL_S
-        else:
-            self._interval = min(retention, PERIOD_MAX_S) / SAMPLES_PER_PERIOD
-        self._next_sample = now + self._interval
-        self._period = min(retention, PERIOD_MAX_S)
-        self._next_compaction = now + retention
-        self._samples: deque[tuple[float, int]] = deque()
-
-    def tick(self, now: float, revision: int) -> int | None:
-        """Return the revision to compact to; None if no compaction is due."""
-        if now < self._next_sample:
-            return None
-        self._next_sample = now + self._interval
-        if self._mode == "revision":
-            return self._target(revision - int(self._retention))
-        self._samples.append((now, revision))
-        if now < self._next_compaction:
-            return None
-        self._next_compaction = now + self._period
-        target = 0
-        while self._samples and self._samples[0][0] <= now - self._retention:
-            target = self._samples.popleft()[1]
-        return self._target(target)
-
-    def _target(self, revision: int) -> int | None:
-        if revision <= 0 or revision == self._last_target:
-            return None
-        self._last_target = revision
-        return revision
-
-    def on_failure(self) -> None:
-        """Handle a failed compaction: the next ``tick`` may return the same
-        revision."""
-        self._last_target = 0
-
-
 class Compaction:
-    """Runs the compactions of one replica."""
+    """Schedules a replica's compactions."""
 
     def __init__(
         self, replica: ReplicaView, proposer: Proposer, flusher: Flusher
@@ -82,56 +36,60 @@ class Compaction:
         self._replica = replica
         self._proposer = proposer
         self._flusher = flusher
-        self._scheduled = False
-        self._auto: AutoCompactor | None = None
-        settings = replica.settings
-        if settings.auto_compaction_retention > 0:
-            self._auto = AutoCompactor(
-                settings.auto_compaction_mode,
-                settings.auto_compaction_retention,
-                replica.clock.now(),
-            )
+        settings, now = replica.settings, replica.clock.now()
+        self._task = BackgroundTask(replica, self._step, settings.compaction_sleep_s)
+        self._by_revision = settings.auto_compaction_mode == "revision"
+        self._retention = settings.auto_compaction_retention
+        self._period_s = min(self._retention, PERIOD_MAX_S)
+        sample_s = self._period_s / SAMPLES_PER_PERIOD
+        self._interval_s = REVISION_INTERVAL_S if self._by_revision else sample_s
+        self._next_sample = now + self._interval_s
+        self._next_compaction = now + self._retention
+        self._samples: deque[tuple[float, int]] = deque()
+        self._last_target = 0
 
     def start_if_pending(self) -> None:
-        """Schedule the first step of a compaction that was applied."""
-        if self._replica.store.compaction_pending() and not self._scheduled:
-            self._scheduled = True
-            self._replica.shell.schedule(self._step)
+        """Start deleting old history if a compaction has been applied."""
+        if self._replica.store.compaction_pending():
+            self._task.schedule()
 
-    def _step(self) -> None:
-        """Run one bounded step, and schedule the next one after a pause."""
-        replica = self._replica
-        self._scheduled = False
-        if replica.stopped or replica.installing:
-            return
+    def _step(self) -> bool:
+        store = self._replica.store
         self._flusher.start_if_due()
-        try:
-            has_more = replica.store.compaction_step()
-        except StorageError as exc:
-            replica.fail(exc)
-            return
-        if has_more:
-            self._scheduled = True
-            replica.shell.schedule(self._step, replica.settings.compaction_sleep_s)
-        else:
-            revision = replica.store.compact_revision
-            LOG.info("finished scheduled compaction", revision=revision)
+        has_more = store.compaction_step()
+        if not has_more:
+            LOG.info("finished scheduled compaction", revision=store.compact_revision)
+        return has_more
 
     def tick(self, now: float) -> None:
-        """Propose an automatic compaction if one is due; only on the leader."""
-        auto, store = self._auto, self._replica.store
-        if auto is None or not self._replica.is_leader:
+        """On the leader, propose an auto-compaction if one is due."""
+        replica = self._replica
+        if self._retention <= 0 or not replica.is_leader or now < self._next_sample:
             return
-        revision = auto.tick(now, store.revision)
-        if revision is None or revision <= store.compact_revision:
+        self._next_sample = now + self._interval_s
+        target = self._pick_target(now, replica.store.revision)
+        if target <= max(replica.store.compact_revision, self._last_target):
             return
+        self._last_target = target
 
         def done(result: ApplyResult | ApiError) -> None:
             if isinstance(result, ApiError):
-                auto.on_failure()
+                self._last_target = 0  # Allow a retry.
                 LOG.warn("automatic compaction failed", error=result.message)
             else:
-                LOG.info("finished automatic compaction", revision=revision)
+                LOG.info("finished automatic compaction", revision=target)
 
-        request = rpc_pb2.CompactionRequest(revision=revision)
+        request = rpc_pb2.CompactionRequest(revision=target)
         self._proposer.propose_internal(Tag.COMPACTION, request, done)
+
+    def _pick_target(self, now: float, revision: int) -> int:
+        """Return the revision to compact to, or 0 if there is nothing to do yet."""
+        if self._by_revision:
+            return max(revision - int(self._retention), 0)
+        self._samples.append((now, revision))
+        target = 0
+        if now >= self._next_compaction:
+            self._next_compaction = now + self._period_s
+            while self._samples and self._samples[0][0] <= now - self._retention:
+                target = self._samples.popleft()[1]
+        return target

@@ -9,7 +9,7 @@ REVISION_BYTES_MAX = 10
 
 
 class Headers:
-    """Builds the tagged ``header`` field of responses from constant parts."""
+    """Builds a response's tagged ``header`` field from precomputed parts."""
 
     def __init__(self, cluster_id: int, member_id: int) -> None:
         self._ids = b""
@@ -18,11 +18,10 @@ class Headers:
         if member_id:
             self._ids += b"\x10" + varint(member_id)
         self._cached = b""
-        """The cached header for revision ``_cached_revision``."""
         self.set_term(0)
 
     def set_term(self, term: int) -> None:
-        """Use this term in all following headers."""
+        """Set the term for subsequent headers."""
         self._term = b"\x20" + varint(term) if term else b""
         inner = self._ids + self._term
         self._no_revision = TAG + varint(len(inner)) + inner

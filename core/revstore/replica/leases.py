@@ -1,11 +1,10 @@
-"""The leader's part of leases: expiry, renewal and time to live.
+"""Leader-side lease handling: expiry, renewal and TTL queries.
 
 Invariants:
 
-1. The leader confirms its leadership before it revokes, renews or reports a lease.
-   Otherwise, a leader that was paused and replaced could revoke leases that the new
-   leader has renewed (etcd #15247). The confirmation also waits until earlier grants
-   are applied.
+1. The leader confirms its leadership before it revokes, renews or reports on a lease.
+   Otherwise a stalled, deposed leader could revoke leases that its successor has
+   renewed (etcd #15247). The confirmation also waits for earlier grants to be applied.
 2. Revocations are proposed like other requests, but never forwarded to another leader.
 3. A renewal succeeds only if the lease still exists afterwards.
 """
@@ -13,6 +12,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from revstore import errors
 from revstore.common import logs
@@ -29,39 +29,26 @@ from revstore.types import ApplyResult
 LOG = logs.get(__name__)
 
 DEPOSED = frozenset({errors.LEADER_CHANGED, errors.NO_LEADER, errors.PROPOSAL_DROPPED})
-"""Errors of a member that is not the leader any more. The client can retry."""
+"""Retryable errors from a member that is no longer the leader."""
 
-_KEYS_FIELD = 5
-"""Field number of the keys in a LeaseTimeToLiveResponse."""
+_KEYS_FIELD = rpc_pb2.LeaseTimeToLiveResponse.KEYS_FIELD_NUMBER
 
 
+@dataclass
 class Leases:
-    """Leases of one replica while it is the leader."""
+    """Manages leases while the replica is the leader."""
 
-    def __init__(
-        self,
-        replica: ReplicaView,
-        proposer: Proposer,
-        reads: Reads,
-        read_scheduler: ReadScheduler,
-    ) -> None:
-        self._replica = replica
-        self._proposer = proposer
-        self._reads = reads
-        self._read_scheduler = read_scheduler
-        self._confirming = False
-
-    # ----- expiry
+    _replica: ReplicaView
+    _proposer: Proposer
+    _reads: Reads
+    _read_scheduler: ReadScheduler
+    _confirming: bool = False
 
     def tick(self, now: float) -> None:
-        """Revoke expired leases, once leadership is confirmed (invariant 1)."""
+        """Confirm leadership, then revoke expired leases (invariant 1)."""
         deadline = self._replica.lessor.next_deadline()
-        if (
-            self._replica.is_leader
-            and deadline is not None
-            and deadline <= now
-            and not self._confirming
-        ):
+        is_due = deadline is not None and deadline <= now
+        if is_due and self._replica.is_leader and not self._confirming:
             self._confirming = True
             self._reads.read(self._revoke_expired)
 
@@ -72,22 +59,18 @@ class Leases:
             return
         for lease in replica.lessor.expired():
             request = rpc_pb2.LeaseRevokeRequest(ID=lease)
-            proposer.propose_as_leader(
-                Tag.LEASE_REVOKE, request, self._on_revoked(lease)
-            )
-        checkpoints = replica.lessor.checkpoints()
-        if checkpoints:
+            done = self._on_revoked(lease)
+            proposer.propose_as_leader(Tag.LEASE_REVOKE, request, done)
+        if checkpoints := replica.lessor.checkpoints():
             checkpoint = rpc_pb2.LeaseCheckpointRequest(checkpoints=checkpoints)
-            proposer.propose_as_leader(
-                Tag.LEASE_CHECKPOINT, checkpoint, lambda result: None
-            )
+            proposer.propose_as_leader(Tag.LEASE_CHECKPOINT, checkpoint, lambda _: None)
 
     def _on_revoked(self, lease: int) -> Callable[[ApplyResult | ApiError], None]:
         def done(result: ApplyResult | ApiError) -> None:
             if isinstance(result, ApiError):
                 self._replica.lessor.revoke_failed(lease)
                 if result != errors.LEASE_NOT_FOUND:
-                    LOG.warn("lease not revoked", lease=lease, error=result.message)
+                    LOG.warn("lease revoke failed", lease=lease, error=result.message)
             else:
                 self._replica.shell.schedule(self._revoke_next)
 
@@ -97,47 +80,33 @@ class Leases:
         if not self._replica.stopped:
             self.tick(self._replica.clock.now())
 
-    # ----- requests
-
     def renew(self, lease_id: int, respond: OnResponse) -> None:
         """Renew a lease; the response has TTL 0 if the lease does not exist."""
-
-        replica = self._replica
+        lessor = self._replica.lessor
 
         def on_confirmed(error: ApiError | None) -> None:
-            if error is not None:
-                respond(error)
-            elif replica.lessor.must_checkpoint(lease_id):
+            if error is None and lessor.must_checkpoint(lease_id):
                 request = rpc_pb2.LeaseCheckpointRequest()
                 request.checkpoints.add(ID=lease_id)
-                self._proposer.propose(
-                    Tag.LEASE_CHECKPOINT,
-                    request.SerializeToString(),
-                    request,
-                    on_checkpoint,
-                )
+                payload = request.SerializeToString()
+                self._proposer.propose(Tag.LEASE_CHECKPOINT, payload, request, finish)
             else:
-                finish()
+                finish(error)
 
-        def on_checkpoint(outcome: ApplyResult | ApiError) -> None:
+        def finish(outcome: ApplyResult | ApiError | None) -> None:
             if isinstance(outcome, ApiError):
                 respond(outcome)
+            elif lessor.is_primary:
+                respond(self._renewal_response(lease_id))
             else:
-                finish()
-
-        def finish() -> None:
-            # This member may have lost its leadership in the meantime. Then its lessor
-            # cannot renew leases, and with a TTL of 0 the client would consider its
-            # lease expired.
-            if not replica.lessor.is_primary:
+                # We lost leadership in the meantime. The lessor would return TTL 0,
+                # and the client would conclude that its lease has expired.
                 respond(errors.LEADER_CHANGED)
-                return
-            respond(self._renewal_response(lease_id))
 
         self._reads.read(on_confirmed)
 
     def renew_now(self, lease_id: int) -> bytes | None:
-        """Renew a lease; return None if that requires a confirmation or a write."""
+        """Renew a lease, or return None if that needs a confirmation or a write."""
         lessor = self._replica.lessor
         if (
             lessor.is_primary
@@ -155,17 +124,12 @@ class Leases:
     def time_to_live(
         self, request: rpc_pb2.LeaseTimeToLiveRequest, respond: OnResponse
     ) -> None:
-        """Return the remaining time and the keys of a lease; TTL is -1 if it does not
-        exist."""
-
+        """Report a lease's remaining TTL (-1 if it does not exist) and its keys."""
         replica = self._replica
 
         def on_confirmed(error: ApiError | None) -> None:
-            if error is not None:
-                respond(error)
-                return
-            if not replica.lessor.is_primary:
-                respond(errors.LEADER_CHANGED)
+            if error is not None or not replica.lessor.is_primary:
+                respond(error or errors.LEADER_CHANGED)
                 return
             ttls = replica.lessor.time_to_live(request.ID)
             response = rpc_pb2.LeaseTimeToLiveResponse(ID=request.ID, TTL=-1)
@@ -187,11 +151,7 @@ class Leases:
         self._reads.read(on_confirmed)
 
     def serve_forwarded(self, name: str, message: bytes, respond: OnResponse) -> None:
-        """Serve a request that another member forwarded with
-        ``Replica.forward_to_leader``.
-
-        That member has already checked the permissions.
-        """
+        """Serve a request forwarded by a peer, which has checked permissions."""
         try:
             if not self._replica.is_leader:
                 raise errors.LEADER_CHANGED.fresh()

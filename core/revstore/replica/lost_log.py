@@ -1,15 +1,9 @@
-"""Detects members that have lost their log, by its id.
+"""Uses log ids to detect members that have lost their log.
 
-Each log gets an id when it is created. A member publishes the id with its name, and
-includes it in votes and vote requests (``ConsensusStart.log_id``).
-
-Invariants:
-
-1. A member can take part in elections only with the log whose id it published. Any
-   other log lacks entries that the member has acknowledged. So a member that restarts
-   with an empty disk is harmless, even if it cannot contact the others first.
-2. A member stops if a different log id is published for it, because it has lost its
-   data.
+Every log gets an id when it is created. A member publishes the id along with its name,
+and includes it in votes and vote requests (``ConsensusStart.log_id``). Any log other
+than the published one is missing entries that the member acknowledged. Ignoring its
+votes makes a restart on an empty disk harmless, even if no peer is reachable at first.
 """
 
 from __future__ import annotations
@@ -32,21 +26,20 @@ CAMPAIGN = frozenset(
 
 
 def has_lost_log(cluster: Cluster, message: Message) -> bool:
-    """Return whether a vote or a vote request must be ignored (invariant 1).
-
-    Members with a log from before log ids publish none.
-    """
-    member = cluster.member(message.sender)
-    published = member.member_attributes.log_id if member else 0
-    if published in (0, message.vote):
+    """Return whether a vote or vote request must be ignored."""
+    if _matches_published(cluster, message.sender, message.vote):
         return False
-    LOG.warn("a member that lost its data requests votes", member=f"{message.sender:x}")
+    LOG.warn("ignored vote from a member with lost data", member=f"{message.sender:x}")
     return True
 
 
 def check_own_log(cluster: Cluster, member_id: int, log_id: int) -> None:
-    """Check invariant 2. Raises: OutdatedError."""
+    """Raise OutdatedError if this member has published a different log id."""
+    if log_id and not _matches_published(cluster, member_id, log_id):
+        raise OutdatedError(f"member {member_id:x} has lost its original log")
+
+
+def _matches_published(cluster: Cluster, member_id: int, log_id: int) -> bool:
     member = cluster.member(member_id)
-    published = member.member_attributes.log_id if member else 0
-    if published and log_id and published != log_id:
-        raise OutdatedError(f"member {member_id:x} had another log before this one")
+    # Members whose log predates log ids publish 0.
+    return member is None or member.member_attributes.log_id in (0, log_id)

@@ -6,9 +6,8 @@ Invariants:
    another change may have been committed in between. An invalid change has no effect.
 2. With the strict check, a voter is added or removed only if the active members would
    still form a quorum (etcd, "strict reconfiguration check").
-3. An applied change is made durable soon, because a member that forgets it would
-   campaign in the old membership. A removed member keeps running until the others no
-   longer need it (``removal``).
+3. An applied change is synced promptly, because a member that lost it would campaign
+   under the old configuration. See ``removal`` for when a removed member stops.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ from revstore.types import Entry
 LOG = logs.get(__name__)
 
 LEARNER_READY_RATIO = 0.9
-"""Minimum ratio of a learner's last index to the leader's before a promotion."""
+"""Fraction of the leader's log that a learner needs before it can be promoted."""
 
 
 _LOG_MESSAGES = {
@@ -51,23 +50,27 @@ _LOG_MESSAGES = {
     ConfChangeType.REMOVE_NODE: "removed member",
     ConfChangeType.UPDATE_NODE: "updated member",
 }
-"""Log messages, as in etcd."""
+"""These match etcd's."""
 
 
-class _PendingChange(NamedTuple):
-    change: ConfChange
+_CHANGE_TYPES = {
+    MemberChangeKind.ADD: ConfChangeType.ADD_NODE,
+    MemberChangeKind.REMOVE: ConfChangeType.REMOVE_NODE,
+    MemberChangeKind.UPDATE: ConfChangeType.UPDATE_NODE,
+    MemberChangeKind.PROMOTE: ConfChangeType.ADD_NODE,
+}
+
+
+class _PendingRequest(NamedTuple):
+    goal: ConfChange | int
+    """The change to be applied, or the member that should become leader."""
     done: OnFinished
     deadline: float
-
-
-class _Transfer(NamedTuple):
-    target: int
-    done: OnFinished
-    deadline: float
+    timeout_error: ApiError
 
 
 class Membership:
-    """Membership changes of one replica."""
+    """Proposes and applies membership changes."""
 
     def __init__(
         self,
@@ -75,17 +78,11 @@ class Membership:
         sync_soon: Callable[[], None],
         on_changed: Callable[[], None],
     ) -> None:
-        """``sync_soon`` makes the membership durable. ``on_changed`` is called after
-        each change."""
         self._replica = replica
         self._sync_soon = sync_soon
         self._on_changed = on_changed
         self.removal = Removal(replica)
-        self._pending: list[_PendingChange] = []
-        self._transfers: list[_Transfer] = []
-
-    def __len__(self) -> int:
-        return len(self._pending) + len(self._transfers)
+        self._pending: list[_PendingRequest] = []
 
     # ----- proposing
 
@@ -94,8 +91,8 @@ class Membership:
         replica = self._replica
         try:
             if request.kind == MemberChangeKind.ADD:
-                _check_snapshots()
-            change = self._make(request)
+                require_arrow()
+            change = self._build_change(request)
             error = replica.cluster.refusal(change) or self._check(request)
             if error is not None:
                 done(error)
@@ -103,15 +100,12 @@ class Membership:
             replica.consensus.propose_conf_change(change)
         except ProposalDropped:
             done(errors.PROPOSAL_DROPPED if replica.leader else errors.NO_LEADER)
-            return
-        except UsageError as exc:
+        except (ConfigError, UsageError) as exc:
             done(ApiError(errors.Code.FAILED_PRECONDITION, f"revstore: {exc}"))
-            return
-        deadline = replica.clock.now() + replica.settings.request_timeout_s
-        self._pending.append(_PendingChange(change, done, deadline))
-        replica.shell.request_pump()
+        else:
+            self._wait_for(change, done, errors.TIMEOUT)
 
-    def _make(self, request: MemberChange) -> ConfChange:
+    def _build_change(self, request: MemberChange) -> ConfChange:
         replica = self._replica
         member_id = request.member_id
         learner = request.is_learner
@@ -119,13 +113,7 @@ class Membership:
             now = int(replica.wall_now())
             token = replica.settings.cluster_token
             member_id = ids.member_id(request.peer_urls, token, now)
-        kinds = {
-            MemberChangeKind.ADD: ConfChangeType.ADD_NODE,
-            MemberChangeKind.REMOVE: ConfChangeType.REMOVE_NODE,
-            MemberChangeKind.UPDATE: ConfChangeType.UPDATE_NODE,
-            MemberChangeKind.PROMOTE: ConfChangeType.ADD_NODE,
-        }
-        kind = kinds[request.kind]
+        kind = _CHANGE_TYPES[request.kind]
         if kind == ConfChangeType.ADD_NODE and learner:
             kind = ConfChangeType.ADD_LEARNER_NODE
         context = b""
@@ -140,33 +128,31 @@ class Membership:
         return ConfChange((ConfChangeSingle(kind, member_id),), context=context)
 
     def _check(self, request: MemberChange) -> ApiError | None:
-        """Return the error for a change that violates invariant 2 or a rule for
-        learners."""
+        """Return an error if a change violates invariant 2 or the learner rules."""
         replica = self._replica
         members = replica.cluster.members()
         voters = [member for member in members if not member.raft_attributes.is_learner]
-        learners = len(members) - len(voters)
-        adds = request.kind == MemberChangeKind.ADD
-        if adds and request.is_learner and learners >= replica.settings.max_learners:
+        at_limit = len(members) - len(voters) >= replica.settings.max_learners
+        if request.kind == MemberChangeKind.ADD and request.is_learner and at_limit:
             return errors.TOO_MANY_LEARNERS
         status = replica.consensus.status()
         if replica.is_leader:
             active = {row.id for row in status.progress if row.recent_active}
         else:
-            # With etcd's peer protocol, followers check changes, too. They only know
-            # which links are open.
-            reaches = replica.reaches or (lambda member: True)
-            active = {member.ID for member in voters if reaches(member.ID)}
+            # With etcd's peer protocol, followers validate changes too, but they only
+            # know which links are open.
+            is_reachable = replica.is_reachable or (lambda member: True)
+            active = {member.ID for member in voters if is_reachable(member.ID)}
         active.add(replica.member_id)
         if request.kind == MemberChangeKind.PROMOTE and replica.is_leader:
             rows = {row.id: row.match for row in status.progress}
             if rows.get(request.member_id, 0) < LEARNER_READY_RATIO * status.last_index:
                 return errors.LEARNER_NOT_READY
-        if not replica.strict_reconfig_check:
+        if not replica.settings.strict_reconfig_check:
             return None
         started = {member.ID for member in voters if member.member_attributes.name}
-        ids_of_voters = {member.ID for member in voters}
-        return quorum_error(request, ids_of_voters, started, active & ids_of_voters)
+        voter_ids = {member.ID for member in voters}
+        return quorum_error(request, voter_ids, started, active & voter_ids)
 
     # ----- applying
 
@@ -181,21 +167,19 @@ class Membership:
         if error is None:
             replica.cluster.apply_change(change)
             for single in change.changes:
-                member = f"{single.node_id:x}"
-                LOG.info(
-                    _LOG_MESSAGES[single.type], member=member, voters=len(conf.voters)
-                )
+                message = _LOG_MESSAGES[single.type]
+                LOG.info(message, member=f"{single.node_id:x}", voters=len(conf.voters))
         replica.cluster.set_conf_state(conf)
-        self.removal.on_change_applied(entry.index)
+        self.removal.last_change_index = entry.index
         self._sync_soon()
         self._on_changed()
         for pending in self._pending:
-            if pending.change == change:
+            if pending.goal == change:
                 self._pending.remove(pending)
                 pending.done(error)
                 break
         # During joint consensus, decisions still need a quorum of the old voters, so a
-        # removed member must stay until the end.
+        # removed member must keep running until that phase is over.
         is_outgoing_voter = replica.member_id in conf.voters_outgoing
         if replica.cluster.is_removed(replica.member_id) and not is_outgoing_voter:
             self.removal.on_removed()
@@ -203,22 +187,20 @@ class Membership:
     # ----- leadership
 
     def transfer(self, target: int, done: OnFinished) -> None:
-        """Transfer leadership; ``done`` is called when the target is the leader."""
+        """Transfer leadership; ``done`` is called once the target is the leader."""
         replica = self._replica
-        if not replica.is_leader:
-            done(errors.NOT_LEADER)
+        if replica.stopped or not replica.is_leader:
+            done(replica.stop_error() if replica.stopped else errors.NOT_LEADER)
             return
         try:
             replica.consensus.transfer_leader(target)
         except UsageError:
             done(errors.BAD_LEADER_TRANSFEREE)
-            return
-        deadline = replica.clock.now() + replica.settings.request_timeout_s
-        self._transfers.append(_Transfer(target, done, deadline))
-        replica.shell.request_pump()
+        else:
+            self._wait_for(target, done, errors.TIMEOUT_LEADER_TRANSFER)
 
     def transfer_target(self) -> int:
-        """Return the active voter with the most complete log; 0 if there is none."""
+        """Return the most up-to-date active voter, or 0 if there is none."""
         replica = self._replica
         status = replica.consensus.status()
         voters = set(status.conf_state.voters) - {replica.member_id}
@@ -228,45 +210,45 @@ class Membership:
         return max(rows, key=lambda row: row.match).id if rows else 0
 
     def on_leader_changed(self, leader: int) -> None:
-        """Complete the transfers to the new leader."""
-        for transfer in [t for t in self._transfers if t.target == leader]:
-            self._transfers.remove(transfer)
-            transfer.done(None)
+        """Complete any transfers to the new leader."""
+        for request in [item for item in self._pending if item.goal == leader]:
+            self._pending.remove(request)
+            request.done(None)
 
     # ----- timers and shutdown
 
+    def _wait_for(
+        self, goal: ConfChange | int, done: OnFinished, timeout_error: ApiError
+    ) -> None:
+        deadline = self._replica.request_deadline()
+        self._pending.append(_PendingRequest(goal, done, deadline, timeout_error))
+        self._replica.shell.request_pump()
+
     def expire(self, now: float) -> None:
-        """Fail the requests that timed out."""
+        """Fail requests that have timed out."""
         self.removal.tick(now)
-        for pending in [c for c in self._pending if c.deadline <= now]:
-            self._pending.remove(pending)
-            pending.done(errors.TIMEOUT)
-        for transfer in [t for t in self._transfers if t.deadline <= now]:
-            self._transfers.remove(transfer)
-            transfer.done(errors.TIMEOUT_LEADER_TRANSFER)
+        while self._pending and self._pending[0].deadline <= now:
+            request = self._pending.pop(0)
+            request.done(request.timeout_error)
 
     def fail_all(self, error: ApiError) -> None:
         """Fail all requests; their outcome is unknown."""
-        callbacks = [change.done for change in self._pending]
-        callbacks += [transfer.done for transfer in self._transfers]
-        self._pending, self._transfers = [], []
-        for done in callbacks:
-            done(error)
+        while self._pending:
+            self._pending.pop(0).done(error)
 
 
 def quorum_error(
     request: MemberChange, voters: set[int], started: set[int], connected: set[int]
 ) -> ApiError | None:
-    """Return the error for a change after which the running members might not be a
-    quorum.
+    """Return an error if a change could leave the cluster without a quorum.
 
-    Cases and errors are those of etcd 3.7 (mayAddMember, mayRemoveMember).
+    This mirrors mayAddMember and mayRemoveMember in etcd 3.7.
     """
     member = request.member_id
     if request.kind == MemberChangeKind.ADD:
         if len(voters) == 1:
-            # Otherwise, a single member could never get a second one. There is no
-            # quorum until the second member has started.
+            # Allowed, or a single-member cluster could never grow. It has no quorum
+            # until the second member starts.
             return None
         # The new member counts as down until it has started.
         quorum = (len(voters) + 1) // 2 + 1
@@ -284,11 +266,3 @@ def quorum_error(
         if len(connected | {member}) < quorum:
             return errors.MEMBER_NOT_ENOUGH_STARTED
     return None
-
-
-def _check_snapshots() -> None:
-    """Check that snapshots can be sent. Raises: UsageError."""
-    try:
-        require_arrow()
-    except ConfigError as exc:
-        raise UsageError(f"no member can be added: {exc}") from exc

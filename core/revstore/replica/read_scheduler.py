@@ -1,20 +1,20 @@
-"""Fair scheduling of long reads on one loop.
+"""Fair scheduling for long reads.
 
 Invariants:
 
-1. An iteration of the loop runs one step that does not complete its read, or up to
-   ``COMPLETED_MAX`` steps that do. So other requests and heartbeats wait for a few
-   steps at most.
-2. Reads take turns after ``QUANTUM_STEPS`` steps. Responses of normal size are complete
-   by then, so few are in memory at a time, and a very long read does not block others.
-3. At most ``STARTED_MAX`` reads take turns, because each may hold memory and a read
-   view of the backend. The others wait until one of them ends.
+1. A loop iteration runs up to ``COMPLETED_MAX`` steps, and stops at the first that does
+   not complete its read. Other requests and heartbeats thus wait a few steps at most.
+2. A read is preempted after ``QUANTUM_STEPS`` steps. Typical reads finish sooner, so
+   few responses are in memory at once, yet a very long read cannot starve the others.
+3. At most ``STARTED_MAX`` reads are in progress, because each may hold memory and a
+   backend read view. The rest are queued.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar
 
 from revstore import errors
@@ -37,35 +37,23 @@ class Loop(Protocol):
 
     def schedule(self, work: Callable[[], None], delay_s: float = 0.0) -> None:
         """Run a function in the next iteration."""
-        ...
 
 
+@dataclass(slots=True)
 class _Read:
-    """A read, and the callback for its result."""
-
-    __slots__ = ("done", "is_cancelled", "steps", "steps_left")
-
-    def __init__(
-        self,
-        steps: Steps[Any],
-        done: Callable[[Any], None],
-        is_cancelled: Callable[[], bool],
-    ) -> None:
-        self.steps = steps
-        self.done = done
-        self.is_cancelled = is_cancelled
-        self.steps_left = QUANTUM_STEPS
-        """Number of steps until the next read has its turn."""
+    steps: Steps[Any]
+    done: Callable[[Any], None]
+    is_cancelled: Callable[[], bool]
+    steps_left: int = QUANTUM_STEPS
 
 
 class ReadScheduler:
-    """Runs the long reads of one member."""
+    """Runs a member's long reads, round-robin."""
 
     def __init__(self, loop: Loop) -> None:
         self._loop = loop
         self._reads: deque[_Read] = deque()
-        self._ran_steps = False
-        """True if steps were run in this iteration of the loop."""
+        self._ran_this_iteration = False
 
     def run(
         self,
@@ -79,23 +67,23 @@ class ReadScheduler:
         returns True before the read is complete.
         """
         self._reads.append(_Read(steps, done, is_cancelled))
-        if not self._ran_steps:
+        if not self._ran_this_iteration:
             self._run_steps()
 
     def _run_steps(self) -> None:
-        self._ran_steps = True
+        self._ran_this_iteration = True
         self._loop.schedule(self._next_iteration)
         for _ in range(COMPLETED_MAX):
             if not self._reads or not self._step(self._reads[0]):
                 break
 
     def _next_iteration(self) -> None:
-        self._ran_steps = False
+        self._ran_this_iteration = False
         if self._reads:
             self._run_steps()
 
     def _step(self, read: _Read) -> bool:
-        """Run one step of the first read; return True if the read has ended."""
+        """Advance the read at the head of the queue; return whether it finished."""
         outcome: Any
         try:
             if read.is_cancelled():
@@ -110,7 +98,7 @@ class ReadScheduler:
         except StorageError as exc:
             outcome = errors.storage_failure(exc)
         except Exception as exc:
-            LOG.error("a read failed", exc_info=exc)
+            LOG.error("read failed", exc_info=exc)
             outcome = INTERNAL_ERROR
         else:
             read.steps_left -= 1

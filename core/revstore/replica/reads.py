@@ -1,4 +1,4 @@
-"""Linearizable reads: each waits for a confirmed read index, then until it is applied.
+"""Linearizable reads: get a read index confirmed, then wait for it to be applied.
 
 All queued reads share one confirmation (Raft thesis, section 6.4).
 """
@@ -19,14 +19,14 @@ NUMBER_MAX = (1 << 64) - 1
 
 
 class Reads:
-    """The pending linearizable reads of one member."""
+    """A member's pending linearizable reads."""
 
     def __init__(self, replica: ReplicaView, seed: int) -> None:
-        """``seed`` makes contexts differ between starts. Otherwise, a late response to
-        an earlier start could confirm a read."""
+        """``seed`` must be unique across restarts, or a late response from a previous
+        run could confirm a read."""
         self._replica = replica
         self.queue: list[OnFinished] = []
-        """Reads that the next ``confirm`` includes."""
+        """Reads waiting for the next ``confirm``."""
         self._unconfirmed: dict[bytes, tuple[list[OnFinished], float]] = {}
         self._unapplied: deque[tuple[int, OnFinished]] = deque()
         self._index_waits: list[tuple[int, float, OnFinished]] = []
@@ -34,12 +34,11 @@ class Reads:
         self.failed = 0
         """Number of batches that timed out without a confirmation."""
 
-    def __len__(self) -> int:
-        confirmed = len(self._unapplied) + len(self._index_waits)
-        return len(self.queue) + len(self._unconfirmed) + confirmed
-
     def read(self, done: OnFinished) -> None:
-        """See ``Replica.read``."""
+        """Call ``done(None)``, possibly inline, once a local read is linearizable.
+
+        By then this member has applied every write acknowledged before the call.
+        """
         replica = self._replica
         if replica.stopped:
             done(replica.stop_error())
@@ -62,16 +61,13 @@ class Reads:
         return index is not None and index <= replica.applied
 
     def wait_applied(self, index: int, done: OnFinished) -> None:
-        """Call ``done(None)`` after ``index`` is applied."""
+        """Call ``done(None)`` once ``index`` has been applied."""
         self._unapplied.append((index, done))
 
     def wait_until(self, index: int, deadline: float, done: OnFinished) -> None:
-        """Call ``done(None)`` after ``index`` is applied, or fail at the deadline with
-        TIMEOUT_WAIT_APPLIED_INDEX.
-
-        This is for an index from another member, which may never be applied here.
-        """
+        """Like ``wait_applied``, for a peer's index that we may never reach."""
         self._index_waits.append((index, deadline, done))
+        self._replica.shell.request_pump()
 
     def confirm(self, deadline: float) -> None:
         """Request one confirmation for all queued reads."""
@@ -101,17 +97,16 @@ class Reads:
             done(errors.LEADER_CHANGED)
 
     def serve(self, applied: int) -> None:
-        """Complete the reads whose read index is applied."""
+        """Complete the reads whose index has been applied."""
         waiting = self._unapplied
         while waiting and waiting[0][0] <= applied:
             waiting.popleft()[1](None)
         if self._index_waits:
-            ready = [read for read in self._index_waits if read[0] <= applied]
-            self._index_waits = [
-                read for read in self._index_waits if read[0] > applied
-            ]
-            for _, _, done in ready:
-                done(None)
+            waits = self._index_waits
+            self._index_waits = [wait for wait in waits if wait[0] > applied]
+            for index, _, done in waits:
+                if index <= applied:
+                    done(None)
 
     def deadlines(self) -> Iterator[float]:
         """Return the deadlines of the unconfirmed batches, oldest first."""
@@ -119,10 +114,11 @@ class Reads:
 
     def expire(self, now: float) -> None:
         """Fail the reads that timed out."""
-        expired_waits = [read for read in self._index_waits if read[1] <= now]
-        self._index_waits = [read for read in self._index_waits if read[1] > now]
-        for _, _, done in expired_waits:
-            done(errors.TIMEOUT_WAIT_APPLIED_INDEX)
+        waits = self._index_waits
+        self._index_waits = [wait for wait in waits if wait[1] > now]
+        for _, deadline, done in waits:
+            if deadline <= now:
+                done(errors.TIMEOUT_WAIT_APPLIED_INDEX)
         expired = [key for key, (_, at) in self._unconfirmed.items() if at <= now]
         self.failed += len(expired)
         for key in expired:

@@ -1,14 +1,12 @@
-"""Decides when a removed member stops.
+"""Decides when a removed member can stop.
 
-Invariants:
+The remaining members may not know yet that the removal is committed, or may forget it
+in a power failure. Until they know, they use the old configuration and may need the
+removed member for a quorum. (etcd simply stops it after one second.)
 
-1. The remaining members may not know yet that the removal is committed, or may forget
-   it in a power failure. Until they know, they use the old membership, and may need the
-   removed member for a quorum. (In etcd, it stops after a second.)
-2. A member rejects a removed one only if the removal is durable on its own disk. So
-   after a majority of the new voters has rejected the removed member, it is no longer
-   needed. After a timeout, one rejection is enough, because that voter can inform the
-   others.
+A member rejects a removed peer only once the removal is durable locally, so the peer
+can stop when a majority of the new voters have rejected it. After a timeout, a single
+rejection is enough, because that voter can inform the others.
 """
 
 from __future__ import annotations
@@ -19,29 +17,23 @@ from revstore.replica.view import ReplicaView
 LOG = logs.get(__name__)
 
 WAIT_TIMEOUTS = 5
-"""Number of election timeouts after which one rejection is enough (invariant 2). Within
-two timeouts, voters that do not know about the removal campaign, and are informed by
-the rejections."""
+"""Election timeouts after which one rejection is enough. Voters that missed the removal
+campaign within two, and learn of it from the rejections."""
 
 
 class Removal:
-    """Tracks the removal of this member, and whether the applied membership is
-    durable."""
+    """Tracks this member's removal and whether the applied membership is durable."""
 
     def __init__(self, replica: ReplicaView) -> None:
         self._replica = replica
-        self._changed_index = 0
+        self.last_change_index = 0
         self._removed_at: float | None = None
         self._rejections: set[int] = set()
-
-    def on_change_applied(self, index: int) -> None:
-        """Record that a membership change was applied."""
-        self._changed_index = index
 
     @property
     def durable(self) -> bool:
         """True if the applied membership would survive a power failure."""
-        return self._replica.store.durable_index >= self._changed_index
+        return self._replica.store.durable_index >= self.last_change_index
 
     def on_removed(self) -> None:
         """Record that this member was removed."""
@@ -52,7 +44,7 @@ class Removal:
             LOG.warn("this member was removed from the cluster and will stop")
 
     def on_rejected(self, member: int) -> None:
-        """Record that another member has rejected this one as removed."""
+        """Record that a peer has rejected this member as removed."""
         self._rejections.add(member)
         self.on_removed()
 

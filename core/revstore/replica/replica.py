@@ -1,4 +1,4 @@
-"""One member of a cluster, without I/O of its own.
+"""A cluster member. It does no I/O of its own.
 
 ``propose`` queues a request. ``pump`` passes the queue to consensus and appends the
 resulting entries to the write-ahead log. When they are durable, consensus commits them,
@@ -7,7 +7,7 @@ and ``pump`` applies them and returns the results.
 Invariants:
 
 1. A result is returned only after its entry has been applied, an entry is applied only
-   after it has been committed, and it is committed after it is durable on a quorum.
+   after it has been committed, and it is committed only once a quorum has synced it.
 2. Messages marked "after persist" are sent only when their batch is durable.
 3. Everything runs on the shell's loop. The one exception is the log's ``on_durable``
    callback, which records a number and wakes the loop.
@@ -20,7 +20,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any
 
 from revstore import errors
 from revstore.common import logs
@@ -34,8 +33,9 @@ from revstore.interfaces.consensus import (
     Snapshot,
 )
 from revstore.replica.applier import Applier
+from revstore.replica.background import BackgroundTask
 from revstore.replica.compaction import Compaction
-from revstore.replica.corruption import CheckServices, Corruption
+from revstore.replica.corruption import Corruption
 from revstore.replica.flusher import Flusher
 from revstore.replica.forwarding import Forwarding
 from revstore.replica.leadership import Leadership
@@ -45,7 +45,6 @@ from revstore.replica.lost_log import CAMPAIGN, has_lost_log
 from revstore.replica.membership import Membership
 from revstore.replica.peers.calls import PeerCalls
 from revstore.replica.proposals import Proposer
-from revstore.replica.read_scheduler import ReadScheduler
 from revstore.replica.reads import Reads
 from revstore.replica.settings import MemberSettings
 from revstore.replica.shell import Shell
@@ -53,15 +52,14 @@ from revstore.replica.slow_requests import SlowRequestLogger
 from revstore.replica.snapshots import Snapshots
 from revstore.replica.space import Space
 from revstore.replica.view import Parts, ReplicaView
-from revstore.replica.watches import Watches
-from revstore.requests import MemberChange, OnFinished, OnResponse, OnSnapshot
+from revstore.requests import MemberChange, OnFinished, OnSnapshot
 from revstore.state.apply.dispatch import StateMachine
 
 LOG = logs.get(__name__)
 
 
 class Replica(ReplicaView):
-    """One member; see the invariants above."""
+    """Wires a member's components together and drives consensus."""
 
     def __init__(
         self,
@@ -84,7 +82,6 @@ class Replica(ReplicaView):
         self.machine = StateMachine(
             self.store, self.lessor, self.auth, self.alarms, self.cluster
         )
-        self.read_scheduler = ReadScheduler(shell)
         self.log_appender = LogAppender(self.wal, shell)
         self.calls = PeerCalls(shell.clock, self._send_call, request_id_seed)
         self.reads = Reads(self, request_id_seed)
@@ -97,17 +94,15 @@ class Replica(ReplicaView):
         self.space = Space(self, self.proposer, self.flusher)
         self.compaction = Compaction(self, self.proposer, self.flusher)
         self.leases = Leases(self, self.proposer, self.reads, self.read_scheduler)
-        self.watches = Watches(self)
+        self.watches = BackgroundTask(self, self.hub.step)
+        self.hub.on_work = self.watches.schedule
         self.membership = Membership(
             self, self.flusher.sync_soon, self.update_membership
         )
         self.forwarding = Forwarding(
             self, self.calls, self.reads, self.leases, self.membership
         )
-        self.corruption = Corruption(
-            self,
-            CheckServices(self.calls, self.proposer, self.reads, self.read_scheduler),
-        )
+        self.corruption = Corruption(self, self.calls, self.proposer, self.reads)
         self.applier = Applier(
             self,
             self.machine,
@@ -115,33 +110,23 @@ class Replica(ReplicaView):
             self.membership,
             self.read_scheduler,
         )
-        # Every request calls these, so avoid the overhead of a wrapper method.
+        # Entry points for the API layer, bound directly to avoid wrapper overhead.
         self.propose = self.proposer.propose
         self.can_read_now = self.reads.can_serve_now
+        self.read = self.reads.read
         self.has_space = self.space.has_room
+        self.reject_for_space = self.space.reject
+        self.defragment = self.space.defragment
+        self.forward_to_leader = self.forwarding.forward
+        self.transfer_leader = self.membership.transfer
+        self.schedule = shell.schedule
+        self.run_in_thread = shell.run_in_thread
         self._slow_requests = SlowRequestLogger(
             settings, self.proposer.pending, self.reads
         )
         self.update_membership()
 
     # ----- requests
-
-    def read(self, done: OnFinished) -> None:
-        """Call ``done(None)`` when a linearizable read can be served from the local
-        store.
-
-        At that point, this member has applied everything that any member acknowledged
-        before this call. ``done`` is called inline if that is already known.
-        """
-        self.reads.read(done)
-
-    def reject_for_space(self, fail: Callable[[ApiError], None]) -> None:
-        """Raise this member's NOSPACE alarm, then call ``fail`` with NO_SPACE.
-
-        This ordering ensures that a client that gets the error sees the alarm in the
-        alarm list.
-        """
-        self.space.reject(fail)
 
     def change_members(self, change: MemberChange, done: OnFinished) -> None:
         """Propose a membership change; requires ``multi_member``."""
@@ -152,36 +137,14 @@ class Replica(ReplicaView):
         else:
             self.forwarding.change_members(change, done)
 
-    def forward_to_leader(
-        self, name: str, message: bytes, on_response: OnResponse
-    ) -> None:
-        """Forward a request that only the leader can serve.
-
-        ``name`` is an RPC handled by ``Leases.serve_forwarded``, ``message`` its
-        request. The request is retried while leadership changes, until the request
-        timeout.
-        """
-        self.forwarding.forward(name, message, on_response)
-
-    def transfer_leader(self, target: int, done: OnFinished) -> None:
-        """Transfer leadership to another voter, then call ``done(None)``."""
-        if self.stopped:
-            done(self.stop_error())
-        else:
-            self.membership.transfer(target, done)
-
     def receive(self, messages: Sequence[Message]) -> None:
         """Process messages from other members, in order."""
         if self.stopped:
             return
         for message in messages:
-            if message.type is MessageType.SNAP and not self.snapshots.is_expected(
-                message
-            ):
-                LOG.warn(
-                    "ignored a snapshot that was sent as a message",
-                    sender=f"{message.sender:x}",
-                )
+            is_snapshot = message.type is MessageType.SNAP
+            if is_snapshot and not self.snapshots.is_expected(message):
+                LOG.warn("ignored an inline snapshot", sender=f"{message.sender:x}")
                 continue
             if message.type in CAMPAIGN and has_lost_log(self.cluster, message):
                 continue
@@ -189,7 +152,7 @@ class Replica(ReplicaView):
                 self.consensus.step(message)
             except ProposalDropped:
                 if not self.leader or not self.proposer.backlog.maybe_postpone(message):
-                    LOG.debug("a forwarded proposal was dropped", sender=message.sender)
+                    LOG.debug("dropped a forwarded proposal", sender=message.sender)
             except (OutdatedError, InvariantViolation) as exc:
                 self.fail(exc)
                 return
@@ -204,26 +167,9 @@ class Replica(ReplicaView):
         send = self.send_call
         return send is not None and send(member, payload)
 
-    def defragment(self, done: OnFinished) -> None:
-        """Defragment the backend in the background."""
-        self.space.defragment(done)
-
     def open_snapshot(self, done: OnSnapshot) -> None:
-        """Open a read view of all keyspaces, with everything applied so far.
-
-        ``done`` receives the read view and must close it.
-        """
+        """Open a read view of everything applied so far; ``done`` must close it."""
         self.flusher.open_snapshot(done)
-
-    def schedule(self, work: Callable[[], None], delay_s: float = 0.0) -> None:
-        """Run ``work`` on the loop, after at least ``delay_s`` seconds."""
-        self.shell.schedule(work, delay_s)
-
-    def run_in_thread(
-        self, work: Callable[[], Any], done: Callable[[Any], None]
-    ) -> None:
-        """Run blocking work in the worker thread; see ``Shell``."""
-        self.shell.run_in_thread(work, done)
 
     # ----- consensus
 
@@ -250,7 +196,7 @@ class Replica(ReplicaView):
             self._pumping = False
 
     def run_background_work(self) -> None:
-        """Start the work that applied entries require, unless ``pump`` has done so."""
+        """Start follow-up work for applied entries, unless ``pump`` already has."""
         if self.has_background_work and not self.stopped:
             try:
                 self._after_apply()
@@ -266,7 +212,6 @@ class Replica(ReplicaView):
         self._start_due_work()
 
     def _start_due_work(self) -> None:
-        """Start flushes and compactions that are due."""
         if not self.installing:
             self.flusher.start_if_due()
             self.compaction.start_if_pending()
@@ -301,8 +246,7 @@ class Replica(ReplicaView):
         if durable > self._reported_sequence:
             self._reported_sequence = durable
             self.consensus.persisted(durable)
-            # Votes and acknowledgements are promises, so they are sent only after a
-            # sync.
+            # Votes and acknowledgements are promises, so they must wait for the sync.
             while self._unsent and self._unsent[0][0] <= durable:
                 self._send(self._unsent.popleft()[1])
 
@@ -431,7 +375,9 @@ class Replica(ReplicaView):
         self._start_due_work()
         self.leases.tick(now)
         self.compaction.tick(now)
-        self.watches.tick(now)
+        progress_at = self.hub.next_deadline()
+        if progress_at is not None and progress_at <= now:
+            self.hub.tick()
         self._slow_requests.tick(now)
 
     def _timeout_error(self, deadline: float) -> ApiError:
@@ -442,8 +388,8 @@ class Replica(ReplicaView):
         cluster = self.cluster
         self.is_learner = self.member_id in cluster.learners()
         self.is_only_member = len(cluster.members()) < 2
-        if self.on_members is not None:
-            self.on_members()
+        if self.on_membership_changed is not None:
+            self.on_membership_changed()
 
     def fail(self, error: Exception) -> None:
         """Stop after a storage failure or a broken invariant (invariant 4)."""
@@ -485,12 +431,12 @@ class Replica(ReplicaView):
 
     @property
     def queued_proposals(self) -> int:
-        """Number of proposals in the queue for the next ``pump``."""
+        """Number of proposals queued for the next ``pump``."""
         return len(self.proposer.queue)
 
     @property
     def pending_proposals(self) -> int:
-        """Number of proposals without a result, including the queue."""
+        """Number of proposals awaiting a result, including queued ones."""
         return len(self.proposer.queue) + len(self.proposer.pending)
 
     def busy(self) -> bool:

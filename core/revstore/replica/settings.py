@@ -1,4 +1,4 @@
-"""Settings of one member."""
+"""Member settings."""
 
 from __future__ import annotations
 
@@ -25,36 +25,36 @@ Interval = Annotated[float, msgspec.Meta(gt=0)]
 
 
 class PluginChoice(msgspec.Struct, frozen=True):
-    """A plugin by name, with its options."""
+    """A plugin name and its options."""
 
     name: str
     options: Mapping[str, Any] = {}
 
 
 class MemberSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Settings of one member; sizes in bytes, times in seconds."""
+    """A member's settings. Sizes are in bytes and times in seconds."""
 
     data_dir: Path
     wal_dir: Path | None = None
-    """Directory of the write-ahead log; None for one in the data directory."""
+    """Defaults to a subdirectory of ``data_dir``."""
     name: str = "default"
     backend: PluginChoice = PluginChoice("lmdb")
     wal: PluginChoice = PluginChoice("segment")
     consensus: PluginChoice = PluginChoice("solo")
     peer_urls: tuple[str, ...] = (DEFAULT_PEER_URL,)
     client_urls: tuple[str, ...] = (DEFAULT_CLIENT_URL,)
-    """URLs that the member list announces to clients."""
+    """URLs advertised to clients in the member list."""
     initial_cluster: Mapping[str, tuple[str, ...]] = {}
     """Peer URLs of the initial members by name; empty for a single member."""
     initial_cluster_state: str = "new"
     """``existing`` if this member was added to a running cluster."""
     force_new_cluster: bool = False
-    """True to make this member the only one of its cluster, with its data."""
+    """Remove all other members at startup, keeping the data."""
     cluster_token: str = DEFAULT_TOKEN
     max_txn_ops: Positive = 128
     max_request_bytes: Positive = 1_572_864
     quota_bytes: int = 2 * 1024**3
-    """Maximum size of the backend in bytes; 0 or less for no limit."""
+    """Backend size limit; 0 or less disables it."""
     strict_reconfig_check: bool = True
     max_learners: Count = 1
     heartbeat_s: Interval = 0.1
@@ -64,7 +64,7 @@ class MemberSettings(msgspec.Struct, frozen=True, kw_only=True):
     snapshot_bytes: Positive = 32 << 20
     """Data bytes between two snapshot markers; limits how much a restart replays."""
     catchup_entries: Count = 5_000
-    """Number of entries that are kept before a snapshot marker for other members."""
+    """Number of entries kept before a snapshot marker for lagging peers."""
     compaction_batch_limit: Positive = 1000
     compaction_sleep_s: Seconds = 0.01
     flush_events: Positive = FLUSH_EVENTS
@@ -73,26 +73,26 @@ class MemberSettings(msgspec.Struct, frozen=True, kw_only=True):
     progress_notify_s: Interval = 600.0
     auto_compaction_mode: str = "periodic"
     auto_compaction_retention: Seconds = 0.0
-    """Seconds, or revisions in mode "revision"; 0 disables it."""
+    """In seconds, or in revisions in "revision" mode; 0 disables auto-compaction."""
     initial_corrupt_check: bool = False
-    """True to compare this member's data with the other members' before it serves."""
+    """Compare hashes with the peers before serving requests."""
     corrupt_check_s: Seconds = 0.0
-    """Interval at which the leader compares the data of all members; 0 disables it."""
+    """Interval between the leader's corruption checks; 0 disables them."""
     compact_hash_check_s: Seconds = 0.0
-    """Interval at which the leader compares hashes of compactions; 0 disables it."""
+    """Interval between the leader's compaction hash checks; 0 disables them."""
     slow_apply_s: Seconds = inf
-    """Duration of an apply that is logged as slow."""
+    """Entries that take longer than this to apply are logged."""
     slow_request_s: Seconds = inf
-    """Duration of a request that is logged as slow."""
+    """Requests that take longer than this are logged."""
     lease_checkpoints: bool = False
-    """True if long leases keep their remaining time when the leader changes."""
+    """Preserve the remaining TTL of long leases across leader changes."""
     bcrypt_cost: int = 10
     auth_token: str = "simple"
     auth_token_ttl_s: Positive = 300
     certificate_users: bool = False
-    """True if a client certificate names the user when no token is sent."""
+    """Take the user name from the client certificate if there is no token."""
 
     @property
     def request_timeout_s(self) -> float:
-        """Timeout of a proposal: 5 s + 2 election timeouts, as in etcd."""
+        """The proposal timeout: 5 s plus two election timeouts, as in etcd."""
         return 5.0 + 2 * self.election_timeout_s

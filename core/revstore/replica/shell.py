@@ -1,7 +1,7 @@
-"""The environment of a replica.
+"""The environment that a replica runs in.
 
-There are three shells: the event loop of a server, the thread of an embedded store, and
-the simulator. A shell makes no decisions.
+There are three shells: the server's event loop, the embedded store's thread, and the
+simulator. Shells contain no policy.
 """
 
 from __future__ import annotations
@@ -20,23 +20,18 @@ class Shell(Protocol):
     @property
     def clock(self) -> Clock:
         """Monotonic time."""
-        ...
 
     def request_pump(self) -> None:
-        """Run ``Replica.pump`` soon. Call it only on the loop."""
-        ...
+        """Run ``Replica.pump`` soon. Must be called on the loop."""
 
     def wake(self) -> None:
-        """Run ``Replica.pump`` soon. Any thread may call it."""
-        ...
+        """Run ``Replica.pump`` soon. Thread-safe."""
 
     def schedule(self, work: Callable[[], None], delay_s: float = 0.0) -> None:
-        """Run ``work`` on the loop, not before ``delay_s``."""
-        ...
+        """Run ``work`` on the loop after at least ``delay_s`` seconds."""
 
     def run_in_thread(
         self, work: Callable[[], T], done: Callable[[T | Exception], None]
     ) -> None:
-        """Run blocking work in the worker thread, in the order of the calls. ``done``
-        receives the result or exception on the loop."""
-        ...
+        """Run blocking work on the worker thread, in FIFO order. ``done`` is called on
+        the loop with the result or exception."""

@@ -10,6 +10,8 @@ Invariants:
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO, Protocol
 
@@ -18,161 +20,115 @@ from revstore.common.platform import sync_file
 from revstore.errors import StorageError
 
 SYNC_BYTES = 32 << 20
-"""Number of bytes between two syncs. Without them, the last sync would take long."""
-
-
-SPOOL = ".spool"
-"""File name suffix of spools, followed by a number."""
+"""A spool is synced at this interval to keep the final sync short."""
 
 
 class Spool(Protocol):
-    """A snapshot that is being received. Only one thread at a time may use it."""
+    """An incoming snapshot. Not thread-safe; I/O errors raise StorageError."""
 
-    def write(self, piece: bytes) -> None:
-        """Add bytes. Raises: StorageError."""
-        ...
+    def write(self, chunk: bytes, /) -> None:
+        """Append data."""
 
     def finish(self) -> None:
-        """Make everything durable. Raises: StorageError."""
-        ...
+        """Sync the data."""
 
     def open(self) -> BinaryIO:
-        """Open the data after ``finish``; the caller must close it. Raises:
-        StorageError."""
-        ...
+        """Open the finished spool for reading. The caller must close it."""
 
     def commit(self) -> None:
-        """Move the finished snapshot to the inbox, durably (invariant 1).
-
-        Raises: StorageError.
-        """
-        ...
+        """Durably move the finished spool to the inbox (invariant 1)."""
 
     def discard(self) -> None:
-        """Delete the spool, unless it was committed."""
-        ...
+        """Delete the spool unless it was committed. Never raises."""
 
 
 class Inbox(Protocol):
-    """Contains at most one complete snapshot and one spool."""
+    """Holds at most one snapshot and one spool. I/O errors raise StorageError."""
 
     def spool(self) -> Spool:
-        """Create a spool, and delete the previous one. Raises: StorageError."""
-        ...
+        """Create a spool, deleting the previous one."""
 
     def open(self) -> BinaryIO | None:
-        """Open the snapshot; return None if there is none. The caller must close it.
-
-        Raises: StorageError.
-        """
-        ...
+        """Open the snapshot, if there is one. The caller must close it."""
 
     def clear(self) -> None:
-        """Delete the snapshot and the spool, durably. Raises: StorageError."""
-        ...
+        """Durably delete the snapshot and the spool."""
 
 
 class FileSpool:
-    """A spool in a file."""
+    """A ``Spool`` backed by a file, which ``commit`` renames to ``target``."""
 
     def __init__(self, path: Path, target: Path) -> None:
-        """``target`` is the file's name after ``commit``. Raises: StorageError."""
         self.path = path
         self._target = target
         self._unsynced = 0
-        try:
+        with _storage_errors("created", path):
             self._file = open(path, "wb", buffering=0)  # noqa: SIM115 - see finish
-        except OSError as exc:
-            raise _failed("created", path, exc) from exc
 
-    def write(self, piece: bytes) -> None:
-        """See ``Spool``."""
-        try:
-            view = memoryview(piece)
+    def write(self, chunk: bytes) -> None:
+        with _storage_errors("written", self.path):
+            view = memoryview(chunk)
             while view:
                 view = view[self._file.write(view) :]
-            self._unsynced += len(piece)
+            self._unsynced += len(chunk)
             if self._unsynced >= SYNC_BYTES:
                 self._unsynced = 0
                 sync_file(self._file.fileno())
-        except (OSError, ValueError) as exc:
-            raise _failed("written", self.path, exc) from exc
 
     def finish(self) -> None:
-        """See ``Spool``."""
-        try:
+        with _storage_errors("synced", self.path):
             sync_file(self._file.fileno())
             self._file.close()
-        except (OSError, ValueError) as exc:
-            raise _failed("synced", self.path, exc) from exc
 
     def open(self) -> BinaryIO:
-        """See ``Spool``."""
-        try:
+        with _storage_errors("read", self.path):
             return self.path.open("rb")
-        except OSError as exc:
-            raise _failed("read", self.path, exc) from exc
 
     def commit(self) -> None:
-        """See ``Spool``."""
-        try:
+        with _storage_errors("committed", self._target):
             self.path.rename(self._target)
             sync_directory(self._target.parent)
-        except OSError as exc:
-            raise _failed("committed", self._target, exc) from exc
 
     def discard(self) -> None:
-        """See ``Spool``."""
-        try:
+        with suppress(OSError):  # The next spool or restart will remove the file.
             self._file.close()
             self.path.unlink(missing_ok=True)
-        except OSError:
-            pass  # The next spool or the next start removes the file.
 
 
 class FileInbox:
-    """An inbox of files in the member's data directory."""
+    """An ``Inbox`` that keeps the snapshot at ``path`` and spools next to it."""
 
     def __init__(self, path: Path) -> None:
-        """``path`` is that of the complete snapshot. Spools are in the same
-        directory."""
         self._path = path
         self._spools = 0
 
     def spool(self) -> FileSpool:
-        """See ``Inbox``."""
         self._remove_spools()
-        # Use a new name, in case another thread still writes to the previous spool.
+        # Use a new name, in case a thread is still writing to the previous spool.
         self._spools += 1
-        name = f"{self._path.stem}{SPOOL}{self._spools}"
-        return FileSpool(self._path.with_name(name), self._path)
+        return FileSpool(self._path.with_suffix(f".spool{self._spools}"), self._path)
 
     def open(self) -> BinaryIO | None:
-        """See ``Inbox``."""
-        try:
+        with _storage_errors("read", self._path), suppress(FileNotFoundError):
             return self._path.open("rb")
-        except FileNotFoundError:
-            return None
-        except OSError as exc:
-            raise _failed("read", self._path, exc) from exc
+        return None
 
     def clear(self) -> None:
-        """See ``Inbox``."""
         self._remove_spools()
-        try:
+        with _storage_errors("removed", self._path):
             if self._path.exists():
                 self._path.unlink()
                 sync_directory(self._path.parent)
-        except OSError as exc:
-            raise _failed("removed", self._path, exc) from exc
 
     def _remove_spools(self) -> None:
-        try:
-            for path in self._path.parent.glob(f"{self._path.stem}{SPOOL}*"):
+        with _storage_errors("received", self._path):
+            for path in self._path.parent.glob(f"{self._path.stem}.spool*"):
                 path.unlink(missing_ok=True)
-        except OSError as exc:
-            raise _failed("received", self._path, exc) from exc
 
 
-def _failed(action: str, path: Path, exc: Exception) -> StorageError:
-    return StorageError(f"the snapshot {path} could not be {action}: {exc}")
+@contextmanager
+def _storage_errors(action: str, path: Path) -> Iterator[None]:
+    try:
+        yield
+    except (OSError, ValueError) as exc:
+        raise StorageError(f"the snapshot {path} could not be {action}: {exc}") from exc

@@ -1,19 +1,17 @@
-"""Backend size: quota, NOSPACE alarm and defragmentation.
+"""The backend quota, the NOSPACE alarm and defragmentation.
 
-Invariants:
-
-1. The quota applies to the backend and the data that is not flushed yet. For engines
-   that reuse freed space, only the space in use counts; for others, the size on disk.
-2. A request is rejected only after the alarm was raised, as in etcd.
-3. Defragmentation runs in steps in the worker thread, so flushes can run in between.
+The quota covers the backend plus unflushed data. If the backend reuses freed space,
+only the space in use counts; otherwise its size on disk does.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
+from functools import partial
 
 from revstore import errors
 from revstore.common import logs
+from revstore.common.steps import Steps, advance
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2
 from revstore.replica.flusher import Flusher
@@ -24,11 +22,11 @@ from revstore.types import ApplyResult
 
 LOG = logs.get(__name__)
 
-Fail = Callable[[ApiError], None]
+OnRejected = Callable[[ApiError], None]
 
 
 class Space:
-    """Tracks the size of one replica's backend."""
+    """Tracks the backend's size."""
 
     def __init__(
         self, replica: ReplicaView, proposer: Proposer, flusher: Flusher
@@ -37,10 +35,8 @@ class Space:
         self._proposer = proposer
         self._flusher = flusher
         self._flushed_bytes = 0
-        self._waiting_for_alarm: list[Fail] = []
-        """Requests to reject after the alarm was raised."""
-        self._defragmenting: list[OnFinished] = []
-        """Callers that wait for the running defragmentation."""
+        self._waiting_for_alarm: list[OnRejected] = []
+        self._waiting_for_defrag: list[OnFinished] = []
         self.measure()
 
     def measure(self) -> None:
@@ -51,15 +47,18 @@ class Space:
         self._flushed_bytes = stats.size_in_use_bytes if reuses else stats.size_bytes
 
     def has_room(self, size: int) -> bool:
-        """Return whether ``size`` more bytes stay within the quota."""
+        """Return whether ``size`` more bytes fit within the quota."""
         quota = self._replica.settings.quota_bytes
         if quota <= 0:
             return True
         unflushed = self._replica.store.unflushed_bytes
         return self._flushed_bytes + unflushed + size <= quota
 
-    def reject(self, fail: Fail) -> None:
-        """Raise this member's NOSPACE alarm, then call ``fail`` with NO_SPACE."""
+    def reject(self, fail: OnRejected) -> None:
+        """Raise this member's NOSPACE alarm, then call ``fail`` with NO_SPACE.
+
+        As in etcd, a client that gets the error is thus guaranteed to see the alarm.
+        """
         replica = self._replica
         raised = replica.alarms.members(rpc_pb2.NOSPACE)
         if any(alarm.memberID == replica.member_id for alarm in raised):
@@ -73,37 +72,32 @@ class Space:
             quota_bytes=replica.quota_bytes,
         )
         request = rpc_pb2.AlarmRequest(
-            action=rpc_pb2.AlarmRequest.ACTIVATE,
-            memberID=replica.member_id,
-            alarm=rpc_pb2.NOSPACE,
+            action="ACTIVATE", memberID=replica.member_id, alarm="NOSPACE"
         )
         self._proposer.propose_internal(Tag.ALARM, request, self._on_alarm)
 
     def _on_alarm(self, result: ApplyResult | ApiError) -> None:
         if isinstance(result, ApiError):
-            LOG.warn("the alarm NOSPACE was not raised", error=result.message)
+            LOG.warn("failed to raise the NOSPACE alarm", error=result.message)
         waiting, self._waiting_for_alarm = self._waiting_for_alarm, []
         for fail in waiting:
             fail(errors.NO_SPACE.fresh())
 
     def defragment(self, done: OnFinished) -> None:
-        """Flush, then defragment the backend."""
-        self._defragmenting.append(done)
-        if len(self._defragmenting) == 1:
+        """Flush, then defragment in steps, so that more flushes can run in between."""
+        self._waiting_for_defrag.append(done)
+        if len(self._waiting_for_defrag) == 1:
             self._flusher.when_flushed(self._on_flushed)
 
     def _on_flushed(self, error: ApiError | None) -> None:
         if error is not None:
             self._finish_defragment(error)
             return
-        steps: Iterator[None] | None = None
 
-        def step() -> bool:
-            """Run one step; return True if there was none left."""
-            nonlocal steps
-            if steps is None:
-                steps = self._replica.backend.compact()
-            return next(steps, _END) is _END
+        def compact() -> Steps[None]:
+            yield from self._replica.backend.compact()
+
+        step = partial(advance, compact())
 
         def on_step(result: bool | Exception) -> None:
             if isinstance(result, Exception):
@@ -111,8 +105,8 @@ class Space:
                 self._finish_defragment(ApiError(errors.Code.UNAVAILABLE, text))
             elif self._replica.stopped or self._replica.installing:
                 self._finish_defragment(errors.STOPPED)
-            elif result:
-                # The engine keeps old files while a read view uses them.
+            elif not result:
+                # The backend keeps its old files as long as a read view uses them.
                 self._replica.store.renew_snapshot()
                 self.measure()
                 self._finish_defragment(None)
@@ -122,9 +116,6 @@ class Space:
         self._replica.shell.run_in_thread(step, on_step)
 
     def _finish_defragment(self, error: ApiError | None) -> None:
-        waiting, self._defragmenting = self._defragmenting, []
+        waiting, self._waiting_for_defrag = self._waiting_for_defrag, []
         for done in waiting:
             done(error)
-
-
-_END = object()

@@ -1,9 +1,9 @@
-"""The part of a replica that its components can access."""
+"""The replica state that is shared with its components."""
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from revstore import errors
@@ -13,13 +13,13 @@ from revstore.interfaces.consensus import Consensus, Message, Role
 from revstore.interfaces.wal import Wal
 from revstore.proto import rpc_pb2
 from revstore.replica.headers import Headers
+from revstore.replica.read_scheduler import ReadScheduler
 from revstore.replica.settings import MemberSettings
 from revstore.replica.shell import Shell
 from revstore.replica.snapshot_inbox import Inbox
 from revstore.requests import ReplicaStatus
 from revstore.state.apply.alarms import Alarms
 from revstore.state.apply.cluster import Cluster
-from revstore.state.auth.info import AuthInfo
 from revstore.state.auth.store import AuthStore
 from revstore.state.lease.lessor import Lessor
 from revstore.state.mvcc.store import Store
@@ -28,7 +28,7 @@ from revstore.version import CLUSTER_VERSION, ETCD_API_VERSION
 
 
 class Parts(NamedTuple):
-    """The objects that ``open_replica`` creates for a replica, in this order."""
+    """Everything ``open_replica`` recovers or creates for a replica."""
 
     backend: Backend
     store: Store
@@ -41,23 +41,19 @@ class Parts(NamedTuple):
 
 
 class ReplicaView(ABC):
-    """State that all components share. A component gets other components as
-    arguments."""
+    """Shared state. Components receive each other as constructor arguments."""
 
+    # ``Peering`` sets the first four hooks.
     send: Callable[[Sequence[Message]], None] | None = None
-    """Sends consensus messages; set by ``Peering``. Messages of type SNAP contain no
-    data: see ``Snapshots.start_sending``."""
+    """SNAP messages carry no data; see ``Snapshots.start_sending``."""
     send_call: Callable[[int, bytes], bool] | None = None
-    """Sends a payload of ``replica.peers.calls`` to a member; returns False if the link
-    rejected it. Set by ``Peering``. A payload must not arrive twice."""
-    reaches: Callable[[int], bool] | None = None
-    """Returns whether the link to a member is open; set by ``Peering``."""
-    on_members: Callable[[], None] | None = None
-    """Called when the applied membership has changed; set by ``Peering``."""
+    """See ``peers.calls.Send``. It must never deliver a payload twice."""
+    is_reachable: Callable[[int], bool] | None = None
+    on_membership_changed: Callable[[], None] | None = None
     on_leader_lost: Callable[[], None] | None = None
     """Called after three election timeouts without a known leader."""
     log_id = 0
-    """Log id; 0 if the log has none."""
+    """See ``lost_log``; 0 if the log has no id."""
 
     def __init__(
         self,
@@ -69,40 +65,44 @@ class ReplicaView(ABC):
         wall_now: Callable[[], float],
     ) -> None:
         self.settings = settings
+        self.max_txn_ops = settings.max_txn_ops
+        self.max_request_bytes = settings.max_request_bytes
+        self.quota_bytes = settings.quota_bytes
+        self.multi_member = parts.consensus.capabilities.multi_member
+        self.authenticate = parts.auth.authenticate
         self.backend, self.store, self.wal, self.consensus = parts[:4]
         self.hub, self.lessor, self.auth = parts[4:7]
         self.alarms = Alarms(parts.store)
         self.cluster = Cluster(parts.store)
         self.shell = shell
         self.clock = shell.clock
+        self.read_scheduler = ReadScheduler(shell)
         self.wall_now = wall_now
-        """Returns the Unix time; used only for the ids of new members."""
+        """Returns the Unix time; used only to derive new member ids."""
         self.member_id = member_id
         self.cluster_id = cluster_id
         self.role = Role.FOLLOWER
         self.leader = 0
-        """Id of the leader; 0 if none is known."""
+        """The leader's member id, or 0 if unknown."""
         self.is_learner = False
-        """True if this member is a learner in the applied membership."""
         self.is_only_member = False
         status = parts.consensus.status()
         self.term = status.term
         self.commit = status.commit
         self.applied = status.applied
-        """Index of the newest applied entry; advanced by ``Applier``."""
+        """The applied index; advanced by ``Applier``."""
         self.apply_sequence = 0
         """Odd while entries are being applied, and permanently after a failed apply.
         While it is odd, reads on other threads may see half of a transaction."""
         self.has_background_work = False
-        """True if ``run_background_work`` must be called, because entries were
-        applied."""
+        """True if entries were applied since the last ``run_background_work``."""
         self.stopped = False
         self.failure: Exception | None = None
         self.installing = False
         """True if a snapshot is being installed."""
         self.removed = False
         """True if this member was removed from its cluster."""
-        self._headers = Headers(cluster_id, member_id)
+        self._headers = Headers(self.cluster_id, self.member_id)
         self._headers.set_term(self.term)
 
     # ----- methods that components call
@@ -122,42 +122,12 @@ class ReplicaView(ABC):
     # ----- state
 
     @property
-    def name(self) -> str:
-        """The member's configured name."""
-        return self.settings.name
-
-    @property
-    def max_txn_ops(self) -> int:
-        """Maximum number of operations in one transaction."""
-        return self.settings.max_txn_ops
-
-    @property
-    def max_request_bytes(self) -> int:
-        """Maximum size of a proposal in bytes."""
-        return self.settings.max_request_bytes
-
-    @property
-    def quota_bytes(self) -> int:
-        """Maximum size of the backend in bytes; 0 or less for no limit."""
-        return self.settings.quota_bytes
-
-    @property
-    def strict_reconfig_check(self) -> bool:
-        """True if membership changes that endanger the quorum are rejected."""
-        return self.settings.strict_reconfig_check
-
-    @property
-    def multi_member(self) -> bool:
-        """True if the consensus plugin supports more than one member."""
-        return self.consensus.capabilities.multi_member
-
-    @property
     def is_leader(self) -> bool:
         """True if this member is the leader."""
         return self.role == Role.LEADER
 
     def is_standalone(self) -> bool:
-        """Return whether the settings and the data contain no other member."""
+        """Return whether this member has no peers, either configured or stored."""
         settings = self.settings
         others = set(settings.initial_cluster) - {settings.name}
         joins = settings.initial_cluster_state == "existing"
@@ -165,7 +135,7 @@ class ReplicaView(ABC):
 
     @property
     def cluster_version(self) -> str:
-        """The cluster version that the members agreed on; until then, this member's."""
+        """The agreed cluster version, or this member's until there is one."""
         return self.cluster.version or CLUSTER_VERSION
 
     def members(self) -> list[rpc_pb2.Member]:
@@ -173,21 +143,16 @@ class ReplicaView(ABC):
         return self.cluster.api_members()
 
     def header(self, revision: int = 0) -> bytes:
-        """Return a serialized response header; ``revision`` 0 is the current one."""
+        """Return a serialized response header, by default for the current revision."""
         return self._headers.with_revision(revision or self.store.revision)
 
     def header_no_revision(self) -> bytes:
         """Return a serialized response header without a revision, for cluster calls."""
         return self._headers.without_revision()
 
-    def authenticate(self, metadata: Mapping[str, str]) -> AuthInfo | None:
-        """Return the user of the token in the metadata; None without a token, or if
-        auth is disabled.
-
-        Raises:
-            ApiError: INVALID_AUTH_TOKEN.
-        """
-        return self.auth.authenticate(metadata)
+    def request_deadline(self) -> float:
+        """Return the deadline for a request that starts now."""
+        return self.clock.now() + self.settings.request_timeout_s
 
     def stop_error(self) -> ApiError:
         """Return the error for requests to a stopped replica."""

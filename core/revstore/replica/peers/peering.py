@@ -1,15 +1,13 @@
-"""Connects a replica to its peers over a transport.
+"""Connects a replica to its peers over a transport. Everything runs on the loop.
 
 Invariants:
 
-1. This member is connected to all members of the applied membership. A voter that is
-   being removed stays connected until joint consensus has ended.
-2. After that, a removed member is rejected with ``REMOVED``, if its removal is durable
-   here. It stops when the others no longer need it (``removal``).
-3. A member that is new or lags behind may not know the address of the leader, and could
-   not respond. So each member regularly announces its peer URLs to all others (etcd:
-   the header X-PeerURLs).
-4. All methods run on the loop.
+1. There is a link to every member in the applied membership. A voter that is being
+   removed stays connected until joint consensus ends.
+2. From then on it is rejected with ``REMOVED``, provided that the removal is durable
+   locally. See ``removal`` for when it stops.
+3. A new or lagging member may not know the leader's address and so could not reply.
+   Members therefore announce their peer URLs periodically (etcd: X-PeerURLs).
 """
 
 from __future__ import annotations
@@ -37,7 +35,7 @@ from revstore.interfaces.peers import (
 )
 from revstore.proto import membership_pb2, rpc_pb2
 from revstore.replica.peers.calls import FIRST_BYTE
-from revstore.replica.peers.codec import MessageEncoder, decode_message, lane_of
+from revstore.replica.peers.codec import MessageEncoder, decode_message, message_lane
 from revstore.replica.peers.snapshot_streams import SnapshotStreams
 from revstore.replica.replica import Replica
 from revstore.state.snapshot.format import require_arrow
@@ -46,19 +44,18 @@ LOG = logs.get(__name__)
 
 CALL = bytes((FIRST_BYTE,))
 INTRODUCTION = b"\x01"
-"""First byte of an announcement (invariant 3). A membershippb.Member with the sender's
-id and peer URLs follows."""
+"""Prefix of an announcement (invariant 3), followed by a membershippb.Member."""
 UNKNOWN_MEMBERS_MAX = 64
 
 SMALL_CALL_BYTES = 64 * 1024
-"""Maximum size of a call in the control lane. Larger ones could delay votes there."""
+"""Size limit for calls on the control lane; larger ones could delay votes."""
 
 MEMBER_LIST_REQUEST = b"members"
 """Requests the member list; the response is an etcdserverpb.MemberListResponse."""
 
 
 class PeerSettings(msgspec.Struct, frozen=True):
-    """Transport and addresses for the links to other members."""
+    """Transport and addresses for peer links."""
 
     transport: PeerTransport
     urls: Sequence[str]
@@ -67,41 +64,34 @@ class PeerSettings(msgspec.Struct, frozen=True):
 
 
 class SnapshotSender(Protocol):
-    """Sends snapshots: ``SnapshotStreams``, or the simulator's own class."""
+    """Implemented by ``SnapshotStreams`` and by the simulator."""
 
     def send(self, message: Message) -> None:
-        """Send the snapshot that a message of type SNAP requests."""
-        ...
+        """Send the snapshot requested by a SNAP message."""
 
 
 class Peering(PeerHandler):
-    """The peer links of one replica; created by ``Peering.join``."""
+    """A replica's peer links. Create it with ``Peering.join``."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._known: set[int] = set()
         self._unknown_members: dict[int, Sequence[str]] = {}
-        """Announced peer URLs of members that are not in the applied membership, by
-        id."""
+        """URLs announced by members that are not in the applied membership."""
         self._introduce_at: dict[int, float] = {}
         """Time of the next announcement to each member."""
         self._encoder = MessageEncoder()
         self._peers: Peers | None = None
         self._streams: SnapshotStreams | None = None
         self.snapshot_sender: SnapshotSender | None = None
-        """Sends snapshots to other members."""
 
     @classmethod
     async def join(
-        cls,
-        replica: Replica,
-        settings: PeerSettings,
-        random: Random,
+        cls, replica: Replica, settings: PeerSettings, random: Random
     ) -> Peering:
-        """Listen for other members and connect to them.
+        """Listen for peers and connect to them.
 
-        Raises: ConfigError: an address or a certificate cannot be used, or pyarrow is
-        missing.
+        Raises: ConfigError if an address or certificate is bad, or pyarrow is missing.
         """
         if not replica.is_standalone():
             require_arrow()
@@ -129,8 +119,8 @@ class Peering(PeerHandler):
         self._peers = peers
         self._replica.send = self.send
         self._replica.send_call = self.send_call
-        self._replica.reaches = self.reaches
-        self._replica.on_members = self.update_links
+        self._replica.is_reachable = self.is_reachable
+        self._replica.on_membership_changed = self.update_links
         self.update_links()
 
     @property
@@ -140,15 +130,13 @@ class Peering(PeerHandler):
         return self._peers
 
     def stats(self, member: int) -> PeerStats:
-        """Return the traffic statistics of the link to a member."""
+        """Return traffic statistics for a peer."""
         return self.peers.stats(member)
 
     async def close(self) -> None:
         """Close all links."""
-        self._replica.send = None
-        self._replica.send_call = None
-        self._replica.reaches = None
-        self._replica.on_members = None
+        self._replica.send = self._replica.send_call = None
+        self._replica.is_reachable = self._replica.on_membership_changed = None
         if self._streams is not None:
             await self._streams.close()
         if self._peers is not None:
@@ -157,24 +145,23 @@ class Peering(PeerHandler):
     # ----- peers
 
     def update_links(self) -> None:
-        """Update the links to the applied membership (invariant 1)."""
+        """Bring the links in line with the applied membership (invariant 1)."""
         peer_urls = self._peer_urls()
         if self._known - peer_urls.keys():
-            # The removed member may not have received the commit of its removal yet.
+            # The removed member may not know yet that its removal is committed.
             delay = self._replica.settings.election_timeout_s
             self._replica.shell.schedule(self._forget_removed, delay)
-        for number, urls in peer_urls.items():
+        for member, urls in peer_urls.items():
             try:
-                self.peers.set_peer(number, urls)
-                self._known.add(number)
+                self.peers.set_peer(member, urls)
+                self._known.add(member)
             except ConfigError as exc:
                 # The address is committed, so an exception would stop all members.
                 LOG.error(
-                    "cannot connect to member", member=f"{number:x}", error=f"{exc}"
+                    "cannot connect to peer", member=f"{member:x}", error=f"{exc}"
                 )
 
     def _peer_urls(self) -> dict[int, Sequence[str]]:
-        """Return the peer URLs of all members to connect to, by member id."""
         cluster = self._replica.cluster
         peer_urls: dict[int, Sequence[str]] = {
             member.ID: list(member.raft_attributes.peer_urls)
@@ -206,7 +193,7 @@ class Peering(PeerHandler):
             if now >= self._introduce_at.get(message.to, now):
                 self.introduce(message.to, now)
             if message.type is not MessageType.SNAP:
-                peers.send(message.to, lane_of(message), encode(message))
+                peers.send(message.to, message_lane(message), encode(message))
             elif self.snapshot_sender is not None:
                 self.snapshot_sender.send(message)
 
@@ -223,12 +210,12 @@ class Peering(PeerHandler):
         payload = INTRODUCTION + own_member.SerializeToString()
         self.peers.send(member, Lane.CONTROL, payload)
 
-    def reaches(self, member: int) -> bool:
+    def is_reachable(self, member: int) -> bool:
         """Return whether the link to a member is open."""
         return self.peers.stats(member).connected
 
     def send_call(self, member: int, payload: bytes) -> bool:
-        """Send a payload of ``PeerCalls``."""
+        """Send a ``PeerCalls`` payload."""
         lane = Lane.CONTROL if len(payload) <= SMALL_CALL_BYTES else Lane.LOG
         return self.peers.send(member, lane, payload)
 
@@ -245,19 +232,14 @@ class Peering(PeerHandler):
         try:
             message = decode_message(payload)
         except TransportError as exc:
-            LOG.warn("unreadable message", member=f"{sender:x}", error=f"{exc}")
+            LOG.warn("malformed message", member=f"{sender:x}", error=f"{exc}")
             return
         if message.to != self._replica.member_id:
-            LOG.warn(
-                "message for another member",
-                member=f"{sender:x}",
-                addressee=f"{message.to:x}",
-            )
+            LOG.warn("misrouted message", member=f"{sender:x}", to=f"{message.to:x}")
             return
         self._replica.receive((message,))
 
     def _on_announcement(self, sender: int, payload: bytes) -> None:
-        """Process an announcement (invariant 3)."""
         try:
             announced = membership_pb2.Member.FromString(payload[1:])
         except DecodeError as exc:
@@ -267,7 +249,7 @@ class Peering(PeerHandler):
             self.on_introduced(sender, list(announced.raft_attributes.peer_urls))
 
     def on_introduced(self, member: int, urls: Sequence[str]) -> None:
-        """See ``PeerHandler``. Announcements of known members are ignored."""
+        """See ``PeerHandler``. Announcements from known members are ignored."""
         if (
             urls
             and member not in self._known
@@ -299,11 +281,8 @@ class Peering(PeerHandler):
 
     def admit(self, member: int) -> str:
         """See ``PeerHandler`` and invariant 2."""
-        cluster = self._replica.cluster
-        if (
-            not cluster.is_removed(member)
-            or not self._replica.membership.removal.durable
-        ):
+        cluster, removal = self._replica.cluster, self._replica.membership.removal
+        if not cluster.is_removed(member) or not removal.durable:
             return ""
         leaving = any(member == voter.ID for voter in cluster.leaving())
         return "" if leaving else REMOVED

@@ -1,1 +1,1 @@
-"""Opening the data directory and the parts of a member."""
+"""Member startup: opens the data directory and recovers the replica."""

@@ -1,15 +1,12 @@
-"""Opens a member: locks its data directory, recovers the log and backend, and creates
-the replica.
+"""Opens a member: locks the data directory, recovers its data and builds the replica.
 
 Invariants:
 
-1. The log must contain all entries that the backend has applied. Otherwise, it has lost
-   acknowledged entries.
-2. The log must contain all entries after the backend's applied index. Otherwise, it
-   cannot be replayed. If invariant 1 or 2 is violated, nothing is changed, and the
-   error explains what to do.
-3. The log of a new cluster starts with one membership entry per initial member, as in
-   etcd, so the log alone defines the membership.
+1. The log reaches the backend's applied index, or it has lost acknowledged entries.
+2. The log has every entry after that index, or it cannot be replayed. If either check
+   fails, the data is left untouched and the error explains what to do.
+3. As in etcd, a new cluster's log starts with one entry per initial member, so the log
+   alone defines the membership.
 4. A member rejects another member's data, and data known to be missing entries it
    acknowledged.
 """
@@ -19,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
+from math import ceil
 from pathlib import Path
 from random import Random
 from typing import Any, NamedTuple, Protocol
@@ -27,9 +25,6 @@ from revstore.common import logs
 from revstore.errors import ConfigError, CorruptionError, OutdatedError, StorageError
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.consensus import (
-    ConfChange,
-    ConfChangeSingle,
-    ConfChangeType,
     Consensus,
     ConsensusStart,
 )
@@ -43,23 +38,29 @@ from revstore.replica.settings import MemberSettings
 from revstore.replica.shell import Shell
 from revstore.replica.snapshot_inbox import FileInbox, Inbox
 from revstore.replica.snapshots import finish_install
+from revstore.replica.startup.conf_entries import (
+    add_voter,
+    append_changes,
+    force_new_cluster,
+)
 from revstore.replica.startup.datadir import DataDir
-from revstore.replica.startup.force_new import force_new_cluster
 from revstore.replica.view import Parts
 from revstore.requests import Tag
 from revstore.state.apply import entries
-from revstore.state.apply.cluster import Cluster, encode_conf_change, member_context
+from revstore.state.apply.cluster import Cluster
 from revstore.state.auth.store import AuthStore
 from revstore.state.lease.lessor import Lessor
 from revstore.state.mvcc import tables
 from revstore.state.mvcc.options import StoreOptions
 from revstore.state.mvcc.store import Store
 from revstore.state.watch.hub import WatchHub, WatchOptions
-from revstore.types import ApplyResult, ConfState, Entry, HardState
+from revstore.types import ApplyResult, ConfState
 
 LOG = logs.get(__name__)
 
 BOOTSTRAP_TERM = 1
+
+Members = Sequence[membership_pb2.Member]
 
 
 class Member(NamedTuple):
@@ -70,18 +71,15 @@ class Member(NamedTuple):
 
 
 class JoinInfo(NamedTuple):
-    """The ids of a member that was added to a running cluster.
-
-    Its log starts empty, because it receives all entries from the leader.
-    """
+    """Identifies a member added to a running cluster. Its log starts out empty."""
 
     member_id: int
     cluster_id: int
 
 
 IDS_FROM_LOG = JoinInfo(0, 0)
-"""Used if the member has joined before: the real ids are in its log. If the log
-contains these zeros, the first start was interrupted."""
+"""Placeholder for a member that has already joined and has its real ids in the log.
+Finding these zeros in the log means that its first startup was interrupted."""
 
 
 class MemberStorage(NamedTuple):
@@ -93,8 +91,7 @@ class MemberStorage(NamedTuple):
 
 
 class PluginFactory(Protocol):
-    """Creates the plugins of a member. ``PluginManager`` implements it, and so do
-    tests."""
+    """The subset of ``PluginManager`` that the simulator replaces."""
 
     def make_backend(
         self,
@@ -102,9 +99,7 @@ class PluginFactory(Protocol):
         directory: Path,
         keyspaces: Sequence[str],
         options: Mapping[str, Any] | None = None,
-    ) -> Backend:
-        """See ``PluginManager``."""
-        ...
+    ) -> Backend: ...
 
     def make_wal(
         self,
@@ -113,18 +108,14 @@ class PluginFactory(Protocol):
         metadata: bytes,
         threaded: bool,
         options: Mapping[str, Any] | None = None,
-    ) -> Wal:
-        """See ``PluginManager``."""
-        ...
+    ) -> Wal: ...
 
     def make_consensus(
         self,
         name: str,
         start: ConsensusStart,
         options: Mapping[str, Any] | None = None,
-    ) -> Consensus:
-        """See ``PluginManager``."""
-        ...
+    ) -> Consensus: ...
 
 
 def open_member(
@@ -139,8 +130,8 @@ def open_member(
 ) -> Member:
     """Open a member's data and create its replica, which the shell must pump.
 
-    If this fails, a new data directory is removed. With ``threaded``, the log has its
-    own thread. ``unix_time`` is used only for ids.
+    A newly created data directory is removed on failure. If ``threaded`` is true, the
+    log gets its own thread. ``unix_time`` is used only to derive ids.
 
     Raises:
         ConfigError: the settings do not match the directory.
@@ -151,11 +142,8 @@ def open_member(
         settings.data_dir, settings.wal_dir, settings.backend.name, settings.wal.name
     )
     try:
-        storage = MemberStorage(
-            directory.backend_path,
-            directory.wal_path,
-            FileInbox(directory.path / "member" / "snapshot.in"),
-        )
+        inbox = FileInbox(directory.path / "member" / "snapshot.in")
+        storage = MemberStorage(directory.backend_path, directory.wal_path, inbox)
         replica = open_replica(
             settings,
             plugins,
@@ -173,7 +161,7 @@ def open_member(
     try:
         directory.complete()
     except BaseException:
-        _suppressing(partial(close_member, member))()
+        _close_quietly(partial(close_member, member))
         raise
     return member
 
@@ -189,77 +177,57 @@ def open_replica(
     unix_time: float,
     joining: JoinInfo | None = None,
 ) -> Replica:
-    """Open a replica whose storage is already locked, or simulated.
-
-    Raises: the same errors as ``open_member``.
-    """
-    closers: list[Callable[[], None]] = []
-    try:
-        backend = plugins.make_backend(
-            settings.backend.name,
-            storage.backend,
-            tables.KEYSPACES,
-            dict(settings.backend.options),
-        )
-        closers.append(backend.close)
-        initial: list[membership_pb2.Member] = []
-        if joining is None and settings.initial_cluster_state == "existing":
-            joining = IDS_FROM_LOG
-        elif joining is None:
-            initial = initial_members(settings)
-            own_id = initial_member_id(settings, initial)
-            joining = JoinInfo(own_id, ids.cluster_id(member.ID for member in initial))
-        wal = plugins.make_wal(
-            settings.wal.name,
-            storage.wal,
-            entries.encode_metadata(
-                joining.member_id,
-                joining.cluster_id,
-                ids.log_id(joining.member_id, unix_time),
-            ),
-            threaded,
-            dict(settings.wal.options),
-        )
-        closers.append(wal.close)
+    """Like ``open_member``, for storage that is simulated or already locked."""
+    with ExitStack() as on_error:
+        name, options = settings.backend.name, dict(settings.backend.options)
+        backend = plugins.make_backend(name, storage.backend, tables.KEYSPACES, options)
+        on_error.callback(_close_quietly, backend.close)
+        initial, metadata = _initial_identity(settings, joining, unix_time)
+        name, options = settings.wal.name, dict(settings.wal.options)
+        wal = plugins.make_wal(name, storage.wal, metadata, threaded, options)
+        on_error.callback(_close_quietly, wal.close)
         finish_install(backend, wal, storage.inbox)
-        store = Store(
-            backend,
-            StoreOptions(
-                compaction_batch_limit=settings.compaction_batch_limit,
-                flush_events=settings.flush_events,
-                flush_interval_s=settings.flush_interval_s,
-            ),
+        store_options = StoreOptions(
+            compaction_batch_limit=settings.compaction_batch_limit,
+            flush_events=settings.flush_events,
+            flush_interval_s=settings.flush_interval_s,
         )
-        return _replica_of(
-            settings,
-            plugins,
-            shell,
-            random,
-            unix_time,
-            backend,
-            wal,
-            store,
-            storage.inbox,
-            initial,
-        )
-    except BaseException:
-        for close in reversed(closers):
-            _suppressing(close)()
-        raise
+        store = Store(backend, store_options)
+        start, cluster_id = _recover(settings, wal, store, initial, random)
+        name, options = settings.consensus.name, dict(settings.consensus.options)
+        consensus = plugins.make_consensus(name, start, options)
+        started_at = shell.clock.now()
+
+        def wall_now() -> float:
+            return unix_time + shell.clock.now() - started_at
+
+        hub, lessor, auth = _open_state(settings, store, shell, random, wall_now)
+        parts = Parts(backend, store, wal, consensus, hub, lessor, auth, storage.inbox)
+        seed = start.id ^ (int(unix_time * 1000) << 20)
+        replica = Replica(settings, parts, shell, start.id, cluster_id, seed, wall_now)
+        replica.log_id = start.log_id
+        on_error.pop_all()
+        return replica
 
 
-def _replica_of(
-    settings: MemberSettings,
-    plugins: PluginFactory,
-    shell: Shell,
-    random: Random,
-    unix_time: float,
-    backend: Backend,
-    wal: Wal,
-    store: Store,
-    inbox: Inbox,
-    initial: list[membership_pb2.Member],
-) -> Replica:
+def _initial_identity(
+    settings: MemberSettings, joining: JoinInfo | None, unix_time: float
+) -> tuple[Members, bytes]:
+    """Return the initial members and the metadata to use if the log is new."""
+    initial: Members = []
+    own_id, cluster_id = joining or IDS_FROM_LOG
+    if joining is None and settings.initial_cluster_state != "existing":
+        initial = initial_members(settings)
+        own_id = initial_member_id(settings, initial)
+        cluster_id = ids.cluster_id(member.ID for member in initial)
+    log_id = ids.log_id(own_id, unix_time)
+    return initial, entries.encode_metadata(own_id, cluster_id, log_id)
+
+
+def _recover(
+    settings: MemberSettings, wal: Wal, store: Store, initial: Members, random: Random
+) -> tuple[ConsensusStart, int]:
+    """Validate or bootstrap the log; return the consensus state and the cluster id."""
     recovery = wal.recovery()
     own_id, cluster_id = entries.decode_metadata(recovery.metadata)
     if not own_id:
@@ -269,16 +237,18 @@ def _replica_of(
         )
     hard_state = recovery.hard_state
     if initial and wal.last_index() == 0 and store.applied_index == 0:
-        hard_state = _bootstrap(wal, initial)
+        changes = [add_voter(member) for member in initial]
+        hard_state = append_changes(wal, changes, BOOTSTRAP_TERM, vote=0)
     _check_log_range(settings.data_dir, wal, store)
     log_id = entries.log_id_of(recovery.metadata)
     _check_owner(settings, own_id, initial, store)
     if settings.force_new_cluster and wal.last_index():
         hard_state = force_new_cluster(wal, store, own_id, settings.peer_urls)
-        # No other member relies on entries that this one has acknowledged and lost.
+        # No peers are left to rely on entries that we acknowledged and then lost.
         Cluster(store).set_outdated(False)
     if recovery.truncated_bytes:
-        LOG.warn("interrupted write removed", bytes=recovery.truncated_bytes)
+        LOG.warn("discarded a torn write", bytes=recovery.truncated_bytes)
+    election_ticks = round(settings.election_timeout_s / settings.heartbeat_s)
     start = ConsensusStart(
         id=own_id,
         hard_state=hard_state,
@@ -286,22 +256,31 @@ def _replica_of(
         applied=store.applied_index,
         log=wal,
         random=random,
-        election_ticks=_election_ticks(settings),
+        election_ticks=max(2, election_ticks),
         log_id=log_id,
     )
-    choice = settings.consensus
-    consensus = plugins.make_consensus(choice.name, start, dict(choice.options))
-    started_at = shell.clock.now()
-    lessor = _make_lessor(settings, store, shell, random)
+    return start, cluster_id
+
+
+def _open_state(
+    settings: MemberSettings,
+    store: Store,
+    shell: Shell,
+    random: Random,
+    wall_now: Callable[[], float],
+) -> tuple[WatchHub, Lessor, AuthStore]:
+    lessor = Lessor(
+        store,
+        shell.clock,
+        min_ttl_s=ceil(1.5 * settings.election_timeout_s),  # As in etcd.
+        random=random,
+        checkpoints=settings.lease_checkpoints,
+    )
     watch_options = WatchOptions(
         notify_interval_s=settings.progress_notify_s,
         fragment_bytes=settings.max_request_bytes + 512 * 1024,
     )
     hub = WatchHub(store, shell.clock, watch_options, random=random)
-
-    def wall_now() -> float:
-        return unix_time + shell.clock.now() - started_at
-
     auth = AuthStore(
         store,
         clock=shell.clock,
@@ -312,45 +291,23 @@ def _replica_of(
         certificate_users=settings.certificate_users,
         wall_now=wall_now,
     )
-    seed = own_id ^ (int(unix_time * 1000) << 20)
-    parts = Parts(backend, store, wal, consensus, hub, lessor, auth, inbox)
-    replica = Replica(settings, parts, shell, own_id, cluster_id, seed, wall_now)
-    replica.log_id = log_id
-    return replica
-
-
-def _make_lessor(
-    settings: MemberSettings, store: Store, shell: Shell, random: Random
-) -> Lessor:
-    # 1.5 election timeouts, rounded up, as in etcd.
-    min_ttl = -(-3 * settings.election_timeout_s // 2)
-    return Lessor(
-        store,
-        shell.clock,
-        min_ttl_s=int(min_ttl),
-        random=random,
-        checkpoints=settings.lease_checkpoints,
-    )
+    return hub, lessor, auth
 
 
 def initial_members(settings: MemberSettings) -> list[membership_pb2.Member]:
-    """Return the initial members of a new cluster.
-
-    Raises:
-        ConfigError: the member's own name is missing, or its URLs differ.
-    """
+    """Return a new cluster's members. Raises: ConfigError."""
     cluster = dict(settings.initial_cluster) or {settings.name: settings.peer_urls}
     own_urls = cluster.get(settings.name)
     if own_urls is None:
         raise ConfigError(
             f"--initial-cluster does not contain this member {settings.name!r}; it "
-            f"names {', '.join(sorted(cluster))}"
+            f"lists {', '.join(sorted(cluster))}"
         )
     if sorted(own_urls) != sorted(settings.peer_urls):
         raise ConfigError(
             f"--initial-cluster has {settings.name}={','.join(own_urls)} but "
             f"--initial-advertise-peer-urls is {','.join(settings.peer_urls)}; "
-            "make them equal"
+            "they must match"
         )
     members = [
         membership_pb2.Member(
@@ -363,37 +320,14 @@ def initial_members(settings: MemberSettings) -> list[membership_pb2.Member]:
     return sorted(members, key=lambda member: member.ID)
 
 
-def initial_member_id(
-    settings: MemberSettings, members: Sequence[membership_pb2.Member]
-) -> int:
+def initial_member_id(settings: MemberSettings, members: Members) -> int:
     """Return the id of the initial member with the configured name."""
-    return next(
-        member.ID
-        for member in members
-        if member.member_attributes.name == settings.name
-    )
-
-
-def _bootstrap(wal: Wal, initial: list[membership_pb2.Member]) -> HardState:
-    """Write the membership entries of a new cluster (invariant 3)."""
-    batch: list[Entry] = []
-    for index, member in enumerate(initial, start=1):
-        step = ConfChangeSingle(ConfChangeType.ADD_NODE, member.ID)
-        kind, data = encode_conf_change(
-            ConfChange((step,), context=member_context(member))
-        )
-        batch.append(Entry(BOOTSTRAP_TERM, index, data, kind))
-    hard_state = HardState(term=BOOTSTRAP_TERM, vote=0, commit=len(batch))
-    wal.append(hard_state, batch)
-    wal.sync()
-    return hard_state
+    by_name = {member.member_attributes.name: member.ID for member in members}
+    return by_name[settings.name]
 
 
 def _check_owner(
-    settings: MemberSettings,
-    own_id: int,
-    initial: Sequence[membership_pb2.Member],
-    store: Store,
+    settings: MemberSettings, own_id: int, initial: Members, store: Store
 ) -> None:
     """Check invariant 4. Raises: ConfigError, OutdatedError."""
     cluster = Cluster(store)
@@ -428,12 +362,7 @@ def _check_log_range(path: Path, wal: Wal, store: Store) -> None:
         )
 
 
-def _election_ticks(settings: MemberSettings) -> int:
-    return max(2, round(settings.election_timeout_s / settings.heartbeat_s))
-
-
 def _attributes(replica: Replica) -> membership_pb2.Attributes:
-    """Return the attributes that this member publishes."""
     settings = replica.settings
     return membership_pb2.Attributes(
         name=settings.name, client_urls=settings.client_urls, log_id=replica.log_id
@@ -467,7 +396,7 @@ def announce(replica: Replica, done: Callable[[], None]) -> None:
 
     def on_result(result: ApplyResult | Exception) -> None:
         if isinstance(result, Exception):
-            LOG.warn("cannot publish the attributes of this member", error=f"{result}")
+            LOG.warn("failed to publish member attributes", error=f"{result}")
         done()
 
     replica.proposer.propose_internal(Tag.CLUSTER_MEMBER_ATTR_SET, request, on_result)
@@ -476,8 +405,8 @@ def announce(replica: Replica, done: Callable[[], None]) -> None:
 def close_member(member: Member) -> None:
     """Stop the replica, make its data durable, and close it.
 
-    After a failure, nothing is written, and errors while closing are suppressed,
-    because ``Replica.failure`` already has the cause.
+    If the replica has failed, nothing is written and further errors are suppressed,
+    since ``Replica.failure`` already holds the cause.
 
     Raises:
         StorageError: the last flush or sync failed. Everything is closed anyway.
@@ -493,14 +422,11 @@ def close_member(member: Member) -> None:
     with ExitStack() as closing:
         closing.callback(directory.close)
         for close in (replica.backend.close, replica.wal.close, replica.store.close):
-            closing.callback(_suppressing(close) if failed else close)
+            closing.callback(partial(_close_quietly, close) if failed else close)
         if not failed:
             replica.flusher.flush_at_close()
 
 
-def _suppressing(close: Callable[[], None]) -> Callable[[], None]:
-    def closed() -> None:
-        with suppress(StorageError):
-            close()
-
-    return closed
+def _close_quietly(close: Callable[[], None]) -> None:
+    with suppress(StorageError):
+        close()

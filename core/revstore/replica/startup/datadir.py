@@ -7,19 +7,14 @@
         lock               locked by the process that has the directory open
         open               exists while the directory is open; see ``open_marker``
         member/wal/        the write-ahead log, unless ``wal-dir`` is set
-        member/<backend>/  the engine's files
+        member/<backend>/  the backend's files
 
-The server and the embedded library share this layout, so each can open a directory that
-the other has written.
+The server and the embedded library share this layout. Invariants:
 
-Invariants:
-
-1. The manifest exists only if the directory is complete. During creation, it is called
-   ``revstore.json.new``. If that file exists when the directory is opened, the creation
-   was interrupted: its files are removed, and the creation starts again.
-2. A creation that fails removes its files.
-3. The directories of log and engine contain the id of the data directory. This detects
-   parts of another data directory, and a log that is not mounted.
+1. The manifest exists only if the directory is complete; until then it is named
+   ``revstore.json.new``. An interrupted or failed creation is rolled back.
+2. The log and backend directories record the data directory's id. This catches parts
+   copied from elsewhere, and a log disk that is not mounted.
 """
 
 from __future__ import annotations
@@ -48,7 +43,6 @@ UNFINISHED = "revstore.json.new"
 LOCK = "lock"
 MEMBER = "member"
 ID_FILE = "directory.id"
-"""File in the directories of log and engine with the id of their data directory."""
 
 
 class DataDir:
@@ -57,7 +51,7 @@ class DataDir:
     def __init__(
         self, path: Path, wal_dir: Path | None, backend: str, wal: str
     ) -> None:
-        """Open and lock the directory, or start to create it; see ``complete``.
+        """Open and lock the directory, or begin creating it; see ``complete``.
 
         Raises:
             LockedError: it is already open.
@@ -74,7 +68,7 @@ class DataDir:
         self._lock: DirectoryLock | None = None
         self._unfinished = self._marked = False
         self._new_lock = not (path / LOCK).exists()
-        self._new_directories = [*_missing(path), *_missing(self.wal_path)]
+        self._new_directories = [*_missing_dirs(path), *_missing_dirs(self.wal_path)]
         check_platform()
         try:
             make_durable(path)
@@ -82,7 +76,7 @@ class DataDir:
             if (path / MANIFEST).exists():
                 self._open(backend, wal)
             else:
-                self._begin(backend, wal)
+                self._create(backend, wal)
         except OSError as exc:
             self.close()
             raise StorageError(f"data directory {path}: {exc}") from exc
@@ -106,16 +100,14 @@ class DataDir:
         self._mark_open()
 
     def _mark_open(self) -> None:
-        """Mark the directory as open. From now on, ``close`` removes only this
-        marker."""
+        """Set the open marker. From here on, ``close`` has nothing to roll back."""
         self._unfinished = self._new_lock = False
         self._new_directories.clear()
         self._marked = True
         set_marker(self.path)
 
     def _check_ids(self, manifest: dict[str, Any]) -> None:
-        """Check invariant 3. The engine's directory may be missing if the log is
-        complete."""
+        """Check invariant 2. The backend may be missing if the log is complete."""
         expected = manifest.get("id")
         if _read_id(self.backend_path) not in (expected, None):
             raise ConfigError(
@@ -125,24 +117,21 @@ class DataDir:
         actual = _read_id(self.wal_path)
         if expected == actual:
             return
-        problem = (
-            "has the log of another data directory" if actual else "does not have it"
-        )
+        problem = "belongs to another data directory" if actual else "does not have it"
         raise ConfigError(
-            f"data directory {self.path} needs its write-ahead log, and "
-            f"{self.wal_path} {problem}; mount the disk of the log, or set wal-dir to "
-            "where the log is (it was made in "
-            f"{manifest.get('wal_dir', 'the data directory')})"
+            f"data directory {self.path} needs its write-ahead log, but "
+            f"{self.wal_path} {problem}; mount the log's disk, or point wal-dir at the "
+            f"log (originally in {manifest.get('wal_dir', 'the data directory')})"
         )
 
     # ----- creating a directory
 
     @property
     def is_new(self) -> bool:
-        """True if the directory is being created, and needs ``complete``."""
+        """True if the directory is still being created; see ``complete``."""
         return self._unfinished
 
-    def _begin(self, backend: str, wal: str) -> None:
+    def _create(self, backend: str, wal: str) -> None:
         self._remove_unfinished()
         if (self.path / MEMBER).exists():
             raise ConfigError(
@@ -153,8 +142,8 @@ class DataDir:
         _check_separate(self.path, self.wal_path)
         if self.wal_path.is_dir() and _list_files(self.wal_path):
             raise ConfigError(
-                f"data directory {self.path} is new, but {self.wal_path} has files "
-                "already; set wal-dir to an empty directory, or data-dir to the one "
+                f"data directory {self.path} is new, but {self.wal_path} is not "
+                "empty; set wal-dir to an empty directory, or data-dir to the one "
                 "that this log belongs to"
             )
         with suppress(PermissionError):
@@ -176,9 +165,9 @@ class DataDir:
             _write(part / ID_FILE, directory_id)
 
     def complete(self) -> None:
-        """Mark a new directory as complete. Before that, no write may be acknowledged.
+        """Finish creating the directory, if it is new. Raises: StorageError.
 
-        Does nothing for an existing directory. Raises: StorageError.
+        This must be called before any write is acknowledged.
         """
         if not self._unfinished:
             return
@@ -190,25 +179,25 @@ class DataDir:
             raise StorageError(f"data directory {self.path}: {exc}") from exc
 
     def _remove_unfinished(self) -> None:
-        """Remove the files of an interrupted creation. Raises: OSError."""
+        """Roll back an interrupted creation. Raises: OSError."""
         if not (self.path / UNFINISHED).exists():
             return
         manifest = read_manifest(self.path, UNFINISHED)
         log = Path(manifest["wal_dir"])
-        # Meanwhile, the log's directory may belong to another data directory.
+        # Another data directory may have claimed the log directory since.
         if _read_id(log) == manifest["id"]:
-            _empty(log)
+            _clear_directory(log)
         if (self.path / MEMBER).exists():
             shutil.rmtree(self.path / MEMBER)
             sync_directory(self.path)
         (self.path / UNFINISHED).unlink()
 
     def close(self) -> None:
-        """Release the lock, and undo an incomplete creation. May be called twice."""
+        """Release the lock and roll back an incomplete creation. Idempotent."""
         lock, self._lock = self._lock, None
         if lock is not None:
             if self._unfinished:
-                # After an error, the next process to open the directory repeats this.
+                # If this fails, the next process to open the directory will retry.
                 with suppress(OSError, StorageError):
                     self._remove_unfinished()
             if self._marked:
@@ -220,11 +209,7 @@ class DataDir:
 
 
 def read_manifest(path: Path, name: str = MANIFEST) -> dict[str, Any]:
-    """Read the manifest of a data directory.
-
-    Raises:
-        FormatError: it is damaged, or its format is newer than this version reads.
-    """
+    """Read a manifest. Raises: FormatError if it is corrupt or too new."""
     try:
         manifest = json.loads((path / name).read_text())
         number = int(manifest["format"])
@@ -232,8 +217,8 @@ def read_manifest(path: Path, name: str = MANIFEST) -> dict[str, Any]:
         raise FormatError(f"{path / name} is damaged: {exc}") from exc
     if number > DATA_FORMAT:
         raise FormatError(
-            f"data directory {path} has format {number}, this revstore reads up to "
-            f"{DATA_FORMAT}; upgrade revstore (the data was written by "
+            f"data directory {path} has format {number}, but this version reads up "
+            f"to {DATA_FORMAT}; upgrade revstore (the data was written by "
             f"{manifest.get('revstore', 'a newer one')})"
         )
     return dict(manifest)
@@ -245,15 +230,12 @@ def has_data(path: Path) -> bool:
 
 
 def manifest_backend(path: Path) -> str | None:
-    """Return the name of the directory's backend; None if there is no data yet."""
-    if not has_data(path):
-        return None
-    name = read_manifest(path).get("backend")
+    """Return the directory's backend name, or None if there is no data yet."""
+    name = read_manifest(path).get("backend") if has_data(path) else None
     return name if isinstance(name, str) else None
 
 
 def _check_separate(path: Path, wal_dir: Path) -> None:
-    """Check that the log's directory is separate from the other files."""
     member = path / MEMBER
     if wal_dir == member / "wal":
         return
@@ -264,13 +246,13 @@ def _check_separate(path: Path, wal_dir: Path) -> None:
         )
 
 
-def _missing(path: Path) -> list[Path]:
+def _missing_dirs(path: Path) -> list[Path]:
     """Return the directories to create for a path, outermost first."""
     return [parent for parent in (*reversed(path.parents), path) if not parent.exists()]
 
 
 def _list_files(directory: Path) -> list[Path]:
-    """List a directory without hidden files and ``lost+found``."""
+    """List a directory, skipping hidden files and ``lost+found``."""
     return [
         path
         for path in directory.iterdir()
@@ -278,12 +260,8 @@ def _list_files(directory: Path) -> list[Path]:
     ]
 
 
-def _empty(directory: Path) -> None:
-    """Remove all files. The id is removed last, because it identifies the owner of the
-    others.
-
-    Raises: OSError.
-    """
+def _clear_directory(directory: Path) -> None:
+    """Remove all files. The id goes last, since it says who owns the others."""
     for path in sorted(_list_files(directory), key=lambda path: path.name == ID_FILE):
         if path.is_dir() and not path.is_symlink():
             shutil.rmtree(path)

@@ -1,9 +1,8 @@
-"""Detects copies of a data directory that were made while it was open.
+"""Detects a data directory that was copied while it was open.
 
-Such a copy may be inconsistent: writes may be missing, or it may fail later with an
-unrelated error. So an open directory contains a marker file, which records its own
-inode and change time. In a copy, both are different. After a crash, the marker is still
-the original file.
+Such a copy may be missing writes, or fail later with an unrelated error. An open
+directory therefore holds a marker file that records its own inode and ctime. Both
+change in a copy, but neither does in a crash.
 """
 
 from __future__ import annotations
@@ -17,30 +16,23 @@ from revstore.errors import CorruptionError
 
 NAME = "open"
 TOLERANCE_NS = 100_000_000
-"""Maximum error of the recorded change time."""
+"""Allowed error in the recorded ctime."""
 
 
 def check_not_copied(directory: Path) -> None:
-    """Reject a copy of a directory that was open.
-
-    Raises:
-        CorruptionError: it is a copy; the message explains what to do.
-        OSError: the marker cannot be read.
-    """
+    """Raise CorruptionError if the directory was copied while it was open."""
     marker = directory / NAME
     try:
-        inode, change_time = map(int, marker.read_text().split())
+        inode, ctime_ns = map(int, marker.read_text().split())
         status = marker.stat()
     except (FileNotFoundError, ValueError):
-        # The directory was closed, or the marker was not written before a power
-        # failure.
-        return
-    # Some file systems change inode numbers at each mount, and "chown -R" changes the
-    # time. Only in a copy, both are different.
-    if status.st_ino != inode and abs(status.st_ctime_ns - change_time) > TOLERANCE_NS:
+        return  # Closed cleanly, or the marker was lost in a power failure.
+    # Some file systems renumber inodes on every mount, and "chown -R" updates the
+    # ctime. Only copying changes both.
+    if status.st_ino != inode and abs(status.st_ctime_ns - ctime_ns) > TOLERANCE_NS:
         raise CorruptionError(
             f"data directory {directory} was copied while it was open, so its files "
-            "may not fit together. Restore a backup ('revstore restore'), or copy "
+            "may be inconsistent. Restore a backup ('revstore restore'), or copy "
             "the directory again while it is closed. If no process was running when "
             "it was copied, for example after a crash, the copy is good: remove "
             f"{marker}"
@@ -48,19 +40,18 @@ def check_not_copied(directory: Path) -> None:
 
 
 def set_marker(directory: Path) -> None:
-    """Create the marker of an open directory. Raises: OSError."""
-    handle = os.open(directory / NAME, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    """Mark a directory as open. Raises: OSError."""
+    fd = os.open(directory / NAME, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         # A remote file system has its own clock, so measure the difference.
-        os.ftruncate(handle, 0)
-        os.write(handle, b"\n")
-        status = os.fstat(handle)
+        os.ftruncate(fd, 0)
+        os.write(fd, b"\n")
+        status = os.fstat(fd)
         clock_offset_ns = status.st_ctime_ns - time.time_ns()
-        os.pwrite(
-            handle, b"%d %d\n" % (status.st_ino, time.time_ns() + clock_offset_ns), 0
-        )
+        ctime_ns = time.time_ns() + clock_offset_ns
+        os.pwrite(fd, b"%d %d\n" % (status.st_ino, ctime_ns), 0)
     finally:
-        os.close(handle)
+        os.close(fd)
 
 
 def remove_marker(directory: Path) -> None:

@@ -25,7 +25,7 @@ from revstore.plugin.manager import PluginManager
 from revstore.replica.peers.codec import decode_message, encode_message
 from revstore.replica.settings import PluginChoice
 from revstore.replica.snapshot_inbox import Inbox
-from revstore.replica.snapshots import IncomingSnapshot
+from revstore.replica.snapshots import IncomingSnapshot, SnapshotCodec
 from revstore.state.mvcc import tables
 from revstore.state.snapshot.format import SnapshotHeader
 from revstore.state.snapshot.writer import describe, write_snapshot
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from revstore.replica.replica import Replica
 
 
-class EtcdSnapshotCodec:
+class EtcdSnapshotCodec(SnapshotCodec):
     """See ``replica.snapshots.SnapshotCodec``."""
 
     def __init__(self, replica: Replica) -> None:

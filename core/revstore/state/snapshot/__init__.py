@@ -1,1 +1,1 @@
-"""Snapshots between members: their format, reading, receiving and installing."""
+"""Writes, reads and installs the snapshots that members send each other."""

@@ -1,24 +1,11 @@
-"""The format of snapshots: an Arrow IPC stream, followed by a footer.
-
-::
-
-    schema      keyspace uint8, key binary, value binary, none of them null; metadata
-                "revstore": the JSON of a ``SnapshotHeader``
-    batches     rows of one keyspace each, about 1 MiB; metadata "crc32c" of each: the
-                checksum of its columns' buffers, eight hexadecimal digits
-    end         Arrow's end-of-stream marker
-    footer      magic (8)  rows (8)  CRC-32C of all bytes before it (4), big endian
-
-Keyspaces are in the order of the header, META last, and their rows are sorted. Any
-Arrow reader can read the file, because it stops at the end-of-stream marker.
+"""The snapshot format: an Arrow IPC stream plus a footer (docs/design/snapshots.md).
 
 Invariants:
 
-1. The footer's checksum is verified before Arrow reads any of the bytes. The checksum
-   of a batch is verified when its rows are used.
+1. The footer's checksum is verified before Arrow parses anything. Each batch has its
+   own checksum, which is verified when its rows are used.
 2. The header (applied index, membership) describes exactly the state in the snapshot.
-3. pyarrow is imported only when it is needed, because the import is slow and a single
-   member does not need it.
+3. pyarrow is imported lazily: it is slow to load and a single member does not need it.
 """
 
 from __future__ import annotations
@@ -37,13 +24,12 @@ from revstore.types import ConfState, SnapshotMeta
 FORMAT = 1
 MAGIC = b"RVSTSNAP"
 METADATA = b"revstore"
-"""Key of the header in the schema's metadata."""
+"""Schema metadata key for the header."""
 CHECKSUM = b"crc32c"
-"""Key of a batch's checksum in its metadata."""
+"""Batch metadata key for the checksum."""
 BATCH_BYTES = 1 << 20
-"""Size of keys and values at which a batch ends."""
-SPACES: tuple[str, ...] = (*(name for name in KEYSPACES if name != META), META)
-"""The keyspaces in the order in which they are sent."""
+"""Target size of a batch's keys and values."""
+KEYSPACE_ORDER: tuple[str, ...] = (*(name for name in KEYSPACES if name != META), META)
 
 _FOOTER = Struct(">8sQI")
 FOOTER_BYTES = _FOOTER.size
@@ -51,55 +37,47 @@ CRC_BYTES = 4
 
 
 class SnapshotHeader(msgspec.Struct, frozen=True, kw_only=True):
-    """Metadata of a snapshot."""
+    """Snapshot metadata."""
 
     format: int = FORMAT
     version: str
-    """API version of the member that wrote the snapshot."""
+    """The writer's API version."""
     cluster_id: int
     member_id: int
-    """Id of the member that wrote the snapshot."""
+    """The writer's member id."""
     index: int
     """Index of the last entry in the snapshot."""
     term: int
     conf_state: ConfState
     revision: int
     compact_revision: int
-    keyspaces: tuple[str, ...] = SPACES
+    keyspaces: tuple[str, ...] = KEYSPACE_ORDER
 
     @property
     def meta(self) -> SnapshotMeta:
-        """Index, term and membership of the snapshot."""
+        """The snapshot's index, term and membership."""
         return SnapshotMeta(self.index, self.term, self.conf_state)
 
 
-MISSING = (
-    "a cluster of several members needs pyarrow for its snapshots; install it with: "
+ARROW_MISSING = (
+    "a multi-member cluster needs pyarrow for snapshots; install it with: "
     "pip install 'revstore[arrow]'"
 )
 
 
 def require_arrow() -> None:
-    """Check that pyarrow is installed, without importing it (invariant 3).
-
-    Raises:
-        ConfigError: it is not installed.
-    """
+    """Raise ConfigError if pyarrow is not installed, without importing it."""
     if find_spec("pyarrow") is None:
-        raise ConfigError(MISSING)
+        raise ConfigError(ARROW_MISSING)
 
 
 def arrow() -> ModuleType:
-    """Import pyarrow.
-
-    Raises:
-        ConfigError: it is not installed.
-    """
+    """Import pyarrow. Raises: ConfigError."""
     try:
         import pyarrow
         import pyarrow.ipc
     except ImportError as exc:
-        raise ConfigError(MISSING) from exc
+        raise ConfigError(ARROW_MISSING) from exc
     module: ModuleType = pyarrow
     return module
 
@@ -115,27 +93,21 @@ class _Version(msgspec.Struct):
 
 
 def decode_header(data: bytes) -> SnapshotHeader:
-    """Decode the header of a snapshot.
-
-    Raises:
-        CorruptionError: it cannot be read.
-        FormatError: a newer revstore wrote it.
-    """
+    """Decode a header. Raises: CorruptionError, or FormatError if it is too new."""
     try:
         written = msgspec.json.decode(data, type=_Version)
         if written.format > FORMAT:
             raise FormatError(
-                f"the snapshot has format {written.format}, this member reads up to "
-                f"{FORMAT}; run the same version on all members ({written.version} "
-                "wrote it)"
+                f"snapshot format {written.format} is newer than {FORMAT}; run the "
+                f"same version on all members ({written.version} wrote it)"
             )
         header = msgspec.json.decode(data, type=SnapshotHeader)
     except msgspec.MsgspecError as exc:
         raise CorruptionError(f"the snapshot's header cannot be read: {exc}") from exc
-    unknown = [name for name in header.keyspaces if name not in SPACES]
+    unknown = [name for name in header.keyspaces if name not in KEYSPACE_ORDER]
     if unknown:
         raise FormatError(
-            f"the snapshot has keyspaces that this member does not know: {unknown}; "
+            f"the snapshot has unknown keyspaces {unknown}; "
             f"run the same version on all members ({header.version} wrote it)"
         )
     return header
@@ -148,44 +120,30 @@ def footer(rows: int, crc: int) -> bytes:
     return start + end.to_bytes(CRC_BYTES, "big")
 
 
-class Checker:
-    """Verifies the checksum of a snapshot that arrives in pieces (invariant 1)."""
+class ChecksumVerifier:
+    """Verifies a snapshot's checksum incrementally (invariant 1)."""
 
     def __init__(self) -> None:
         self._crc = 0
         self._tail = b""
-        self.bytes = 0
-        """Number of bytes so far."""
+        self.size = 0
 
-    def feed(self, piece: bytes) -> None:
-        """Add the next bytes."""
-        self.bytes += len(piece)
-        if len(piece) >= FOOTER_BYTES:
-            self._crc = google_crc32c.extend(self._crc, self._tail)
-            self._crc = google_crc32c.extend(self._crc, bytes(piece[:-FOOTER_BYTES]))
-            self._tail = bytes(piece[-FOOTER_BYTES:])
-            return
-        both = self._tail + piece
-        self._crc = google_crc32c.extend(self._crc, both[:-FOOTER_BYTES])
-        self._tail = both[-FOOTER_BYTES:]
+    def feed(self, chunk: bytes) -> None:
+        """Add a chunk, holding back the bytes that may turn out to be the footer."""
+        self.size += len(chunk)
+        data = self._tail + chunk
+        self._crc = google_crc32c.extend(self._crc, data[:-FOOTER_BYTES])
+        self._tail = data[-FOOTER_BYTES:]
 
     def finish(self) -> int:
-        """Verify the footer after the last piece; return the number of rows.
-
-        Raises:
-            CorruptionError: the snapshot is truncated or damaged.
-        """
+        """Verify the footer and return the row count. Raises: CorruptionError."""
         if not self._tail.startswith(MAGIC) or len(self._tail) < FOOTER_BYTES:
-            raise CorruptionError(
-                f"the snapshot is truncated: its {self.bytes} bytes end without a "
-                "footer"
-            )
+            raise CorruptionError(f"the snapshot is truncated after {self.size} bytes")
         _, rows, crc = _FOOTER.unpack(self._tail)
         actual_crc = google_crc32c.extend(self._crc, self._tail[:-CRC_BYTES])
         if crc != actual_crc:
             raise CorruptionError(
-                f"the snapshot of {self.bytes} bytes is damaged: its checksum is "
+                f"the snapshot ({self.size} bytes) is damaged: its checksum is "
                 f"{actual_crc:08x} instead of {crc:08x}"
             )
-        count: int = rows
-        return count
+        return int(rows)

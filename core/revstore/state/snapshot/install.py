@@ -7,7 +7,7 @@ Invariants:
 2. META is deleted first and written last, so an interrupted install leaves no state
    row, and if the snapshot's state row is there, everything is. This also holds after a
    crash, because batches are persisted in order (B-07).
-3. The last batch is durable when the installation ends.
+3. The last batch is durable by the time the install finishes.
 4. An interrupted installation restarts from scratch, whatever the backend
    contains. The snapshot must therefore stay on disk until the install completes.
 """
@@ -22,8 +22,7 @@ from revstore.interfaces.backend import Backend, Durability, WriteBatch
 from revstore.state.mvcc.state import STATE_KEY, decode_state
 from revstore.state.mvcc.tables import KEYSPACES, META
 from revstore.state.mvcc.upgrade import upgrade
-from revstore.state.snapshot.format import SnapshotHeader
-from revstore.state.snapshot.reader import SnapshotReader, check_whole
+from revstore.state.snapshot.reader import SnapshotReader, verify_snapshot
 
 BATCH_BYTES = 4 << 20
 """Approximate size of one batch."""
@@ -33,14 +32,9 @@ class Installation:
     """Installs a snapshot step by step. Close it, even after an error."""
 
     def __init__(self, backend: Backend, file: BinaryIO) -> None:
-        """Verify the whole snapshot, without changing the backend. ``close`` also
-        closes ``file``.
+        """Verify the snapshot and take ownership of ``file``. Writes nothing.
 
-        Raises:
-            ConfigError: pyarrow is not installed.
-            CorruptionError: the snapshot is damaged.
-            FormatError: a newer revstore wrote it.
-            StorageError: it cannot be read.
+        Raises: the same errors as ``verify_snapshot`` and ``SnapshotReader``.
         """
         self._file = file
         self._backend = backend
@@ -48,25 +42,16 @@ class Installation:
         self._ordered = min(Durability.ORDERED, level)
         self._sync = min(Durability.SYNC, level)
         try:
-            self._expected = check_whole(file)
+            self._expected_rows = verify_snapshot(file)
             self._reader = SnapshotReader(file)
         except BaseException:
             file.close()
             raise
+        self.header = self._reader.header
         self._steps = self._run()
 
-    @property
-    def header(self) -> SnapshotHeader:
-        """The snapshot header."""
-        return self._reader.header
-
     def step(self) -> bool:
-        """Write one batch; True if it was the last one.
-
-        Raises:
-            CorruptionError: the file was changed during the installation.
-            StorageError: the engine failed.
-        """
+        """Write one batch and return whether it was the last. Raises: StorageError."""
         return next(self._steps, True)
 
     def close(self) -> None:
@@ -89,8 +74,7 @@ class Installation:
             if keyspace == META:
                 last.keyspace(META).puts.extend(pairs)
                 continue
-            changes = batch.keyspace(keyspace)
-            changes.puts.extend(pairs)
+            batch.keyspace(keyspace).puts.extend(pairs)
             size += self._reader.batch_bytes
             if size >= BATCH_BYTES:
                 backend.write(batch, self._ordered)
@@ -106,9 +90,9 @@ class Installation:
 
     def _check_rows(self, last: WriteBatch) -> None:
         rows_read = self._reader.rows
-        if rows_read != self._expected:
+        if rows_read != self._expected_rows:
             raise CorruptionError(
-                f"the snapshot has {rows_read} rows instead of {self._expected}"
+                f"the snapshot has {rows_read} rows instead of {self._expected_rows}"
             )
         rows = dict(last.keyspace(META).puts)
         state = decode_state(rows.get(STATE_KEY, b""))

@@ -1,15 +1,9 @@
-"""Writes a snapshot from a read view of a backend.
-
-Invariants:
-
-1. Memory is limited to one batch, whatever the size of the store. A batch ends at
-   ``BATCH_BYTES``, and exceeds it by at most one row and one list of the scan.
-2. Each piece is created when the caller requests it, in the caller's thread.
-"""
+"""Writes a snapshot from a backend read view, holding one batch in memory at a time."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from io import BytesIO
 from typing import Any
 
 import google_crc32c
@@ -25,19 +19,11 @@ from revstore.types import ConfState
 from revstore.version import ETCD_API_VERSION
 
 SCAN_ROWS = 64
-"""Number of rows that are read at once; about 100 MB with the largest values."""
-
-COMPRESSION = "lz4"
-"""Buffers are compressed separately; see docs/design/snapshots.md for measurements."""
+"""Rows read at a time; about 100 MB if all values are of maximum size."""
 
 
 def describe(reader: Reader, cluster_id: int, member_id: int) -> SnapshotHeader:
-    """Create the header for a snapshot of this read view.
-
-    Raises:
-        CorruptionError, FormatError: the backend's own rows cannot be read.
-        StorageError: the engine failed.
-    """
+    """Build the snapshot header for a read view. Raises: StorageError."""
     row = reader.get(META, STATE_KEY)
     state = StoreState() if row is None else decode_state(row)
     conf = reader.get(CLUSTER, CONF)
@@ -53,90 +39,47 @@ def describe(reader: Reader, cluster_id: int, member_id: int) -> SnapshotHeader:
     )
 
 
-class _Pieces:
-    """A file object that buffers Arrow's output until ``take``."""
-
-    closed = False
-
-    def __init__(self) -> None:
-        self._parts: list[bytes] = []
-
-    def write(self, data: bytes) -> int:
-        self._parts.append(bytes(data))
-        return len(data)
-
-    def flush(self) -> None:
-        pass
-
-    def close(self) -> None:
-        self.closed = True
-
-    def take(self) -> bytes:
-        parts, self._parts = self._parts, []
-        return b"".join(parts)
-
-
 def write_snapshot(
-    reader: Reader, header: SnapshotHeader, compression: str | None = COMPRESSION
+    reader: Reader, header: SnapshotHeader, compression: str | None = "lz4"
 ) -> Iterator[bytes]:
-    """Yield the bytes of a snapshot in pieces that are not empty.
+    """Yield a snapshot in non-empty chunks.
 
     Raises:
         ConfigError: pyarrow is not installed.
-        StorageError: the engine failed.
+        StorageError: the backend failed.
     """
     pa = layout.arrow()
-    schema = make_schema(header)
-    sink = _Pieces()
+    schema, sink = make_schema(header), BytesIO()
     options = pa.ipc.IpcWriteOptions(compression=compression, use_threads=False)
     crc = rows = 0
-    with (
-        pa.PythonFile(sink, mode="w") as file,
-        pa.ipc.new_stream(file, schema, options=options) as stream,
-    ):
+    with pa.ipc.new_stream(sink, schema, options=options) as stream:
         for number, name in enumerate(header.keyspaces):
-            for keys, values in _batches(reader, name):
-                rows += len(keys)
-                batch = make_batch(schema, number, keys, values)
-                checksum = b"%08x" % checksum_of(batch)
-                stream.write_batch(batch, custom_metadata={layout.CHECKSUM: checksum})
-                piece = sink.take()
-                crc = google_crc32c.extend(crc, piece)
-                yield piece
-        stream.close()
-        piece = sink.take()
-        crc = google_crc32c.extend(crc, piece)
-    yield piece + layout.footer(rows, crc)
+            for pairs in _batches(reader, name):
+                rows += len(pairs)
+                batch = make_batch(schema, number, pairs)
+                stream.write_batch(batch, {layout.CHECKSUM: batch_checksum(batch)})
+                chunk = sink.getvalue()
+                sink.seek(0)
+                sink.truncate()
+                crc = google_crc32c.extend(crc, chunk)
+                yield chunk
+    chunk = sink.getvalue()
+    yield chunk + layout.footer(rows, google_crc32c.extend(crc, chunk))
 
 
-def _batches(
-    reader: Reader, keyspace: str
-) -> Iterator[tuple[list[bytes], list[bytes]]]:
-    """Yield the rows of a keyspace in lists of about ``BATCH_BYTES`` (invariant 1)."""
-    keys: list[bytes] = []
-    values: list[bytes] = []
+def _batches(reader: Reader, keyspace: str) -> Iterator[list[Pair]]:
+    """Yield lists of rows that exceed ``BATCH_BYTES`` by at most one row."""
+    batch: list[Pair] = []
     size = 0
     for pairs in reader.scan(keyspace, b"", None, chunk=SCAN_ROWS):
-        for part in _parts(pairs):
-            some_keys, some_values = zip(*part, strict=True)
-            keys += some_keys
-            values += some_values
-            size += sum(map(len, some_keys)) + sum(map(len, some_values))
-            if size >= layout.BATCH_BYTES:
-                yield keys, values
-                keys, values = [], []
-                size = 0
-    if keys:
-        yield keys, values
-
-
-def _parts(pairs: list[Pair]) -> Iterator[list[Pair]]:
-    """Yield a list unchanged, or row by row if it is too large for one batch."""
-    if sum(len(value) for _, value in pairs) < layout.BATCH_BYTES:
-        yield pairs
-    else:
         for pair in pairs:
-            yield [pair]
+            batch.append(pair)
+            size += len(pair[0]) + len(pair[1])
+            if size >= layout.BATCH_BYTES:
+                yield batch
+                batch, size = [], 0
+    if batch:
+        yield batch
 
 
 def make_schema(header: SnapshotHeader) -> Any:
@@ -150,29 +93,21 @@ def make_schema(header: SnapshotHeader) -> Any:
     return pa.schema(fields, metadata={layout.METADATA: layout.encode_header(header)})
 
 
-def make_batch(
-    schema: Any, number: int, keys: Sequence[bytes], values: Sequence[bytes]
-) -> Any:
-    """Create a record batch of rows of one keyspace."""
+def make_batch(schema: Any, keyspace: int, pairs: Sequence[Pair]) -> Any:
+    """Build a record batch for one keyspace."""
     pa = layout.arrow()
-    count = len(keys)
-    numbers = pa.py_buffer(bytes((number,)) * count)
-    return pa.record_batch(
-        [
-            pa.Array.from_buffers(pa.uint8(), count, [None, numbers]),
-            pa.array(keys, pa.binary()),
-            pa.array(values, pa.binary()),
-        ],
-        schema=schema,
-    )
+    buffer = pa.py_buffer(bytes((keyspace,)) * len(pairs))
+    keyspaces = pa.Array.from_buffers(pa.uint8(), len(pairs), [None, buffer])
+    keys = pa.array([key for key, _ in pairs], pa.binary())
+    values = pa.array([value for _, value in pairs], pa.binary())
+    return pa.record_batch([keyspaces, keys, values], schema=schema)
 
 
-def checksum_of(batch: Any) -> int:
-    """Return the CRC-32C of the buffers of a batch's columns."""
+def batch_checksum(batch: Any) -> bytes:
+    """Return the CRC-32C of a batch's column buffers, as eight hex digits."""
     crc = 0
     for column in batch.columns:
         for buffer in column.buffers():
             if buffer is not None:
                 crc = google_crc32c.extend(crc, buffer.to_pybytes())
-    checksum: int = crc
-    return checksum
+    return b"%08x" % crc

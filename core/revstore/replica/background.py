@@ -1,0 +1,35 @@
+"""Background work that runs on the loop in bounded steps."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from revstore.errors import StorageError
+from revstore.replica.view import ReplicaView
+
+
+@dataclass
+class BackgroundTask:
+    """Calls ``step`` until it returns False, yielding to the loop in between."""
+
+    replica: ReplicaView
+    step: Callable[[], bool]
+    pause_s: float = 0.0
+    _scheduled: bool = False
+
+    def schedule(self, delay_s: float = 0.0) -> None:
+        """Schedule the next step, unless one is already scheduled."""
+        if not self._scheduled:
+            self._scheduled = True
+            self.replica.shell.schedule(self._run, delay_s)
+
+    def _run(self) -> None:
+        self._scheduled = False
+        if self.replica.stopped or self.replica.installing:
+            return
+        try:
+            if self.step():
+                self.schedule(self.pause_s)
+        except StorageError as exc:
+            self.replica.fail(exc)

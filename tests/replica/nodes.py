@@ -1,0 +1,53 @@
+"""Helpers for members that run on a real event loop, with real sockets."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from random import Random
+from typing import Any
+
+from revstore.errors import ApiError
+from revstore.proto import rpc_pb2
+from revstore.replica.peers.peering import PeerSettings
+from revstore.replica.settings import MemberSettings, PluginChoice
+from revstore.requests import Tag
+from revstore.server.asyncio_shell import AsyncNode
+from revstore.types import ApplyResult
+from revstore_tcp.transport import TcpTransport
+from tests.support.etcd import free_ports
+
+TIMEOUT_S = 30.0
+
+PeerUrls = dict[str, tuple[str, ...]]
+
+
+def make_urls(*names: str) -> PeerUrls:
+    ports = free_ports(len(names))
+    return {name: (f"tcp://127.0.0.1:{ports.pop()}",) for name in names}
+
+
+async def open_node(
+    path: Path, name: str, urls: PeerUrls, backend: str = "memory", **options: Any
+) -> AsyncNode:
+    settings = MemberSettings(
+        data_dir=path / name,
+        name=name,
+        backend=PluginChoice(backend),
+        consensus=PluginChoice("raft"),
+        peer_urls=urls[name],
+        initial_cluster=urls,
+        heartbeat_s=0.02,
+        election_timeout_s=0.2,
+        **options,
+    )
+    peers = PeerSettings(TcpTransport(), urls[name])
+    return await AsyncNode.open(settings, random=Random(name), peers=peers)
+
+
+def put(node: AsyncNode, key: bytes = b"k") -> asyncio.Future[ApplyResult | ApiError]:
+    done = asyncio.get_running_loop().create_future()
+    request = rpc_pb2.PutRequest(key=key, value=b"v" * 200)
+    node.replica.propose(Tag.PUT, request.SerializeToString(), request, done.set_result)
+    node.replica.pump()
+    return done
