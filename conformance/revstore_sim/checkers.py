@@ -1,200 +1,92 @@
-"""Checkers that observe all members during a run.
+"""Safety checks that run continuously against every member.
 
-Each checker enforces one rule. ``Checkers`` connects them to the output of consensus,
-the store after each entry, and the events of the watch hub.
+The rules are those in figure 3 of the Raft paper and in the consensus contract.
 """
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Sequence
+from typing import Any, NoReturn
 from zlib import crc32
 
 from revstore.interfaces.consensus import (
     ConfChange,
+    LogReader,
     Message,
     MessageType,
     Persist,
     Ready,
     Role,
     Snapshot,
+    Status,
 )
 from revstore.replica.replica import Replica
 from revstore.state.apply.puts import PlainPut
 from revstore.types import ConfState, Entry, Event
 from revstore_sim.disk import SimulatedWal
 from revstore_sim.journal import Journal
-from revstore_sim.world import Violation, World
+from revstore_sim.world import World
 
-ViolationFactory = Callable[[str, str], Violation]
-
-
-class MemberView:
-    """The state that the checkers keep about a member across restarts."""
-
-    def __init__(self, name: str) -> None:
-        self.name = name
-        self.applied = 0
-        self.terms: dict[int, int] = {}
-        """Term by index, for all appends that were observed."""
-        self.leading_from: int | None = None
-        """Commit index when it became leader, until it has committed an entry of its
-        own term; None otherwise.
-        """
-        self.conf: ConfState | None = None
-        """Membership that takes effect with the entry being applied."""
-
-
-class ElectionSafety:
-    """There is at most one leader per term (Raft paper, figure 3)."""
-
-    name = "election safety"
-
-    def __init__(self, violation: ViolationFactory) -> None:
-        self._violation = violation
-        self.leaders: dict[int, str] = {}
-
-    def check_leader(self, member: str, term: int) -> None:
-        other = self.leaders.setdefault(term, member)
-        if other != member:
-            raise self._violation(self.name, f"{other} and {member} lead term {term}")
-
-
-class LogMatching:
-    """Entries with equal index and term are equal, and so are their predecessors."""
-
-    name = "log matching"
-
-    def __init__(self, violation: ViolationFactory) -> None:
-        self._violation = violation
-        self._entries: dict[tuple[int, int], tuple[int, int]] = {}
-        self.checked = 0
-
-    def check_append(self, view: MemberView, entries: Sequence[Entry]) -> None:
-        """Check entries that a member appends."""
-        terms = view.terms
-        previous_term = terms.get(entries[0].index - 1, 0)
-        entries_by_position = self._entries
-        for entry in entries:
-            self.checked += 1
-            position = (entry.index, entry.term)
-            current = (previous_term, crc32(entry.data) ^ int(entry.type))
-            known = entries_by_position.setdefault(position, current)
-            # The preceding term is unknown (0) after a snapshot or a restart.
-            if known[1] != current[1] or (
-                known[0] != current[0] and known[0] and current[0]
-            ):
-                text = f"{view.name} has a different entry {entry.index}"
-                text += f" of term {entry.term}, or a different predecessor"
-                raise self._violation(self.name, text)
-            if current[0] and not known[0]:
-                entries_by_position[position] = current
-            previous_term = terms[entry.index] = entry.term
+STATE_MACHINE = "state-machine safety"
+DURABLE_MESSAGES = "durable votes and acknowledgements"
 
 
 class LeaderCompleteness:
-    """A leader has all entries that were committed in earlier terms."""
+    """A leader has every entry that was committed in an earlier term."""
 
-    name = "leader completeness"
-
-    def __init__(self, violation: ViolationFactory) -> None:
-        self._violation = violation
-        self._committed: dict[int, int] = {}
-        """Term by index of all entries that were reported as committed."""
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._entry_terms: dict[int, int] = {}
         self._committed_in: dict[int, int] = {}
-        """The lowest term in which a member reported each entry as committed. An entry
-        of an old term can be committed in a much later one, so a leader of a term in
-        between does not need to have it.
+        """The lowest term in which each index was reported committed. This can be much
+        later than the entry's own term, and leaders in between need not have the entry.
         """
-        self._newest = 0
-        self.checked = 0
 
     def record_committed(self, entries: Sequence[Entry], term: int) -> None:
-        """Record entries that a member reports as committed in a term."""
         for entry in entries:
             index = entry.index
-            self._committed[index] = entry.term
+            self._entry_terms[index] = entry.term
             self._committed_in[index] = min(term, self._committed_in.get(index, term))
-        self._newest = max(self._newest, entries[-1].index)
 
-    def check_leader(self, member: str, replica: Replica, term: int) -> None:
-        index = self._newest
+    def check_leader(self, member: str, log: LogReader, term: int) -> None:
+        index = max(self._committed_in, default=0)
         while index > 0 and self._committed_in.get(index, 0) >= term:
             index -= 1
-        if index == 0 or index < replica.wal.first_index():
+        if index == 0 or index < log.first_index():
             return
-        self.checked += 1
-        if replica.wal.term(index) != self._committed.get(index):
-            text = f"{member} leads term {term} but lacks the committed entry {index}"
-            raise self._violation(self.name, text)
+        self._world.counters["checked: logs of new leaders"] += 1
+        if log.term(index) != self._entry_terms.get(index):
+            message = f"{member} leads term {term} but lacks committed entry {index}"
+            self._world.fail("leader completeness", message)
 
 
-class CommitRule:
-    """The first entry that a leader commits has its own term.
+class Observations:
+    """Everything seen so far across all members, for each one to be checked against."""
 
-    Raft paper, section 5.4.2 and figure 8: counting copies of older entries is not
-    enough, because a later leader could still replace them.
-    """
-
-    name = "commit rule"
-
-    def __init__(self, violation: ViolationFactory) -> None:
-        self._violation = violation
-        self.checked = 0
-
-    def record_leader(self, view: MemberView, replica: Replica) -> None:
-        """Record the commit index of a new leader."""
-        view.leading_from = replica.consensus.status().commit
-
-    def check_commit(self, view: MemberView, replica: Replica) -> None:
-        """Check the first entries that a leader commits."""
-        status = replica.consensus.status()
-        if status.role is not Role.LEADER:
-            view.leading_from = None
-            return
-        assert view.leading_from is not None
-        if status.commit <= view.leading_from:
-            return
-        view.leading_from = None
-        self.checked += 1
-        term = replica.wal.term(status.commit)
-        if term is not None and term != status.term:
-            text = f"{view.name}, leader of term {status.term}, commits {status.commit}"
-            raise self._violation(self.name, f"{text} of term {term}")
-
-
-class CommittedIsDurable:
-    """Entries that a leader commits are durable on a quorum of the members.
-
-    Contract of consensus plugins, C-04.
-    """
-
-    name = "committed is durable"
-
-    def __init__(self, violation: ViolationFactory) -> None:
-        self._violation = violation
+    def __init__(self, world: World) -> None:
+        self.world = world
+        self.journal = Journal(world)
+        self.completeness = LeaderCompleteness(world)
+        self.leaders: dict[int, str] = {}
+        """The leader of each term."""
+        self.votes: dict[str, dict[int, int]] = {}
+        """Each member's vote, by term."""
+        self.checksums: dict[tuple[int, int], int] = {}
+        self.previous_terms: dict[tuple[int, int], int] = {}
+        """Keyed by an appended entry's (index, term), like ``checksums``."""
+        self.committed: dict[int, tuple[int, int]] = {}
+        """(term, checksum) by index."""
+        self.revisions: dict[int, int] = {}
+        self.memberships: dict[int, ConfState] = {}
+        """Keyed by applied index, like ``revisions``."""
         self.wals: dict[int, SimulatedWal] = {}
-        """The current WAL of each member, by member ID."""
-        self.lost: set[int] = set()
-        """Members that have lost acknowledged data; a leader may still count them."""
-        self.checked = 0
+        self.wiped: set[int] = set()
+        """Members that lost acknowledged data; a leader may still count them."""
+        self.on_install: Callable[[int], None] = lambda member: None
+        """Called when a member starts installing a snapshot."""
 
-    def check_commit(self, view: MemberView, replica: Replica, entry: Entry) -> None:
-        """Check all committed entries up to this one."""
-        status = replica.consensus.status()
-        if status.role is not Role.LEADER:
-            return
-        self.checked += 1
-        conf = status.conf_state
-        for voters in (conf.voters, conf.voters_outgoing):
-            count = sum(self._is_durable(voter, entry) for voter in voters)
-            if voters and count < len(voters) // 2 + 1:
-                text = f"{view.name} commits entry {entry.index} of term {entry.term}"
-                text += f", which is durable on {count} of {len(voters)} voters"
-                raise self._violation(self.name, text)
-
-    def _is_durable(self, member: int, entry: Entry) -> bool:
-        if member in self.lost:
+    def is_durable(self, member: int, entry: Entry) -> bool:
+        if member in self.wiped:
             return True
         wal = self.wals.get(member)
         if wal is None or wal.durable_index < entry.index:
@@ -202,257 +94,210 @@ class CommittedIsDurable:
         return wal.term(entry.index) in (None, entry.term)
 
 
-class StateMachineSafety:
-    """All members apply the same entry at each index, with the same result."""
+class MemberChecker:
+    """Hooks into a newly opened replica and checks everything it does."""
 
-    name = "state-machine safety"
+    def __init__(self, seen: Observations, name: str, replica: Replica) -> None:
+        self._seen = seen
+        self._world = seen.world
+        self._name = name
+        self._replica = replica
+        self._status = replica.consensus.status
+        assert isinstance(replica.wal, SimulatedWal)
+        self._wal = seen.wals[replica.member_id] = replica.wal
+        last = self._wal.last_index()
+        self._terms = {last: self._wal.term(last) or 0}
+        self._commit_at_election: int | None = None
+        """Set from winning an election until the first commit."""
+        self._new_membership: ConfState | None = None
+        """The membership that takes effect with the entry being applied."""
+        self._resume_at(replica.store.applied_index, self._status().conf_state)
+        self._hook_consensus()
+        self._hook_store()
 
-    def __init__(self, violation: ViolationFactory) -> None:
-        self._violation = violation
-        self._entries: dict[int, tuple[int, int]] = {}
-        self._revisions: dict[int, int] = {}
-        self._confs: dict[int, ConfState] = {}
-        self._conf_at: list[int] = []
-        self.checked = 0
+    def _fail(self, checker: str, problem: str) -> NoReturn:
+        self._world.fail(checker, f"{self._name} {problem}")
 
-    def check_commit(self, view: MemberView, entries: Sequence[Entry]) -> None:
-        """Check entries that consensus reports as committed."""
-        known = self._entries
-        for entry in entries:
-            term_and_checksum = (entry.term, crc32(entry.data))
-            if known.setdefault(entry.index, term_and_checksum) != term_and_checksum:
-                text = f"{view.name} has a different committed entry {entry.index}"
-                raise self._violation(self.name, f"{text} (term {entry.term})")
+    # ----- messages
 
-    def check_applied(self, view: MemberView, index: int, revision: int) -> None:
-        """Check an entry that a member has applied."""
-        self.checked += 1
-        if index != view.applied + 1:
-            text = f"{view.name} applies entry {index} after {view.applied}"
-            raise self._violation(self.name, text)
-        view.applied = index
-        self._check_revision(view, index, revision)
-        if view.conf is not None:
-            conf, view.conf = view.conf, None
-            if index not in self._confs:
-                self._conf_at.append(index)
-            if self._confs.setdefault(index, conf) != conf:
-                text = f"{view.name} has a different membership at {index}: {conf}"
-                raise self._violation(self.name, f"{text}, not {self._confs[index]}")
-
-    def record_position(self, view: MemberView, index: int, revision: int) -> None:
-        """Record the applied index of a member after a restart or a snapshot."""
-        view.applied = index
-        view.conf = None
-        if index in self._revisions:
-            self._check_revision(view, index, revision)
-
-    def check_membership(self, view: MemberView, index: int, conf: ConfState) -> None:
-        """Check the membership of a member at its initial applied index."""
-        earlier = (changed for changed in self._conf_at if changed <= index)
-        last_change = max(earlier, default=0)
-        if last_change and self._confs[last_change] != conf:
-            text = f"{view.name} at entry {index} has the membership {conf}"
-            raise self._violation(self.name, f"{text}, not {self._confs[last_change]}")
-
-    def _check_revision(self, view: MemberView, index: int, revision: int) -> None:
-        known = self._revisions.setdefault(index, revision)
-        if known != revision:
-            text = f"{view.name} is at revision {revision} after entry {index}"
-            raise self._violation(self.name, f"{text}, others are at revision {known}")
-
-
-class DurableMessages:
-    """A member votes once per term, and messages reveal only durable state.
-
-    Contract of consensus plugins, C-01 and C-02; Raft paper, section 5.1 and figure 2.
-    """
-
-    name = "durable votes and acknowledgements"
-
-    def __init__(self, violation: ViolationFactory) -> None:
-        self._violation = violation
-        self._votes: dict[tuple[str, int], int] = {}
-        self.checked = 0
-
-    def check_message(self, member: str, message: Message, wal: SimulatedWal) -> None:
-        """Check a message that a member sends."""
-        message_type = message.type
+    def check_message(self, message: Message) -> None:
+        """Outgoing messages reveal only durable state (C-01, C-02)."""
+        durable = self._wal.durable_index
         if message.reject:
             return
-        if message_type is MessageType.VOTE or message_type is MessageType.VOTE_RESP:
-            candidate = (
-                message.to if message_type is MessageType.VOTE_RESP else message.sender
-            )
-            self._vote(member, message.term, candidate, wal)
-        elif message_type is MessageType.APP_RESP and message.index > wal.durable_index:
-            if message.term < wal.newest_state.term:
+        if message.type is MessageType.VOTE:
+            self._check_vote(message.term, message.sender)
+        elif message.type is MessageType.VOTE_RESP:
+            self._check_vote(message.term, message.to)
+        elif message.type is MessageType.APP_RESP and message.index > durable:
+            if message.term < self._wal.newest_state.term:
                 # The entry was durable when the message was queued, but a newer leader
-                # has replaced it since. That leader ignores messages of older terms.
+                # has since replaced it. That leader ignores messages from older terms.
                 return
-            text = f"{member} acknowledges entry {message.index}, but only "
-            raise self._violation(self.name, f"{text}{wal.durable_index} is durable")
-        self.checked += 1
+            problem = f"acknowledges {message.index}, but only {durable} is durable"
+            self._fail(DURABLE_MESSAGES, problem)
+        self._world.counters["checked: votes and acknowledgements"] += 1
 
-    def forget_votes(self, member: str) -> None:
-        """Forget the votes of a member that has lost its disk."""
-        self._votes = {key: to for key, to in self._votes.items() if key[0] != member}
-
-    def _vote(self, member: str, term: int, candidate: int, wal: SimulatedWal) -> None:
-        if self._votes.setdefault((member, term), candidate) != candidate:
-            raise self._violation(self.name, f"{member} votes twice in term {term}")
-        state = wal.durable_state
+    def _check_vote(self, term: int, candidate: int) -> None:
+        if _conflicts(self._seen.votes.setdefault(self._name, {}), term, candidate):
+            self._fail(DURABLE_MESSAGES, f"votes twice in term {term}")
+        state = self._wal.durable_state
         if (state.term, state.vote) != (term, candidate) and state.term <= term:
-            text = f"{member} votes for {candidate:x} in term {term}; durable: {state}"
-            raise self._violation(self.name, text)
+            problem = f"votes for {candidate:x} in term {term}; durable: {state}"
+            self._fail(DURABLE_MESSAGES, problem)
 
+    # ----- consensus
 
-class Checkers:
-    """All checkers, connected to the members."""
-
-    def __init__(self, world: World) -> None:
-        self.world = world
-        violation = world.violated
-        self.election = ElectionSafety(violation)
-        self.matching = LogMatching(violation)
-        self.completeness = LeaderCompleteness(violation)
-        self.commit_rule = CommitRule(violation)
-        self.durable = CommittedIsDurable(violation)
-        self.state_machine = StateMachineSafety(violation)
-        self.durable_messages = DurableMessages(violation)
-        self.journal = Journal(world)
-        self.on_install: Callable[[str], None] = lambda member: None
-        """Called when a member starts to install a snapshot."""
-
-    def on_disk_loss(self, member_id: int, member: str) -> None:
-        """Record that a member's disk was replaced by an empty one."""
-        self.durable.lost.add(member_id)
-        self.durable_messages.forget_votes(member)
-
-    def attach(self, view: MemberView, replica: Replica) -> None:
-        """Observe a replica that has just been opened."""
-        view.terms = {}
-        view.leading_from = None
-        wal = replica.wal
-        assert isinstance(wal, SimulatedWal)
-        self.durable.wals[replica.member_id] = wal
-        last = wal.last_index()
-        if last:
-            view.terms[last] = wal.term(last) or 0
-        index, revision = replica.store.applied_index, replica.store.revision
-        self.state_machine.record_position(view, index, revision)
-        if index:
-            conf = replica.consensus.status().conf_state
-            self.state_machine.check_membership(view, index, conf)
-        self._watch_consensus(view, replica)
-        self._watch_store(view, replica)
-
-    def _watch_consensus(self, view: MemberView, replica: Replica) -> None:
-        consensus = replica.consensus
+    def _hook_consensus(self) -> None:
+        consensus = self._replica.consensus
         ready, apply_conf_change = consensus.ready, consensus.apply_conf_change
-        matching, machine = self.matching, self.state_machine
-        completeness = self.completeness
 
-        def watched_ready() -> Ready:
+        def checked_ready() -> Ready:
             result = ready()
             if result.role is Role.LEADER:
-                self._on_leader(view, replica)
-            persist = result.persist
-            if persist is not None:
-                self._on_persist(view, persist)
-                if persist.entries:
-                    matching.check_append(view, persist.entries)
+                self._check_election()
+            if result.persist is not None:
+                self._check_persist(result.persist)
             if result.committed:
-                if view.leading_from is not None:
-                    self.commit_rule.check_commit(view, replica)
-                self.durable.check_commit(view, replica, result.committed[-1])
-                machine.check_commit(view, result.committed)
-                completeness.record_committed(result.committed, consensus.status().term)
+                self._check_committed(result.committed)
             return result
 
-        def watched_change(change: ConfChange) -> ConfState:
-            view.conf = apply_conf_change(change)
-            self.world.counters["membership changes applied"] += 1
-            return view.conf
+        def checked_change(change: ConfChange) -> ConfState:
+            self._new_membership = apply_conf_change(change)
+            self._world.counters["membership changes applied"] += 1
+            return self._new_membership
 
-        consensus.ready = watched_ready  # type: ignore[method-assign] # observed
-        consensus.apply_conf_change = watched_change  # type: ignore[method-assign] # observed
+        consensus.ready = checked_ready  # type: ignore[method-assign] # hook
+        consensus.apply_conf_change = checked_change  # type: ignore[method-assign] # hook
 
-    def _on_leader(self, view: MemberView, replica: Replica) -> None:
-        term = replica.consensus.status().term
-        if self.election.leaders.get(term) != view.name:
-            self.world.counters["elections won"] += 1
-            self.world.trace(view.name, f"leads term {term}")
-        self.election.check_leader(view.name, term)
-        self.completeness.check_leader(view.name, replica, term)
-        self.commit_rule.record_leader(view, replica)
+    def _check_election(self) -> None:
+        """There is at most one leader per term."""
+        term, leaders = self._status().term, self._seen.leaders
+        if leaders.get(term) != self._name:
+            self._world.counters.update(
+                ["elections won", "checked: terms with a leader"]
+            )
+            self._world.trace(self._name, f"leads term {term}")
+        if _conflicts(leaders, term, self._name):
+            self._fail("election safety", f"and {leaders[term]} both lead term {term}")
+        self._seen.completeness.check_leader(self._name, self._wal, term)
+        self._commit_at_election = self._status().commit
 
-    def _on_persist(self, view: MemberView, persist: Persist) -> None:
+    def _check_persist(self, persist: Persist) -> None:
+        """Entries with the same index and term match, and so do their predecessors."""
+        seen = self._seen
         if persist.snapshot is not None:
-            meta = persist.snapshot.meta
-            view.terms = {meta.index: meta.term}
-            self.world.counters["snapshots received"] += 1
-            self.on_install(view.name)
+            self._terms = {persist.snapshot.meta.index: persist.snapshot.meta.term}
+            self._world.counters["snapshots received"] += 1
+            seen.on_install(self._replica.member_id)
+        for entry in persist.entries:
+            self._world.counters["checked: entries appended"] += 1
+            position = entry.index, entry.term
+            if _conflicts(seen.checksums, position, crc32(entry.data) ^ entry.type):
+                self._fail("log matching", f"has a different entry at {position}")
+            # The previous term may be unknown after a snapshot or a restart.
+            previous = self._terms.get(entry.index - 1)
+            if previous and _conflicts(seen.previous_terms, position, previous):
+                self._fail("log matching", f"has a different entry before {position}")
+            self._terms[entry.index] = entry.term
 
-    def _watch_store(self, view: MemberView, replica: Replica) -> None:
+    def _check_committed(self, entries: Sequence[Entry]) -> None:
+        """All members commit the same entry at each index."""
+        status, seen = self._status(), self._seen
+        if status.role is Role.LEADER:
+            self._check_first_commit(status)
+            self._check_durable(status.conf_state, entries[-1])
+        for entry in entries:
+            if _conflicts(seen.committed, entry.index, (entry.term, crc32(entry.data))):
+                problem = f"commits a different entry {entry.index} (term {entry.term})"
+                self._fail(STATE_MACHINE, problem)
+        seen.completeness.record_committed(entries, status.term)
+
+    def _check_first_commit(self, status: Status) -> None:
+        """A leader's first commit is from its own term (section 5.4.2, figure 8)."""
+        start = self._commit_at_election
+        if start is None or status.commit <= start:
+            return
+        self._commit_at_election = None
+        self._world.counters["checked: first commits of a term"] += 1
+        if (term := self._wal.term(status.commit)) not in (None, status.term):
+            problem = f"commits {status.commit} from term {term} in term {status.term}"
+            self._fail("commit rule", problem)
+
+    def _check_durable(self, conf: ConfState, entry: Entry) -> None:
+        """A leader commits only entries that are durable on a quorum (C-04)."""
+        self._world.counters["checked: commits durable"] += 1
+        for voters in filter(None, (conf.voters, conf.voters_outgoing)):
+            count = sum(self._seen.is_durable(voter, entry) for voter in voters)
+            if count <= len(voters) // 2:
+                problem = f"commits {entry.index} with {count} of {len(voters)} copies"
+                self._fail("committed is durable", problem)
+
+    # ----- the state machine
+
+    def _hook_store(self) -> None:
+        replica, world = self._replica, self._world
         store, hub, snapshots = replica.store, replica.hub, replica.snapshots
         set_applied, notify, adopt = store.set_applied, hub.notify, snapshots.adopt
-        machine, journal, world = self.state_machine, self.journal, self.world
         put_each = replica.machine.put_each
 
-        def watched_puts(puts: list[PlainPut]) -> int:
-            first = put_each(puts)
-            if first:
-                # ``set_applied`` is called for the last entry of the group only.
+        def checked_puts(puts: list[PlainPut]) -> int:
+            if first := put_each(puts):
+                # ``set_applied`` is only called for the last entry in the group.
                 for revision in range(first, first + len(puts) - 1):
-                    machine.check_applied(view, view.applied + 1, revision)
+                    self._check_applied(self._applied + 1, revision)
             return first
 
-        def watched_applied(index: int, term: int) -> None:
+        def checked_applied(index: int, term: int) -> None:
             set_applied(index, term)
-            machine.check_applied(view, index, store.revision)
+            self._check_applied(index, store.revision)
 
-        def watched_notify(events: Sequence[Event]) -> None:
-            if events:
-                journal.record(view.name, events)
+        def checked_notify(events: Sequence[Event]) -> None:
+            self._seen.journal.record(self._name, events)
             notify(events)
 
-        def watched_adopt(snapshot: Snapshot) -> None:
+        def checked_adopt(snapshot: Snapshot) -> None:
             adopt(snapshot)
+            index = snapshot.meta.index
             world.counters["snapshots installed"] += 1
-            world.trace(view.name, f"installed a snapshot at {snapshot.meta.index}")
-            machine.record_position(view, snapshot.meta.index, store.revision)
-            conf = replica.cluster.conf_state() or ConfState()
-            machine.check_membership(view, snapshot.meta.index, conf)
+            world.trace(self._name, f"installed a snapshot at {index}")
+            self._resume_at(index, replica.cluster.conf_state() or ConfState())
 
-        replica.machine.put_each = watched_puts  # type: ignore[method-assign] # observed
-        store.set_applied = watched_applied  # type: ignore[method-assign] # observed
-        hub.notify = watched_notify  # type: ignore[method-assign] # observed
-        snapshots.adopt = watched_adopt  # type: ignore[method-assign] # observed
+        replica.machine.put_each = checked_puts  # type: ignore[method-assign] # hook
+        store.set_applied = checked_applied  # type: ignore[method-assign] # hook
+        hub.notify = checked_notify  # type: ignore[method-assign] # hook
+        snapshots.adopt = checked_adopt  # type: ignore[method-assign] # hook
 
-    def check_damage(
-        self,
-        member: str,
-        expected: tuple[int, int, int],
-        recovered: tuple[int, int, int],
-        in_tail: bool,
-    ) -> None:
-        """Check the state recovered from a damaged WAL; only its tail may be lost."""
-        if expected != recovered and not in_tail:
-            text = f"{member} recovered {recovered} instead of {expected}"
-            raise self.world.violated("damage detection", text)
+    def _resume_at(self, index: int, conf: ConfState) -> None:
+        """Check the state that a restart or a snapshot left at ``index``."""
+        self._applied = index
+        self._new_membership = None
+        if index in self._seen.revisions:
+            self._check_revision(index, self._replica.store.revision)
+        if changes := [i for i in self._seen.memberships if i <= index]:
+            self._check_membership(max(changes), conf)
 
-    def counters(self) -> Counter[str]:
-        """Return the number of checks by kind."""
-        return Counter(
-            {
-                "checked: entries appended": self.matching.checked,
-                "checked: entries applied": self.state_machine.checked,
-                "checked: logs of new leaders": self.completeness.checked,
-                "checked: first commits of a term": self.commit_rule.checked,
-                "checked: commits durable": self.durable.checked,
-                "checked: terms with a leader": len(self.election.leaders),
-                "checked: votes and acknowledgements": self.durable_messages.checked,
-                "checked: events": self.journal.checked,
-            }
-        )
+    def _check_applied(self, index: int, revision: int) -> None:
+        """Entries are applied in order, with the same result on every member."""
+        self._world.counters["checked: entries applied"] += 1
+        if index != self._applied + 1:
+            self._fail(STATE_MACHINE, f"applies entry {index} after {self._applied}")
+        self._applied = index
+        self._check_revision(index, revision)
+        if self._new_membership is not None:
+            self._check_membership(index, self._new_membership)
+            self._new_membership = None
+
+    def _check_revision(self, index: int, revision: int) -> None:
+        if (expected := self._seen.revisions.setdefault(index, revision)) != revision:
+            problem = f"has revision {revision} at entry {index}, not {expected}"
+            self._fail(STATE_MACHINE, problem)
+
+    def _check_membership(self, index: int, conf: ConfState) -> None:
+        if (expected := self._seen.memberships.setdefault(index, conf)) != conf:
+            self._fail(STATE_MACHINE, f"has {conf} at entry {index}, not {expected}")
+
+
+def _conflicts(seen: dict[Any, Any], key: object, value: object) -> bool:
+    """Record a key's first value; return True if a later one differs."""
+    return bool(seen.setdefault(key, value) != value)

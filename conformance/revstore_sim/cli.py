@@ -1,40 +1,32 @@
-"""``revstore sim``: runs seeds, reports the first failure, and tests the mutants."""
+"""``revstore sim``: run seeds, report the first failure, and test the mutants."""
 
 from __future__ import annotations
 
 import sys
 import time
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import nullcontext
 from itertools import islice
 
 import click
-import msgspec
+from msgspec.structs import replace
 
-from revstore_sim.mutant import is_broken_mutant
-from revstore_sim.mutants import MUTANTS, mutant
+from revstore_sim.mutants import MUTANTS, is_broken_mutant
 from revstore_sim.profile import PROFILES, Profile
 from revstore_sim.run import Outcome, Run
 
 TRANSCRIPT_LINES = 60
-"""Lines of the transcript that are shown after a failure."""
+"""Number of transcript lines to show after a failure."""
 BAR_CELLS = 30
 
 
-def run_seed(seed: int, profile: Profile, fault: str = "") -> Outcome:
-    with mutant(fault).applied() if fault else nullcontext():
-        return Run(seed, profile).run()
-
-
-def transcript(
-    seed: int, profile: Profile, fault: str = ""
-) -> tuple[list[str], Outcome]:
-    lines: list[str] = []
-    with mutant(fault).applied() if fault else nullcontext():
-        outcome = Run(seed, profile, lines.append).run()
-    return lines, outcome
+def run_seed(
+    seed: int, profile: Profile, mutant: str, trace: Callable[[str], None] | None = None
+) -> Outcome:
+    with MUTANTS[mutant].applied() if mutant else nullcontext():
+        return Run(seed, profile, trace).run()
 
 
 def parse_seeds(text: str) -> list[int]:
@@ -45,41 +37,31 @@ def parse_seeds(text: str) -> list[int]:
             first, dots, last = part.partition("..")
             seeds += range(int(first), int(last) + 1) if dots else [int(first)]
     except ValueError as exc:
-        raise click.BadParameter(
-            f"{text!r} is not a list of seeds such as 0..99"
-        ) from exc
+        raise click.BadParameter(f"expected seeds like 0..99, got {text!r}") from exc
     if not seeds:
-        raise click.BadParameter(f"{text!r} contains no seed; specify first..last")
+        raise click.BadParameter(f"{text!r} is an empty range; use first..last")
     return seeds
 
 
 def choose_profile(name: str, steps: int | None) -> Profile:
-    """Return a profile, optionally with a different number of client operations."""
     profile = PROFILES[name]
-    if steps is not None:
-        profile = msgspec.structs.replace(profile, operations_min=steps)
-    return profile
+    return profile if steps is None else replace(profile, operations_min=steps)
 
 
 def run_seeds(
-    seeds: Sequence[int], profile: Profile, jobs: int, fault: str = ""
+    seeds: Sequence[int], profile: Profile, jobs: int, mutant: str = ""
 ) -> Iterator[Outcome]:
     """Run seeds in parallel; yield the outcomes in order."""
     if jobs <= 1:
-        yield from (run_seed(seed, profile, fault) for seed in seeds)
+        yield from (run_seed(seed, profile, mutant) for seed in seeds)
         return
     with ProcessPoolExecutor(jobs) as pool:
-        remaining = iter(seeds)
-        running = [
-            pool.submit(run_seed, seed, profile, fault)
-            for seed in islice(remaining, 4 * jobs)
-        ]
+        futures = (pool.submit(run_seed, seed, profile, mutant) for seed in seeds)
+        running = list(islice(futures, 4 * jobs))
         try:
             while running:
                 yield running.pop(0).result()
-                seed = next(remaining, None)
-                if seed is not None:
-                    running.append(pool.submit(run_seed, seed, profile, fault))
+                running += islice(futures, 1)
         finally:
             pool.shutdown(cancel_futures=True)
 
@@ -100,7 +82,7 @@ def run_seeds(
     "--jobs", type=int, default=2, show_default=True, help="Number of processes."
 )
 @click.option("--trace", is_flag=True, help="Print the whole transcript of --seed.")
-@click.option("--mutant", "fault", default="", help="Run with this deliberate bug.")
+@click.option("--mutant", default="", help="Run with this deliberate bug.")
 @click.option("--mutants", is_flag=True, help="Check that every mutant is detected.")
 def sim(
     seeds: str,
@@ -109,7 +91,7 @@ def sim(
     steps: int | None,
     jobs: int,
     trace: bool,
-    fault: str,
+    mutant: str,
     mutants: bool,
 ) -> int:
     """Run whole clusters on a virtual clock and check their guarantees.
@@ -117,117 +99,84 @@ def sim(
     A seed always produces the same run. The exit code is 1 if a check failed.
     """
     profile = choose_profile(profile_name, steps)
-    names = [mutant.name for mutant in MUTANTS]
-    if fault and fault not in names:
-        text = f"unknown mutant {fault!r}; valid names: {', '.join(names)}"
-        raise click.BadParameter(text)
+    if mutant and mutant not in MUTANTS:
+        message = f"unknown mutant {mutant!r}; valid names: {', '.join(MUTANTS)}"
+        raise click.BadParameter(message)
     if mutants:
         return _test_mutants(parse_seeds(seeds), jobs, steps)
     if trace:
         if seed is None:
             raise click.UsageError("--trace requires --seed N")
-        return _trace(seed, profile, fault)
+        outcome = run_seed(seed, profile, mutant, click.echo)
+        click.echo(f"seed {seed}: {outcome.checker or 'ok'}")
+        return 0 if outcome.ok else 1
     chosen = parse_seeds(seeds) if seed is None else [seed]
-    return _run_all(chosen, profile, min(jobs, len(chosen)), fault)
+    return _run_all(chosen, profile, min(jobs, len(chosen)), mutant)
 
 
-def _trace(seed: int, profile: Profile, fault: str) -> int:
-    lines, outcome = transcript(seed, profile, fault)
-    for line in lines:
-        click.echo(line)
-    click.echo(f"seed {seed}: {'ok' if outcome.ok else outcome.checker}")
-    return 0 if outcome.ok else 1
-
-
-def _run_all(seeds: list[int], profile: Profile, jobs: int, fault: str) -> int:
+def _run_all(seeds: list[int], profile: Profile, jobs: int, mutant: str) -> int:
     total: Counter[str] = Counter()
-    begin = time.monotonic()
-    progress = _Progress(len(seeds))
-    failed: Outcome | None = None
-    done = 0
-    for outcome in run_seeds(seeds, profile, jobs, fault):
-        done += 1
+    start = time.monotonic()
+    for done, outcome in enumerate(run_seeds(seeds, profile, jobs, mutant), 1):
         total.update(outcome.counters)
+        elapsed_s = time.monotonic() - start
         if not outcome.ok:
-            failed = outcome
             break
-        progress.show(done, total)
-    progress.end()
-    click.echo(
-        f"{done} runs of profile {profile.name} in {time.monotonic() - begin:.0f} s"
-    )
+        _show_progress(done, len(seeds), total["checked: operations"], elapsed_s)
+    if sys.stderr.isatty():
+        click.echo(err=True)
+    click.echo(f"{done} runs of profile {profile.name} in {elapsed_s:.0f} s")
     for name, count in sorted(total.items()):
         click.echo(f"  {name:<42} {count:>12,}")
-    if failed is None:
+    if outcome.ok:
         click.echo("no violation")
         return 0
-    _show_failure(failed, profile, fault)
+    _show_failure(outcome, profile, mutant)
     return 1
 
 
-class _Progress:
-    """Shows progress: a bar on a terminal, otherwise one line per 10 %."""
-
-    def __init__(self, count: int) -> None:
-        self._count = count
-        self._begin = time.monotonic()
-        self._bar = sys.stderr.isatty()
-
-    def show(self, done: int, total: Counter[str]) -> None:
-        count = self._count
-        left_s = (time.monotonic() - self._begin) * (count - done) / done
-        text = (
-            f"{done}/{count} runs, {total['checked: operations']:,} operations checked, "
-            f"{left_s:.0f} s left"
-        )
-        if self._bar:
-            cells = done * BAR_CELLS // count
-            bar = "#" * cells + "." * (BAR_CELLS - cells)
-            click.echo(f"\r[{bar}] {text}  ", nl=False, err=True)
-        elif done * 10 // count > (done - 1) * 10 // count:
-            click.echo(text, err=True)
-
-    def end(self) -> None:
-        if self._bar:
-            click.echo("", err=True)
+def _show_progress(done: int, count: int, operations: int, elapsed_s: float) -> None:
+    """Draw a bar on a terminal; otherwise print a line every 10%."""
+    eta = elapsed_s * (count - done) / done
+    text = f"{done}/{count} runs, {operations:,} operations checked, {eta:.0f} s left"
+    if sys.stderr.isatty():
+        bar = "#" * (done * BAR_CELLS // count)
+        click.echo(f"\r[{bar:.<{BAR_CELLS}}] {text}  ", nl=False, err=True)
+    elif done * 10 // count > (done - 1) * 10 // count:
+        click.echo(text, err=True)
 
 
-def _show_failure(failed: Outcome, profile: Profile, fault: str) -> None:
-    lines, repeated = transcript(failed.seed, profile, fault)
-    click.echo(f"\nseed {failed.seed} violates: {failed.checker}\n{failed.text}\n")
-    click.echo(f"last lines of the transcript ({len(lines)} in total):")
+def _show_failure(outcome: Outcome, profile: Profile, mutant: str) -> None:
+    lines: list[str] = []
+    rerun = run_seed(outcome.seed, profile, mutant, lines.append)
+    click.echo(f"\nseed {outcome.seed} violates: {outcome.checker}\n{outcome.message}")
+    click.echo(f"\nlast lines of the transcript ({len(lines)} in total):")
     for line in lines[-TRANSCRIPT_LINES:]:
         click.echo(f"  {line[:200]}")
-    options = f" --profile {profile.name}"
-    default = PROFILES[profile.name].operations_min
-    if profile.operations_min != default:
-        options += f" --steps {profile.operations_min}"
-    if fault:
-        options += f" --mutant {fault}"
-    click.echo(
-        f"\nto repeat the run:  revstore sim --seed {failed.seed}{options} --trace"
-    )
-    if repeated.checker != failed.checker:
-        click.echo(
-            "the second run had a different result; please report that the simulator "
-            "is not deterministic"
-        )
+    command = f"revstore sim --seed {outcome.seed} --profile {profile.name}"
+    if profile != PROFILES[profile.name]:
+        command += f" --steps {profile.operations_min}"
+    if mutant:
+        command += f" --mutant {mutant}"
+    click.echo(f"\nto reproduce:  {command} --trace")
+    if rerun.checker != outcome.checker:
+        click.echo("the rerun had a different result; please report this simulator bug")
 
 
 def _test_mutants(seeds: list[int], jobs: int, steps: int | None) -> int:
     missed = 0
-    for tested in MUTANTS:
-        profile = choose_profile(tested.profile, steps)
-        ordered = list(dict.fromkeys([*tested.seeds, *seeds]))
-        outcomes = run_seeds(ordered, profile, jobs, tested.name)
+    for name, mutant in MUTANTS.items():
+        profile = choose_profile(mutant.profile, steps)
+        ordered = list(dict.fromkeys([*mutant.seeds, *seeds]))
+        outcomes = run_seeds(ordered, profile, jobs, name)
         failed = next((outcome for outcome in outcomes if not outcome.ok), None)
         if failed is None:
             result = f"MISSED in {len(seeds)} seeds of {profile.name}"
-        elif is_broken_mutant(failed.text):
-            result = f"BROKEN, fix the mutant: {failed.text}"
+        elif is_broken_mutant(failed.message):
+            result = f"BROKEN, fix the mutant: {failed.message}"
         else:
             result = f"caught by seed {failed.seed} of {profile.name}: {failed.checker}"
         missed += not result.startswith("caught")
-        click.echo(f"  {tested.name:<28} {result}")
+        click.echo(f"  {name:<28} {result}")
     click.echo(f"{len(MUTANTS) - missed} of {len(MUTANTS)} mutants caught")
     return 1 if missed else 0

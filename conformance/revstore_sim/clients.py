@@ -1,28 +1,15 @@
-"""Clients of the key-value API, which record all operations.
-
-Invariants:
-
-1. A client runs one operation at a time. After a timeout, or if the connection breaks
-   after the member got the request, the result is unknown forever.
-2. An operation that was rejected without being executed is not recorded. If it took
-   effect nevertheless, another client reads a value that was never written.
-3. A client retries an operation, even a write, in the same cases as etcd's Go client
-   (``docs/design/statuses.md``). In these cases a member must not have executed it.
-"""
+"""Key-value clients that run one operation at a time and record their history."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from revstore import errors
 from revstore.errors import ApiError
+from revstore_sim.cluster import Actor, SimCluster
 from revstore_sim.linearizability import Operation
-from revstore_sim.node import Node
-from revstore_sim.requests import Requests
-
-if TYPE_CHECKING:
-    from revstore_sim.cluster import SimCluster
+from revstore_sim.node import Node, NoResponse, Reply
+from revstore_sim.requests import KvRequest, Requests
 
 KV = "/etcdserverpb.KV/"
 
@@ -41,157 +28,101 @@ RETRIED = frozenset(
 ) | {"rpc not supported for learner"}
 """Errors after which etcd's Go client retries any call."""
 
-OnResponse = Callable[[bytes | ApiError | None, bool], None]
-"""Called with the response, the error or None. The flag is True if the member may have
-started the call.
-"""
-
-
-def call(
-    cluster: SimCluster,
-    node: Node,
-    path: str,
-    message: bytes,
-    timeout_s: float,
-    on_response: OnResponse,
-) -> None:
-    """Make a call; ``on_response`` is called exactly once, even after a timeout."""
-    world, network = cluster.world, cluster.network
-    is_open = [True]
-
-    def finish(outcome: bytes | ApiError | None, may_have_started: bool) -> None:
-        if is_open[0]:
-            is_open[0] = False
-            on_response(outcome, may_have_started)
-
-    world.loop.after(timeout_s, lambda: finish(None, True))
-    if network.client_loses():
-        return
-
-    def arrive() -> None:
-        node.call(
-            path,
-            message,
-            timeout_s,
-            lambda outcome: finish(outcome, True),
-            lambda may_have_started: finish(None, may_have_started),
-        )
-
-    world.loop.after(network.client_delay(), arrive)
-
 
 def is_retried(error: ApiError) -> bool:
-    """Return True if etcd's Go client retries a write after this error.
+    """Return True if etcd's Go client retries even a write after this error.
 
-    It treats the two codes as a failed connection attempt, unless its own deadline has
-    passed.
+    The member must not have executed the write; see ``docs/design/statuses.md``.
     """
-    is_connection_error = error.code in (
-        errors.Code.CANCELLED,
-        errors.Code.DEADLINE_EXCEEDED,
-    )
-    return is_connection_error or error.message in RETRIED
+    # Until its own deadline passes, the client treats these as a failure to connect.
+    codes = errors.Code.CANCELLED, errors.Code.DEADLINE_EXCEEDED
+    return error.code in codes or error.message in RETRIED
 
 
-class KvClient:
-    """A client that reads and writes random keys."""
+class KvClient(Actor):
+    """Reads and writes random keys."""
 
     def __init__(self, cluster: SimCluster, number: int) -> None:
-        self.cluster = cluster
-        self.world = cluster.world
+        super().__init__(cluster, f"client {number}")
         self.name = f"c{number}"
-        self.random = cluster.world.random(f"client {number}")
         self.history: list[Operation] = []
-        self.node: Node | None = None
-        self.stopped = False
-        self.idle = True
-        profile = cluster.world.profile
-        self.requests = Requests(
-            self.name,
-            self.random,
-            profile.groups,
-            profile.group_keys,
-            lambda: cluster.world.loop.now,
-        )
+        self.final_write_done = False
+        self._node: Node | None = None
+        self._idle = True
+        keys = self.profile.groups, self.profile.group_keys
+        self._requests = Requests(self.name, self.random, *keys, lambda: self.loop.now)
 
     def start(self) -> None:
-        self.world.loop.after(self.random.random() * 0.5, self._next)
+        self.loop.after(self.random.random() * 0.5, self._next)
+
+    def final_write(self) -> None:
+        """Retry a put until it is acknowledged, to prove the cluster has recovered."""
+
+        def done(ok: bool) -> None:
+            self.final_write_done = ok
+            if not ok:
+                self.loop.after(0.3, self.final_write)
+
+        if self._idle and (node := self.cluster.random_node(self.random)):
+            self._run(node, self._requests.put(b"k/final/" + self.name.encode()), done)
+        else:
+            done(False)
 
     def _think(self) -> None:
-        self.idle = True
-        pause = self.random.expovariate(1 / self.world.profile.think_s)
-        self.world.loop.after(pause, self._next)
+        self._idle = True
+        self.loop.after(self.random.expovariate(1 / self.profile.think_s), self._next)
 
     def _next(self) -> None:
-        if self.stopped:
+        if not self.world.faults_enabled:
             return
-        self.idle = False
-        node = self.node
-        if node is None or not node.up or self.random.random() < 0.02:
-            node = self.node = self.cluster.some_node(self.random)
-        if node is None:
+        self._idle = False
+        if self._node is None or not self._node.up or self.random.random() < 0.02:
+            self._node = self.cluster.random_node(self.random)
+        if self._node is None:
             self._think()
-            return
-        method, request, operation = self.requests.choose()
-        self._run(node, method, request, operation, lambda done: self._think())
-
-    def write(self, done: Callable[[bool], None]) -> None:
-        """Put a value through any member; ``done`` gets True if it was acknowledged."""
-        node = self.cluster.some_node(self.random)
-        if node is None:
-            self.world.loop.after(0.1, lambda: done(False))
-            return
-        method, request, operation = self.requests.put(b"k/final/" + self.name.encode())
-        self._run(node, method, request, operation, done)
-
-    # ----- running an operation
+        else:
+            self._run(self._node, self._requests.choose(), lambda ok: self._think())
 
     def _run(
-        self,
-        node: Node,
-        method: str,
-        request: bytes,
-        operation: Operation,
-        done: Callable[[bool], None],
+        self, node: Node, request: KvRequest, done: Callable[[bool], None]
     ) -> None:
-        world = self.world
-        deadline = world.loop.now + world.profile.client_timeout_s
+        method, message, _ = request
+        deadline = self.loop.now + self.profile.client_timeout_s
 
-        def on_response(
-            outcome: bytes | ApiError | None, may_have_started: bool
-        ) -> None:
-            completed: Operation | None
-            if isinstance(outcome, ApiError) and is_retried(outcome):
-                next_node = self.cluster.some_node(self.random)
-                if next_node is not None and world.loop.now < deadline:
-                    world.counters["operations retried"] += 1
-                    attempt(next_node)
+        def attempt(target: Node) -> None:
+            self.call(target, KV + method, message, deadline - self.loop.now, on_reply)
+
+        def on_reply(reply: Reply) -> None:
+            if isinstance(reply, ApiError) and is_retried(reply):
+                target = self.cluster.random_node(self.random)
+                if target is not None and self.loop.now < deadline:
+                    self.world.counters["operations retried"] += 1
+                    attempt(target)
                     return
-            if isinstance(outcome, bytes):
-                completed = self.requests.finish(operation, method, outcome, node.name)
-                world.counters["operations completed"] += 1
-            else:
-                if outcome is not None and outcome.message in REJECTED:
-                    may_have_started = False
-                completed = operation if may_have_started else None
-                if may_have_started and operation.writes():
-                    world.counters["operations of unknown outcome"] += 1
-                elif may_have_started:
-                    world.counters["reads without a response"] += 1
-                    completed = None
-                else:
-                    world.counters["operations rejected"] += 1
-                self.node = None
-            if completed is not None:
-                self.history.append(completed)
-                if world.tracing:
-                    world.trace(self.name, f"{completed.text()} via {node.name}")
-            elif world.tracing:
-                world.trace(self.name, f"no result: {outcome!r} via {node.name}")
-            done(isinstance(outcome, bytes))
-
-        def attempt(node: Node) -> None:
-            remaining_s = deadline - world.loop.now
-            call(self.cluster, node, KV + method, request, remaining_s, on_response)
+            if operation := self._history_entry(node, request, reply):
+                self.history.append(operation)
+            if self.world.tracing:
+                text = operation.text() if operation else f"no result: {reply!r}"
+                self.world.trace(self.name, f"{text} via {node.name}")
+            done(isinstance(reply, bytes))
 
         attempt(node)
+
+    def _history_entry(
+        self, node: Node, request: KvRequest, reply: Reply
+    ) -> Operation | None:
+        method, _, operation = request
+        if isinstance(reply, bytes):
+            self.world.counters["operations completed"] += 1
+            return self._requests.finish(operation, method, reply, node.name)
+        self._node = None
+        rejected = isinstance(reply, ApiError) and reply.message in REJECTED
+        if rejected or reply is NoResponse.NOT_CONNECTED:
+            # If it took effect anyway, someone will read a value that nobody wrote.
+            self.world.counters["operations rejected"] += 1
+        elif operation.writes():
+            self.world.counters["operations of unknown outcome"] += 1
+            return operation
+        else:
+            self.world.counters["reads without a response"] += 1
+        return None

@@ -1,26 +1,29 @@
-"""The members of a run."""
+"""The simulated cluster, and the base class for everything that acts on it."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from random import Random
+from typing import TypeVar
 
 from revstore.errors import StorageError
 from revstore.replica import ids
 from revstore.replica.startup.bootstrap import JoinInfo
 from revstore_conformance.simulated_disk import PowerCut
-from revstore_sim.checkers import Checkers
+from revstore_sim.checkers import Observations
+from revstore_sim.disk import check_damage_detection
 from revstore_sim.network import Network
-from revstore_sim.node import Node
+from revstore_sim.node import Node, NoResponse, OnReply
 from revstore_sim.world import World
+
+T = TypeVar("T")
 
 
 class SimCluster:
-    """Members, network and checkers."""
-
     def __init__(self, world: World) -> None:
         self.world = world
         self.network = Network(world)
-        self.checkers = Checkers(world)
+        self.observations = Observations(world)
         self.nodes: list[Node] = []
         self.by_id: dict[int, Node] = {}
         self.cluster_id = 0
@@ -31,13 +34,13 @@ class SimCluster:
         self.world.counters[f"clusters of {size}"] += 1
         urls = {f"m{n}": (f"http://m{n}:2380",) for n in range(1, size + 1)}
         for number in range(1, size + 1):
-            self._add(Node(self.world, self.network, self.checkers, number, urls))
+            self._add(Node(self.network, self.observations, number, urls))
         self.cluster_id = ids.cluster_id(node.member_id for node in self.nodes)
 
     def join(self, member_id: int, number: int) -> Node:
         """Start a member that has been added to the running cluster."""
         joining = JoinInfo(member_id, self.cluster_id)
-        node = Node(self.world, self.network, self.checkers, number, {}, joining)
+        node = Node(self.network, self.observations, number, {}, joining)
         self._add(node)
         return node
 
@@ -51,21 +54,21 @@ class SimCluster:
     def _restart_later(self, node: Node) -> None:
         """Restart a member some time after a crash."""
         self.world.counters["fault: crash"] += 1
-        mean = self.world.profile.down_s if self.world.faults_on else 0.2
+        mean = self.world.profile.down_s if self.world.faults_enabled else 0.2
         down = mean * (0.2 + self._random.expovariate(1.0))
         self.world.loop.after(down, lambda: self.restart(node))
 
     def restart(self, node: Node) -> None:
-        """Start a member; try again if its disk fails during the start."""
+        """Start a member; retry if its disk fails during startup."""
         if node.up or node.retired:
             return
         if node.lost_disk and node.knows_former_identity:
             self.world.counters["members whose peers detected their data loss"] += 1
             node.shut_down()
             return
-        if self.world.faults_on:
+        if self.world.faults_enabled:
             if self._random.random() < self.world.profile.damage:
-                node.check_damage_detection()
+                check_damage_detection(self.world, node.name, node.disk, node.random)
             if self._random.random() < self.world.profile.second_power_cut:
                 node.disk.operations_until_power_cut = self._random.randint(1, 8)
         try:
@@ -75,7 +78,7 @@ class SimCluster:
         except StorageError as exc:
             if not (node.disk.failed or node.disk.dead):
                 text = f"{node.name} cannot be started: {exc}"
-                raise self.world.violated("restart after a crash", text)
+                self.world.fail("restart after a crash", text)
             self.world.trace(node.name, f"cannot be started now: {exc}")
             if not node.disk.dead:
                 node.disk.cut_power(node.random)
@@ -86,7 +89,7 @@ class SimCluster:
     def running(self) -> list[Node]:
         return [node for node in self.nodes if node.up]
 
-    def some_node(self, random: Random) -> Node | None:
+    def random_node(self, random: Random) -> Node | None:
         """Return a random member; it may be down, frozen or isolated."""
         known = [node for node in self.nodes if not node.retired]
         return random.choice(known) if known else None
@@ -103,3 +106,46 @@ class SimCluster:
             return None
         ids = [member.ID for member in leader.replica.cluster.members()]
         return [self.by_id[id] for id in ids if id in self.by_id]
+
+    def member_ids(self) -> list[int]:
+        """Return the IDs of all members that have not been shut down for good."""
+        return [node.member_id for node in self.nodes if not node.retired]
+
+
+class Actor:
+    """A client, operator or fault injector with its own random number stream."""
+
+    def __init__(self, cluster: SimCluster, purpose: str) -> None:
+        self.cluster = cluster
+        self.network = cluster.network
+        self.journal = cluster.observations.journal
+        self.world = cluster.world
+        self.profile = cluster.world.profile
+        self.loop = cluster.world.loop
+        self.random = cluster.world.random(purpose)
+
+    def every(self, period_s: float, action: Callable[[], None]) -> None:
+        """Call a function at random intervals until the fault phase ends."""
+
+        def run() -> None:
+            if self.world.faults_enabled:
+                action()
+                self.every(period_s, action)
+
+        if period_s > 0:
+            self.loop.after(self.random.expovariate(1 / period_s), run)
+
+    def call(
+        self, node: Node, path: str, request: bytes, timeout_s: float, done: OnReply
+    ) -> None:
+        """Make a unary call. ``done`` is called exactly once."""
+        done = once(done)
+        self.loop.after(timeout_s, done, NoResponse.TIMED_OUT)
+        if not self.network.drops_client_message():
+            self.network.client_hop(node.call, path, request, timeout_s, done)
+
+
+def once(callback: Callable[[T], None]) -> Callable[[T], None]:
+    """Wrap a callback so that every call after the first is ignored."""
+    pending = [callback]
+    return lambda result: pending.pop()(result) if pending else None

@@ -1,13 +1,8 @@
-"""The disks of a member: WAL, backend and snapshot inbox, with power failures.
+"""A member's simulated storage: WAL, backend and snapshot inbox.
 
-Invariants:
-
-1. Synced data survives a power failure. Of the backend's batches since its last sync, a
-   prefix of complete batches is kept (contract of backends, B-01 and B-07).
-   ``SimulatedFiles`` decides which part of the WAL is kept.
-2. All written data survives the end of the process.
-3. Every operation that changes a disk calls ``Disk.before``, which injects faults.
-   After a power failure nothing more is written.
+Everything written survives a process exit, but only synced data is sure to survive a
+power failure. The backend then keeps some prefix of its unsynced batches (B-01, B-07),
+and ``SimulatedFiles`` decides how much of the WAL is left.
 """
 
 from __future__ import annotations
@@ -15,12 +10,14 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
 from io import BytesIO
 from pathlib import Path
 from random import Random
 from typing import Any, BinaryIO
 
-from revstore.errors import StorageError
+from revstore.errors import CorruptionError, StorageError
 from revstore.interfaces.backend import (
     Backend,
     BackendCapabilities,
@@ -35,34 +32,33 @@ from revstore_conformance.simulated_disk import Operation, PowerCut, SimulatedFi
 from revstore_memory.backend import MemoryBackend, Tables
 from revstore_memory.table import Table
 from revstore_raft.config import RaftOptions
-from revstore_raft.plugin import make as make_raft
+from revstore_raft.machine import RaftConsensus
+from revstore_sim.world import World
 from revstore_solo.machine import SoloConsensus
 from revstore_wal.log import SegmentWal
 from revstore_wal.options import SegmentOptions
 
 WAL_DIRECTORY = Path("/wal")
-"""Directory on the simulated files; each member has its own files."""
 
 
 class Disk:
-    """All data of a member that survives its process."""
+    """The data that outlives a member's process."""
 
     def __init__(self, segment_bytes: int, on_cut: Callable[[], None]) -> None:
-        """``on_cut`` is called at a scheduled power failure."""
+        """``on_cut`` is called when a scheduled power failure hits."""
         self.files = SimulatedFiles()
         self.files.before = self._before_file
         self.segment_bytes = segment_bytes
         self.tables: list[Tables] = []
-        """The backend's content at its last sync, and after each later batch."""
+        """The backend's contents at its last sync, and after each later batch."""
         self.inbox: bytes | None = None
         """The received snapshot that has not been installed yet."""
-        self.operations = 0
         self.operations_until_power_cut = 0
         """0 if no power failure is scheduled."""
         self.fail_sync = False
-        """Make the next sync of the WAL fail."""
+        """Make the next WAL sync fail."""
         self.fail_write = False
-        """Make the next write of the backend fail."""
+        """Make the next backend write fail."""
         self.failed = False
         """True if a fault has occurred since the member was started."""
         self.dead = False
@@ -71,8 +67,8 @@ class Disk:
         self._unsynced_from: dict[str, int] = {}
 
     def before(self) -> None:
-        """Called before an operation that changes the disk. Raises: PowerCut."""
-        self.operations += 1
+        """Inject faults; call this before every change to the disk. Raises:
+        PowerCut."""
         if self.operations_until_power_cut:
             self.operations_until_power_cut -= 1
             if not self.operations_until_power_cut:
@@ -123,7 +119,7 @@ class Disk:
             self.tables = [random.choice(self.tables)]
 
     def end_process(self) -> None:
-        """Simulate the end of the process, which loses no written data."""
+        """Simulate a process exit, which loses no written data."""
         self._reset_faults()
         self.files.kill()
 
@@ -159,13 +155,13 @@ class SimulatedBackend(MemoryBackend):
         return BackendStats(0, 0)
 
 
+@dataclass(eq=False)
 class SimulatedSpool:
-    """A snapshot that is being received; lost when the process ends."""
+    """A snapshot that is being received; lost when the process exits."""
 
-    def __init__(self, disk: Disk) -> None:
-        self._disk = disk
-        self._data = bytearray()
-        self._finished = False
+    _disk: Disk
+    _data: bytearray = field(default_factory=bytearray)
+    _finished: bool = False
 
     def write(self, piece: bytes) -> None:
         self._disk.before()
@@ -187,11 +183,9 @@ class SimulatedSpool:
         """See ``Spool``."""
 
 
+@dataclass(eq=False)
 class SimulatedInbox:
-    """The place of a received snapshot."""
-
-    def __init__(self, disk: Disk) -> None:
-        self._disk = disk
+    _disk: Disk
 
     def spool(self) -> SimulatedSpool:
         return SimulatedSpool(self._disk)
@@ -211,7 +205,7 @@ class SimulatedWal(SegmentWal):
     def __init__(
         self, metadata: bytes, disk: Disk, on_append: Callable[[], None]
     ) -> None:
-        """``on_append`` must schedule a call of ``drain``."""
+        """``on_append`` must schedule a call to ``drain``."""
         self._on_append = on_append
         options = SegmentOptions(segment_bytes=disk.segment_bytes)
         super().__init__(WAL_DIRECTORY, metadata, False, options, disk.files)
@@ -243,25 +237,23 @@ class SimulatedWal(SegmentWal):
 
     def drain(self) -> None:
         """Write and sync all appends; errors are passed to their callbacks."""
-        try:
+        with suppress(StorageError):
             self.sync()
-        except StorageError:
-            pass  # The callbacks got the error.
 
 
+@dataclass(eq=False)
 class SimulatedPlugins:
-    """Creates the plugins of one member, with their data on its simulated disk."""
+    """Creates a member's plugins on its simulated disk."""
 
-    def __init__(self, disk: Disk, drain: Callable[[], None]) -> None:
-        self._disk = disk
-        self._drain = drain
+    _disk: Disk
+    _drain: Callable[[], None]
 
     def make_backend(
         self,
         name: str,
         directory: Path,
         keyspaces: Sequence[str],
-        options: Mapping[str, Any] | None = None,
+        options: object = None,
     ) -> Backend:
         return SimulatedBackend(keyspaces, self._disk)
 
@@ -271,7 +263,7 @@ class SimulatedPlugins:
         directory: Path,
         metadata: bytes,
         threaded: bool,
-        options: Mapping[str, Any] | None = None,
+        options: object = None,
     ) -> SimulatedWal:
         return SimulatedWal(metadata, self._disk, self._drain)
 
@@ -280,4 +272,38 @@ class SimulatedPlugins:
     ) -> Consensus:
         if name == "solo":
             return SoloConsensus(start)
-        return make_raft(start, RaftOptions(**(options or {})))
+        return RaftConsensus(start, RaftOptions(**(options or {})))
+
+
+def check_damage_detection(world: World, name: str, disk: Disk, random: Random) -> None:
+    """Flip one bit in a copy of the WAL; it must be either detected or harmless."""
+
+    def recover() -> tuple[int, int, int]:
+        options = SegmentOptions(segment_bytes=disk.segment_bytes)
+        copy = files.crashed(random, 1.0)
+        with closing(SegmentWal(WAL_DIRECTORY, b"", False, options, copy)) as wal:
+            state = wal.recovery().hard_state
+            return state.term, state.commit, wal.recovery().last_index
+
+    files = disk.files
+    names = files.listdir(WAL_DIRECTORY) if files.is_dir(WAL_DIRECTORY) else []
+    if not (segments := sorted(n for n in names if n.endswith(".wal"))):
+        return
+    path = WAL_DIRECTORY / random.choice(segments)
+    content = files.content(path)
+    if (written := len(content.rstrip(b"\0"))) < 64:
+        return
+    expected = recover()
+    offset = random.randrange(written)
+    damaged = bytearray(content)
+    damaged[offset] ^= 1 << random.randrange(8)
+    files.replace(path, bytes(damaged))
+    try:
+        actual = recover()
+    except CorruptionError:
+        world.counters["fault: WAL damage, detected"] += 1
+    else:
+        world.counters["fault: WAL damage, harmless"] += 1
+        if actual != expected and not disk.in_tail(str(path), offset):
+            world.fail("damage detection", f"{name} recovered {actual}, not {expected}")
+    files.replace(path, content)

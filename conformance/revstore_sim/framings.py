@@ -1,7 +1,6 @@
-"""Encoding of payloads on a link: unchanged, or with the framing of a real transport.
+"""Real transports' framing, applied to simulated links.
 
-The run's seed selects one of ``FRAMINGS`` for each link. If a new transport has a
-framing without I/O, add it there.
+The seed picks one of ``FRAMINGS`` for each link. Add new sans-I/O framings there.
 """
 
 from __future__ import annotations
@@ -37,32 +36,25 @@ _MESSAGE = int(RecordType.MESSAGE)
 
 
 class Framing(Protocol):
-    """Encoder and decoder of one connection."""
+    """The encoder and decoder for one connection."""
 
     detects_damage: bool
-    """True if flipped bits are detected. Other transports rely on the checksums of TCP
-    and TLS, so no bits are flipped for them.
+    """True if flipped bits are detected. Other transports rely on TCP and TLS
+    checksums, so no bits are flipped for them.
     """
 
     def add(self, payload: bytes) -> None:
         """Queue a payload on the sending end."""
-        ...
 
     def take(self) -> bytes:
         """Return the bytes of all queued payloads."""
-        ...
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Pass bytes to the receiving end; return complete payloads.
-
-        Raises:
-            TransportError: the bytes were not written by the sending end.
-        """
-        ...
+        """Receive bytes and return complete payloads. Raises: TransportError."""
 
 
 class TcpFraming:
-    """The framing of the "tcp" transport: greeting, records, frames, checksums."""
+    """The "tcp" transport's framing: greeting, records, frames, checksums."""
 
     detects_damage = True
 
@@ -86,7 +78,7 @@ class TcpFraming:
         for body in self._reader.feed(data):
             for kind, flags, stream, part in records_of(body):
                 if kind != _MESSAGE:
-                    raise TransportError(f"a record of type {kind} is unexpected")
+                    raise TransportError(f"unexpected record type {kind}")
                 message = self._assembler.add(kind, flags, stream, part)
                 if message is not None:
                     payloads.append(message[3])
@@ -94,9 +86,9 @@ class TcpFraming:
 
 
 class GrpcFraming:
-    """The framing of the "grpc" transport: frames of a lane in an HTTP/2 call.
+    """The "grpc" transport's framing: lane frames inside an HTTP/2 call.
 
-    The output of the server end (settings, window updates) arrives immediately.
+    The server's output (settings, window updates) arrives immediately.
     """
 
     detects_damage = False
@@ -146,4 +138,3 @@ NO_FRAMING = "none"
 """Name for links without a connection: payloads may be reordered or duplicated."""
 
 FRAMINGS: Mapping[str, Callable[[], Framing]] = {"tcp": TcpFraming, "grpc": GrpcFraming}
-"""Framings of links with connections, by name."""

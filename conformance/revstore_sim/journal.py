@@ -1,36 +1,34 @@
-"""The history of all keys, from the events of all members, which must be equal."""
+"""The history of every key, built from events on which all members must agree."""
 
 from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Sequence
-
-import msgspec
+from dataclasses import dataclass, field
+from itertools import groupby
 
 from revstore.proto import kv_pb2
 from revstore.types import Event
 from revstore_sim.world import World
 
-REPLICATED_STATE = "replicated history"
 
-
-class Change(msgspec.Struct, frozen=True, gc=False):
-    """One change of one key."""
-
+@dataclass(frozen=True, slots=True)
+class Change:
     revision: int
-    sub: int
     key: bytes
     row: bytes
     deleted: bool
-    time: float
+    time: float = field(default=0.0, compare=False)
     """Time at which the first member applied the change."""
 
     def value(self) -> bytes | None:
-        """Value of the key after this change; None if it was deleted."""
+        """Return the key's new value, or None if it was deleted."""
         return None if self.deleted else kv_pb2.KeyValue.FromString(self.row).value
 
-    def lease(self) -> int:
-        return 0 if self.deleted else kv_pb2.KeyValue.FromString(self.row).lease
+    def __repr__(self) -> str:
+        kind = "delete" if self.deleted else "put"
+        value = (self.value() or b"").decode()
+        return f"{kind} {self.key.decode()}={value} at {self.revision}"
 
 
 class Journal:
@@ -42,51 +40,30 @@ class Journal:
         self.by_key: dict[bytes, list[Change]] = {}
         self.current_revision = 1
         """The highest revision of any member."""
-        self.checked = 0
 
     def record(self, member: str, events: Sequence[Event]) -> None:
-        """Record the changes of complete revisions that a member has applied."""
-        start, count = 0, len(events)
-        while start < count:
-            revision = events[start].revision
-            end = start
-            while end < count and events[end].revision == revision:
-                end += 1
-            self._record_revision(member, revision, events[start:end])
-            start = end
-
-    def _record_revision(
-        self, member: str, revision: int, events: Sequence[Event]
-    ) -> None:
-        self.checked += len(events)
-        known = self.changes.get(revision)
-        if known is None:
-            now = self._world.loop.now
-            changes = [
-                Change(revision, e.sub, e.key, e.kv, e.deleted, now) for e in events
-            ]
-            self.changes[revision] = changes
-            self.current_revision = max(self.current_revision, revision)
-            for change in changes:
-                self.by_key.setdefault(change.key, []).append(change)
-            return
-        is_equal = len(known) == len(events) and all(
-            (change.key, change.row, change.deleted)
-            == (event.key, event.kv, event.deleted)
-            for change, event in zip(known, events, strict=False)
-        )
-        if not is_equal:
-            text = f"{member} has different changes at revision {revision}"
-            raise self._world.violated(REPLICATED_STATE, text)
+        """Record the events of one or more whole revisions applied by a member."""
+        now = self._world.loop.now
+        self._world.counters["checked: events"] += len(events)
+        for revision, group in groupby(events, lambda event: event.revision):
+            changes = [Change(revision, e.key, e.kv, e.deleted, now) for e in group]
+            if revision not in self.changes:
+                self.changes[revision] = changes
+                self.current_revision = max(self.current_revision, revision)
+                for change in changes:
+                    self.by_key.setdefault(change.key, []).append(change)
+            elif self.changes[revision] != changes:
+                message = f"{member} has different changes at revision {revision}"
+                self._world.fail("replicated history", message)
 
     def latest_change(self, key: bytes, revision: int) -> Change | None:
-        """Return the last change of a key up to a revision."""
+        """Return the last change to a key up to a revision."""
         changes = self.by_key.get(key, [])
         count = bisect_right(changes, revision, key=lambda change: change.revision)
         return changes[count - 1] if count else None
 
     def between(self, lo: int, hi: int, key: bytes, end: bytes) -> list[Change]:
-        """Return changes of keys in [key, end) with lo <= revision <= hi, in order."""
+        """Return changes to keys in [key, end) with lo <= revision <= hi, in order."""
         return [
             change
             for revision in range(lo, hi + 1)

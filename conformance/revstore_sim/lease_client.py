@@ -1,25 +1,18 @@
-"""Clients with leases, and the checks of leases.
-
-A lease lives for at least its TTL after its owner sent the grant or the last
-acknowledged renewal, except for the maximum clock skew of the profile. All keys of a
-lease are deleted in one revision.
-"""
+"""Lease clients, which check that their leases expire neither early nor partially."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import itertools
 
 import msgspec
+from google.protobuf.message import Message as ProtoMessage
 
 from revstore.api.inprocess import DirectStream
-from revstore.errors import ApiError
 from revstore.proto import rpc_pb2
-from revstore_sim.clients import KV, call
-from revstore_sim.journal import Journal
-from revstore_sim.world import World
-
-if TYPE_CHECKING:
-    from revstore_sim.cluster import SimCluster
+from revstore_sim.clients import KV
+from revstore_sim.cluster import Actor, SimCluster, once
+from revstore_sim.journal import Change
+from revstore_sim.node import Node, OnReply, Reply
 
 LEASE = "/etcdserverpb.Lease/"
 LEASE_SAFETY = "lease safety"
@@ -28,173 +21,132 @@ RENEWALS_MAX = 6
 
 
 class Lease(msgspec.Struct):
-    """A lease of a client."""
-
-    owner: str
-    lease_id: int
+    id: int
     ttl: int
-    renewed: float
-    """Time at which the last acknowledged request was sent."""
+    renewed_at: float
+    """Send time of the last acknowledged grant or renewal."""
     keys: list[bytes] = []
     renewals: int = 0
 
 
-class LeaseClient:
-    """Grants a lease, attaches keys, renews it for some time, and lets it expire."""
+class LeaseClient(Actor):
+    """Grants a lease, attaches keys, renews it for a while, and lets it expire."""
 
     def __init__(self, cluster: SimCluster, number: int) -> None:
-        self.cluster = cluster
-        self.world = cluster.world
-        self.name = f"l{number}"
-        self.random = cluster.world.random(f"lease client {number}")
-        self.leases: list[Lease] = []
-        self.stopped = False
-        self._number = number
-        self._round = 0
+        super().__init__(cluster, f"lease client {number}")
+        self._leases: list[Lease] = []
+        self._ids = itertools.count(number * 1_000_000 + 1)
 
     def start(self) -> None:
-        self.world.loop.after(self.random.random() * 2, self._grant)
+        self.loop.after(self.random.random() * 2, self._grant)
+
+    def unexpired(self) -> list[int]:
+        return [lease.id for lease in self._leases if None in self._deletions(lease)]
+
+    def check(self) -> None:
+        """Each lease lasted its TTL, less clock skew, and lost all its keys at once."""
+        for lease in self._leases:
+            self.world.counters["checked: leases"] += 1
+            deletions = self._deletions(lease)
+            expiry = lease.renewed_at + lease.ttl / (1 + self.profile.clock_skew)
+            for change in filter(None, deletions):
+                if change.time < expiry - 1e-9:
+                    message = f"{lease} expired early, at {change.time:.4f}"
+                    self.world.fail(LEASE_SAFETY, message)
+            revisions = [change.revision if change else None for change in deletions]
+            if len(set(revisions)) > 1:
+                message = f"{lease} lost its keys at revisions {revisions}"
+                self.world.fail(LEASE_SAFETY, message)
+
+    def _deletions(self, lease: Lease) -> list[Change | None]:
+        """Return each attached key's deletion, or None if the key still exists."""
+        histories = filter(None, map(self.journal.by_key.get, lease.keys))
+        return [next((c for c in changes if c.deleted), None) for changes in histories]
+
+    def _call(self, node: Node, path: str, body: ProtoMessage, done: OnReply) -> None:
+        timeout_s = self.profile.client_timeout_s
+        self.call(node, path, body.SerializeToString(), timeout_s, done)
 
     def _grant_later(self, delay_s: float) -> None:
-        if not self.stopped:
-            self.world.loop.after(delay_s, self._grant)
+        if self.world.faults_enabled:
+            self.loop.after(delay_s, self._grant)
 
     def _grant(self) -> None:
-        node = self.cluster.some_node(self.random)
-        if self.stopped or node is None:
+        node = self.cluster.random_node(self.random)
+        if node is None or not self.world.faults_enabled:
             self._grant_later(0.3)
             return
-        self._round += 1
-        lease_id = self._number * 1_000_000 + self._round
-        ttl = self.random.randint(2, 4)
-        request = rpc_pb2.LeaseGrantRequest(TTL=ttl, ID=lease_id)
-        sent = self.world.loop.now
+        lease = Lease(next(self._ids), self.random.randint(2, 4), self.loop.now)
 
-        def on_response(
-            outcome: bytes | ApiError | None, may_have_started: bool
-        ) -> None:
-            if isinstance(outcome, bytes):
-                granted = rpc_pb2.LeaseGrantResponse.FromString(outcome)
-                lease = Lease(self.name, lease_id, granted.TTL, sent)
-                self.leases.append(lease)
+        def done(reply: Reply) -> None:
+            if isinstance(reply, bytes):
+                lease.ttl = rpc_pb2.LeaseGrantResponse.FromString(reply).TTL
+                self._leases.append(lease)
                 self.world.counters["leases granted"] += 1
                 self._attach(lease)
             else:
                 self._grant_later(0.2)
 
-        timeout = self.world.profile.client_timeout_s
-        message = request.SerializeToString()
-        call(self.cluster, node, LEASE + "LeaseGrant", message, timeout, on_response)
+        request = rpc_pb2.LeaseGrantRequest(TTL=lease.ttl, ID=lease.id)
+        self._call(node, LEASE + "LeaseGrant", request, done)
 
     def _attach(self, lease: Lease) -> None:
-        """Attach all keys, one after the other, then start renewing the lease."""
-        if len(lease.keys) == KEYS:
+        """Attach the keys one by one, then start renewing the lease."""
+        if len(lease.keys) < KEYS and (node := self.cluster.random_node(self.random)):
+            lease.keys.append(b"l/%d/%d" % (lease.id, len(lease.keys)))
+            request = rpc_pb2.PutRequest(key=lease.keys[-1], value=b"x", lease=lease.id)
+            self._call(node, KV + "Put", request, lambda reply: self._attach(lease))
+        else:
             self._renew_later(lease)
-            return
-        node = self.cluster.some_node(self.random)
-        key = b"l/%d/%d" % (lease.lease_id, len(lease.keys))
-        lease.keys.append(key)
-        if node is None:
-            self._renew_later(lease)
-            return
-        request = rpc_pb2.PutRequest(key=key, value=b"x", lease=lease.lease_id)
-
-        def on_response(outcome: bytes | ApiError | None, taken: bool) -> None:
-            self._attach(lease)
-
-        timeout = self.world.profile.client_timeout_s
-        message = request.SerializeToString()
-        call(self.cluster, node, KV + "Put", message, timeout, on_response)
 
     def _renew_later(self, lease: Lease) -> None:
         if lease.renewals >= RENEWALS_MAX or self.random.random() < 0.1:
-            # Let the lease expire, and grant a new one.
+            # Let this lease expire and move on to a new one.
             self._grant_later(self.random.random())
-            return
-        pause = lease.ttl * (0.2 + 0.4 * self.random.random())
-        self.world.loop.after(pause, lambda: self._renew(lease, 0))
+        else:
+            lease.renewals += 1
+            delay_s = lease.ttl * (0.2 + 0.4 * self.random.random())
+            self.loop.after(delay_s, self._renew, lease, 0)
 
     def _renew(self, lease: Lease, attempts: int) -> None:
-        """Renew the lease, through any member or, if that fails, the leader."""
-        lease.renewals += attempts == 0
+        """Renew the lease, alternating between a random member and the leader."""
         if attempts > 6:
             self._renew_later(lease)
             return
-        node = self.cluster.some_node(self.random)
+        node = self.cluster.random_node(self.random)
         if attempts % 2:
             node = self.cluster.leader() or node
-        if node is None or not node.up or not node.serving:
-            self.world.loop.after(0.1, lambda: self._renew(lease, attempts + 1))
+        if node is None or not node.serving:
+            self.loop.after(0.1, self._renew, lease, attempts + 1)
             return
-        sent = self.world.loop.now
-        finished = [False]
+        sent_at = self.loop.now
 
+        @once
         def finish(ttl: int | None) -> None:
-            if finished[0]:
-                return
-            finished[0] = True
             if ttl is None:
-                self.world.loop.after(0.05, lambda: self._renew(lease, attempts + 1))
+                self.loop.after(0.05, self._renew, lease, attempts + 1)
             elif ttl > 0:
-                lease.renewed = max(lease.renewed, sent)
+                lease.renewed_at = max(lease.renewed_at, sent_at)
                 self.world.counters["leases renewed"] += 1
                 self._renew_later(lease)
             else:
                 self.world.counters["leases found expired"] += 1
                 self._grant_later(0.1)
 
-        def on_open(stream: DirectStream, generation: int) -> None:
+        def on_open(stream: DirectStream) -> None:
             def on_event() -> None:
-                message = stream.take()
-                if message is not None:
+                if (message := stream.take()) is not None:
                     response = rpc_pb2.LeaseKeepAliveResponse.FromString(message)
-                    delay = self.cluster.network.client_delay()
-                    self.world.loop.after(delay, lambda: finish(response.TTL))
+                    self.network.client_hop(finish, response.TTL)
                     stream.on_event = None
                     stream.cancel()
                 elif stream.over:
-                    self.world.loop.after(0.0, lambda: finish(None))
+                    self.loop.after(0.0, finish, None)
 
             stream.on_event = on_event
-            request = rpc_pb2.LeaseKeepAliveRequest(ID=lease.lease_id)
-            stream.push(request.SerializeToString())
+            stream.push(rpc_pb2.LeaseKeepAliveRequest(ID=lease.id).SerializeToString())
             if stream.over and stream.on_event is not None:
                 on_event()
 
-        path = LEASE + "LeaseKeepAlive"
-        self.world.loop.after(
-            self.cluster.network.client_delay(),
-            lambda: node.open_stream(path, on_open, 8),
-        )
-        self.world.loop.after(0.8, lambda: finish(None))
-
-
-def find_deletion(journal: Journal, key: bytes) -> tuple[int, float] | None:
-    """Return revision and time of the deletion of a key with a lease, or None."""
-    for change in journal.by_key.get(key, []):
-        if change.deleted:
-            return change.revision, change.time
-    return None
-
-
-def check_lease(world: World, journal: Journal, lease: Lease) -> None:
-    """Check one lease; see the module's docstring. Raises: Violation."""
-    deletions = []
-    for key in lease.keys:
-        if key not in journal.by_key:
-            continue  # The key was never attached.
-        deletion = find_deletion(journal, key)
-        deletions.append(-1 if deletion is None else deletion[0])
-        if deletion is None:
-            continue
-        lifetime_min = lease.ttl / (1 + world.profile.clock_skew)
-        if deletion[1] < lease.renewed + lifetime_min - 1e-9:
-            text = (
-                f"lease {lease.lease_id} of {lease.owner} (ttl {lease.ttl}), renewed "
-                f"at {lease.renewed:.4f}, deleted {key.decode()} at {deletion[1]:.4f}"
-            )
-            raise world.violated(LEASE_SAFETY, text)
-    world.counters["checked: leases"] += 1
-    if len(set(deletions)) > 1:
-        text = f"keys of lease {lease.lease_id} were deleted at revisions {deletions}"
-        raise world.violated(LEASE_SAFETY, text)
+        self.network.client_hop(node.open_stream, LEASE + "LeaseKeepAlive", on_open, 8)
+        self.loop.after(0.8, finish, None)

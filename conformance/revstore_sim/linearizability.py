@@ -1,11 +1,11 @@
 """Checks whether a history of operations is linearizable.
 
-This is the algorithm of Wing and Gong with Lowe's memoisation. Groups of keys that no
+This is Wing and Gong's algorithm with Lowe's memoization. Groups of keys that no
 transaction combines are searched separately: a history is linearizable if and only if
-the history of each group is.
+each group's history is.
 
 An operation compares keys with expected values, then executes one of two lists of
-actions; a put has no comparisons. All written values are unique. So a put with an
+actions; a put has no comparisons. All written values are unique, so a put with an
 unknown result can be ignored if its value was never read: it may not have taken effect,
 and no other operation depends on it.
 """
@@ -13,7 +13,8 @@ and no other operation depends on it.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
+from itertools import pairwise
 
 import msgspec
 
@@ -24,7 +25,7 @@ State = tuple[Value, ...]
 
 
 class Action(msgspec.Struct, frozen=True, gc=False):
-    """A step of an operation: ``get``, ``put`` or ``delete`` of a key."""
+    """A single ``get``, ``put`` or ``delete`` of a key."""
 
     kind: str
     key: bytes
@@ -32,9 +33,9 @@ class Action(msgspec.Struct, frozen=True, gc=False):
 
 
 class Operation(msgspec.Struct, frozen=True, gc=False):
-    """An operation of a client, from its call to its return.
+    """A client operation, from call to return.
 
-    ``seen`` has the value that each executed get and delete returned, in order.
+    ``seen`` holds the value that each executed get and delete returned, in order.
     """
 
     client: str
@@ -59,17 +60,20 @@ class Operation(msgspec.Struct, frozen=True, gc=False):
     def known(self) -> bool:
         return self.end != UNKNOWN_TIME
 
+    @property
+    def executed(self) -> tuple[Action, ...]:
+        return self.then if self.succeeded else self.otherwise
+
     def writes(self) -> bool:
         return any(a.kind != "get" for a in (*self.then, *self.otherwise))
 
     def text(self) -> str:
-        """Format the operation in one line, for counterexamples."""
+        """Format the operation on one line, for counterexamples."""
         span = f"{self.begin:9.4f} .. "
         span += f"{self.end:9.4f}" if self.known else "        ?"
         parts = [f"{key.decode()}=={_format(value)}?" for key, value in self.compares]
-        executed = self.then if self.succeeded else self.otherwise
         seen = iter(self.seen)
-        for action in executed:
+        for action in self.executed:
             name = action.key.decode()
             if action.kind == "put":
                 parts.append(f"put {name}={_format(action.value)}")
@@ -89,49 +93,11 @@ def _format(value: Value) -> str:
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """Result of the search."""
-
     linearizable: bool
     decided: bool = True
-    """False if the search was stopped at its limit."""
+    """False if the search hit its step limit."""
     text: str = ""
     """A counterexample, if the history is not linearizable."""
-
-
-class _Compiled:
-    """An operation whose keys are replaced by positions in the state."""
-
-    __slots__ = ("begin", "compares", "end", "known", "op", "otherwise", "then")
-
-    def __init__(self, operation: Operation, positions: dict[bytes, int]) -> None:
-        self.op = operation
-        self.begin, self.end = operation.begin, operation.end
-        self.known = operation.known
-        self.compares = [(positions[key], value) for key, value in operation.compares]
-        self.then = [(a.kind, positions[a.key], a.value) for a in operation.then]
-        self.otherwise = [
-            (a.kind, positions[a.key], a.value) for a in operation.otherwise
-        ]
-
-    def step(self, state: State) -> State | None:
-        """Return the next state; None if that contradicts the operation's result."""
-        matches = all(state[position] == value for position, value in self.compares)
-        if self.known and matches != self.op.succeeded:
-            return None
-        result = list(state)
-        seen = self.op.seen
-        number = 0
-        for kind, position, value in self.then if matches else self.otherwise:
-            if kind == "put":
-                result[position] = value
-                continue
-            if self.known:
-                if seen[number] != result[position]:
-                    return None
-                number += 1
-            if kind == "delete":
-                result[position] = None
-        return tuple(result)
 
 
 def partitions(operations: Sequence[Operation]) -> list[list[Operation]]:
@@ -153,148 +119,106 @@ def partitions(operations: Sequence[Operation]) -> list[list[Operation]]:
     return list(groups.values())
 
 
-def relevant_operations(operations: Iterable[Operation]) -> list[Operation]:
-    """Remove puts with an unknown result whose values were never read."""
-    all_operations = list(operations)
-    seen: set[Value] = set()
-    for operation in all_operations:
-        seen.update(operation.seen)
-        seen.update(value for _, value in operation.compares)
-    return [
-        operation
-        for operation in all_operations
-        if operation.known or any(_is_relevant(a, seen) for a in operation.then)
-    ]
+def check(history: Sequence[Operation], steps_max: int = 400_000) -> Verdict:
+    """Search for a valid order of one group's operations, starting with no keys."""
+    operations = _relevant(history)
+    keys = list(dict.fromkeys(key for op in operations for key in op.used_keys()))
+    pending = _Timeline(operations)
+    state: State = (None,) * len(keys)
+    linearized, remaining = 0, sum(operation.known for operation in operations)
+    visited: set[tuple[int, State]] = set()
+    stack: list[tuple[int, State]] = []
+    longest: list[int] = []
+    longest_state = state
+    event = pending.next[0]
+    for _ in range(steps_max):
+        if not remaining:
+            break
+        if event > 0:
+            operation, mask = operations[event - 1], linearized | 1 << event
+            after = _apply(operation, dict(zip(keys, state, strict=True)))
+            if after is None or (mask, after) in visited:
+                event = pending.next[event]
+                continue
+            visited.add((mask, after))
+            stack.append((event, state))
+            state, linearized = after, mask
+            remaining -= operation.known
+            pending.remove(event)
+            if len(stack) > len(longest):
+                longest, longest_state = [call - 1 for call, _ in stack], state
+            event = pending.next[0]
+        elif stack:
+            # An operation has returned without finding a place, so backtrack.
+            call, state = stack.pop()
+            linearized &= ~(1 << call)
+            remaining += operations[call - 1].known
+            pending.restore(call)
+            event = pending.next[call]
+        else:
+            values = dict(zip(keys, longest_state, strict=True))
+            return Verdict(False, text=_counterexample(operations, longest, values))
+    return Verdict(True, decided=not remaining)
 
 
-def _is_relevant(action: Action, seen: set[Value]) -> bool:
-    if action.kind == "put":
-        return action.value in seen
-    return action.kind == "delete"
+def _relevant(operations: Sequence[Operation]) -> list[Operation]:
+    """Drop puts with an unknown result whose values were never read."""
+    seen = {value for op in operations for value in op.seen}
+    seen |= {value for op in operations for _, value in op.compares}
+
+    def matters(action: Action) -> bool:
+        return action.value in seen if action.kind == "put" else action.kind == "delete"
+
+    return [op for op in operations if op.known or any(map(matters, op.then))]
 
 
-def check(operations: Sequence[Operation], steps_max: int = 400_000) -> Verdict:
-    """Check whether a group of operations is linearizable, starting without keys."""
-    relevant = relevant_operations(operations)
-    keys = list(
-        dict.fromkeys(key for operation in relevant for key in operation.used_keys())
-    )
-    positions = {key: position for position, key in enumerate(keys)}
-    compiled = [_Compiled(operation, positions) for operation in relevant]
-    return _Search(compiled, len(keys), keys).run(steps_max)
+def _apply(operation: Operation, values: dict[bytes, Value]) -> State | None:
+    """Return the next state, or None if it contradicts the operation's result."""
+    matches = all(values[key] == value for key, value in operation.compares)
+    if operation.known and matches != operation.succeeded:
+        return None
+    seen = iter(operation.seen)
+    for action in operation.then if matches else operation.otherwise:
+        if action.kind == "put":
+            values[action.key] = action.value
+        elif operation.known and next(seen) != values[action.key]:
+            return None
+        elif action.kind == "delete":
+            values[action.key] = None
+    return tuple(values.values())
 
 
-class _Search:
-    """Lowe's search over a linked list of calls and returns.
+class _Timeline:
+    """A circular linked list of the calls and returns that are not linearized yet.
 
-    Operations that have been linearized are removed from the list.
+    The nth operation's call is event n and its return is -n; 0 is the list head.
     """
 
-    def __init__(
-        self, operations: list[_Compiled], width: int, keys: list[bytes]
-    ) -> None:
-        self._operations = operations
-        self._keys = keys
-        self._start: State = (None,) * width
-        count = len(operations)
-        moments = []
-        for number, operation in enumerate(operations):
-            moments.append((operation.begin, 0, number))
-            if operation.known:
-                moments.append((operation.end, 1, number))
-        moments.sort()
-        self._known = sum(operation.known for operation in operations)
-        # Calls have the ids 1..count, followed by the returns; 0 is the list head.
-        ids = [
-            number + 1 if kind == 0 else number + 1 + count
-            for _, kind, number in moments
-        ]
-        self._next = [0] * (2 * count + 1)
-        self._previous = [0] * (2 * count + 1)
-        previous = 0
-        for id in [*ids, 0]:
-            self._next[previous] = id
-            self._previous[id] = previous
-            previous = id
-        self._best: list[int] = []
-        self._best_state: State = self._start
+    def __init__(self, operations: Sequence[Operation]) -> None:
+        # The sort is stable, so calls come before returns with the same timestamp.
+        times = {n: op.begin for n, op in enumerate(operations, 1)}
+        times |= {-n: op.end for n, op in enumerate(operations, 1)}
+        self.next = dict(pairwise([0, *sorted(times, key=times.__getitem__), 0]))
+        self._previous = {after: before for before, after in self.next.items()}
 
-    def run(self, steps_max: int) -> Verdict:
-        """Search for a valid order, for at most ``steps_max`` steps."""
-        operations, next_entry = self._operations, self._next
-        count = len(operations)
-        state: State = self._start
-        done, remaining = 0, self._known
-        visited: set[tuple[int, State]] = set()
-        stack: list[tuple[int, State]] = []
-        entry = next_entry[0]
-        steps = 0
-        while remaining:
-            steps += 1
-            if steps > steps_max:
-                return Verdict(True, decided=False)
-            if 0 < entry <= count:
-                operation = operations[entry - 1]
-                next_state = operation.step(state)
-                next_done = done | 1 << entry
-                if next_state is not None and (next_done, next_state) not in visited:
-                    visited.add((next_done, next_state))
-                    stack.append((entry, state))
-                    state, done = next_state, next_done
-                    remaining -= operation.known
-                    self._remove_operation(entry)
-                    if len(stack) > len(self._best):
-                        self._best = [call for call, _ in stack]
-                        self._best_state = state
-                    entry = next_entry[0]
-                    continue
-                entry = next_entry[entry]
-                continue
-            # This is a return or the list end: an operation before it does not fit
-            # here.
-            if not stack:
-                return Verdict(False, text=self._counter_example())
-            last, state = stack.pop()
-            done &= ~(1 << last)
-            remaining += operations[last - 1].known
-            self._restore_operation(last)
-            entry = next_entry[last]
-        return Verdict(True)
+    def remove(self, call: int) -> None:
+        for event in (call, -call):
+            self.next[self._previous[event]] = self.next[event]
+            self._previous[self.next[event]] = self._previous[event]
 
-    def _remove_operation(self, call: int) -> None:
-        self._remove(call)
-        if self._operations[call - 1].known:
-            self._remove(call + len(self._operations))
+    def restore(self, call: int) -> None:
+        for event in (-call, call):
+            self.next[self._previous[event]] = event
+            self._previous[self.next[event]] = event
 
-    def _restore_operation(self, call: int) -> None:
-        if self._operations[call - 1].known:
-            self._insert(call + len(self._operations))
-        self._insert(call)
 
-    def _remove(self, id: int) -> None:
-        self._next[self._previous[id]] = self._next[id]
-        self._previous[self._next[id]] = self._previous[id]
-
-    def _insert(self, id: int) -> None:
-        self._next[self._previous[id]] = id
-        self._previous[self._next[id]] = id
-
-    def _counter_example(self) -> str:
-        """Return the longest valid order, and the operations that do not fit."""
-        operations = self._operations
-        linearized = set(self._best)
-        unexplained = [
-            operations[n].op for n in range(len(operations)) if n + 1 not in linearized
-        ]
-        unexplained.sort(key=lambda operation: operation.end)
-        lines = ["the longest valid order ends with:"]
-        lines += ["  " + operations[id - 1].op.text() for id in self._best[-8:]]
-        state = ", ".join(
-            f"{key.decode()}={_format(value)}"
-            for key, value in zip(self._keys, self._best_state, strict=True)
-        )
-        lines.append(
-            f"the state is then {state}, which contradicts all remaining operations:"
-        )
-        lines += ["  " + operation.text() for operation in unexplained[:6]]
-        return "\n".join(lines)
+def _counterexample(
+    operations: list[Operation], order: list[int], values: dict[bytes, Value]
+) -> str:
+    rest = [op for n, op in enumerate(operations) if n not in order]
+    rest.sort(key=lambda operation: operation.end)
+    state = ", ".join(f"{key.decode()}={_format(values[key])}" for key in values)
+    lines = ["the longest valid order ends with:"]
+    lines += ["  " + operations[n].text() for n in order[-8:]]
+    lines.append(f"that leaves {state}, which contradicts all remaining operations:")
+    return "\n".join(lines + ["  " + operation.text() for operation in rest[:6]])

@@ -2,17 +2,18 @@
 
 Invariants:
 
-1. Data in transit arrives even if its sender has ended, as in a real network.
+1. Data in transit arrives even if its sender has exited, as on a real network.
 2. Every payload arrives unchanged and on the link on which it was sent. On a connection
    (``StreamLink``), payloads arrive once and in order, and only the last ones can be
-   lost (contract of transports between members, P-01).
-3. A rejected member tries again after a pause, or when the other side connects.
+   lost (peer transport contract, P-01).
+3. A rejected member retries after a pause, or when the other side connects.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Protocol
 
 from revstore.errors import TransportError
@@ -21,19 +22,16 @@ from revstore.interfaces.peers import Lane
 from revstore_sim.framings import Framing
 
 if TYPE_CHECKING:
-    from revstore_sim.network import Network
+    from revstore_sim.network import Network, Route
 
 CONTRACT = "payloads arrive unchanged"
-PROBE_S = 5.0
-"""Time without progress after which a connection is closed."""
+STALL_TIMEOUT_S = 5.0
+"""Time without progress before a connection or snapshot transfer is aborted."""
 RETRY_S = 0.2
-"""Mean time until data on a broken link is sent again."""
+"""Mean retransmission interval on a broken link."""
 PAUSE_S = 0.1
 """Maximum pause before reconnecting."""
 REJECTION_PAUSE_S = 2.0
-"""Pause after a rejection."""
-
-
 PROPOSAL = bytes((0x08, MessageType.PROP))
 """First bytes of a forwarded proposal."""
 
@@ -42,59 +40,29 @@ class Receiver(Protocol):
     """A process that receives payloads; a frozen process receives them later."""
 
     def post(self, action: Callable[[], None]) -> None:
-        """Run a function in the process, unless it has ended by then."""
-        ...
+        """Run a function in the process, unless it exits first."""
 
     def admit(self, sender: int, connection: Connection | None) -> bool:
         """Return True if a sender is accepted; otherwise send it a rejection."""
-        ...
 
-    def on_payload(self, sender: int, lane: Lane, payload: bytes) -> None:
-        """Handle a payload."""
-        ...
+    def on_payload(self, sender: int, lane: Lane, payload: bytes) -> None: ...
 
-    def on_rejected(self, member: int, reason: str) -> None:
-        """Handle a rejection by another member."""
-        ...
-
-
-class Link(Protocol):
-    """The link from a process to one other member."""
-
-    def send(self, lane: Lane, payload: bytes) -> bool:
-        """Send a payload; return False if it was dropped."""
-        ...
-
-    def on_rejected(self) -> None:
-        """Pause, because the other member has rejected this one."""
-        ...
-
-    def on_peer_connected(self) -> None:
-        """End the pause, because the other member has connected."""
-        ...
-
-    def close(self) -> None:
-        """Close the link; data in transit is lost."""
-        ...
+    def on_rejected(self, member: int, reason: str) -> None: ...
 
 
 def may_be_duplicated(payload: bytes) -> bool:
-    """Return True if a payload may be duplicated.
-
-    Raft's messages may be, because they tolerate it. Forwarded
-    proposals and calls may not, because they have no id to detect duplicates.
-    """
+    """Raft tolerates duplicates; forwarded proposals and calls cannot detect them."""
     return payload[0] != 0 and payload[:2] != PROPOSAL
 
 
+@dataclass
 class DatagramLink:
     """A link without a connection: payloads travel independently."""
 
-    def __init__(self, network: Network, route: tuple[int, int]) -> None:
-        self._network = network
-        self._route = route
-        self._paused_until = 0.0
-        self._closed = False
+    _network: Network
+    _route: Route
+    _paused_until: float = 0.0
+    _closed: bool = False
 
     def send(self, lane: Lane, payload: bytes) -> bool:
         network, profile = self._network, self._network.world.profile
@@ -127,7 +95,7 @@ class DatagramLink:
         def arrive() -> None:
             if self._closed or network.is_cut(route):
                 return
-            receiver = network.receiver(route[1])
+            receiver = network.receivers.get(route[1])
             if receiver is not None:
                 receiver.post(lambda: deliver(receiver))
 
@@ -138,34 +106,27 @@ class DatagramLink:
         network.world.loop.after(network.delay(route), arrive)
 
 
+@dataclass
 class StreamLink:
     """A link with one connection per lane, which is replaced when it breaks."""
 
-    def __init__(
-        self,
-        network: Network,
-        route: tuple[int, int],
-        framing: Callable[[], Framing],
-        on_broken: Callable[[], None],
-    ) -> None:
-        self._network = network
-        self._route = route
-        self._framing = framing
-        self._on_broken = on_broken
-        self._connections: dict[Lane, Connection] = {}
-        self._paused_until = dict.fromkeys(Lane, 0.0)
+    _network: Network
+    _route: Route
+    _framing: Callable[[], Framing]
+    _on_broken: Callable[[], None]
+    _connections: dict[Lane, Connection] = field(default_factory=dict)
+    _paused_until: dict[Lane, float] = field(default_factory=dict)
 
     def send(self, lane: Lane, payload: bytes) -> bool:
         network = self._network
-        if network.world.loop.now < self._paused_until[lane]:
+        if network.world.loop.now < self._paused_until.get(lane, 0.0):
             return False
-        connection = self._connections.get(lane)
-        if connection is None:
-            connection = Connection(network, self._route, lane, self._framing())
-            connection.on_break = self._on_break
-            self._connections[lane] = connection
+        if lane not in self._connections:
+            self._connections[lane] = Connection(
+                network, self._route, lane, self._framing(), self._on_break
+            )
             network.world.counters["connections opened"] += 1
-        connection.send(payload)
+        self._connections[lane].send(payload)
         return True
 
     def on_rejected(self) -> None:
@@ -173,45 +134,47 @@ class StreamLink:
         self._paused_until = dict.fromkeys(Lane, until)
 
     def on_peer_connected(self) -> None:
-        self._paused_until = dict.fromkeys(Lane, 0.0)
+        self._paused_until.clear()
 
     def close(self) -> None:
         for connection in tuple(self._connections.values()):
-            connection.end()
+            connection.close()
 
     def _on_break(self, connection: Connection) -> None:
         network, lane = self._network, connection.lane
         del self._connections[lane]
         pause = network.world.loop.now + PAUSE_S * network.random.random()
-        self._paused_until[lane] = max(self._paused_until[lane], pause)
+        self._paused_until[lane] = max(self._paused_until.get(lane, 0.0), pause)
         self._on_broken()
 
 
+Link = DatagramLink | StreamLink
+
+
+@dataclass(eq=False)
 class Connection:
-    """The connection of one lane from a process to another member.
+    """One lane's connection from a process to another member.
 
     It belongs to the process that receives its first bytes, and breaks when that
-    process ends.
+    process exits.
     """
 
-    def __init__(
-        self, network: Network, route: tuple[int, int], lane: Lane, framing: Framing
-    ) -> None:
-        self.lane = lane
-        self.broken = False
-        self.on_break: Callable[[Connection], None] = lambda connection: None
-        self._network = network
-        self._route = route
-        self._framing = framing
-        self._receiver: Receiver | None = None
-        self._admitted = False
-        self._sent: deque[bytes] = deque()
-        """Payloads that have not arrived yet."""
-        self._pieces: deque[tuple[float, bytes]] = deque()
-        """Bytes in transit, with their time of arrival."""
-        self._arrival_s = 0.0
-        self._flush_requested = self._arrival_scheduled = False
-        self._stalled_since: float | None = None
+    _network: Network
+    _route: Route
+    lane: Lane
+    _framing: Framing
+    _on_break: Callable[[Connection], None]
+    broken: bool = False
+    _receiver: Receiver | None = None
+    _admitted: bool = False
+    _sent: deque[bytes] = field(default_factory=deque)
+    """Payloads that have not arrived yet."""
+    _chunks: deque[tuple[float, bytes]] = field(default_factory=deque)
+    """Bytes in transit, with their arrival times."""
+    _arrival_s: float = 0.0
+    _flush_requested: bool = False
+    _arrival_scheduled: bool = False
+    _stalled_since: float | None = None
 
     def send(self, payload: bytes) -> None:
         """Queue a payload; payloads queued at the same time are sent together."""
@@ -221,14 +184,14 @@ class Connection:
             self._flush_requested = True
             self._network.world.loop.after(0.0, self._flush)
 
-    def end(self) -> None:
+    def close(self) -> None:
         """Break the connection; data that has not arrived is lost."""
         if self.broken:
             return
         self.broken = True
-        self._pieces.clear()
+        self._chunks.clear()
         self._sent.clear()
-        self.on_break(self)
+        self._on_break(self)
 
     def _flush(self) -> None:
         self._flush_requested = False
@@ -237,59 +200,58 @@ class Connection:
             return
         if network.chance(network.world.profile.breaks):
             network.world.counters["fault: connection broken"] += 1
-            self.end()
+            self.close()
             return
         data = self._framing.take()
         if not data:
             return
-        for piece in self._split(data):
+        for chunk in self._split(data):
             self._arrival_s = max(
                 self._arrival_s, network.world.loop.now + network.delay(self._route)
             )
-            self._pieces.append((self._arrival_s, self._damage(piece)))
+            self._chunks.append((self._arrival_s, self._damage(chunk)))
         self._schedule_arrival()
 
     def _split(self, data: bytes) -> Sequence[bytes]:
-        """Split data into the pieces in which it arrives."""
+        """Split data into the chunks in which it arrives."""
         random = self._network.random
         if random.random() < 0.75 or len(data) < 2:
             return (data,)
         middle = random.randrange(1, len(data))
         return data[:middle], data[middle:]
 
-    def _damage(self, piece: bytes) -> bytes:
+    def _damage(self, chunk: bytes) -> bytes:
         network = self._network
         flips = network.world.profile.flips
         if not self._framing.detects_damage or not network.chance(flips):
-            return piece
+            return chunk
         network.world.counters["fault: bit flipped on a connection"] += 1
-        # If the length of a frame is damaged, the reader waits for data that never
-        # arrives.
-        network.world.loop.after(PROBE_S, self.end)
-        return network.flip_a_bit(piece)
+        # A corrupt frame length leaves the reader waiting for data that never arrives.
+        network.world.loop.after(STALL_TIMEOUT_S, self.close)
+        return network.flip_bit(chunk)
 
     def _schedule_arrival(self) -> None:
-        if not self._arrival_scheduled and self._pieces:
+        if not self._arrival_scheduled and self._chunks:
             self._arrival_scheduled = True
             loop = self._network.world.loop
-            loop.after(max(0.0, self._pieces[0][0] - loop.now), self._arrive)
+            loop.after(max(0.0, self._chunks[0][0] - loop.now), self._arrive)
 
     def _arrive(self) -> None:
         self._arrival_scheduled = False
-        if self.broken or not self._pieces:
+        if self.broken or not self._chunks:
             return
         network, to = self._network, self._route[1]
         if network.is_cut(self._route):
             self._stall()
             return
         self._stalled_since = None
-        receiver = network.receiver(to)
+        receiver = network.receivers.get(to)
         if receiver is None or self._receiver not in (None, receiver):
-            self.end()
+            self.close()
             return
         self._receiver = receiver
-        _, piece = self._pieces.popleft()
-        receiver.post(lambda: self._deliver(receiver, piece))
+        _, chunk = self._chunks.popleft()
+        receiver.post(lambda: self._deliver(receiver, chunk))
         self._schedule_arrival()
 
     def _stall(self) -> None:
@@ -297,27 +259,26 @@ class Connection:
         loop = self._network.world.loop
         if self._stalled_since is None:
             self._stalled_since = loop.now
-        if loop.now - self._stalled_since > PROBE_S:
-            self.end()
+        if loop.now - self._stalled_since > STALL_TIMEOUT_S:
+            self.close()
             return
         self._arrival_scheduled = True
         loop.after(RETRY_S * (0.5 + self._network.random.random()), self._arrive)
 
-    def _deliver(self, receiver: Receiver, piece: bytes) -> None:
-        """Pass received bytes to the process."""
+    def _deliver(self, receiver: Receiver, chunk: bytes) -> None:
         if self.broken:
             return
         if not self._admitted:
             self._admitted = receiver.admit(self._route[0], self)
             if not self._admitted:
-                self.end()
+                self.close()
                 return
         try:
-            payloads = self._framing.feed(piece)
+            payloads = self._framing.feed(chunk)
         except TransportError as exc:
             self._network.world.trace("net", f"a connection was closed: {exc}")
             self._network.world.counters["connections closed after damage"] += 1
-            self.end()
+            self.close()
             return
         for payload in payloads:
             if self.broken:
@@ -325,5 +286,5 @@ class Connection:
             sent = self._sent.popleft()
             if sent != payload:
                 text = f"{payload.hex()} was received instead of {sent.hex()}"
-                raise self._network.world.violated(CONTRACT, text)
+                self._network.world.fail(CONTRACT, text)
             receiver.on_payload(self._route[0], self.lane, payload)

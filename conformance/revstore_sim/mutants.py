@@ -1,29 +1,35 @@
-"""Mutants of the Raft core and of the replica. The simulator must detect all of them.
+"""Mutants: deliberate bugs that the simulator must detect.
 
-A mutant replaces some functions during a run, and adds exactly the fault that it
-describes. The simulator and the checkers are unchanged.
+Each one patches the code under test for one run, introducing exactly the bug that its
+docstring describes. The simulator and its checkers are left alone.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Sequence
+import re
+from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from typing import Any
+from unittest import mock
 
 import msgspec
+from msgspec.structs import replace
 
 from revstore.interfaces.backend import Backend, Durability, WriteBatch
 from revstore.interfaces.consensus import Message, MessageType, Persist, Ready, Role
-from revstore.interfaces.wal import Wal
-from revstore.proto import rpc_pb2
+from revstore.proto import raft_pb2, rpc_pb2
 from revstore.replica import replica as replica_module
+from revstore.replica.forwarding import Forwarding
 from revstore.replica.leases import Leases
 from revstore.replica.log_appender import LogAppender
-from revstore.replica.proposals import Proposal, Proposals
+from revstore.replica.peers import codec
+from revstore.replica.peers.peering import Peering
+from revstore.replica.proposals import Proposals
 from revstore.replica.reads import Reads
 from revstore.replica.replica import Replica
-from revstore.replica.snapshot_inbox import Inbox
 from revstore.replica.startup import bootstrap
-from revstore.requests import OnFinished, Tag
-from revstore.state.apply.cluster import CONF
+from revstore.requests import OnFinished, OnResponse, Tag
+from revstore.state.apply.cluster import CONF, Cluster
 from revstore.state.lease.lessor import Lessor
 from revstore.state.mvcc.flush import FlushJob
 from revstore.state.mvcc.state import STATE_KEY, decode_state, encode_state
@@ -34,36 +40,83 @@ from revstore.state.snapshot.install import Installation
 from revstore.state.watch.hub import WatchHub
 from revstore.state.watch.watcher import Watcher
 from revstore.types import Entry, HardState
-from revstore_raft import election, quorum, reads, replication, step, tracker, transfer
-from revstore_raft.limits import NO_LIMIT
+from revstore_net import deadlines
+from revstore_raft import election, reads, replication, step, tracker, transfer
+from revstore_raft.config import NO_LIMIT
 from revstore_raft.log import RaftLog
-from revstore_raft.quorum import VoteResult
 from revstore_raft.state import Raft
-from revstore_sim.link_mutants import LINK_MUTANTS
-from revstore_sim.mutant import Mutant, Patch
+from revstore_raft.tracker import VoteResult
+from revstore_tcp import framing
 from revstore_wal.writer import SegmentWriter
+
+Patch = tuple[Any, str, Any]
+"""Owner, attribute name and replacement."""
+PatchFactory = Callable[[], Sequence[Patch]]
+
+
+class Mutant(msgspec.Struct, frozen=True):
+    patches: PatchFactory
+    profile: str = "standard"
+    """The profile that must detect it."""
+    seeds: tuple[int, ...] = ()
+    """Seeds known to detect it, which are tried first."""
+
+    @contextmanager
+    def applied(self) -> Iterator[None]:
+        with ExitStack() as stack:
+            for patch in self.patches():
+                stack.enter_context(mock.patch.object(*patch))
+            yield
+
+
+MUTANTS: dict[str, Mutant] = {}
+
+
+def mutant(
+    profile: str = "standard", seeds: tuple[int, ...] = ()
+) -> Callable[[PatchFactory], PatchFactory]:
+    """Register a mutant under the decorated function's name, with dashes."""
+
+    def register(patches: PatchFactory) -> PatchFactory:
+        MUTANTS[patches.__name__.replace("_", "-")] = Mutant(patches, profile, seeds)
+        return patches
+
+    return register
+
+
+def is_broken_mutant(message: str) -> bool:
+    """Return True if a run failed only because a patch no longer fits the code."""
+    return bool(re.search(r"\b(TypeError|AttributeError|NameError)[(:]", message))
+
 
 # ----- elections and votes
 
 
-def _vote_not_persisted() -> Sequence[Patch]:
+@mutant()
+def vote_not_persisted() -> Sequence[Patch]:
+    """Votes are not written to disk."""
     original = Replica._append
 
     def append(self: Replica, persist: Persist) -> None:
         state = persist.hard_state
         if state is not None:
             without_vote = HardState(state.term, 0, state.commit)
-            persist = msgspec.structs.replace(persist, hard_state=without_vote)
+            persist = replace(persist, hard_state=without_vote)
         original(self, persist)
 
     return [(Replica, "_append", append)]
 
 
-def _any_log_may_lead() -> Sequence[Patch]:
+@mutant(seeds=(1,))
+def any_log_may_lead() -> Sequence[Patch]:
+    """Voters do not compare logs."""
     return [(RaftLog, "up_to_date", lambda self, term, index: True)]
 
 
-def _half_is_quorum() -> Sequence[Patch]:
+@mutant()
+def half_is_quorum() -> Sequence[Patch]:
+    """Half of the voters are a quorum."""
+
     def committed(acknowledged: Sequence[int]) -> int:
         count = len(acknowledged)
         return sorted(acknowledged)[count // 2] if count else NO_LIMIT
@@ -79,28 +132,24 @@ def _half_is_quorum() -> Sequence[Patch]:
         return VoteResult.PENDING if granted + missing >= needed else VoteResult.LOST
 
     return [
-        (quorum, "majority_committed", committed),
         (tracker, "majority_committed", committed),
-        (quorum, "majority_vote", vote),
+        (tracker, "majority_vote", vote),
     ]
 
 
-def _joint_needs_one_half() -> Sequence[Patch]:
-    def vote(
-        incoming: Sequence[int], outgoing: Sequence[int], votes: dict[int, bool]
-    ) -> VoteResult:
-        return quorum.majority_vote(incoming, votes)
-
-    def committed(self: tracker.Tracker) -> int:
-        progress = self.progress_map()
-        return quorum.majority_committed(
-            [progress[voter].match for voter in self.membership.incoming]
-        )
-
-    return [(tracker, "joint_vote", vote), (tracker.Tracker, "committed", committed)]
+@mutant()
+def joint_one_half() -> Sequence[Patch]:
+    """During joint consensus, only the new configuration decides."""
+    vote, committed = tracker.majority_vote, tracker.majority_committed
+    return [
+        (tracker, "joint_vote", lambda new, old, votes: vote(new, votes)),
+        (tracker, "joint_committed", lambda new, old: committed(new)),
+    ]
 
 
-def _transfer_drops_entries() -> Sequence[Patch]:
+@mutant(seeds=(12,))
+def transfer_drops_entries() -> Sequence[Patch]:
+    """A leadership transfer elects its target even if its log is incomplete."""
     original = election.handle_vote_request
 
     def handle_transfer(raft: Raft, message: Message) -> None:
@@ -112,28 +161,29 @@ def _transfer_drops_entries() -> Sequence[Patch]:
         if message.context == election.CAMPAIGN_TRANSFER:
             if raft.vote in (0, message.sender):
                 raft.vote = message.sender
-                kind = MessageType.VOTE_RESP
-                raft.send(kind, message.sender, term=message.term)
+                raft.send(MessageType.VOTE_RESP, message.sender, term=message.term)
             return
         original(raft, message)
 
-    handlers = dict(step._LEADER)
-    handlers[MessageType.TRANSFER_LEADER] = handle_transfer
-    any_role = dict(step._ANY_ROLE)
-    any_role[MessageType.VOTE] = handle_vote_request
-    roles = dict(step._BY_ROLE)
-    roles[Role.LEADER] = handlers
+    leader = step._LEADER | {MessageType.TRANSFER_LEADER: handle_transfer}
+    roles = step._BY_ROLE | {Role.LEADER: leader}
+    any_role = step._ANY_ROLE | {MessageType.VOTE: handle_vote_request}
     return [(step, "_BY_ROLE", roles), (step, "_ANY_ROLE", any_role)]
 
 
-def _lost_logs_campaign() -> Sequence[Patch]:
+@mutant("losses", seeds=(14,))
+def lost_logs_campaign() -> Sequence[Patch]:
+    """Members that have lost their data vote, and can be elected."""
     return [(replica_module, "has_lost_log", lambda cluster, message: False)]
 
 
 # ----- the log
 
 
-def _commits_older_terms() -> Sequence[Patch]:
+@mutant()
+def commits_older_terms() -> Sequence[Patch]:
+    """Entries from an older term are committed by counting replicas."""
+
     def maybe_commit(self: RaftLog, term: int, index: int) -> bool:
         if index > self.committed and index <= self.last_index:
             self.commit_to(index)
@@ -143,7 +193,10 @@ def _commits_older_terms() -> Sequence[Patch]:
     return [(RaftLog, "maybe_commit", maybe_commit)]
 
 
-def _conflicts_kept() -> Sequence[Patch]:
+@mutant()
+def conflicts_kept() -> Sequence[Patch]:
+    """A follower keeps entries that conflict with its leader's."""
+
     def find_conflict(self: RaftLog, entries: Sequence[Entry]) -> int:
         if entries and entries[-1].index > self.last_index:
             return max(entries[0].index, self.last_index + 1)
@@ -152,7 +205,10 @@ def _conflicts_kept() -> Sequence[Patch]:
     return [(RaftLog, "_find_conflict", find_conflict)]
 
 
-def _acknowledges_before_sync() -> Sequence[Patch]:
+@mutant()
+def acknowledged_before_sync() -> Sequence[Patch]:
+    """A batch counts as durable before the log has synced it."""
+
     def add(self: LogAppender, persist: Persist, *, is_sole_request: bool) -> None:
         self._wal.append(persist.hard_state, persist.entries)
         self._on_synced(persist.sequence, None)
@@ -160,20 +216,22 @@ def _acknowledges_before_sync() -> Sequence[Patch]:
     return [(LogAppender, "add", add)]
 
 
-def _messages_before_persist() -> Sequence[Patch]:
+@mutant()
+def messages_before_persist() -> Sequence[Patch]:
+    """Messages that must wait for the disk are sent immediately."""
     original = Replica._handle
 
     def handle(self: Replica, ready: Ready) -> None:
         early = ready.messages + ready.messages_after_persist
-        changed = msgspec.structs.replace(
-            ready, messages=early, messages_after_persist=()
-        )
+        changed = replace(ready, messages=early, messages_after_persist=())
         original(self, changed)
 
     return [(Replica, "_handle", handle)]
 
 
-def _log_without_sync() -> Sequence[Patch]:
+@mutant()
+def log_without_sync() -> Sequence[Patch]:
+    """The log does not sync."""
     original = SegmentWriter.write
 
     def write(
@@ -184,7 +242,9 @@ def _log_without_sync() -> Sequence[Patch]:
     return [(SegmentWriter, "write", write)]
 
 
-def _purges_too_much() -> Sequence[Patch]:
+@mutant()
+def purges_too_much() -> Sequence[Patch]:
+    """Unsynced flushes count as durable, so log entries are purged too early."""
     begin, original = Store.begin_flush, Store.end_flush
 
     def begin_flush(self: Store, sync: bool = False) -> FlushJob | None:
@@ -200,18 +260,26 @@ def _purges_too_much() -> Sequence[Patch]:
 # ----- reads
 
 
-def _reads_before_first_commit() -> Sequence[Patch]:
+@mutant(seeds=(30,))
+def reads_before_first_commit() -> Sequence[Patch]:
+    """A leader serves reads before it has committed in its term."""
     return [(reads, "committed_in_term", lambda raft: True)]
 
 
-def _stale_leader_reads() -> Sequence[Patch]:
+@mutant("harsh")
+def stale_leader_reads() -> Sequence[Patch]:
+    """A leader serves reads without confirming that it is still the leader."""
+
     def index_now(raft: Raft) -> int | None:
         return raft.log.committed if raft.leader == raft.id else None
 
     return [(reads, "index_now", index_now)]
 
 
-def _one_response_confirms() -> Sequence[Patch]:
+@mutant(seeds=(161,))
+def one_response_confirms() -> Sequence[Patch]:
+    """A single heartbeat response, however old, confirms all reads."""
+
     def handle_confirmation(raft: Raft, message: Message) -> None:
         queue = raft.reads
         queue.acknowledge(message.sender, message.context)
@@ -222,7 +290,10 @@ def _one_response_confirms() -> Sequence[Patch]:
     return [(reads, "handle_confirmation", handle_confirmation)]
 
 
-def _dropped_reads_served() -> Sequence[Patch]:
+@mutant(seeds=(1,))
+def dropped_reads_served() -> Sequence[Patch]:
+    """Reads that were dropped by consensus are served."""
+
     def dropped(self: Reads, context: bytes) -> None:
         batch, _ = self._unconfirmed.pop(context, ((), 0.0))
         for done in batch:
@@ -231,7 +302,10 @@ def _dropped_reads_served() -> Sequence[Patch]:
     return [(Reads, "on_dropped", dropped)]
 
 
-def _reads_before_applied() -> Sequence[Patch]:
+@mutant()
+def reads_before_applied() -> Sequence[Patch]:
+    """Confirmed reads do not wait until their index is applied."""
+
     def wait_applied(self: Reads, index: int, done: OnFinished) -> None:
         done(None)
 
@@ -246,14 +320,16 @@ def _reads_before_applied() -> Sequence[Patch]:
 # ----- applying, snapshots, flushes
 
 
-def _proposals_by_index() -> Sequence[Patch]:
-    def take(self: Proposals, index: int, term: int) -> Proposal | None:
-        return self._by_index.pop(index, None)
+@mutant(seeds=(3,))
+def proposals_by_index() -> Sequence[Patch]:
+    """A proposal completes with any entry at its index, regardless of the term."""
+    return [(Proposals, "take", lambda self, index, _: self._by_index.pop(index, None))]
 
-    return [(Proposals, "take", take)]
 
+@mutant()
+def applied_index_first() -> Sequence[Patch]:
+    """A flush writes the applied index in a batch before its data."""
 
-def _applied_index_first() -> Sequence[Patch]:
     def run(self: FlushJob) -> None:
         try:
             data = self._batch()
@@ -279,7 +355,10 @@ def _after_install(change: Callable[[Backend], None]) -> Sequence[Patch]:
     return [(Installation, "step", changed_step)]
 
 
-def _snapshot_without_members() -> Sequence[Patch]:
+@mutant()
+def snapshot_without_members() -> Sequence[Patch]:
+    """The membership is missing after a snapshot is installed."""
+
     def change(backend: Backend) -> None:
         batch = WriteBatch()
         batch.delete(CLUSTER, CONF)
@@ -288,14 +367,15 @@ def _snapshot_without_members() -> Sequence[Patch]:
     return _after_install(change)
 
 
-def _snapshot_without_compaction() -> Sequence[Patch]:
+@mutant(seeds=(1,))
+def snapshot_without_compaction() -> Sequence[Patch]:
+    """The compact revision is missing after a snapshot is installed."""
+
     def change(backend: Backend) -> None:
         with backend.snapshot() as reader:
             state_row = reader.get(META, STATE_KEY)
         if state_row is not None:
-            state = msgspec.structs.replace(
-                decode_state(state_row), compact_revision=-1
-            )
+            state = replace(decode_state(state_row), compact_revision=-1)
             batch = WriteBatch()
             batch.put(META, STATE_KEY, encode_state(state))
             backend.write(batch, Durability.SYNC)
@@ -303,18 +383,22 @@ def _snapshot_without_compaction() -> Sequence[Patch]:
     return _after_install(change)
 
 
-def _snapshot_keeps_old_data() -> Sequence[Patch]:
+@mutant()
+def snapshot_keeps_old_data() -> Sequence[Patch]:
+    """Old data is kept when a snapshot is installed."""
     return [(install, "KEYSPACES", (META,))]
 
 
-def _interrupted_install_kept() -> Sequence[Patch]:
-    def finish(backend: Backend, wal: Wal, inbox: Inbox) -> None:
-        inbox.clear()
+@mutant()
+def interrupted_install_kept() -> Sequence[Patch]:
+    """A snapshot install interrupted by a crash is not redone."""
+    return [(bootstrap, "finish_install", lambda backend, wal, inbox: inbox.clear())]
 
-    return [(bootstrap, "finish_install", finish)]
 
+@mutant(seeds=(2,))
+def snapshot_state_first() -> Sequence[Patch]:
+    """A snapshot's state row is installed before its data."""
 
-def _snapshot_state_first() -> Sequence[Patch]:
     def run(self: Installation) -> Generator[bool, None, None]:
         batch = WriteBatch()
         for keyspace in KEYSPACES:
@@ -331,11 +415,13 @@ def _snapshot_state_first() -> Sequence[Patch]:
 # ----- leases and watches
 
 
-def _deposed_leader_revokes() -> Sequence[Patch]:
+@mutant(seeds=(1,))
+def deposed_leader_revokes() -> Sequence[Patch]:
+    """A former leader still revokes expired leases."""
     tick = Leases.tick
 
     def demote(self: Lessor) -> None:
-        if not hasattr(self, "_leases") or not self._leases:
+        if not self._leases:
             self.is_primary = False
 
     def mutant_tick(self: Leases, now: float) -> None:
@@ -351,19 +437,23 @@ def _deposed_leader_revokes() -> Sequence[Patch]:
     return [(Lessor, "demote", demote), (Leases, "tick", mutant_tick)]
 
 
-def _new_leader_shortens_leases() -> Sequence[Patch]:
+@mutant()
+def new_leader_shortens_leases() -> Sequence[Patch]:
+    """A new leader does not extend leases by their full TTL."""
     promote = Lessor.promote
 
-    def mutant(self: Lessor, extend_s: float) -> None:
+    def mutant_promote(self: Lessor, extend_s: float) -> None:
         promote(self, extend_s)
         for lease in self._leases.values():
             lease.deadline -= extend_s + 0.7 * lease.ttl
             self._arm(lease, self._clock.now())
 
-    return [(Lessor, "promote", mutant)]
+    return [(Lessor, "promote", mutant_promote)]
 
 
-def _resumed_watch_skips() -> Sequence[Patch]:
+@mutant()
+def resumed_watch_skips() -> Sequence[Patch]:
+    """A watch starts one revision too late."""
     original = WatchHub.start
 
     def start(self: WatchHub, watcher: Watcher, start_revision: int) -> None:
@@ -372,7 +462,10 @@ def _resumed_watch_skips() -> Sequence[Patch]:
     return [(WatchHub, "start", start)]
 
 
-def _progress_too_early() -> Sequence[Patch]:
+@mutant()
+def progress_too_early() -> Sequence[Patch]:
+    """Progress notifications are sent ahead of pending events."""
+
     def report(self: WatchHub) -> None:
         for stream in list(self._progress):
             del self._progress[stream]
@@ -382,7 +475,10 @@ def _progress_too_early() -> Sequence[Patch]:
     return [(WatchHub, "_report_progress", report)]
 
 
-def _heartbeats_commit_blindly() -> Sequence[Patch]:
+@mutant()
+def heartbeats_commit_blindly() -> Sequence[Patch]:
+    """A heartbeat commits entries that the follower may not have."""
+
     def broadcast_heartbeat(raft: Raft) -> None:
         context = raft.reads.next_round(raft.ticks)
         committed = raft.log.committed
@@ -395,153 +491,79 @@ def _heartbeats_commit_blindly() -> Sequence[Patch]:
     return [(replication, "broadcast_heartbeat", broadcast_heartbeat)]
 
 
-MUTANTS: tuple[Mutant, ...] = (
-    Mutant("vote-not-persisted", "Votes are not written to disk.", _vote_not_persisted),
-    Mutant(
-        "any-log-may-lead", "Voters do not compare logs.", _any_log_may_lead, seeds=(1,)
-    ),
-    Mutant("half-is-quorum", "Half of the voters are a quorum.", _half_is_quorum),
-    Mutant(
-        "joint-one-half",
-        "During joint consensus, only the new configuration decides.",
-        _joint_needs_one_half,
-    ),
-    Mutant(
-        "transfer-drops-entries",
-        "A member is elected by a leadership transfer even if its log is incomplete.",
-        _transfer_drops_entries,
-        seeds=(12,),
-    ),
-    Mutant(
-        "commits-older-terms",
-        "Entries of an older term are committed by counting their copies.",
-        _commits_older_terms,
-    ),
-    Mutant(
-        "conflicts-kept",
-        "A follower keeps entries that conflict with its leader's.",
-        _conflicts_kept,
-    ),
-    Mutant(
-        "acknowledged-before-sync",
-        "A batch counts as durable before the log has synced it.",
-        _acknowledges_before_sync,
-    ),
-    Mutant(
-        "messages-before-persist",
-        "Messages that must wait for the disk are sent immediately.",
-        _messages_before_persist,
-    ),
-    Mutant("log-without-sync", "The log does not sync.", _log_without_sync),
-    Mutant(
-        "purges-too-much",
-        "Unsynced flushes count as durable, so log entries are purged too early.",
-        _purges_too_much,
-    ),
-    Mutant(
-        "reads-before-first-commit",
-        "A leader serves reads before it has committed in its term.",
-        _reads_before_first_commit,
-        seeds=(30,),
-    ),
-    Mutant(
-        "stale-leader-reads",
-        "A leader serves reads without confirming that it is still the leader.",
-        _stale_leader_reads,
-        "harsh",
-    ),
-    Mutant(
-        "one-response-confirms",
-        "A single heartbeat response, however old, confirms all reads.",
-        _one_response_confirms,
-        seeds=(161,),
-    ),
-    Mutant(
-        "dropped-reads-served",
-        "Reads that were dropped by consensus are served.",
-        _dropped_reads_served,
-        seeds=(1,),
-    ),
-    Mutant(
-        "reads-before-applied",
-        "Confirmed reads do not wait until their index is applied.",
-        _reads_before_applied,
-    ),
-    Mutant(
-        "proposals-by-index",
-        "A proposal completes with any entry at its index, even of a different term.",
-        _proposals_by_index,
-        seeds=(3,),
-    ),
-    Mutant(
-        "applied-index-first",
-        "A flush writes the applied index in a batch before its data.",
-        _applied_index_first,
-    ),
-    Mutant(
-        "snapshot-without-members",
-        "The membership is missing after a snapshot was installed.",
-        _snapshot_without_members,
-    ),
-    Mutant(
-        "snapshot-without-compaction",
-        "The compact revision is missing after a snapshot was installed.",
-        _snapshot_without_compaction,
-        seeds=(1,),
-    ),
-    Mutant(
-        "snapshot-keeps-old-data",
-        "Old data is kept when a snapshot is installed.",
-        _snapshot_keeps_old_data,
-    ),
-    Mutant(
-        "interrupted-install-kept",
-        "A snapshot installation that a crash interrupted is not repeated.",
-        _interrupted_install_kept,
-    ),
-    Mutant(
-        "snapshot-state-first",
-        "The state row of a snapshot is installed before its data.",
-        _snapshot_state_first,
-        seeds=(2,),
-    ),
-    Mutant(
-        "deposed-leader-revokes",
-        "A former leader still revokes expired leases.",
-        _deposed_leader_revokes,
-        seeds=(1,),
-    ),
-    Mutant(
-        "new-leader-shortens-leases",
-        "A new leader does not extend leases by their full TTL.",
-        _new_leader_shortens_leases,
-    ),
-    Mutant(
-        "resumed-watch-skips",
-        "A watch starts one revision too late.",
-        _resumed_watch_skips,
-    ),
-    Mutant(
-        "progress-too-early",
-        "Progress notifications are sent before all events.",
-        _progress_too_early,
-    ),
-    Mutant(
-        "heartbeats-commit-blindly",
-        "A heartbeat commits entries that the follower may not have.",
-        _heartbeats_commit_blindly,
-    ),
-    Mutant(
-        "lost-logs-campaign",
-        "Members that have lost their data vote, and can be elected.",
-        _lost_logs_campaign,
-        "losses",
-        seeds=(14,),
-    ),
-    *LINK_MUTANTS,
-)
+# ----- communication between members
 
 
-def mutant(name: str) -> Mutant:
-    """Return a mutant by its name. Raises: KeyError."""
-    return {mutant.name: mutant for mutant in MUTANTS}[name]
+@mutant()
+def encoder_mixes_entries() -> Sequence[Patch]:
+    """The encoder reuses the bytes of entries with the same first index and count."""
+
+    def encode(self: codec.MessageEncoder, entries: Sequence[Entry]) -> bytes:
+        first, count = self._first, len(entries)
+        if first is None or (first.index, self._count) != (entries[0].index, count):
+            self._first, self._count = entries[0], count
+            self._blob = codec.encode_entries(entries)
+        return self._blob
+
+    return [(codec.MessageEncoder, "_encode_entries", encode)]
+
+
+@mutant()
+def hints_left_out() -> Sequence[Patch]:
+    """A rejection is encoded without its index hint."""
+    original = codec.MessageEncoder.encode
+
+    def encode(self: codec.MessageEncoder, message: Message) -> bytes:
+        data = original(self, message)
+        if message.reject_hint:
+            parsed = raft_pb2.Message.FromString(data)
+            parsed.rejectHint = 0
+            return bytes(parsed.SerializeToString())
+        return data
+
+    return [(codec.MessageEncoder, "encode", encode)]
+
+
+@mutant()
+def frames_unchecked() -> Sequence[Patch]:
+    """Frame checksums are not verified."""
+    return [(framing, "crc32c", lambda body: 0)]
+
+
+@mutant(seeds=(7,))
+def leaving_forgotten() -> Sequence[Patch]:
+    """Outgoing voters are dropped as peers as soon as joint consensus begins."""
+    return [(Cluster, "leaving", lambda self: [])]
+
+
+@mutant()
+def no_introductions() -> Sequence[Patch]:
+    """Members do not send their addresses to unknown peers."""
+    return [(Peering, "introduce", lambda self, member, now: None)]
+
+
+@mutant()
+def followers_renew() -> Sequence[Patch]:
+    """A follower renews leases without asking its leader."""
+    original = Forwarding.forward
+
+    def forward(self: Forwarding, name: str, body: bytes, respond: OnResponse) -> None:
+        if name != "LeaseKeepAlive" or self._replica.is_leader:
+            original(self, name, body, respond)
+            return
+        lease = rpc_pb2.LeaseKeepAliveRequest.FromString(body).ID
+        remaining = self._replica.lessor.time_to_live(lease)
+        ttl = 0 if remaining is None else remaining[1]
+        response = rpc_pb2.LeaseKeepAliveResponse(ID=lease, TTL=ttl)
+        respond(response.SerializeToString())
+
+    return [(Forwarding, "forward", forward)]
+
+
+@mutant()
+def exact_deadlines() -> Sequence[Patch]:
+    """A member times out calls exactly at their deadline, by its own clock."""
+    return [
+        (deadlines, "lifetime_s", lambda timeout_s: timeout_s),
+        (deadlines, "EXPIRED", deadlines.PASSED),
+    ]

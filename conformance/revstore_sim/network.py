@@ -1,32 +1,31 @@
-"""The network: delays, lost, duplicated and reordered messages, slow and broken links.
+"""The simulated network, which delays, drops, duplicates and reorders opaque bytes.
 
-It does not interpret the bytes. Links have a direction, so partitions can be one-way.
-Messages of a client connection stay in order; between members, that depends on the link
-(``links``).
+Links are directional, so partitions can be one-way. Client connections preserve order;
+between members it depends on the kind of link (see ``links``).
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 
 from revstore_sim.framings import FRAMINGS, NO_FRAMING
 from revstore_sim.links import DatagramLink, Link, Receiver, StreamLink
-from revstore_sim.world import World
+from revstore_sim.world import Ts, World
 
 Route = tuple[int, int]
-"""Sender and addressee."""
+"""Sender and recipient."""
 
 
 class Network:
-    """The network of a run."""
-
     def __init__(self, world: World) -> None:
         self.world = world
         self.random = world.random("network")
-        self._cut: dict[Route, int] = {}
-        self._slow: dict[Route, int] = {}
+        self._cut: Counter[Route] = Counter()
+        self._slow: Counter[Route] = Counter()
         self._framings: dict[Route, str] = {}
-        self._processes: dict[int, Receiver] = {}
+        self.receivers: dict[int, Receiver] = {}
+        """The running process for each member."""
 
     # Faults.
 
@@ -39,42 +38,34 @@ class Network:
         return self._add_fault(self._slow, routes)
 
     def _add_fault(
-        self, faults: dict[Route, int], routes: list[Route]
+        self, faults: Counter[Route], routes: list[Route]
     ) -> Callable[[], None]:
-        for route in routes:
-            faults[route] = faults.get(route, 0) + 1
-
         def restore() -> None:
-            for route in routes:
-                count = faults.get(route, 0) - 1
-                if count > 0:
-                    faults[route] = count
-                else:
-                    faults.pop(route, None)
+            nonlocal faults
+            faults -= Counter(routes)
 
+        faults.update(routes)
         return restore
 
     def heal(self) -> None:
-        """Restore all links."""
         self._cut.clear()
         self._slow.clear()
 
     def is_cut(self, route: Route) -> bool:
         return route in self._cut
 
-    def chance(self, share: float) -> bool:
+    def chance(self, probability: float) -> bool:
         """Return True with this probability; always False after the fault phase."""
-        return self.world.faults_on and self.random.random() < share
+        return self.world.faults_enabled and self.random.random() < probability
 
-    def flip_a_bit(self, data: bytes) -> bytes:
-        """Return the data with one random bit flipped."""
+    def flip_bit(self, data: bytes) -> bytes:
         bit = self.random.randrange(8 * len(data))
         damaged = bytearray(data)
         damaged[bit // 8] ^= 1 << bit % 8
         return bytes(damaged)
 
     def delay(self, route: Route) -> float:
-        """Return the delay of the next data on a link."""
+        """Return the delay for the next transmission on a link."""
         world, random, profile = self.world, self.random, self.world.profile
         delay = profile.delay_s * (0.5 + random.expovariate(1.0))
         if route in self._slow:
@@ -86,21 +77,8 @@ class Network:
 
     # Between members.
 
-    def join(self, member: int, receiver: Receiver) -> None:
-        """Register the process that receives the messages to a member."""
-        self._processes[member] = receiver
-
-    def leave(self, member: int, receiver: Receiver) -> None:
-        """Remove a process that has ended."""
-        if self._processes.get(member) is receiver:
-            del self._processes[member]
-
-    def receiver(self, member: int) -> Receiver | None:
-        """Return the process that receives the messages to a member."""
-        return self._processes.get(member)
-
     def link(self, sender: int, to: int, on_broken: Callable[[], None]) -> Link:
-        """Create a link to another member; ``broken`` is called when it breaks."""
+        """Create a link to another member; ``on_broken`` is called if it breaks."""
         route = (sender, to)
         framing = self._framings.get(route)
         if framing is None:
@@ -115,11 +93,13 @@ class Network:
     # Clients.
 
     def client_delay(self) -> float:
-        """Return the delay of a message between a client and a member."""
         return self.world.profile.delay_s * (0.5 + self.random.expovariate(1.0))
 
-    def client_loses(self) -> bool:
-        """Return True if a message between a client and a member is lost."""
+    def client_hop(self, action: Callable[[*Ts], None], *args: *Ts) -> None:
+        """Run ``action`` once a message has traveled between a client and a member."""
+        self.world.loop.after(self.client_delay(), action, *args)
+
+    def drops_client_message(self) -> bool:
         lost = self.chance(self.world.profile.client_loss)
         if lost:
             self.world.counters["fault: client message lost"] += 1

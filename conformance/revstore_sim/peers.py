@@ -1,75 +1,60 @@
-"""The links of a process to the other members, driven by a real ``Peering``.
+"""A process's links to its peers, driven by a real ``Peering``.
 
-Invariants:
-
-1. Each start of a process creates a new object.
-2. The transferred bytes are exactly those that a server would send. Some of them are
-   decoded and compared with the original message.
-3. Callbacks of the shell run in its process, and never during a method that it called.
+The bytes are exactly what a server would send. Callbacks always run in the owning
+process, and never reentrantly.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import partial
+from typing import TYPE_CHECKING
 
 from revstore.errors import TransportError
 from revstore.interfaces.consensus import Message
 from revstore.interfaces.peers import REMOVED, Lane, OutgoingStream, Peers, PeerStats
 from revstore.replica.peers.codec import decode_message
 from revstore.replica.peers.peering import CALL, INTRODUCTION, Peering
-from revstore.replica.replica import Replica
-from revstore_sim.checkers import DurableMessages
-from revstore_sim.disk import SimulatedWal
 from revstore_sim.links import Connection, Link
-from revstore_sim.network import Network
-from revstore_sim.snapshots import Carrier, Process
+from revstore_sim.snapshots import SnapshotEndpoint
 
-ENCODING = "message encoding"
+if TYPE_CHECKING:
+    from revstore_sim.node import Node
+
 CHECK_EVERY = 8
-"""One of this many messages is decoded by its sender and compared."""
+"""Every Nth message is decoded again and compared with the original."""
 RECONNECT_S = 2.0
-"""Pause between attempts to connect after a rejection."""
+"""Interval between connection attempts after a rejection."""
 CALL_HEAD_BYTES = 10
 """Bytes before the called method's name; see ``revstore.replica.peers.calls``."""
 
 
 class SimulatedPeers(Peers):
-    """See ``Peers``; streams are not simulated."""
+    """``Peers`` for one run of a process. Streams are not simulated."""
 
-    def __init__(
-        self,
-        process: Process,
-        network: Network,
-        replica: Replica,
-        durable_messages: DurableMessages,
-    ) -> None:
-        self._process = process
-        self._network = network
-        self._world = network.world
-        self._replica = replica
-        self._durable_messages = durable_messages
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._network = network = node.network
+        self._world = node.world
+        self._replica = replica = node.replica
         self._member = replica.member_id
         self._links: dict[int, Link] = {}
         self._removed: set[int] = set()
         self._incoming: dict[tuple[int, Lane], Connection] = {}
-        self._lost: set[int] = set()
+        self._unreachable_pending: set[int] = set()
         self._message: Message | None = None
         """The message that the next payload should contain."""
         self._sent = 0
-        self._ended = False
+        self._stopped = False
         self._peering = Peering(replica)
         self._peering.use(self)
-        self.carrier = self._peering.snapshot_sender = Carrier(
-            process, network, replica
-        )
-        network.join(self._member, self)
+        self.snapshots = self._peering.snapshot_sender = SnapshotEndpoint(node, replica)
+        network.receivers[self._member] = self
         replica.send = self._send_messages
         self._reconnect()
 
-    def end(self) -> None:
-        self._ended = True
-        self._network.leave(self._member, self)
+    def stop(self) -> None:
+        self._stopped = True
+        self._network.receivers.pop(self._member, None)
 
     # ----- Peers
 
@@ -85,12 +70,11 @@ class SimulatedPeers(Peers):
 
     def remove_peer(self, member: int) -> None:
         self._removed.add(member)
-        link = self._links.pop(member, None)
-        if link is not None:
+        if link := self._links.pop(member, None):
             link.close()
         for (sender, _), connection in sorted(self._incoming.items()):
             if sender == member and not connection.broken:
-                connection.end()
+                connection.close()
                 self._reject(member, REMOVED)
 
     def send(self, to: int, lane: Lane, payload: bytes) -> bool:
@@ -106,9 +90,9 @@ class SimulatedPeers(Peers):
             decoded = decode_message(payload)
             if decoded != self._message:
                 text = f"{self._message} is decoded as {decoded}"
-                raise self._world.violated(ENCODING, text)
+                self._world.fail("message encoding", text)
         link = self._links.get(to)
-        accepted = link is not None and not self._ended and link.send(lane, payload)
+        accepted = link is not None and not self._stopped and link.send(lane, payload)
         if not accepted:
             self._unreachable(to)
         return accepted
@@ -120,13 +104,13 @@ class SimulatedPeers(Peers):
         return PeerStats()
 
     async def close(self) -> None:
-        self.end()
+        self.stop()
 
     # ----- receiving
 
     def post(self, action: Callable[[], None]) -> None:
-        if not self._ended:
-            self._process.run_in_process(action)
+        if not self._stopped:
+            self._node.schedule(action)
 
     def admit(self, sender: int, connection: Connection | None) -> bool:
         reason = REMOVED if sender in self._removed else self._peering.admit(sender)
@@ -137,20 +121,18 @@ class SimulatedPeers(Peers):
             previous = self._incoming.get((sender, connection.lane))
             self._incoming[sender, connection.lane] = connection
             if previous is not None:
-                previous.end()
-            link = self._links.get(sender)
-            if link is not None:
+                previous.close()
+            if link := self._links.get(sender):
                 link.on_peer_connected()
         return True
 
     def on_payload(self, sender: int, lane: Lane, payload: bytes) -> None:
         if self._world.tracing:
-            self._world.trace(self._process.name, describe_payload(sender, payload))
+            self._world.trace(self._node.name, describe_payload(sender, payload))
         self._peering.on_message(sender, lane, payload)
 
     def on_rejected(self, member: int, reason: str) -> None:
-        link = self._links.get(member)
-        if link is not None:
+        if link := self._links.get(member):
             link.on_rejected()
         self._peering.on_refused(member, reason)
 
@@ -158,12 +140,10 @@ class SimulatedPeers(Peers):
 
     def _send_messages(self, messages: Sequence[Message]) -> None:
         """See ``Replica.send``; checks the messages first."""
-        if self._ended:
+        if self._stopped:
             return
-        wal = self._replica.wal
-        assert isinstance(wal, SimulatedWal)
         for message in messages:
-            self._durable_messages.check_message(self._process.name, message, wal)
+            self._node.checker.check_message(message)
             self._message = message
             self._peering.send((message,))
 
@@ -172,15 +152,13 @@ class SimulatedPeers(Peers):
 
         This only matters for members that send nothing else.
         """
-        if self._ended:
+        if self._stopped:
             return
         if self._replica.removed:
             now = self._replica.clock.now()
             for member in sorted(self._links):
                 self._peering.introduce(member, now)
-        self._world.loop.after(
-            RECONNECT_S, partial(self._process.run_in_process, self._reconnect)
-        )
+        self._world.loop.after(RECONNECT_S, self._node.schedule, self._reconnect)
 
     def _reject(self, member: int, reason: str) -> None:
         """Reject a member; it is notified after a delay."""
@@ -188,43 +166,38 @@ class SimulatedPeers(Peers):
         self._world.counters["members rejected"] += 1
 
         def arrive() -> None:
-            receiver = network.receiver(member)
+            receiver = network.receivers.get(member)
             if receiver is not None and not network.is_cut((member_id, member)):
                 receiver.post(lambda: receiver.on_rejected(member_id, reason))
 
         self._world.loop.after(network.delay((member_id, member)), arrive)
 
     def _unreachable(self, member: int) -> None:
-        """Report lost messages, once for all that are lost at the same time."""
-        if self._ended or member in self._lost:
+        """Report dropped messages, coalescing simultaneous drops."""
+        if self._stopped or member in self._unreachable_pending:
             return
-        self._lost.add(member)
+        self._unreachable_pending.add(member)
 
         def report() -> None:
-            self._lost.discard(member)
+            self._unreachable_pending.discard(member)
             self._peering.on_unreachable(member)
 
-        self._process.run_in_process(report)
+        self._node.schedule(report)
 
 
 def describe_payload(sender: int, payload: bytes) -> str:
-    """Format a payload in one line."""
+    """Format a payload for the transcript."""
     if payload[:1] == CALL:
         return f"<- call from {sender:x}: {payload[CALL_HEAD_BYTES:60]!r}"
     if payload[:1] == INTRODUCTION:
         return f"<- introduction from {sender:x}"
-    return describe(decode_message(payload))
-
-
-def describe(message: Message) -> str:
-    """Format a message in one line."""
+    message = decode_message(payload)
     text = f"<- {message.type.name} from {message.sender:x} term={message.term}"
     if message.entries:
         first, last = message.entries[0], message.entries[-1]
         text += f" entries={first.index}..{last.index}"
-    text += (
-        f" index={message.index} log_term={message.log_term} commit={message.commit}"
-    )
+    text += f" index={message.index} log_term={message.log_term}"
+    text += f" commit={message.commit}"
     if message.reject:
         text += f" REJECT hint={message.reject_hint}"
     if message.snapshot is not None:

@@ -1,4 +1,4 @@
-"""Settings of a run: sizes, probabilities and intervals.
+"""Simulation settings: sizes, probabilities and intervals.
 
 Times are in simulated seconds. Intervals are the mean of an exponential distribution; 0
 disables the event. Probabilities apply per event.
@@ -10,8 +10,6 @@ import msgspec
 
 
 class Profile(msgspec.Struct, frozen=True, kw_only=True):
-    """Settings of a run; see the module's docstring."""
-
     name: str
     sizes: tuple[int, ...] = (3, 5)
     """Possible sizes of the initial cluster."""
@@ -19,41 +17,38 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     batching: bool = False
     """Batch proposals with ``replica.batching``, as in a server."""
     fault_phase_s: float = 30.0
-    """Minimum duration of the phase with faults."""
+    """Minimum duration of the fault phase."""
     operations_min: int = 1_000
-    """Minimum number of client operations in the phase with faults."""
+    """Minimum number of client operations in the fault phase."""
     fault_phase_max_s: float = 90.0
     heal_bound_s: float = 40.0
-    """Time after the faults in which the cluster must recover."""
+    """Time allowed for recovery once the faults stop."""
 
     # Clients.
     kv_clients: int = 10
     think_s: float = 0.16
-    """Mean pause between two operations of a client."""
+    """Mean pause between a client's operations."""
     client_timeout_s: float = 1.5
     watch_clients: int = 3
     lease_clients: int = 2
     groups: int = 8
-    """Number of key groups; a transaction uses the keys of one group."""
+    """Number of key groups; a transaction stays within one group."""
     group_keys: int = 3
 
     # Network between members, and between clients and members.
     delay_s: float = 0.002
-    """Mean random part of a message's delay; half of it is added to every message."""
+    """Mean jitter per message, on top of a fixed delay of half this value."""
     loss: float = 0.01
     duplicates: float = 0.01
     reorder: float = 0.01
     """Probability of an additional delay, which reorders messages."""
     reorder_delay_s: float = 0.3
     framings: tuple[str, ...] = ("none", "tcp")
-    """Possible framings of links (``framings.py``). With "none", messages travel
-    independently; otherwise a link is a connection, which preserves the order
-    and can break.
-    """
+    """See ``framings.py``. "none" means datagrams; the rest are ordered connections."""
     breaks: float = 0.001
     """Probability that a connection breaks instead of sending."""
     flips: float = 0.0003
-    """Probability that a bit is flipped in the next data of a connection."""
+    """Probability of a bit flip in each chunk sent over a connection."""
     client_loss: float = 0.01
     partition_every_s: float = 8.0
     partition_s: float = 2.5
@@ -63,14 +58,12 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
 
     # Members.
     crash_every_s: float = 5.0
-    """Crashes of the process or the machine."""
+    """Process or machine crashes."""
     down_s: float = 1.5
     second_power_cut: float = 0.1
-    """Probability of a second power failure during or soon after a start."""
+    """Probability of a second power failure during or soon after startup."""
     power_cut_installing: float = 0.15
-    """Probability of a power failure during or soon after the installation of a
-    snapshot.
-    """
+    """Probability of a power failure during or soon after a snapshot install."""
     pause_every_s: float = 8.0
     pause_s: float = 2.5
     clock_skew: float = 0.05
@@ -78,13 +71,13 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
 
     # Disks.
     sync_s: float = 0.001
-    """Mean random part of the duration of a WAL sync; half of it is added to each."""
+    """Mean jitter per WAL sync, on top of a fixed duration of half this value."""
     slow_disk_every_s: float = 10.0
     slow_disk_s: float = 2.0
     slow_disk_sync_s: float = 0.15
     failing_sync_every_s: float = 25.0
     failing_write_every_s: float = 40.0
-    """Failed writes of the backend."""
+    """Backend write failures."""
     lost_disk_every_s: float = 0.0
     """Disks that are replaced by empty ones."""
     damage: float = 0.08
@@ -95,7 +88,7 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     membership_every_s: float = 3.0
     compaction_every_s: float = 6.0
 
-    # Settings of the members; small values make rare events frequent.
+    # Member settings; small values make rare events frequent.
     heartbeat_s: float = 0.1
     election_timeout_s: float = 1.0
     snapshot_count: int = 40
@@ -170,7 +163,7 @@ SOLO = Profile(
 """A single member: crashes, freezes and disk errors."""
 
 FRAMED = Profile(name="framed", framings=("tcp", "grpc"))
-"""The standard faults; all links are connections with the framing of a transport."""
+"""The standard faults; all links are connections with a real transport's framing."""
 
 BATCHED = Profile(name="batched", batching=True)
 """The standard faults; members batch proposals as servers do."""

@@ -1,73 +1,50 @@
-"""Transfer of snapshots in the simulator; replaces ``SnapshotStreams`` of a transport.
+"""Simulated snapshot transfer, standing in for a transport's ``SnapshotStreams``.
 
-Invariants:
-
-1. Chunks arrive in order, each after the previous one was stored, and the snapshot is
-   accepted at the end (contract of transports between members, P-09 and P-10).
-2. A broken transfer ends on both sides, each at its own time. The receiver detects
-   flipped bits.
-3. Reading and storing take no time; only network and disk have delays.
+Chunks arrive in order, each after the previous one is stored, and the snapshot is
+accepted at the end (peer transport contract, P-09 and P-10). The two sides notice a
+broken transfer independently. Only the network and the disk add delay.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
-from typing import Protocol, cast
+from typing import TYPE_CHECKING, cast
 
 from revstore.errors import RevstoreError
 from revstore.interfaces.consensus import Message
 from revstore.replica.replica import Replica
 from revstore.replica.snapshots import IncomingSnapshot, OutgoingSnapshot
-from revstore_sim.network import Network
+from revstore_sim.links import STALL_TIMEOUT_S
 
-PROBE_S = 5.0
-"""Time without progress after which a transfer is aborted."""
-
-
-class Process(Protocol):
-    """The running process of a member."""
-
-    name: str
-
-    def run_in_process(self, action: Callable[[], None]) -> None:
-        """Run a function in this process, unless it has ended by then."""
-        ...
+if TYPE_CHECKING:
+    from revstore_sim.node import Node
+    from revstore_sim.peers import SimulatedPeers
 
 
-class HasCarrier(Protocol):
-    """A receiver of the network that can receive snapshots."""
+@dataclass(eq=False)
+class SnapshotEndpoint:
+    """Sends and receives snapshots for one run of a process."""
 
-    carrier: Carrier
-
-
-class Carrier:
-    """The incoming and outgoing snapshots of one process."""
-
-    def __init__(self, process: Process, network: Network, replica: Replica) -> None:
-        self.process = process
-        self.network = network
-        self.replica = replica
-        self.member = replica.member_id
+    node: Node
+    replica: Replica
 
     def send(self, message: Message) -> None:
-        def on_open(outgoing: OutgoingSnapshot) -> None:
-            SnapshotTransfer(self, outgoing).open()
-
-        self.replica.snapshots.start_sending(message, on_open)
+        self.replica.snapshots.start_sending(
+            message, lambda outgoing: SnapshotTransfer(self, outgoing).open()
+        )
 
 
 class SnapshotTransfer:
-    """The transfer of one snapshot."""
-
-    def __init__(self, source: Carrier, outgoing: OutgoingSnapshot) -> None:
-        self._network = source.network
+    def __init__(self, source: SnapshotEndpoint, outgoing: OutgoingSnapshot) -> None:
+        self._network = source.node.network
         self._source = source
         self._outgoing = outgoing
-        self._to = outgoing.message.to
-        self._target: Carrier | None = None
+        self._from, self._to = source.node.member_id, outgoing.message.to
+        self._target: SnapshotEndpoint | None = None
         self._incoming: IncomingSnapshot | None = None
-        self._broken = False
+        self._closed = False
         self._messages = 0
 
     # ----- in the sender's process
@@ -79,7 +56,7 @@ class SnapshotTransfer:
     def _send_next(self) -> None:
         outgoing = self._outgoing
         if not self._source.replica.snapshots.is_current(outgoing):
-            self._break("the transfer was canceled")
+            self._abort("the transfer was canceled")
             return
         chunk = outgoing.read()
         if chunk is None:
@@ -87,11 +64,11 @@ class SnapshotTransfer:
         else:
             network = self._network
             if network.chance(network.world.profile.flips):
-                chunk = network.flip_a_bit(chunk)
+                chunk = network.flip_bit(chunk)
             self._run_at_target(partial(self._write, chunk))
 
     def _on_accepted(self) -> None:
-        self._broken = True  # The transfer cannot fail any more.
+        self._closed = True
         self._source.replica.snapshots.finish_sending(self._outgoing)
 
     # ----- in the receiver's process
@@ -101,11 +78,11 @@ class SnapshotTransfer:
         replica = self._target.replica
         try:
             self._incoming = replica.snapshots.accept_offer(
-                self._source.member, self._outgoing.offer
+                self._from, self._outgoing.offer
             )
         except RevstoreError as exc:
             self._network.world.counters["snapshots rejected"] += 1
-            self._break(f"{exc}")
+            self._abort(f"{exc}")
         else:
             self._run_at_source(self._send_next)
 
@@ -113,7 +90,7 @@ class SnapshotTransfer:
         incoming = self._incoming
         assert incoming is not None
         if incoming.is_obsolete:
-            self._break("it was replaced by a newer snapshot")
+            self._abort("it was replaced by a newer snapshot")
             return
         incoming.write(chunk)
         self._run_at_source(self._send_next)
@@ -125,7 +102,7 @@ class SnapshotTransfer:
             self._incoming.finish()
         except RevstoreError as exc:
             self._network.world.counters["snapshots rejected as damaged"] += 1
-            self._break(f"{exc}")
+            self._abort(f"{exc}")
             return
         self._target.replica.snapshots.finish_receiving(self._incoming)
         self._incoming = None
@@ -135,70 +112,54 @@ class SnapshotTransfer:
 
     def _run_at_target(self, action: Callable[[], None]) -> None:
         def arrive() -> None:
-            receiver = self._network.receiver(self._to)
+            receiver = self._network.receivers.get(self._to)
             if receiver is None:
-                self._break("the member is down")
+                self._abort("the member is down")
                 return
-            carrier = cast(HasCarrier, receiver).carrier
-            if self._target not in (None, carrier):
-                self._break("the member has restarted")
+            target = cast("SimulatedPeers", receiver).snapshots
+            if self._target not in (None, target):
+                self._abort("the member has restarted")
                 return
-            self._target = carrier
-            carrier.process.run_in_process(partial(self._run_unless_broken, action))
+            self._target = target
+            target.node.schedule(partial(self._run_if_open, action))
 
-        self._transmit((self._source.member, self._to), arrive)
+        self._transmit((self._from, self._to), arrive)
 
     def _run_at_source(self, action: Callable[[], None]) -> None:
-        def arrive() -> None:
-            self._source.process.run_in_process(
-                partial(self._run_unless_broken, action)
-            )
+        run = partial(self._run_if_open, action)
+        self._transmit((self._to, self._from), lambda: self._source.node.schedule(run))
 
-        self._transmit((self._to, self._source.member), arrive)
-
-    def _run_unless_broken(self, action: Callable[[], None]) -> None:
-        if not self._broken:
+    def _run_if_open(self, action: Callable[[], None]) -> None:
+        if not self._closed:
             action()
 
     def _transmit(self, route: tuple[int, int], arrive: Callable[[], None]) -> None:
         network = self._network
         self._messages += 1
-        network.world.loop.after(PROBE_S, partial(self._probe, self._messages))
+        network.world.loop.after(STALL_TIMEOUT_S, self._check_progress, self._messages)
         if network.chance(network.world.profile.loss):
             network.world.counters["fault: snapshot transfer broken"] += 1
-            self._break("the connection broke")
+            self._abort("the connection broke")
             return
 
         def deliver() -> None:
-            if not self._broken and not network.is_cut(route):
+            if not self._closed and not network.is_cut(route):
                 arrive()
 
         network.world.loop.after(network.delay(route), deliver)
 
-    def _probe(self, messages: int) -> None:
+    def _check_progress(self, messages: int) -> None:
         if messages == self._messages:
-            self._break("no progress")
+            self._abort("no progress")
 
-    def _break(self, reason: str) -> None:
-        """End the transfer; notify both sides."""
-        if self._broken:
+    def _abort(self, reason: str) -> None:
+        if self._closed:
             return
-        self._broken = True
-        source, target, incoming = self._source, self._target, self._incoming
-        loop, network = self._network.world.loop, self._network
-
-        def notify_source() -> None:
-            source.process.run_in_process(
-                lambda: source.replica.snapshots.finish_sending(self._outgoing, reason)
-            )
-
-        loop.after(network.delay((self._to, source.member)), notify_source)
-        if target is not None and incoming is not None:
-            receiver, received = target, incoming
-
-            def notify_target() -> None:
-                receiver.process.run_in_process(
-                    lambda: receiver.replica.snapshots.discard(received)
-                )
-
-            loop.after(network.delay((source.member, self._to)), notify_target)
+        self._closed = True
+        source, target = self._source, self._target
+        loop, delay = self._network.world.loop, self._network.delay
+        fail = partial(source.replica.snapshots.finish_sending, self._outgoing, reason)
+        loop.after(delay((self._to, self._from)), source.node.schedule, fail)
+        if target is not None and self._incoming is not None:
+            discard = partial(target.replica.snapshots.discard, self._incoming)
+            loop.after(delay((self._from, self._to)), target.node.schedule, discard)

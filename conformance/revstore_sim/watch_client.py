@@ -8,235 +8,165 @@ missing.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import islice
+from typing import NoReturn
 
 from revstore.api.inprocess import DirectStream
 from revstore.api.watch import WATCH
 from revstore.proto import kv_pb2, rpc_pb2
+from revstore_sim.cluster import Actor, SimCluster
 from revstore_sim.journal import Change
 from revstore_sim.node import Node
 
-if TYPE_CHECKING:
-    from revstore_sim.cluster import SimCluster
-
-WATCH_CONTRACT = "watch contract"
+RANGES = [(b"k/", b"k0"), (b"k/1/", b"k/10"), (b"l/", b"l0"), (b"k/0/", b"k/5")]
 PROGRESS_REQUEST = rpc_pb2.WatchRequest(
     progress_request=rpc_pb2.WatchProgressRequest()
 ).SerializeToString()
 
 
-class WatchClient:
-    """A watcher of a range of keys, for the whole run."""
+@dataclass(eq=False)
+class _Session:
+    """One connection to a member."""
 
-    def __init__(
-        self, cluster: SimCluster, number: int, key: bytes, end: bytes
-    ) -> None:
-        self.cluster = cluster
-        self.world = cluster.world
+    node: Node
+    slow: bool
+    receive_scheduled: bool = False
+    on_broken: Callable[[], None] = field(init=False)
+    stream: DirectStream = field(init=False)
+
+
+class WatchClient(Actor):
+    """Watches one key range for the whole run."""
+
+    def __init__(self, cluster: SimCluster, number: int) -> None:
+        super().__init__(cluster, f"watcher {number}")
         self.name = f"w{number}"
-        self.random = cluster.world.random(f"watcher {number}")
-        self.key, self.end = key, end
-        self.next_revision = 1
+        self._range = RANGES[(number - 1) % len(RANGES)]
+        self._next_revision = 1
         """All events before this revision have arrived."""
-        self.events_seen = 0
-        self._connection = 0
+        self._session: _Session | None = None
 
     def start(self) -> None:
-        self.world.loop.after(self.random.random(), self._connect)
+        self.loop.after(self.random.random(), self._connect)
 
-    def has_missing_events(self) -> bool:
-        journal = self.cluster.checkers.journal
-        return bool(
-            journal.between(
-                self.next_revision, journal.current_revision, self.key, self.end
-            )
-        )
+    def outstanding(self, revision: int) -> list[Change]:
+        """Return the changes up to ``revision`` that have not arrived yet."""
+        return self.journal.between(self._next_revision, revision, *self._range)
 
     # ----- the connection
 
-    def _retry(self) -> None:
-        self._connection += 1
-        self.world.loop.after(0.05 + 0.3 * self.random.random(), self._connect)
-
     def _connect(self) -> None:
-        node = self.cluster.some_node(self.random)
-        if node is None or not node.up or not node.serving:
-            self._retry()
+        node = self.cluster.random_node(self.random)
+        if node is None or not node.serving:
+            self._reconnect(None)
             return
-        self._connection += 1
-        number = self._connection
-        slow = self.random.random() < 0.3
-        handle = node.connect(lambda: self._on_broken(number))
+        session = self._session = _Session(node, slow=self.random.random() < 0.3)
+        session.on_broken = partial(self._reconnect, session)
+        node.connections.append(session.on_broken)
+        on_open, queue_max = partial(self._on_open, session), 3 if session.slow else 64
+        self.network.client_hop(node.open_stream, WATCH, on_open, queue_max)
+        # Switch members from time to time, even if no events arrive.
+        self.loop.after(1.0 + self.random.expovariate(0.25), self._switch, session)
 
-        def on_open(stream: DirectStream, generation: int) -> None:
-            if number != self._connection:
-                stream.cancel()
-                return
-            session = _Session(self, node, stream, number, handle, slow)
-            stream.on_event = session.on_event
-            request = rpc_pb2.WatchRequest()
-            create = request.create_request
-            create.key, create.range_end = self.key, self.end
-            create.start_revision = self.next_revision
-            create.progress_notify = True
-            stream.push(request.SerializeToString())
-            if self.random.random() < 0.5:
-                stream.push(PROGRESS_REQUEST)
-            if stream.over:
-                self._on_broken(number)  # Rejected: learners do not serve watches.
+    def _reconnect(self, session: _Session | None) -> None:
+        if session is self._session:
+            self._session = None
+            self.loop.after(0.05 + 0.3 * self.random.random(), self._connect)
 
-        queue_max = 3 if slow else 64
-        self.world.loop.after(
-            self.cluster.network.client_delay(),
-            lambda: node.open_stream(WATCH, on_open, queue_max),
-        )
-        # Clients switch to another member from time to time, even if they get no
-        # events.
-        self.world.loop.after(
-            1.0 + self.random.expovariate(0.25),
-            lambda: self._switch_member(node, number),
-        )
-
-    def _on_broken(self, number: int) -> None:
-        if number == self._connection:
-            self._retry()
-
-    def _switch_member(self, node: Node, number: int) -> None:
-        if number == self._connection:
+    def _switch(self, session: _Session) -> None:
+        if session is self._session:
             self.world.counters["watches resumed"] += 1
-            self._retry()
+            self._reconnect(session)
 
-    def is_current(self, number: int) -> bool:
-        return number == self._connection
-
-    # ----- responses
-
-    def receive(self, node: Node, number: int, message: bytes) -> None:
-        response = rpc_pb2.WatchResponse.FromString(message)
-        if response.created and not response.canceled:
-            return
-        if response.canceled:
-            if response.compact_revision > self.next_revision:
-                self.world.counters["watches canceled by a compaction"] += 1
-                self.next_revision = response.compact_revision
-            self._retry()
-            return
-        if response.events:
-            self._check_events(node, response)
-        elif response.header.revision >= self.next_revision:
-            self._check_progress(node, response.header.revision)
-
-    def _check_events(self, node: Node, response: rpc_pb2.WatchResponse) -> None:
-        last = response.events[-1].kv.mod_revision
-        journal = self.cluster.checkers.journal
-        expected = journal.between(self.next_revision, last, self.key, self.end)
-        is_equal = len(expected) == len(response.events) and all(
-            _matches(change, event)
-            for change, event in zip(expected, response.events, strict=False)
-        )
-        if not is_equal:
-            received = [_event_text(event) for event in response.events]
-            expected_text = [_change_text(change) for change in expected]
-            text = (
-                f"{self.name} at {node.name} resumed at {self.next_revision} and got "
-                f"{received}; expected {expected_text}"
-            )
-            raise self.world.violated(WATCH_CONTRACT, text)
-        if response.header.revision < last:
-            text = (
-                f"{self.name}: event {last} in a response of {response.header.revision}"
-            )
-            raise self.world.violated(WATCH_CONTRACT, text)
-        self.events_seen += len(expected)
-        self.world.counters["checked: events watched"] += len(expected)
-        if self.world.tracing:
-            span = f"{self.next_revision}..{last}"
-            self.world.trace(self.name, f"{len(expected)} events {span} at {node.name}")
-        self.next_revision = last + 1
-
-    def _check_progress(self, node: Node, revision: int) -> None:
-        journal = self.cluster.checkers.journal
-        missing = journal.between(self.next_revision, revision, self.key, self.end)
-        if missing:
-            text = (
-                f"{self.name} at {node.name} got a progress notification for {revision} but "
-                f"not the events {[_change_text(change) for change in missing]}"
-            )
-            raise self.world.violated(WATCH_CONTRACT, text)
-        self.world.counters["checked: progress notifications"] += 1
-        self.next_revision = revision + 1
-
-
-class _Session:
-    """One connection of a watcher: messages arrive in order, each after a delay."""
-
-    def __init__(
-        self,
-        client: WatchClient,
-        node: Node,
-        stream: DirectStream,
-        number: int,
-        handle: int,
-        slow: bool,
-    ) -> None:
-        self._client = client
-        self._node = node
-        self._stream = stream
-        self._number = number
-        self._handle = handle
-        self._slow = slow
-        self._receive_scheduled = False
-
-    def on_event(self) -> None:
-        """Called when the member has queued a message or ended the stream."""
-        if not self._receive_scheduled:
-            self._receive_scheduled = True
-            client = self._client
-            delay = client.cluster.network.client_delay()
-            if self._slow:
-                delay += 0.5 * client.random.random()
-            client.world.loop.after(
-                delay, lambda: self._node.run_in_process(self._receive)
-            )
-
-    def _receive(self) -> None:
-        self._receive_scheduled = False
-        client, stream = self._client, self._stream
-        if not client.is_current(self._number):
-            self._node.disconnect(self._handle)
+    def _on_open(self, session: _Session, stream: DirectStream) -> None:
+        if session is not self._session:
             stream.cancel()
             return
-        for _ in range(2 if self._slow else 1000):
-            message = stream.take()
-            if message is None:
-                break
-            client.receive(self._node, self._number, message)
-            if not client.is_current(self._number):
+        session.stream = stream
+        stream.on_event = partial(self._schedule_receive, session)
+        request = rpc_pb2.WatchRequest()
+        create = request.create_request
+        create.key, create.range_end = self._range
+        create.start_revision = self._next_revision
+        create.progress_notify = True
+        stream.push(request.SerializeToString())
+        if self.random.random() < 0.5:
+            stream.push(PROGRESS_REQUEST)
+        if stream.over:
+            self._reconnect(session)  # Rejected: learners do not serve watches.
+
+    def _schedule_receive(self, session: _Session) -> None:
+        if not session.receive_scheduled:
+            session.receive_scheduled = True
+            delay_s = self.network.client_delay()
+            if session.slow:
+                delay_s += 0.5 * self.random.random()
+            receive = partial(self._receive, session)
+            self.loop.after(delay_s, session.node.schedule, receive)
+
+    def _receive(self, session: _Session) -> None:
+        session.receive_scheduled = False
+        stream = session.stream
+        if session is not self._session:
+            if session.on_broken in session.node.connections:
+                session.node.connections.remove(session.on_broken)
+            stream.cancel()
+            return
+        for message in islice(iter(stream.take, None), 2 if session.slow else 1000):
+            response = rpc_pb2.WatchResponse.FromString(message)
+            if response.canceled:
+                if response.compact_revision > self._next_revision:
+                    self.world.counters["watches canceled by a compaction"] += 1
+                    self._next_revision = response.compact_revision
+                self._reconnect(session)
                 return
+            if response.events:
+                self._check_events(session.node, response)
+            elif not response.created:
+                self._check_progress(session.node, response.header.revision)
         if stream.queue:
-            self.on_event()
+            self._schedule_receive(session)
         elif stream.over:
-            client._on_broken(self._number)
-        elif client.random.random() < 0.05:
+            self._reconnect(session)
+        elif self.random.random() < 0.05:
             stream.push(PROGRESS_REQUEST)
 
+    # ----- checks
 
-def _matches(change: Change, event: kv_pb2.Event) -> bool:
-    deleted = event.type == kv_pb2.Event.DELETE
-    if change.deleted != deleted or change.key != event.kv.key:
-        return False
-    if event.kv.mod_revision != change.revision:
-        return False
-    return deleted or event.kv.SerializeToString() == change.row
+    def _check_events(self, node: Node, response: rpc_pb2.WatchResponse) -> None:
+        received = [_to_change(event) for event in response.events]
+        last = received[-1].revision
+        span = f"{self._next_revision}..{last}"
+        expected = self.outstanding(last)
+        if len(received) != len(expected) or not all(map(_matches, received, expected)):
+            self._fail(node, f"got {received} for {span}; expected {expected}")
+        if response.header.revision < last:
+            self._fail(node, f"got {span} at revision {response.header.revision}")
+        self.world.counters["checked: events watched"] += len(expected)
+        self.world.trace(self.name, f"{len(expected)} events {span} at {node.name}")
+        self._next_revision = last + 1
+
+    def _check_progress(self, node: Node, revision: int) -> None:
+        if missing := self.outstanding(revision):
+            self._fail(node, f"was notified of revision {revision} before {missing}")
+        if revision >= self._next_revision:
+            self.world.counters["checked: progress notifications"] += 1
+            self._next_revision = revision + 1
+
+    def _fail(self, node: Node, problem: str) -> NoReturn:
+        self.world.fail("watch contract", f"{self.name} at {node.name} {problem}")
 
 
-def _event_text(event: kv_pb2.Event) -> str:
-    kind = "delete" if event.type == kv_pb2.Event.DELETE else "put"
-    kv = event.kv
-    return f"{kind} {kv.key.decode()}={kv.value.decode()} at {kv.mod_revision}"
+def _to_change(event: kv_pb2.Event) -> Change:
+    kv, deleted = event.kv, event.type == kv_pb2.Event.DELETE
+    return Change(kv.mod_revision, kv.key, kv.SerializeToString(), deleted)
 
 
-def _change_text(change: Change) -> str:
-    kind = "delete" if change.deleted else "put"
-    value = (change.value() or b"").decode()
-    return f"{kind} {change.key.decode()}={value} at {change.revision}"
+def _matches(received: Change, expected: Change) -> bool:
+    if received.deleted and expected.deleted:
+        # A delete event is encoded differently from the stored tombstone.
+        return (received.key, received.revision) == (expected.key, expected.revision)
+    return received == expected

@@ -2,89 +2,96 @@
 
 from __future__ import annotations
 
+import heapq
+import itertools
 from collections import Counter
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from random import Random
+from typing import Any, NoReturn, TypeVarTuple
 
-from revstore_sim.loop import Loop
 from revstore_sim.profile import Profile
 
-STARTS = "starts:"
+Ts = TypeVarTuple("Ts")
+
+START_PREFIX = "starts:"
 """Prefix of the only transcript lines that contain member IDs."""
 
 
 class Violation(AssertionError):  # noqa: N818 - a result, not a simulator error
     """An invariant violation found by a checker."""
 
-    def __init__(self, checker: str, text: str) -> None:
-        super().__init__(f"{checker}: {text}")
+    def __init__(self, checker: str, message: str) -> None:
+        super().__init__(f"{checker}: {message}")
         self.checker = checker
-        self.text = text
+        self.message = message
 
 
+class Loop:
+    """An event loop on virtual time. Ties run in the order they were scheduled."""
+
+    def __init__(self) -> None:
+        self._heap: list[tuple[float, int, Callable[..., None], Any]] = []
+        self._sequence = itertools.count()
+        self.now = 0.0
+        self.steps = 0
+
+    def after(self, delay_s: float, action: Callable[[*Ts], None], *args: *Ts) -> None:
+        event = self.now + delay_s, next(self._sequence), action, args
+        heapq.heappush(self._heap, event)
+
+    def run(self, until_s: float, done: Callable[[], bool] = lambda: False) -> None:
+        while self._heap and self._heap[0][0] <= until_s:
+            self.now, _, action, args = heapq.heappop(self._heap)
+            self.steps += 1
+            action(*args)
+            if done():
+                return
+        self.now = max(self.now, until_s)
+
+
+@dataclass
 class World:
-    """The environment of one run."""
+    seed: int
+    profile: Profile
+    write_line: Callable[[str], None] | None = None
+    """Called with each transcript line; None disables tracing."""
+    loop: Loop = field(default_factory=Loop)
+    counters: Counter[str] = field(default_factory=Counter)
+    violation: Violation | None = None
+    """The first violation. It ends the run even if the exception is swallowed."""
+    faults_enabled: bool = True
+    active_member: str = ""
+    names: dict[int, str] = field(default_factory=dict)
+    """Member names by ID, for the transcript."""
 
-    def __init__(
-        self,
-        seed: int,
-        profile: Profile,
-        write_line: Callable[[str], None] | None = None,
-    ) -> None:
-        """``write_line`` is called with each transcript line; None disables it."""
-        self.seed = seed
-        self.profile = profile
-        self.loop = Loop()
-        self.counters: Counter[str] = Counter()
-        self.violation: Violation | None = None
-        """The first violation; it ends the run, even if other code catches the
-        exception.
-        """
-        self.faults_on = True
-        self.active_member = ""
-        """The member that is currently active."""
-        self.names: dict[int, str] = {}
-        """Member names by ID, for the transcript."""
-        self.tracing = write_line is not None
-        self._write_line = write_line
+    @property
+    def tracing(self) -> bool:
+        return self.write_line is not None
 
     def random(self, purpose: str) -> Random:
         return Random(f"{self.seed}/{purpose}")
 
     def trace(self, source: str, text: str) -> None:
-        """Write a line to the transcript; check ``tracing`` before building long
-        messages."""
-        if self._write_line is not None:
-            self._write_line(f"{self.loop.now:10.4f}  {source:<6} {self._named(text)}")
-
-    def _named(self, text: str) -> str:
-        """Replace member IDs with names."""
-        if not text.startswith(STARTS):
+        """Write a transcript line; check ``tracing`` first if it is costly to build."""
+        if self.write_line is None:
+            return
+        if not text.startswith(START_PREFIX):
             for member, name in self.names.items():
                 text = text.replace(f"{member:x}", name).replace(f"{member}", name)
-        return text
+        self.write_line(f"{self.loop.now:10.4f}  {source:<6} {text}")
 
-    def violated(self, checker: str, text: str) -> Violation:
-        """Record a violation and return it, for the caller to raise."""
-        violation = Violation(checker, text)
+    def fail(self, checker: str, message: str) -> NoReturn:
+        """Record and raise a violation."""
+        violation = Violation(checker, message)
         if self.violation is None:
             self.violation = violation
             self.trace("CHECK", f"VIOLATION {violation}")
-        return violation
+        raise violation
 
-    def is_violated(self) -> bool:
-        return self.violation is not None
-
-    def every(
-        self, random: Random, period_s: float, action: Callable[[], None]
-    ) -> None:
-        """Call a function at random times until the fault phase ends."""
-        if period_s <= 0:
-            return
-
-        def run() -> None:
-            if self.faults_on:
-                action()
-                self.loop.after(random.expovariate(1 / period_s), run)
-
-        self.loop.after(random.expovariate(1 / period_s), run)
+    def run_for(self, time_s: float, until: Callable[[], bool] = lambda: False) -> None:
+        """Advance the simulation, raising the first violation."""
+        end_s = self.loop.now + time_s
+        self.loop.run(end_s, lambda: self.violation is not None or until())
+        if self.violation is not None:
+            raise self.violation

@@ -1,18 +1,8 @@
-"""Membership changes: proposing and applying them, and leaving joint consensus.
+"""Proposing and applying membership changes.
 
-Invariants:
-
-1. A change takes effect on a member when the member applies it. This deviates from the
-   paper (section 6), where it takes effect when it is appended, but etcd does the same.
-   It is safe because there is at most one unapplied change at a time, and a member with
-   an unapplied committed change does not campaign (``election.py``, invariant 6).
-2. An invalid change is replaced by an empty entry when it is proposed. When it is
-   applied, it is too late, because all members must have the same result.
-3. With ``auto_leave``, the leader proposes to leave joint consensus after it has
-   applied the change that entered it. This proposal has no payload, so it cannot exceed
-   a size limit.
-4. A leader that is no longer a voter steps down with ``step_down_on_removal``.
-   Otherwise, it continues without a vote.
+As in etcd, a change takes effect when it is applied, not when it is appended as in the
+paper (section 6). This is safe because at most one change is unapplied at a time, and
+a member with an unapplied committed change does not campaign (``election.py``).
 """
 
 from __future__ import annotations
@@ -22,18 +12,15 @@ from collections.abc import Sequence
 from revstore.errors import CorruptionError
 from revstore.interfaces.consensus import (
     ConfChange,
-    Message,
-    MessageType,
     ProposalDropped,
     Role,
 )
 from revstore.types import ConfState, Entry, EntryType
 from revstore_raft import reads, replication, roles
-from revstore_raft.change_codec import decode_change
 from revstore_raft.membership import (
     Changer,
     InvalidChangeError,
-    apply_change,
+    decode_change,
     leaves_joint,
 )
 from revstore_raft.membership import restore as restore_membership
@@ -43,7 +30,7 @@ from revstore_raft.tracker import Membership, Tracker
 
 
 class ChangePendingError(ProposalDropped):
-    """An earlier change may not be applied yet."""
+    """An earlier change may still be unapplied."""
 
 
 def check(raft: Raft, change: ConfChange) -> None:
@@ -66,11 +53,14 @@ def check(raft: Raft, change: ConfChange) -> None:
     if not joint and is_leave:
         raise InvalidChangeError("not in joint state; refusing empty conf change")
     # No other change is pending, so the change will be applied to this membership.
-    apply_change(_changer(raft), change)
+    _changer(raft).apply(change)
 
 
 def replace_invalid_changes(raft: Raft, entries: Sequence[Entry]) -> Sequence[Entry]:
-    """Replace changes that cannot be appended with empty entries (invariant 2)."""
+    """Replace invalid changes with empty entries.
+
+    Rejecting them at apply time is too late: all members must get the same result.
+    """
     if all(entry.type is EntryType.NORMAL for entry in entries):
         return entries
     out: list[Entry] = []
@@ -80,7 +70,7 @@ def replace_invalid_changes(raft: Raft, entries: Sequence[Entry]) -> Sequence[En
         elif _is_invalid(raft, entry):
             out.append(Entry(0, 0))
         else:
-            # Allow no further change until this one is applied (invariant 1).
+            # Block further changes until this one is applied.
             raft.pending_change_index = index
             out.append(entry)
     return out
@@ -99,51 +89,35 @@ def _is_invalid(raft: Raft, entry: Entry) -> bool:
 
 
 def apply(raft: Raft, change: ConfChange) -> ConfState:
-    """Apply a committed change.
-
-    Raises:
-        InvalidChangeError: it is not valid for the current membership, which is
-            unchanged.
-    """
-    return _set_membership(raft, *apply_change(_changer(raft), change))
+    """Apply a committed change, or raise InvalidChangeError and change nothing."""
+    return _set_membership(raft, *_changer(raft).apply(change))
 
 
 def restore(raft: Raft, state: ConfState) -> None:
-    """Replace the membership by that of a snapshot.
-
-    Raises:
-        InvalidChangeError: no sequence of changes leads to it.
-    """
+    """Adopt a snapshot's membership. Raises: InvalidChangeError."""
     result = restore_membership(state, raft.log.last_index, _window(raft))
     raft.tracker = Tracker()
     _set_membership(raft, *result)
 
 
 def maybe_leave_joint(raft: Raft) -> None:
-    """Propose to leave joint consensus, if this happens automatically (invariant 3).
-
-    During a leadership transfer, the proposal is dropped. The next leader proposes it
-    when it applies entries.
-    """
+    """With ``auto_leave``, propose leaving joint consensus once it has been entered."""
     if (
         raft.tracker.membership.auto_leave
         and raft.role is Role.LEADER
         and raft.log.applied >= raft.pending_change_index
     ):
-        handle_proposal(
-            raft,
-            Message(
-                MessageType.PROP, entries=(Entry(0, 0, b"", EntryType.CONF_CHANGE_V2),)
-            ),
-        )
+        # An empty entry cannot exceed a size limit. It is dropped during a leadership
+        # transfer, in which case the next leader proposes it when it applies entries.
+        maybe_propose(raft, (Entry(0, 0, b"", EntryType.CONF_CHANGE_V2),))
 
 
-def handle_proposal(raft: Raft, message: Message) -> bool:
-    """Append proposed entries; return False if that is not possible now."""
+def maybe_propose(raft: Raft, entries: Sequence[Entry]) -> bool:
+    """Append proposed entries; return False if they were dropped."""
     if raft.tracker.get(raft.id) is None or raft.transfer_target != NONE:
         return False
     pending = raft.pending_change_index
-    if replication.propose(raft, replace_invalid_changes(raft, message.entries)):
+    if replication.propose(raft, replace_invalid_changes(raft, entries)):
         return True
     # The entries were not appended, so there is no new pending change.
     raft.pending_change_index = pending
@@ -155,13 +129,8 @@ def _window(raft: Raft) -> tuple[int, int]:
 
 
 def _changer(raft: Raft) -> Changer:
-    tracker = raft.tracker
-    return Changer(
-        tracker.membership,
-        tracker.progress_map(),
-        raft.log.last_index,
-        _window(raft),
-    )
+    tracker, last_index = raft.tracker, raft.log.last_index
+    return Changer(tracker.membership, tracker.progress, last_index, _window(raft))
 
 
 def _set_membership(
@@ -170,11 +139,11 @@ def _set_membership(
     tracker = raft.tracker
     tracker.replace(membership, progress)
     own_progress = tracker.get(raft.id)
-    raft.learner = own_progress is not None and own_progress.learner
     state = membership.conf_state()
     if raft.role is not Role.LEADER:
         return state
     if own_progress is None or own_progress.learner:
+        # Without this option, the leader stays in charge but has no vote.
         if raft.config.step_down_on_removal:
             roles.become_follower(raft, raft.term, NONE)
         return state
@@ -183,7 +152,7 @@ def _set_membership(
         reads.release_postponed(raft)
         replication.broadcast_append(raft)
     else:
-        # Do not let new members wait for the next proposal or heartbeat.
+        # Do not make new members wait for the next proposal or heartbeat.
         for member, member_progress in tracker.members:
             if member != raft.id:
                 replication.maybe_send_append(

@@ -1,28 +1,29 @@
-"""Configuration of the Raft core, and options of the plugin."""
+"""Raft core settings, plugin options and limits."""
 
 from __future__ import annotations
+
+from typing import Final
 
 import msgspec
 
 from revstore.errors import ConfigError
-from revstore_raft.limits import (
-    COMMITTED_BYTES_MAX,
-    INFLIGHT_BYTES_MAX,
-    INFLIGHT_MESSAGES_MAX,
-    MESSAGE_BYTES_MAX,
-    NO_LIMIT,
-    UNCOMMITTED_BYTES_MAX,
-)
+
+NO_LIMIT: Final = (1 << 64) - 1
+"""Larger than any size or index; as a commit index it means "all entries"."""
+READS_MAX: Final = 4096
+"""Limit on this member's pending reads; the oldest is dropped on overflow."""
+REMOTE_READS_MAX: Final = 4096
+"""Limit on reads queued at the leader; extra requests are ignored and retried later."""
+RECENT_ENTRIES_MAX: Final = 65_536
+"""Limit on durable entries that stay cached until they are applied."""
 
 
 class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """Settings of the Raft core. ``RaftOptions`` has the defaults of a server."""
+    """Raft core settings. See ``RaftOptions`` for the server defaults."""
 
     id: int
     election_ticks: int
-    """Minimum number of ticks without a message from the leader before a campaign. The
-    actual number is random, up to twice as high.
-    """
+    """Minimum election timeout; the actual one is randomized up to twice this value."""
     heartbeat_ticks: int
     message_bytes_max: int = NO_LIMIT
     committed_bytes_max: int = NO_LIMIT
@@ -38,17 +39,16 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     step_down_on_removal: bool = False
     respond_to_old_candidates: bool = False
     """Reject candidates with an older term, as in the paper (section 5.1). etcd's
-    library ignores them. Then a candidate to which this member does not send other
-    messages may never receive the current term, unless pre-vote is enabled.
+    library ignores them, so without pre-vote a candidate that gets no other messages
+    from this member may never learn the current term.
     """
 
     log_id: int = 0
     """See ``ConsensusStart``."""
 
     def __post_init__(self) -> None:
-        """Validate the settings. Raises: ConfigError."""
         if self.id == 0:
-            raise ConfigError("member id 0 means 'none'; give the member another id")
+            raise ConfigError("member ID 0 is reserved; choose a different ID")
         if self.heartbeat_ticks < 1:
             raise ConfigError("heartbeat_ticks must be at least 1")
         if self.election_ticks <= self.heartbeat_ticks:
@@ -66,37 +66,24 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
         if self.committed_bytes_max < 1:
             raise ConfigError("committed_bytes_max must be at least 1")
         if self.lease_reads and not self.check_quorum:
-            raise ConfigError("lease_reads needs check_quorum; enable it")
+            raise ConfigError("lease_reads requires check_quorum")
 
 
 class RaftOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Options of the plugin; the defaults suit a server."""
+    """Plugin options, with defaults suitable for a server."""
 
     pre_vote: bool = True
     check_quorum: bool = True
     lease_reads: bool = False
-    """Serve reads without contacting a quorum. Requires clocks with similar speeds."""
+    """Serve reads without contacting a quorum. Requires bounded clock drift."""
     step_down_on_removal: bool = True
-    message_bytes_max: int = MESSAGE_BYTES_MAX
-    inflight_messages_max: int = INFLIGHT_MESSAGES_MAX
-    inflight_bytes_max: int = INFLIGHT_BYTES_MAX
-    uncommitted_bytes_max: int = UNCOMMITTED_BYTES_MAX
-    committed_bytes_max: int = COMMITTED_BYTES_MAX
-
-    def config(self, id: int, election_ticks: int, heartbeat_ticks: int) -> RaftConfig:
-        """Return the settings of the core. Raises: ConfigError."""
-        return RaftConfig(
-            id=id,
-            election_ticks=election_ticks,
-            heartbeat_ticks=heartbeat_ticks,
-            message_bytes_max=self.message_bytes_max,
-            committed_bytes_max=self.committed_bytes_max,
-            uncommitted_bytes_max=self.uncommitted_bytes_max,
-            inflight_messages_max=self.inflight_messages_max,
-            inflight_bytes_max=self.inflight_bytes_max,
-            pre_vote=self.pre_vote,
-            check_quorum=self.check_quorum,
-            lease_reads=self.lease_reads,
-            step_down_on_removal=self.step_down_on_removal,
-            respond_to_old_candidates=True,
-        )
+    message_bytes_max: int = 1 << 20
+    """Limit on the entries in one append message, as in etcd."""
+    inflight_messages_max: int = 512
+    """Limit on unacknowledged append messages per follower, as in etcd."""
+    inflight_bytes_max: int = 64 << 20
+    """Limit on the total payload of those messages."""
+    uncommitted_bytes_max: int = 256 << 20
+    """Limit on uncommitted payload; further proposals are dropped (C-07)."""
+    committed_bytes_max: int = 16 << 20
+    """Limit on the entries being applied (C-09)."""

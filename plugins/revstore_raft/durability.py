@@ -1,14 +1,4 @@
-"""Handles reports about entries that are durable or applied.
-
-Invariants:
-
-1. A report contains the last entry of the log at the time when the batch was created.
-   It is valid only in the same term. Later, an entry with the same (term, index) may
-   have been replaced and appended again without being written (ABA problem). An
-   outdated report is ignored, because a later one includes its entries.
-2. A snapshot contains only committed state, so its report is valid in any term.
-3. Applied entries no longer count as uncommitted bytes, and may end joint consensus.
-"""
+"""Handlers for reports that entries are durable or applied."""
 
 from __future__ import annotations
 
@@ -27,8 +17,12 @@ def handle_append_done(raft: Raft, message: Message) -> None:
 
 
 def handle_old_append_done(raft: Raft, message: Message) -> None:
-    """Handle a report from an older term, which is valid only for a snapshot
-    (invariants 1 and 2)."""
+    """Handle a report from an older term, of which only the snapshot still counts.
+
+    The reported entry may since have been replaced and appended again with the same
+    term and index, without being written (the ABA problem). A later report will cover
+    it. A snapshot holds only committed state, so it is valid in any term.
+    """
     if message.snapshot is not None:
         index = message.snapshot.meta.index
         raft.log.unstable.stable_snapshot_to(index)
@@ -36,7 +30,6 @@ def handle_old_append_done(raft: Raft, message: Message) -> None:
 
 
 def handle_apply_done(raft: Raft, message: Message) -> None:
-    """Handle a report of applied entries."""
     entries = message.entries
     if entries:
         applied_to(raft, entries[-1].index, entries_size(entries))
@@ -52,8 +45,5 @@ def applied_to(raft: Raft, index: int, size: int) -> None:
 
 
 def release_uncommitted(raft: Raft, size: int) -> None:
-    """Subtract applied payload from the uncommitted bytes.
-
-    The counter may be too low, because a new leader does not count existing entries.
-    """
+    # The counter may be too low, because a new leader does not count existing entries.
     raft.uncommitted_bytes = max(raft.uncommitted_bytes - size, 0)

@@ -1,15 +1,6 @@
-"""The follower's side of replication.
+"""The follower's side of replication (paper, section 5.3).
 
-Invariants:
-
-1. Entries are appended only after an entry that both logs contain (paper, section 5.3).
-2. Committed entries are never replaced. An append that starts before the commit index
-   is outdated; the response contains the commit index.
-3. Responses are sent after the write (``state.py``, invariant 1), so acknowledged
-   entries are durable.
-4. A snapshot is installed only if it is newer than the commit index and its membership
-   includes this member. If the log already contains its last entry, the log is kept and
-   only the commit index advances.
+``Raft.send`` holds back append responses until the entries are durable.
 """
 
 from __future__ import annotations
@@ -21,11 +12,11 @@ from revstore_raft.state import Raft
 
 
 def handle_append(raft: Raft, message: Message) -> None:
-    """Append entries from the leader, or respond with a hint where the logs may
-    match."""
+    """Append the leader's entries, or reject them with a hint about where to retry."""
     log = raft.log
     sender, index = message.sender, message.index
-    # Both logs are equal up to the commit index, so the leader can continue from there.
+    # A stale append must not replace committed entries. The logs match up to the commit
+    # index, so the leader can continue from there.
     if index < log.committed:
         raft.send(MessageType.APP_RESP, sender, index=log.committed)
         return
@@ -52,8 +43,8 @@ def handle_heartbeat(raft: Raft, message: Message) -> None:
     The response does not reveal persistent state, so it can be sent before the write.
 
     Raises:
-        OutdatedError: the log has lost an entry, because the leader sends only commit
-            indexes that this member has acknowledged.
+        OutdatedError: the log has lost entries. The leader only sends commit indexes
+            that this member has acknowledged.
     """
     last = raft.log.last_index
     if message.commit > last:
@@ -61,15 +52,14 @@ def handle_heartbeat(raft: Raft, message: Message) -> None:
             f"the leader has committed entry {message.commit}, but the log ends at "
             f"{last}"
         )
-    # We have acknowledged the entries up to this index, so they are equal to the
-    # leader's.
+    # We have acknowledged the entries up to this index, so they match the leader's.
     raft.log.commit_to(message.commit)
     reads.promise_not_to_vote(raft)
     raft.send(MessageType.HEARTBEAT_RESP, message.sender, context=message.context)
 
 
 def handle_snapshot(raft: Raft, message: Message) -> None:
-    """Install a snapshot from the leader, if it is newer (invariant 4)."""
+    """Install a snapshot from the leader if it is ahead of the commit index."""
     snapshot = message.snapshot or Snapshot()
     restored = _maybe_restore(raft, snapshot)
     index = raft.log.last_index if restored else raft.log.committed

@@ -1,80 +1,66 @@
-"""The Raft log: stored entries, entries that are being written, and the commit index.
+"""The Raft log (paper, section 5.3): stored entries plus an unstable tail.
 
 Invariants:
 
 1. applied <= applying <= committed <= last. The first three never decrease.
-2. Entries up to ``committed`` are never replaced. An attempt raises an error, because
-   of either a bug or a disk that has lost durable data.
-3. Entries are in storage or in ``unstable``. If both have an entry for an index, the
-   one in ``unstable`` is newer.
-4. Committed entries are returned once and in order to be applied. Without
-   ``allow_unstable``, they must also be durable on this member, so that the state
-   machine is never ahead of the log.
-5. ``applying_bytes_max`` limits the size of entries that are being applied.
-6. ``_recent`` caches entries that are durable, but not applied yet. Without it, they
-   would be read from the WAL.
-
-See the paper, section 5.3 and figure 3 (log matching).
+2. Committed entries are never replaced. An attempt to do so means there is a bug or
+   the disk has lost durable data, and raises InvariantViolation.
+3. If storage and ``unstable`` both have an entry at an index, the unstable one wins.
+4. Committed entries are handed out for applying exactly once, in order.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass, field
 
 from revstore.errors import InvariantViolation
 from revstore.interfaces.consensus import LogReader, Snapshot
 from revstore.types import Entry, EntryType
-from revstore_raft.limits import NO_LIMIT, RECENT_ENTRIES_MAX
+from revstore_raft.config import NO_LIMIT, RECENT_ENTRIES_MAX
 from revstore_raft.sizes import limit_size
-from revstore_raft.unstable import Unstable
 
 
+@dataclass(slots=True, init=False, eq=False)
 class RaftLog:
-    """The log of one member; see the invariants above."""
+    """One member's log."""
 
-    __slots__ = (
-        "_recent",
-        "_recent_first",
-        "applied",
-        "applying",
-        "applying_bytes",
-        "applying_bytes_max",
-        "applying_paused",
-        "committed",
-        "last_index",
-        "storage",
-        "unstable",
-    )
+    storage: LogReader
+    unstable: Unstable
+    last_index: int
+    """Index of the last entry, durable or not."""
+    committed: int
+    applying: int
+    """Highest index handed out to be applied."""
+    applied: int
+    applying_bytes: int
+    applying_bytes_max: int
+    applying_paused: bool
+    _recent: list[Entry]
+    """Cache of durable but unapplied entries, to avoid reading them from the WAL."""
+    _recent_first: int
 
     def __init__(self, storage: LogReader, applying_bytes_max: int = NO_LIMIT) -> None:
         self.storage = storage
-        first = storage.first_index()
-        self.last_index = max(storage.last_index(), first - 1)
-        """Index of the last entry, durable or not."""
-        self.unstable = Unstable(self.last_index + 1)
-        self.committed = first - 1
-        """Highest index known to be committed."""
-        self.applying = first - 1
-        """Highest index that was returned to be applied."""
-        self.applied = first - 1
-        """Highest index that is applied."""
+        self.committed = self.applying = self.applied = storage.first_index() - 1
+        self.last_index = max(storage.last_index(), self.committed)
+        self.unstable = Unstable(self.last_index + 1, self.last_index + 1)
         self.applying_bytes_max = applying_bytes_max
         self.applying_bytes = 0
         self.applying_paused = False
-        self._recent: list[Entry] = []
+        self._recent = []
         self._recent_first = 0
 
     # ---- reading ----
 
     def first_index(self) -> int:
-        """Return the index of the first available entry."""
         snapshot = self.unstable.snapshot
         if snapshot is not None:
             return snapshot.meta.index + 1
         return self.storage.first_index()
 
     def term(self, index: int) -> int | None:
-        """Return the term of an entry; None if it was compacted or does not exist."""
+        """Return an entry's term, or None if it was compacted or does not exist."""
         unstable = self.unstable
         position = index - unstable.offset
         if 0 <= position < len(unstable.entries):
@@ -97,23 +83,16 @@ class RaftLog:
         return self.storage.term(index)
 
     def last_term(self) -> int:
-        """Return the term of the last entry.
-
-        Raises:
-            InvariantViolation: the term is not in storage.
-        """
         term = self.term(self.last_index)
         if term is None:
             raise InvariantViolation(f"the last entry, {self.last_index}, has no term")
         return term
 
     def matches(self, term: int, index: int) -> bool:
-        """Return True if the entry at ``index`` exists and has this term."""
         return self.term(index) == term
 
     def up_to_date(self, term: int, index: int) -> bool:
-        """Return True if a log that ends at (term, index) is at least as up to date as
-        this one.
+        """Return True if a log ending at (term, index) is at least as up to date.
 
         Paper, section 5.4.1: the later term wins, then the longer log.
         """
@@ -122,8 +101,8 @@ class RaftLog:
     def conflict_by_term(self, index: int, term: int) -> tuple[int, int]:
         """Return (index, term) of the last entry up to ``index`` with at most ``term``.
 
-        Leader and follower use it to skip entries that cannot match. The term is 0 if
-        the entry was compacted: it may match.
+        The leader and follower use this to skip entries that cannot match. The term is
+        0 if the entry was compacted: it may match.
         """
         while index > 0:
             entry_term = self.term(index)
@@ -135,7 +114,7 @@ class RaftLog:
         return 0, 0
 
     def entries(self, lo: int, bytes_max: int) -> Sequence[Entry] | None:
-        """Return entries from ``lo`` of limited size; None if ``lo`` was compacted."""
+        """Like ``slice``, up to the end of the log."""
         if lo > self.last_index:
             return ()
         return self.slice(lo, self.last_index + 1, bytes_max)
@@ -143,10 +122,9 @@ class RaftLog:
     def slice(
         self, lo: int, hi: int, bytes_max: int = NO_LIMIT
     ) -> Sequence[Entry] | None:
-        """Return at least one entry with lo <= index < hi; None if ``lo`` was
-        compacted."""
+        """Return a non-empty prefix of [lo, hi), or None if ``lo`` was compacted."""
         if hi > self.last_index + 1:
-            raise InvariantViolation(f"entries up to {hi} of {self.last_index}")
+            raise InvariantViolation(f"slice end {hi} is past entry {self.last_index}")
         offset = self.unstable.offset
         if lo >= offset:
             return limit_size(self.unstable.slice(lo, hi), bytes_max)
@@ -174,11 +152,7 @@ class RaftLog:
     # ---- appending ----
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Append entries. They replace existing ones at the same and later indexes.
-
-        Raises:
-            InvariantViolation: they would replace a committed entry.
-        """
+        """Append entries, truncating the log at the first one's index."""
         first = entries[0].index
         if first <= self.committed:
             raise InvariantViolation(
@@ -194,10 +168,9 @@ class RaftLog:
     ) -> int | None:
         """Append entries that a leader sent after (term, index).
 
-        Returns the index of the last of them, or None if the log does not contain
-        (term, index). Matching entries are kept, because a delayed message must not
-        truncate entries that a newer one has added (paper, figure 2, AppendEntries,
-        step 3).
+        Returns the last new index, or None if the log does not contain (term, index).
+        Matching entries are kept, because a delayed message must not truncate entries
+        that a newer one has added (paper, figure 2, AppendEntries, step 3).
         """
         if not self.matches(term, index):
             return None
@@ -211,8 +184,7 @@ class RaftLog:
         return last_new
 
     def _find_conflict(self, entries: Sequence[Entry]) -> int:
-        """Return the index of the first missing or different entry; 0 if there is
-        none."""
+        """Return the index of the first missing or conflicting entry, or 0."""
         # The usual case: all entries are new.
         if entries and entries[0].index > self.last_index:
             return entries[0].index
@@ -222,11 +194,6 @@ class RaftLog:
         return 0
 
     def commit_to(self, index: int) -> None:
-        """Advance the commit index.
-
-        Raises:
-            InvariantViolation: the log ends before ``index``.
-        """
         # A delayed message can contain an older commit index.
         if index <= self.committed:
             return
@@ -238,10 +205,9 @@ class RaftLog:
         self.committed = index
 
     def maybe_commit(self, term: int, index: int) -> bool:
-        """Commit up to an entry of the leader's term; return True if the index
-        advanced.
+        """Commit up to ``index`` if that entry is from ``term``; return True if so.
 
-        Paper, section 5.4.2: counting copies is not enough to commit an entry of an
+        Paper, section 5.4.2: counting replicas is not enough to commit an entry from an
         older term. Such an entry is committed together with the first entry of the
         leader's term.
         """
@@ -283,24 +249,24 @@ class RaftLog:
 
     # ---- applying ----
 
-    def appliable_index(self, allow_unstable: bool) -> int:
-        """Return the last index that may be applied (invariant 4)."""
+    def last_applicable(self, allow_unstable: bool) -> int:
+        """Return the last index that may be applied."""
         if allow_unstable:
             return self.committed
+        # The state machine must never get ahead of this member's durable log.
         return min(self.committed, self.unstable.offset - 1)
 
     def has_next_committed(self, allow_unstable: bool) -> bool:
-        """Return True if there are entries to apply."""
         if self.applying_paused or self.unstable.snapshot is not None:
             # The snapshot must be installed before the entries after it are applied.
             return False
-        return self.applying < self.appliable_index(allow_unstable)
+        return self.applying < self.last_applicable(allow_unstable)
 
     def next_committed(self, allow_unstable: bool) -> tuple[Entry, ...]:
         """Return the entries to apply next; see ``accept_applying``."""
         if self.applying >= self.committed or self.applying_paused:
             return ()
-        upper = self.appliable_index(allow_unstable)
+        upper = self.last_applicable(allow_unstable)
         if self.applying >= upper or self.unstable.snapshot is not None:
             return ()
         available_bytes = self.applying_bytes_max
@@ -314,25 +280,19 @@ class RaftLog:
         return tuple(out)
 
     def accept_applying(self, index: int, size: int, allow_unstable: bool) -> None:
-        """Mark entries up to ``index`` as being applied; their total size is
-        ``size``."""
+        """Mark entries up to ``index``, totaling ``size`` bytes, as being applied."""
         self.applying = index
         self.applying_bytes += size
-        # If there are further entries, they exceed the limit until others are applied.
+        # Any remaining entries did not fit, so pause until some have been applied.
         self.applying_paused = (
             self.applying_bytes >= self.applying_bytes_max
-            or index < self.appliable_index(allow_unstable)
+            or index < self.last_applicable(allow_unstable)
         )
         if self._recent and index >= self._recent_first:
             del self._recent[: index + 1 - self._recent_first]
             self._recent_first = index + 1
 
     def applied_to(self, index: int, size: int) -> None:
-        """Mark entries up to ``index`` as applied.
-
-        Raises:
-            InvariantViolation: invariant 1 would be violated.
-        """
         if not self.applied <= index <= self.committed:
             raise InvariantViolation(
                 f"applied {index} after {self.applied}, committed {self.committed}"
@@ -350,10 +310,86 @@ class RaftLog:
         while lo <= self.committed:
             page = self.slice(lo, self.committed + 1, page_bytes)
             if not page:
-                # Compacted entries, and their changes, are part of an installed
-                # snapshot.
+                # Compacted changes are covered by an installed snapshot.
                 return False
             if any(entry.type is not EntryType.NORMAL for entry in page):
                 return True
             lo = page[-1].index + 1
         return False
+
+
+@dataclass(slots=True)
+class Unstable:
+    """The tail of the log that is not durable yet."""
+
+    offset: int
+    """Index of ``entries[0]``. Earlier entries are in storage."""
+    in_progress: int
+    """Entries before this index are being written. In [offset, last index + 1]."""
+    entries: list[Entry] = field(default_factory=list)
+    snapshot: Snapshot | None = None
+    """A received snapshot awaiting installation. It ends just before ``offset``."""
+    snapshot_in_progress: bool = False
+
+    def next_entries(self) -> tuple[Entry, ...]:
+        """Return the entries that are not being written yet."""
+        start = self.in_progress - self.offset
+        return tuple(self.entries[start:]) if start < len(self.entries) else ()
+
+    def next_snapshot(self) -> Snapshot | None:
+        """Return the snapshot; None if it is already being written."""
+        return None if self.snapshot_in_progress else self.snapshot
+
+    def accept(self) -> None:
+        """Mark everything as being written."""
+        if self.entries:
+            self.in_progress = self.offset + len(self.entries)
+        if self.snapshot is not None:
+            self.snapshot_in_progress = True
+
+    def stable_to(self, term: int, index: int) -> list[Entry]:
+        """Mark entries up to (term, index) as durable and return them."""
+        position = index - self.offset
+        if not 0 <= position < len(self.entries):
+            return []
+        # Ignore the report if the entry was replaced while it was being written.
+        if self.entries[position].term != term:
+            return []
+        durable = self.entries[: position + 1]
+        del self.entries[: position + 1]
+        self.offset = index + 1
+        self.in_progress = max(self.in_progress, self.offset)
+        return durable
+
+    def stable_snapshot_to(self, index: int) -> None:
+        """Drop the snapshot at ``index`` now that it is installed."""
+        if self.snapshot is not None and self.snapshot.meta.index == index:
+            self.snapshot = None
+            self.snapshot_in_progress = False
+
+    def restore(self, snapshot: Snapshot) -> None:
+        self.offset = self.in_progress = snapshot.meta.index + 1
+        self.entries = []
+        self.snapshot = snapshot
+        self.snapshot_in_progress = False
+
+    def replace_from(self, entries: Sequence[Entry]) -> None:
+        """Append entries, truncating the log at the first one's index."""
+        first = entries[0].index
+        # All unstable entries are replaced, and possibly some in storage.
+        if first <= self.offset:
+            self.entries = list(entries)
+            self.offset = self.in_progress = first
+            return
+        position = first - self.offset
+        if position > len(self.entries):
+            raise InvariantViolation(f"entry {first} leaves a gap in the log")
+        if position < len(self.entries):
+            del self.entries[position:]
+            # The new entries must be written, even if the replaced ones already were.
+            self.in_progress = min(self.in_progress, first)
+        self.entries.extend(entries)
+
+    def slice(self, lo: int, hi: int) -> list[Entry]:
+        """Return entries lo <= index < hi, which must not be in storage."""
+        return self.entries[lo - self.offset : hi - self.offset]

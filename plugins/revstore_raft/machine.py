@@ -1,23 +1,4 @@
-"""Implements the contract ``revstore.interfaces.consensus`` with the Raft core.
-
-Invariants:
-
-1. Each batch to persist has a sequence number. Messages that depend on it are kept with
-   it: those to peers, and the member's responses to itself.
-2. Vote requests also wait for the batch, because they reveal the candidate's vote for
-   itself (C-01).
-3. If a message depends only on earlier batches, it is kept here until they are durable
-   (C-02).
-4. A new commit index is persisted with the next batch, not on its own. After a restart,
-   at least all applied entries count as committed.
-5. The confirmation of a read also confirms all earlier ones. When the leader or the
-   term changes, pending reads are dropped, because they may never be confirmed.
-   Followers repeat their requests, because messages can be lost.
-6. A snapshot for a lagging follower is taken at the applied index. The shell adds the
-   data, and replaces ``meta`` if the data is newer.
-7. A snapshot in ``persist`` replaces the log and the state machine. When it is durable,
-   it is also applied.
-"""
+"""Implements ``revstore.interfaces.consensus`` on top of the Raft core."""
 
 from __future__ import annotations
 
@@ -45,10 +26,8 @@ from revstore.interfaces.consensus import (
 )
 from revstore.types import ConfState, Entry, EntryType, SnapshotMeta
 from revstore_raft import changes, durability, reads, replication, step
-from revstore_raft.change_codec import encode_change
-from revstore_raft.config import RaftOptions
-from revstore_raft.limits import READS_MAX, REMOTE_READS_MAX
-from revstore_raft.membership import InvalidChangeError
+from revstore_raft.config import READS_MAX, REMOTE_READS_MAX, RaftConfig, RaftOptions
+from revstore_raft.membership import InvalidChangeError, encode_change
 from revstore_raft.output import Output, OutputCollector
 from revstore_raft.sizes import payload_size
 from revstore_raft.start import make_raft
@@ -78,11 +57,11 @@ class _InFlight(msgspec.Struct):
     own_responses: list[Message]
     append_done: Message | None
     peer_messages: list[Message]
-    """Messages without a batch of their own (invariant 3)."""
+    """Later messages that have no batch of their own (C-02)."""
 
 
 class RaftConsensus(Consensus):
-    """The consensus of one member; see the invariants above."""
+    """One Raft member; see ``Consensus`` for the contract."""
 
     capabilities = CAPABILITIES
 
@@ -95,10 +74,14 @@ class RaftConsensus(Consensus):
             ConfigError: the options contradict one another.
             InvariantViolation: the log lacks a committed or applied entry.
         """
-        config = (options or RaftOptions()).config(
-            start.id, start.election_ticks, start.heartbeat_ticks
+        config = RaftConfig(
+            id=start.id,
+            election_ticks=start.election_ticks,
+            heartbeat_ticks=start.heartbeat_ticks,
+            log_id=start.log_id,
+            respond_to_old_candidates=True,
+            **msgspec.structs.asdict(options or RaftOptions()),
         )
-        config = msgspec.structs.replace(config, log_id=start.log_id)
         self._raft = make_raft(
             config,
             start.log,
@@ -119,11 +102,9 @@ class RaftConsensus(Consensus):
         self._in_flight: deque[_InFlight] = deque()
         self._released: list[Message] = []
         self._to_apply: deque[tuple[int, int, int]] = deque()
-        """(last index, encoded bytes, payload bytes) of each batch that is being
-        applied.
-        """
+        """(last index, encoded bytes, payload bytes) of each batch being applied."""
         self._reads: dict[bytes, _Epoch] = {}
-        """Pending reads of this member, oldest first."""
+        """This member's pending reads, oldest first."""
         self._dropped: list[bytes] = []
         self._epoch = self._current_epoch()
         self._last_read_request = 0
@@ -131,24 +112,21 @@ class RaftConsensus(Consensus):
     # ---- input ----
 
     def tick(self) -> None:
-        """See ``Consensus.tick``."""
         raft = self._raft
         step.tick(raft)
         if self._reads and raft.role is Role.FOLLOWER and raft.leader != NONE:
             retry_at = self._last_read_request + max(1, raft.config.election_ticks // 2)
-            # The last request or its response may be lost (invariant 5).
+            # The last request or its response may have been lost.
             if raft.ticks >= retry_at:
                 self._request_read(next(reversed(self._reads)))
 
     def step(self, message: Message) -> None:
-        """See ``Consensus.step``."""
         kind = message.type
         raft = self._raft
-        # Ignore local messages from the network. A peer could forge a durability
-        # report.
+        # Never accept local messages from a peer: it could forge a durability report.
         if kind in _LOCAL_ONLY_TYPES or message.to != raft.id:
             return
-        # Responses of removed members must not count.
+        # Responses from removed members must not count.
         if kind in RESPONSE_TYPES and raft.tracker.get(message.sender) is None:
             return
         if kind is MessageType.PROP and not message.entries:
@@ -156,9 +134,8 @@ class RaftConsensus(Consensus):
         step.step(raft, message)
 
     def propose(self, data: Sequence[bytes]) -> tuple[int, int] | None:
-        """See ``Consensus.propose``."""
         if not data:
-            raise UsageError("there is nothing to propose; give at least one entry")
+            raise UsageError("nothing to propose; pass at least one entry")
         raft = self._raft
         if raft.role is not Role.LEADER:
             entries = tuple([Entry(0, 0, item) for item in data])
@@ -172,16 +149,12 @@ class RaftConsensus(Consensus):
         )
         # The limit protects the leader's memory if the quorum is slow.
         if not replication.append_own(raft, entries):
-            raise ProposalDropped("too many proposals are not applied yet")
+            raise ProposalDropped("too many unapplied proposals")
         replication.broadcast_append(raft)
         return term, first
 
     def propose_conf_change(self, change: ConfChange) -> tuple[int, int] | None:
-        """See ``Consensus.propose_conf_change``.
-
-        Raises:
-            UsageError: also if the change is not valid for the current membership.
-        """
+        """Also raises UsageError if the change does not fit the current membership."""
         raft = self._raft
         is_leader = raft.role is Role.LEADER
         if is_leader:
@@ -193,11 +166,7 @@ class RaftConsensus(Consensus):
         return position if is_leader else None
 
     def apply_conf_change(self, change: ConfChange) -> ConfState:
-        """See ``Consensus.apply_conf_change``.
-
-        Steps for member 0 have no effect. A shell uses them to apply a change that it
-        rejects.
-        """
+        """Steps for member 0 are ignored, which lets a shell cancel a change."""
         try:
             self._newest_conf_state = changes.apply(self._raft, change)
         except InvalidChangeError as exc:
@@ -205,12 +174,11 @@ class RaftConsensus(Consensus):
         return self._newest_conf_state
 
     def read_index(self, context: bytes) -> None:
-        """See ``Consensus.read_index``."""
         raft = self._raft
         if raft.leader == NONE:
             raise ProposalDropped("no leader is known")
         if raft.role is Role.LEADER and raft.reads.size() >= REMOTE_READS_MAX:
-            raise ProposalDropped("too many reads wait for confirmation")
+            raise ProposalDropped("too many reads are awaiting confirmation")
         self._reads.pop(context, None)
         if len(self._reads) >= READS_MAX:
             oldest = next(iter(self._reads))
@@ -220,17 +188,15 @@ class RaftConsensus(Consensus):
         self._request_read(context)
 
     def read_index_now(self) -> int | None:
-        """See ``Consensus.read_index_now``."""
         return reads.index_now(self._raft)
 
     def transfer_leader(self, target: int) -> None:
-        """See ``Consensus.transfer_leader``."""
         if target not in self._raft.tracker.membership.voters():
             raise UsageError(f"member {target:x} is not a voter and cannot lead")
         step.step(self._raft, Message(MessageType.TRANSFER_LEADER, sender=target))
 
     def campaign(self) -> None:
-        """See ``Consensus.campaign``. Ignored after a promise not to vote."""
+        """Start an election, unless this member has promised not to vote."""
         if not reads.has_promised_not_to_vote(self._raft):
             step.step(self._raft, Message(MessageType.HUP))
 
@@ -239,18 +205,15 @@ class RaftConsensus(Consensus):
         step.step(self._raft, Message(MessageType.FORGET_LEADER))
 
     def report_unreachable(self, member: int) -> None:
-        """See ``Consensus.report_unreachable``."""
         step.step(self._raft, Message(MessageType.UNREACHABLE, sender=member))
 
     def report_snapshot(self, member: int, ok: bool) -> None:
-        """See ``Consensus.report_snapshot``."""
         kind = MessageType.SNAP_STATUS
         step.step(self._raft, Message(kind, sender=member, reject=not ok))
 
     # ---- output ----
 
     def has_ready(self) -> bool:
-        """See ``Consensus.has_ready``."""
         return bool(
             self._released
             or self._dropped
@@ -259,7 +222,6 @@ class RaftConsensus(Consensus):
         )
 
     def ready(self) -> Ready:
-        """See ``Consensus.ready``."""
         output = self._output.take()
         read_states: tuple[ReadState, ...] = ()
         dropped: tuple[bytes, ...] = ()
@@ -270,18 +232,15 @@ class RaftConsensus(Consensus):
             or self._epoch[0] != self._raft.term
         ):
             read_states, dropped = self._take_reads(output.read_states)
-        if output.committed:
+        if committed := output.committed:
             self._to_apply.append(
-                (
-                    output.committed[-1].index,
-                    output.committed_bytes,
-                    payload_size(output.committed),
-                )
+                (committed[-1].index, output.committed_bytes, payload_size(committed))
             )
         messages = output.messages
         after_persist: list[Message] = []
         if output.hard_state is not None and messages:
-            # Only a new term has vote requests, so this search is rare.
+            # Vote requests reveal the candidate's own vote, so they wait for the write
+            # too (C-01). They only occur in a new term, so this search is rare.
             after_persist = [m for m in messages if m.type is MessageType.VOTE]
             if after_persist:
                 messages = [m for m in messages if m.type is not MessageType.VOTE]
@@ -302,8 +261,8 @@ class RaftConsensus(Consensus):
     def _take_persist(
         self, output: Output, after_persist: list[Message]
     ) -> tuple[Persist | None, tuple[Message, ...]]:
-        """Return the batch to persist, and messages that wait for it (invariants 1 to
-        4)."""
+        """Return the batch to persist and the messages that must wait for it."""
+        # A new commit index is not worth a write; it goes out with the next batch.
         changes_storage = output.must_sync or output.snapshot is not None
         if not changes_storage and not output.after_append and not after_persist:
             return None, ()
@@ -324,8 +283,7 @@ class RaftConsensus(Consensus):
             )
             return persist, tuple(after_persist)
         if not self._in_flight:
-            # No write is in progress, so everything that the messages reveal is
-            # durable.
+            # No write is in progress, so everything the messages reveal is durable.
             if own_responses:
                 self._step_all(own_responses)
             return None, tuple(after_persist)
@@ -335,7 +293,6 @@ class RaftConsensus(Consensus):
         return None, ()
 
     def persisted(self, sequence: int) -> None:
-        """See ``Consensus.persisted``."""
         if not self._persisted <= sequence <= self._sequence:
             raise InvariantViolation(
                 f"persisted({sequence}) after {self._persisted} of {self._sequence}"
@@ -352,7 +309,8 @@ class RaftConsensus(Consensus):
     def _finish_append(self, append_done: Message) -> None:
         step.step(self._raft, append_done)
         if append_done.snapshot is not None:
-            # The snapshot includes all entries that are being applied.
+            # A snapshot replaces the state machine as well as the log, so it counts as
+            # applied and supersedes any entries being applied.
             log = self._raft.log
             log.applied_to(log.applied, sum(size for _, size, _ in self._to_apply))
             self._to_apply.clear()
@@ -364,7 +322,6 @@ class RaftConsensus(Consensus):
             step.step(self._raft, message)
 
     def applied(self, index: int) -> None:
-        """See ``Consensus.applied``."""
         raft = self._raft
         if not raft.log.applied <= index <= raft.log.applying:
             raise InvariantViolation(
@@ -381,7 +338,6 @@ class RaftConsensus(Consensus):
         durability.release_uncommitted(raft, payload)
 
     def status(self) -> Status:
-        """See ``Consensus.status``."""
         raft = self._raft
         rows: tuple[MemberProgress, ...] = ()
         if raft.role is Role.LEADER:
@@ -424,12 +380,13 @@ class RaftConsensus(Consensus):
     def _take_reads(
         self, confirmed: list[ReadState]
     ) -> tuple[tuple[ReadState, ...], tuple[bytes, ...]]:
-        """Return the confirmed and the dropped reads (invariant 5)."""
+        """Return the confirmed reads and the dropped ones."""
         pending = self._reads
         states: list[ReadState] = []
         for state in confirmed:
             if state.context not in pending:
                 continue
+            # Confirming a read also confirms all earlier ones.
             while pending:
                 oldest = next(iter(pending))
                 del pending[oldest]
@@ -439,11 +396,8 @@ class RaftConsensus(Consensus):
         epoch = self._current_epoch()
         if epoch != self._epoch:
             self._epoch = epoch
-            outdated = [
-                context
-                for context, read_epoch in pending.items()
-                if read_epoch != epoch
-            ]
+            # Reads from an earlier epoch may never be confirmed.
+            outdated = [context for context in pending if pending[context] != epoch]
             for context in outdated:
                 del pending[context]
             self._dropped += outdated
@@ -451,7 +405,10 @@ class RaftConsensus(Consensus):
         return tuple(states), dropped
 
     def _snapshot_position(self) -> Snapshot | None:
-        """Return the position of a new snapshot (invariant 6)."""
+        """Return an empty snapshot at the applied index, for a lagging follower.
+
+        The shell adds the data, and replaces ``meta`` if that data is newer.
+        """
         index = self._raft.log.applied
         term = self._raft.log.term(index)
         if term is None or index == 0:

@@ -1,59 +1,36 @@
-"""Validation of membership changes.
-
-Invariants:
-
-1. A simple change adds or removes at most one voter. So every old quorum and every new
-   one have a member in common (thesis, section 4.1).
-2. Any other change uses joint consensus: the old voters become the outgoing
-   configuration, and decisions need a majority of both until it is left (section 4.3).
-3. During joint consensus, no other change is allowed. There is always at least one
-   voter.
-4. Steps are idempotent: adding an existing member or removing an unknown one has no
-   effect. Steps for id 0 are ignored. A shell uses them to reject a committed change.
-5. A voter that is demoted by joint consensus remains a voter of the outgoing
-   configuration, and keeps its progress, until joint consensus ends.
-6. A change returns new objects and does not modify the current ones, so a rejected
-   change has no effect.
-"""
+"""Validation and encoding of membership changes (thesis, chapter 4)."""
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Sequence
 
-from revstore.errors import InvariantViolation, UsageError
+from google.protobuf.message import DecodeError
+
+from revstore.errors import CorruptionError, InvariantViolation, UsageError
 from revstore.interfaces.consensus import (
     ConfChange,
     ConfChangeSingle,
     ConfChangeTransition,
     ConfChangeType,
 )
-from revstore.types import ConfState
-from revstore_raft.inflights import Inflights
-from revstore_raft.progress import Progress
+from revstore.proto import raft_pb2
+from revstore.types import ConfState, EntryType
+from revstore_raft.progress import Inflights, Progress
 from revstore_raft.tracker import Membership
 
 Result = tuple[Membership, dict[int, Progress]]
 
 
 class InvalidChangeError(UsageError):
-    """The change is not valid for the current membership. The message has the
-    reason."""
+    """The change is not valid for the current membership."""
 
 
 class Changer:
-    """Computes the result of one change. Used only once."""
+    """Computes the result of a single change, or raises InvalidChangeError.
 
-    __slots__ = (
-        "_auto_leave",
-        "_current",
-        "_incoming",
-        "_last_index",
-        "_learners",
-        "_learners_next",
-        "_outgoing",
-        "_progress",
-        "_window",
-    )
+    It works on copies, so a rejected change has no effect. Steps are idempotent.
+    """
 
     def __init__(
         self,
@@ -62,28 +39,33 @@ class Changer:
         last_index: int,
         window: tuple[int, int],
     ) -> None:
-        """``window`` contains the limits for the ``Inflights`` of new members."""
+        """``window`` holds the ``Inflights`` limits for new members."""
         self._current = membership
         self._incoming = set(membership.incoming)
         self._outgoing = set(membership.outgoing)
         self._learners = set(membership.learners)
         self._learners_next = set(membership.learners_next)
         self._auto_leave = membership.auto_leave
-        self._progress = {member: item.copy() for member, item in progress.items()}
+        self._progress = {member: copy.copy(item) for member, item in progress.items()}
         self._last_index = last_index
         self._window = window
 
-    def simple(self, steps: Sequence[ConfChangeSingle]) -> Result:
-        """Change at most one voter without joint consensus (invariant 1).
+    def apply(self, change: ConfChange) -> Result:
+        if leaves_joint(change):
+            return self.leave_joint()
+        # Multi-step changes always use joint consensus, even if they are safe without.
+        if change.transition == ConfChangeTransition.AUTO and len(change.changes) == 1:
+            return self.simple(change.changes)
+        auto_leave = change.transition != ConfChangeTransition.JOINT_EXPLICIT
+        return self.enter_joint(auto_leave, change.changes)
 
-        Raises:
-            InvalidChangeError: joint consensus is active, two voters change, or none
-                remains.
-        """
+    def simple(self, steps: Sequence[ConfChangeSingle]) -> Result:
+        """Change at most one voter, without joint consensus."""
         if self._outgoing:
             raise InvalidChangeError("can't apply simple config change in joint config")
         self._apply(steps)
-        # With two changed voters, disjoint quorums would be possible (invariant 1).
+        # Every old quorum must overlap every new one, which is only guaranteed if at
+        # most one voter changes (thesis, section 4.1).
         if len(self._incoming ^ self._current.incoming) > 1:
             raise InvalidChangeError(
                 "more than one voter changed without entering joint config"
@@ -93,11 +75,7 @@ class Changer:
     def enter_joint(
         self, auto_leave: bool, steps: Sequence[ConfChangeSingle]
     ) -> Result:
-        """Enter joint consensus (invariant 2).
-
-        Raises:
-            InvalidChangeError: it is already active, or there would be no voters.
-        """
+        """Make the current voters the outgoing configuration (thesis, section 4.3)."""
         if self._outgoing:
             raise InvalidChangeError("config is already joint")
         if not self._incoming:
@@ -109,11 +87,6 @@ class Changer:
         return self._result()
 
     def leave_joint(self) -> Result:
-        """Leave joint consensus.
-
-        Raises:
-            InvalidChangeError: it is not active.
-        """
         if not self._outgoing:
             raise InvalidChangeError("can't leave a non-joint config")
         for member in self._learners_next:
@@ -129,6 +102,7 @@ class Changer:
     def _apply(self, steps: Sequence[ConfChangeSingle]) -> None:
         for step in steps:
             member = step.node_id
+            # A shell cancels a committed change by applying it to ID 0.
             if member == 0:
                 continue
             if step.type == ConfChangeType.ADD_NODE:
@@ -160,7 +134,7 @@ class Changer:
             return
         self._remove(member)
         self._progress[member] = progress
-        # It still votes in the outgoing configuration (invariant 5).
+        # A demoted voter keeps its vote in the outgoing configuration.
         if member in self._outgoing:
             self._learners_next.add(member)
         else:
@@ -171,7 +145,7 @@ class Changer:
         self._incoming.discard(member)
         self._learners.discard(member)
         self._learners_next.discard(member)
-        # For outgoing voters, it is needed until joint consensus ends (invariant 5).
+        # Outgoing voters need their progress until joint consensus ends.
         if member not in self._outgoing:
             self._progress.pop(member, None)
 
@@ -192,16 +166,12 @@ class Changer:
             frozenset(self._learners_next),
             self._auto_leave,
         )
-        check_consistent(membership, self._progress)
+        _check_invariants(membership, self._progress)
         return membership, self._progress
 
 
-def check_consistent(membership: Membership, progress: dict[int, Progress]) -> None:
-    """Check the invariants of ``tracker.py``.
-
-    Raises:
-        InvariantViolation: a bug in this module.
-    """
+def _check_invariants(membership: Membership, progress: dict[int, Progress]) -> None:
+    """Check the invariants documented on ``Membership`` and ``Tracker``."""
     voters = membership.incoming | membership.outgoing
     learners = membership.learners
     problem = ""
@@ -216,48 +186,17 @@ def check_consistent(membership: Membership, progress: dict[int, Progress]) -> N
     elif not membership.outgoing and (
         membership.learners_next or membership.auto_leave
     ):
-        problem = "state of joint consensus after its end"
+        problem = "leftover joint consensus state"
     if problem:
         raise InvariantViolation(f"{problem}: {membership}")
 
 
-def enters_joint(change: ConfChange) -> bool | None:
-    """Return None if the change needs no joint consensus; else whether that ends
-    automatically.
-
-    All changes with several steps use joint consensus, although some would be valid
-    without it.
-    """
-    if change.transition == ConfChangeTransition.AUTO and len(change.changes) <= 1:
-        return None
-    return change.transition != ConfChangeTransition.JOINT_EXPLICIT
-
-
 def leaves_joint(change: ConfChange) -> bool:
-    """Return True if the change ends joint consensus."""
     return not change.changes and change.transition == ConfChangeTransition.AUTO
 
 
-def apply_change(changer: Changer, change: ConfChange) -> Result:
-    """Compute the result of a change.
-
-    Raises:
-        InvalidChangeError: it is not valid.
-    """
-    if leaves_joint(change):
-        return changer.leave_joint()
-    auto_leave = enters_joint(change)
-    if auto_leave is not None:
-        return changer.enter_joint(auto_leave, change.changes)
-    return changer.simple(change.changes)
-
-
 def restore(state: ConfState, last_index: int, window: tuple[int, int]) -> Result:
-    """Restore the membership of a snapshot by a sequence of valid changes.
-
-    Raises:
-        InvalidChangeError: no sequence of changes leads to it.
-    """
+    """Rebuild a snapshot's membership step by step. Raises: InvalidChangeError."""
 
     def steps(kind: ConfChangeType, members: Sequence[int]) -> list[ConfChangeSingle]:
         return [ConfChangeSingle(kind, member) for member in members]
@@ -286,5 +225,52 @@ def restore(state: ConfState, last_index: int, window: tuple[int, int]) -> Resul
         state.auto_leave,
     )
     if result[0].conf_state() != expected:
-        raise InvalidChangeError(f"no changes lead to the membership {state}")
+        raise InvalidChangeError(f"invalid membership {state}")
     return result
+
+
+def encode_change(change: ConfChange) -> tuple[EntryType, bytes]:
+    """Return the entry type and data. Like etcd, use the V1 format where possible."""
+    if len(change.changes) == 1 and change.transition == ConfChangeTransition.AUTO:
+        return EntryType.CONF_CHANGE, encode_v1(change.changes[0], change.context)
+    return EntryType.CONF_CHANGE_V2, encode_v2(change)
+
+
+def encode_v1(step: ConfChangeSingle, context: bytes = b"") -> bytes:
+    return raft_pb2.ConfChange(
+        id=0,
+        type=raft_pb2.ConfChangeType.Name(step.type),
+        node_id=step.node_id,
+        context=context or None,
+    ).SerializeToString()
+
+
+def encode_v2(change: ConfChange) -> bytes:
+    return raft_pb2.ConfChangeV2(
+        transition=raft_pb2.ConfChangeTransition.Name(change.transition),
+        changes=[
+            raft_pb2.ConfChangeSingle(
+                type=raft_pb2.ConfChangeType.Name(step.type), node_id=step.node_id
+            )
+            for step in change.changes
+        ],
+        context=change.context or None,
+    ).SerializeToString()
+
+
+def decode_change(kind: EntryType, data: bytes) -> ConfChange:
+    """Decode a change; empty V2 data means "leave joint". Raises: CorruptionError."""
+    try:
+        if kind is EntryType.CONF_CHANGE:
+            parsed = raft_pb2.ConfChange.FromString(data)
+            step = ConfChangeSingle(ConfChangeType(parsed.type), parsed.node_id)
+            return ConfChange((step,), context=parsed.context)
+        parsed_v2 = raft_pb2.ConfChangeV2.FromString(data)
+        steps = [
+            ConfChangeSingle(ConfChangeType(step.type), step.node_id)
+            for step in parsed_v2.changes
+        ]
+        transition = ConfChangeTransition(parsed_v2.transition)
+        return ConfChange(tuple(steps), transition, parsed_v2.context)
+    except (DecodeError, ValueError) as exc:
+        raise CorruptionError(f"cannot decode membership change: {exc}") from exc

@@ -1,15 +1,4 @@
-"""Collects the output of the Raft core for the shell.
-
-Invariants:
-
-1. Everything is returned once: entries and snapshots to store, and committed entries to
-   apply.
-2. ``must_sync`` is False if only the commit index has changed, because a crash may lose
-   that.
-3. ``append_done`` is the message for ``step`` when the batch is durable. It contains
-   the last entry of the log if this or an earlier batch has entries that are not
-   durable yet.
-"""
+"""Collects the Raft core's output for the shell."""
 
 from __future__ import annotations
 
@@ -18,7 +7,7 @@ import msgspec
 from revstore.errors import InvariantViolation
 from revstore.interfaces.consensus import Message, MessageType, ReadState, Snapshot
 from revstore.types import Entry, HardState
-from revstore_raft.limits import NO_LIMIT
+from revstore_raft.config import NO_LIMIT
 from revstore_raft.sizes import entries_size
 from revstore_raft.state import LOCAL_APPEND, Raft, SoftState
 
@@ -39,12 +28,14 @@ class Output(msgspec.Struct, frozen=True):
     after_append: list[Message]
     """To be sent when this batch is durable. Includes messages to the member itself."""
     append_done: Message | None
+    """To be stepped once this batch is durable. Names the last unstable entry."""
     read_states: list[ReadState]
     must_sync: bool
+    """False if only the commit index changed, which is safe to lose in a crash."""
 
 
 class OutputCollector:
-    """Collects the output of one member, and tracks what was already returned."""
+    """Hands out each piece of a member's output exactly once."""
 
     __slots__ = ("_allow_unstable", "_raft", "_soft_state", "hard_state")
 
@@ -56,7 +47,6 @@ class OutputCollector:
         """The last hard state that was returned."""
 
     def pending(self) -> bool:
-        """Return True if there is output."""
         raft = self._raft
         log = raft.log
         unstable = log.unstable
@@ -79,18 +69,17 @@ class OutputCollector:
         )
 
     def take(self) -> Output:
-        """Return all output and remove it."""
         raft = self._raft
         log = raft.log
         unstable = log.unstable
         previous = self.hard_state
-        has_promise = previous.term != raft.term or previous.vote != raft.vote
+        term_or_vote_changed = previous.term != raft.term or previous.vote != raft.vote
         soft = hard = append_done = snapshot = None
         if self._soft_state.leader != raft.leader or (
             self._soft_state.role is not raft.role
         ):
             soft = self._soft_state = raft.soft_state()
-        if has_promise or previous.commit != log.committed:
+        if term_or_vote_changed or previous.commit != log.committed:
             hard = self.hard_state = raft.hard_state()
             _check_monotonic(previous, hard)
         entries: tuple[Entry, ...] = ()
@@ -112,7 +101,7 @@ class OutputCollector:
             raft.after_append,
             append_done,
             raft.read_states,
-            has_promise or bool(entries),
+            term_or_vote_changed or bool(entries),
         )
         raft.messages = []
         raft.after_append = []

@@ -1,43 +1,28 @@
-"""The leader's view of one follower, and flow control.
+"""The leader's view of one follower, including flow control::
 
-Invariants:
-
-1. ``match`` is the last index that is durable on the follower. It never decreases
-   during a term, and is always less than ``next``.
-2. PROBE: the last matching entry is unknown. The leader sends one append and waits for
-   the response.
-   REPLICATE: the logs match up to ``match``. The leader sends further appends without
-       waiting, until the window of inflights is full.
-   SNAPSHOT: the follower needs compacted entries. The leader sends no appends until the
-       snapshot is installed.
-3. A full window cannot block a follower permanently: each heartbeat response allows one
-   empty append, whose response acknowledges the received entries.
-4. ``sent_commit`` is the last commit index that was sent to the follower. It is
-   decreased when messages may be lost.
-
-::
-
-            append accepted                 needs a compacted entry
-    PROBE -----------------> REPLICATE         (any) ------> SNAPSHOT
-      ^                          |                              |
-      +--- rejected, unreachable +                              |
-      +------------- snapshot delivered or failed --------------+
+        append accepted                 needs a compacted entry
+PROBE -----------------> REPLICATE         (any) ------> SNAPSHOT
+  ^                          |                              |
+  +--- rejected, unreachable +                              |
+  +------------- snapshot delivered or failed --------------+
 """
 
 from __future__ import annotations
 
+from collections import deque
+from dataclasses import dataclass, field
 from enum import StrEnum
 
 from revstore.errors import InvariantViolation
-from revstore_raft.inflights import Inflights
 
 
 class ProgressState(StrEnum):
-    """See invariant 2."""
-
     PROBE = "probe"
+    """The last matching entry is unknown: send one append at a time."""
     REPLICATE = "replicate"
+    """The logs agree up to ``match``: pipeline appends until the window is full."""
     SNAPSHOT = "snapshot"
+    """The follower needs compacted entries: pause until the snapshot is installed."""
 
 
 _PROBE = ProgressState.PROBE
@@ -45,48 +30,62 @@ _REPLICATE = ProgressState.REPLICATE
 _SNAPSHOT = ProgressState.SNAPSHOT
 
 
+@dataclass(slots=True)
+class Inflights:
+    """Sliding window of unacknowledged append messages to one follower."""
+
+    count_max: int
+    bytes_max: int
+    """The last message may exceed this, or a large one could never be sent."""
+    _items: deque[tuple[int, int]] = field(default_factory=deque)
+    """Last index and size of each message, in ascending order."""
+    _bytes: int = 0
+
+    def add(self, index: int, size: int) -> None:
+        """Add a message whose last entry is ``index``."""
+        if self.full():
+            raise InvariantViolation("a message was added to a full window")
+        if self._items and index <= self._items[-1][0]:
+            raise InvariantViolation(f"index {index} is already in the window")
+        self._items.append((index, size))
+        self._bytes += size
+
+    def free_up_to(self, index: int) -> None:
+        """Remove the messages up to an acknowledged index."""
+        items = self._items
+        while items and items[0][0] <= index:
+            self._bytes -= items.popleft()[1]
+
+    def full(self) -> bool:
+        return len(self._items) >= self.count_max or self._bytes >= self.bytes_max
+
+    def count(self) -> int:
+        return len(self._items)
+
+    def clear(self) -> None:
+        self._items.clear()
+        self._bytes = 0
+
+
+@dataclass(slots=True, eq=False)
 class Progress:
     """Progress of one follower, or of the leader itself."""
 
-    __slots__ = (
-        "flow_paused",
-        "inflights",
-        "learner",
-        "match",
-        "next",
-        "pending_snapshot",
-        "recent_active",
-        "sent_commit",
-        "state",
-    )
-
-    def __init__(self, next: int, inflights: Inflights, learner: bool = False) -> None:
-        self.match = 0
-        """Highest index that the follower has acknowledged as durable."""
-        self.next = next
-        """Next index to send. Invariant: match < next."""
-        self.state = _PROBE
-        self.pending_snapshot = 0
-        """Index of the snapshot that was sent; valid in SNAPSHOT."""
-        self.recent_active = False
-        """True if the follower has sent a message since the last quorum check."""
-        self.flow_paused = False
-        """True if further appends must wait for a response; valid in PROBE and
-        REPLICATE."""
-        self.sent_commit = 0
-        self.inflights = inflights
-        self.learner = learner
-
-    def copy(self) -> Progress:
-        """Return a copy that shares the inflights."""
-        copy = Progress(self.next, self.inflights, self.learner)
-        copy.match = self.match
-        copy.state = self.state
-        copy.pending_snapshot = self.pending_snapshot
-        copy.recent_active = self.recent_active
-        copy.flow_paused = self.flow_paused
-        copy.sent_commit = self.sent_commit
-        return copy
+    next: int
+    """Next index to send. Invariant: match < next."""
+    inflights: Inflights
+    learner: bool = False
+    match: int = 0
+    """Highest index acknowledged as durable. Never decreases within a term."""
+    state: ProgressState = _PROBE
+    pending_snapshot: int = 0
+    """Index of the snapshot that was sent; valid in SNAPSHOT."""
+    recent_active: bool = False
+    """True if the follower has responded since the last quorum check."""
+    flow_paused: bool = False
+    """True if appends must wait for a response; valid in PROBE and REPLICATE."""
+    sent_commit: int = 0
+    """Last commit index sent. Lowered when messages may have been lost."""
 
     def reset(self, next: int) -> None:
         """Reset everything except ``learner`` at the start of a term."""
@@ -103,40 +102,24 @@ class Progress:
         self.inflights.clear()
 
     def become_probe(self) -> None:
-        """Start to probe for the last matching entry."""
-        if self.state is _SNAPSHOT:
-            # Continue after the snapshot. If the follower does not have it, it rejects
-            # the append, and ``next`` is decreased.
-            pending = self.pending_snapshot
-            self._enter(_PROBE)
-            self.next = max(self.match, pending) + 1
-        else:
-            self._enter(_PROBE)
-            self.next = self.match + 1
+        # Resume after the pending snapshot, if any. A follower that does not have it
+        # rejects the append, which lowers ``next``.
+        self.next = max(self.match, self.pending_snapshot) + 1
+        self._enter(_PROBE)
         self.sent_commit = min(self.sent_commit, self.next - 1)
 
     def become_replicate(self) -> None:
-        """Stop probing: the logs match up to ``match``."""
         self._enter(_REPLICATE)
         self.next = self.match + 1
 
     def become_snapshot(self, index: int) -> None:
-        """Pause appends, because a snapshot at ``index`` was sent."""
         self._enter(_SNAPSHOT)
         self.pending_snapshot = index
         self.next = index + 1
         self.sent_commit = index
 
-    def paused(self) -> bool:
-        """Return True if no append may be sent."""
-        return self.flow_paused or self.state is _SNAPSHOT
-
     def sent_entries(self, count: int, size: int) -> None:
-        """Record that an append with ``count`` entries from ``next`` was sent.
-
-        Raises:
-            InvariantViolation: a snapshot is pending.
-        """
+        """Record that ``count`` entries were sent, starting at ``next``."""
         if self.state is _REPLICATE:
             if count:
                 self.next += count
@@ -160,8 +143,7 @@ class Progress:
         return True
 
     def maybe_decrease(self, rejected: int, hint: int) -> bool:
-        """Handle the rejection of an append after index ``rejected``; return False if
-        it is outdated.
+        """Handle a rejected append; return False if the rejection is stale.
 
         ``hint`` is the highest index at which the logs may match.
         """

@@ -1,12 +1,8 @@
-"""The queue of reads that wait for heartbeat responses.
+"""Reads waiting for heartbeat responses.
 
-Invariants:
-
-1. Each broadcast of heartbeats is a numbered round. A read waits for the first round
-   after its arrival. A response to a round also confirms all earlier rounds.
-2. A response contains the number of the round and the tick in which it started. At that
-   tick, the follower still accepted this leader.
-3. Each role change creates a new queue, so rounds belong to one leader in one term.
+Each heartbeat broadcast is a numbered round, and a read waits for the first round that
+starts after it arrives. A response echoes the round's number and start tick, proving
+that the follower still recognized this leader then. It also confirms earlier rounds.
 """
 
 from __future__ import annotations
@@ -23,7 +19,7 @@ _CONTEXT = struct.Struct(">QQ")
 
 
 class WaitingRead(msgspec.Struct, frozen=True):
-    """A read, and the commit index at its arrival."""
+    """A read and the commit index at the time it arrived."""
 
     round: int
     index: int
@@ -31,7 +27,7 @@ class WaitingRead(msgspec.Struct, frozen=True):
 
 
 class ReadQueue:
-    """The reads and heartbeat rounds of a leader."""
+    """A leader's reads and heartbeat rounds. Replaced on every role change."""
 
     __slots__ = ("_acked_round", "_acked_tick", "_round", "postponed", "waiting")
 
@@ -44,7 +40,6 @@ class ReadQueue:
         """Reads that arrived before an entry of this term was committed."""
 
     def size(self) -> int:
-        """Return the number of waiting and postponed reads."""
         return len(self.waiting) + len(self.postponed)
 
     def next_round(self, tick: int) -> bytes:
@@ -53,11 +48,10 @@ class ReadQueue:
         return _CONTEXT.pack(self._round, tick)
 
     def add(self, index: int, request: Message) -> None:
-        """Add a read, which waits for the next round."""
         self.waiting.append(WaitingRead(self._round + 1, index, request))
 
     def acknowledge(self, member: int, context: bytes) -> bool:
-        """Record a heartbeat response; return False if it is from before this queue."""
+        """Record a heartbeat response; return False if it is stale."""
         if len(context) != _CONTEXT.size:
             return False
         round, tick = _CONTEXT.unpack(context)
@@ -70,22 +64,13 @@ class ReadQueue:
 
     def responders(self, round: int) -> list[int]:
         """Return the followers that responded to this round or a later one."""
-        return [
-            member
-            for member, last_round in self._acked_round.items()
-            if last_round >= round
-        ]
+        return [member for member, last in self._acked_round.items() if last >= round]
 
     def responders_since(self, tick: int) -> list[int]:
-        """Return the followers that responded to a round that started at ``tick`` or
-        later."""
-        return [
-            member
-            for member, last_tick in self._acked_tick.items()
-            if last_tick >= tick
-        ]
+        """Return the followers that responded to a round started since ``tick``."""
+        return [member for member, last in self._acked_tick.items() if last >= tick]
 
     def take(self, round: int) -> Iterator[WaitingRead]:
-        """Remove and yield the reads that wait for this round or an earlier one."""
+        """Remove and yield the reads waiting for this round or an earlier one."""
         while self.waiting and self.waiting[0].round <= round:
             yield self.waiting.popleft()

@@ -1,16 +1,7 @@
-"""The leader's side of replication.
+"""The leader's side of replication (paper, section 5.3).
 
-Invariants:
-
-1. A leader never overwrites or deletes entries of its log (paper, section 5.3).
-2. An append contains index and term of the preceding entry. A follower without that
-   entry rejects the append.
-3. An entry is committed when it is durable on a quorum and has the leader's term
-   (section 5.4.2). All entries before it are then committed, too.
-4. The leader counts its own copy like a follower's: when it receives its own response,
-   which waits for the write.
-5. A follower that needs compacted entries gets a snapshot, if it is active.
-6. This is a hot path: per entry, it only slices a tuple.
+A leader never overwrites or deletes its own entries. This is a hot path: avoid any
+per-entry work beyond slicing.
 """
 
 from __future__ import annotations
@@ -33,8 +24,7 @@ _SNAPSHOT = ProgressState.SNAPSHOT
 def append_own(raft: Raft, entries: tuple[Entry, ...]) -> bool:
     """Append to the leader's log; return False if there are too many uncommitted bytes.
 
-    The entries must have the current term and the next indexes. Empty entries are
-    always accepted, and all entries if nothing is uncommitted.
+    The entries must have the current term and the next indexes.
     """
     size = payload_size(entries)
     uncommitted = raft.uncommitted_bytes
@@ -45,7 +35,8 @@ def append_own(raft: Raft, entries: tuple[Entry, ...]) -> bool:
     raft.uncommitted_bytes = uncommitted + size
     raft.log.append(entries)
     id, last = raft.id, entries[-1].index
-    # Our own response, which is sent when the entries are durable (invariant 4).
+    # The leader counts its own copy like a follower's: through a response that is
+    # delivered once the entries are durable.
     raft.after_append.append(Message(_APP_RESP, id, id, raft.term, 0, last))
     return True
 
@@ -64,7 +55,7 @@ def maybe_send_append(
     if progress.flow_paused or progress.state is _SNAPSHOT:
         return False
     log = raft.log
-    # The follower compares this entry with its own log (invariant 2).
+    # The follower rejects the append unless it has this preceding entry.
     previous = progress.next - 1
     previous_term = log.term(previous)
     if previous_term is None:
@@ -106,7 +97,7 @@ def _maybe_send_snapshot(raft: Raft, to: int, progress: Progress) -> bool:
 
 
 def maybe_commit(raft: Raft) -> bool:
-    """Update the commit index (invariant 3); return True if it has advanced."""
+    """Commit what is durable on a quorum; return True if the commit index advanced."""
     return raft.log.maybe_commit(raft.term, raft.tracker.committed())
 
 
@@ -124,7 +115,7 @@ def broadcast_heartbeat(raft: Raft) -> None:
 
 
 def propose(raft: Raft, proposals: Sequence[Entry]) -> bool:
-    """Append proposals with the next indexes; return False as ``append_own``."""
+    """Append and broadcast proposals; return False if they exceed the size limit."""
     term = raft.term
     first = raft.log.last_index + 1
     entries = tuple(

@@ -1,14 +1,4 @@
-"""Handles the responses of followers on the leader.
-
-Invariants:
-
-1. Every response marks the follower as active (``recent_active``).
-2. The acknowledged index never decreases. A rejection only lowers the index to send
-   next, and a delayed rejection changes nothing.
-3. A rejection contains a hint: the follower's last entry whose term is at most that of
-   the rejected append. The leader searches its own log in the same way. So the two logs
-   are compared by terms instead of single entries (paper, end of section 5.3).
-"""
+"""The leader's handlers for follower responses."""
 
 from __future__ import annotations
 
@@ -28,8 +18,7 @@ _SNAPSHOT = ProgressState.SNAPSHOT
 
 
 def handle_append_response(raft: Raft, message: Message) -> None:
-    """Handle the response to an append, from a follower or from this member's own
-    disk."""
+    """Handle an append response from a follower or from the leader's own disk."""
     member = message.sender
     progress = raft.tracker.get(member)
     if progress is None:
@@ -52,8 +41,8 @@ def handle_append_response(raft: Raft, message: Message) -> None:
         # There may be room for several messages in the window.
         while maybe_send_append(raft, member, progress, send_if_empty=False):
             pass
-    if member == raft.transfer_target:
-        transfer.finish_if_caught_up(raft, member)
+    if member == raft.transfer_target and progress.match == raft.log.last_index:
+        transfer.send_timeout_now(raft, member)
 
 
 def _advance(raft: Raft, progress: Progress, index: int) -> bool:
@@ -80,8 +69,9 @@ def _advance(raft: Raft, progress: Progress, index: int) -> bool:
 def _handle_rejection(raft: Raft, message: Message, progress: Progress) -> None:
     hint = message.reject_hint
     if message.log_term > 0:
-        # Skip entries of our log with a later term than the follower's hint (invariant
-        # 3).
+        # The hint is the follower's last entry whose term is at most that of the
+        # rejected append. Searching our log the same way skips whole terms rather than
+        # single entries (paper, end of section 5.3).
         hint, _ = raft.log.conflict_by_term(hint, message.log_term)
     if progress.maybe_decrease(message.index, hint):
         if progress.state is _REPLICATE:
@@ -90,12 +80,11 @@ def _handle_rejection(raft: Raft, message: Message, progress: Progress) -> None:
 
 
 def handle_heartbeat_response(raft: Raft, message: Message) -> None:
-    """Handle the response to a heartbeat."""
     progress = raft.tracker.get(message.sender)
     if progress is None:
         return
     progress.recent_active = True
-    # Allow one more append: the response to the last one may have been lost.
+    # Allow one more append, so lost messages cannot stall the follower forever.
     progress.flow_paused = False
     if progress.match < raft.log.last_index or progress.state is _PROBE:
         maybe_send_append(raft, message.sender, progress, send_if_empty=True)
@@ -103,7 +92,7 @@ def handle_heartbeat_response(raft: Raft, message: Message) -> None:
 
 
 def handle_snapshot_status(raft: Raft, message: Message) -> None:
-    """Handle the result of sending a snapshot; ``reject`` means that it failed."""
+    """Handle the result of sending a snapshot; ``reject`` means it failed."""
     progress = raft.tracker.get(message.sender)
     if progress is None or progress.state is not _SNAPSHOT:
         return
@@ -117,7 +106,7 @@ def handle_snapshot_status(raft: Raft, message: Message) -> None:
 
 
 def handle_unreachable(raft: Raft, message: Message) -> None:
-    """Handle a failed send: an append is probably lost, so probe again."""
+    """Handle a failed send: an append was probably lost, so probe again."""
     progress = raft.tracker.get(message.sender)
     if progress is not None and progress.state is _REPLICATE:
         progress.become_probe()

@@ -1,14 +1,4 @@
-"""Role changes.
-
-Invariants:
-
-1. ``TRANSITIONS`` contains all allowed changes. Others raise an error.
-   docs/design/raft-roles.md has the same table.
-2. A new term starts without a vote or a known leader. The term never decreases.
-3. A new leader immediately appends an empty entry, because it can commit older entries
-   only together with one of its own term (paper, sections 5.4.2 and 8).
-4. A role change discards votes, progress, pending reads and a pending transfer.
-"""
+"""Role transitions. docs/design/raft-roles.md mirrors the ``TRANSITIONS`` table."""
 
 from __future__ import annotations
 
@@ -43,7 +33,7 @@ TRANSITIONS: Final[dict[tuple[Role, Role], str]] = {
         "it lost the election, or discovered a leader, a higher term or a committed "
         "membership change"
     ),
-    (_L, _F): "it discovered a higher term, lost contact to the quorum, or was removed",
+    (_L, _F): "it discovered a higher term, lost its quorum, or was removed",
 }
 
 
@@ -55,7 +45,7 @@ def become_follower(raft: Raft, term: int, leader: int) -> None:
 
 
 def become_pre_candidate(raft: Raft) -> None:
-    """Start a pre-vote, without changing term or vote."""
+    """Start a pre-vote without changing the term or vote."""
     _enter(raft, Role.PRE_CANDIDATE)
     raft.tracker.votes.clear()
     raft.leader = NONE
@@ -69,13 +59,12 @@ def become_candidate(raft: Raft) -> None:
 
 
 def become_leader(raft: Raft) -> None:
-    """Become the leader of the current term (invariant 3)."""
     _enter(raft, Role.LEADER)
     _reset(raft, raft.term)
     raft.leader = raft.id
     own_progress = raft.tracker.get(raft.id)
     if own_progress is None:
-        raise InvariantViolation("a member that is not in the membership was elected")
+        raise InvariantViolation("a non-member was elected leader")
     # The leader tracks its own log like a follower's.
     own_progress.become_replicate()
     own_progress.recent_active = True
@@ -83,9 +72,11 @@ def become_leader(raft: Raft) -> None:
     # changes until the existing entries are applied than to search for it.
     raft.pending_change_index = raft.log.last_index
     raft.term_first_index = raft.log.last_index + 1
+    # Older entries can only be committed along with one from this term, so append
+    # one right away (paper, sections 5.4.2 and 8).
     empty = Entry(raft.term, raft.term_first_index)
     if not replication.append_own(raft, (empty,)):
-        raise InvariantViolation("the empty entry of a new leader was rejected")
+        raise InvariantViolation("a new leader's empty entry was rejected")
 
 
 def _enter(raft: Raft, role: Role) -> None:
@@ -112,7 +103,7 @@ def _reset(raft: Raft, term: int) -> None:
         progress.reset(next_index)
         if member == raft.id:
             # The last entries may not be durable yet. This is safe, because only
-            # entries of the new term are committed by counting copies.
+            # entries of the new term are committed by counting replicas.
             progress.match = raft.log.last_index
     raft.pending_change_index = 0
     # Existing entries are not counted, which ``release_uncommitted`` allows for.

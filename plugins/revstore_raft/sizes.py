@@ -1,12 +1,8 @@
-"""Sizes of entries, as used by limits.
+"""Entry sizes for enforcing limits. Most batches cost one ``len`` per entry.
 
-Invariants:
-
-1. *Payload* is the size of the data. It is used for uncommitted entries and for
-   messages in flight. Empty entries have size 0, so these limits never reject them.
-2. *Encoded size* is the size as ``raftpb.Entry``. It is used for messages, and for
-   entries that are being applied.
-3. For most batches, only one ``len`` per entry is computed.
+Uncommitted and in-flight entries are limited by payload size, so empty entries are
+never rejected. Messages and entries being applied are limited by their encoded size
+as ``raftpb.Entry``.
 """
 
 from __future__ import annotations
@@ -14,14 +10,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from revstore.types import Entry
-from revstore_raft.limits import NO_LIMIT
+from revstore_raft.config import NO_LIMIT
 
 _FRAME_BYTES_MAX = 32
 """Maximum overhead of an encoded entry."""
 
 
 def payload_size(entries: Sequence[Entry]) -> int:
-    """Return the total bytes of data."""
     if len(entries) == 1:
         return len(entries[0].data)
     return sum([len(entry.data) for entry in entries])

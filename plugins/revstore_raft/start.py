@@ -1,15 +1,4 @@
-"""Restoring a member after a restart.
-
-Invariants:
-
-1. All applied entries are committed, even if the stored commit index is lower, because
-   it is written without a sync.
-2. The log must contain all committed and applied entries. Otherwise, the disk has lost
-   acknowledged data, and the member must not start.
-3. The term is at least that of the last entry. The stored term is lower if a crash
-   happened between the writes of a snapshot marker and the hard state. Then this member
-   has not voted in the newer term, because votes are durable before they are sent.
-"""
+"""Restores a member from its persistent state."""
 
 from __future__ import annotations
 
@@ -37,8 +26,8 @@ def make_raft(
     """Create a follower in its last term, without a leader.
 
     Raises:
-        InvariantViolation: entries are missing (invariant 2).
-        InvalidChangeError: no sequence of changes leads to this membership.
+        InvariantViolation: the disk has lost committed or applied entries.
+        InvalidChangeError: the membership is invalid.
     """
     log = RaftLog(storage, config.committed_bytes_max)
     first = log.committed + 1
@@ -52,19 +41,21 @@ def make_raft(
                 f"{name} index {index} is beyond the last entry, {log.last_index}: "
                 "the log was truncated, corrupted or lost"
             )
-    raft = Raft(config, log, random, snapshot_source)
+    raft = Raft(config.id, config, log, random, snapshot_source)
     changes.restore(raft, conf_state)
     raft.term = hard_state.term
     raft.vote = hard_state.vote
-    # The hard state is older than a snapshot marker (invariant 3).
+    # A crash between writing a snapshot marker and the hard state leaves the stored
+    # term behind. We cannot have voted in the newer term, because votes are durable
+    # before they are sent.
     if 0 < raft.term < log.last_term():
         raft.term, raft.vote = log.last_term(), NONE
+    # The stored commit index may lag, because it is written without a sync.
     log.commit_to(max(hard_state.commit, applied))
     if applied:
         log.applied_to(applied, 0)
     roles.become_follower(raft, raft.term, NONE)
-    # The member may have promised not to vote before the restart (``reads.py``,
-    # invariant 6).
+    # The member may have promised not to vote before the restart.
     if raft.term:
         reads.promise_not_to_vote(raft)
     return raft

@@ -1,21 +1,9 @@
-"""The state of one member, and its outgoing messages.
-
-Invariants:
-
-1. ``term``, ``vote`` and the log must be durable before a message reveals them. So the
-   responses to appends, votes and pre-votes are added to ``after_append``, and are sent
-   only when all changes so far are durable.
-2. All other messages are added to ``messages`` and can be sent immediately. This
-   includes appends: a leader may replicate entries before it has written them (thesis,
-   section 10.2.1), because it counts its own copy only after its own response in
-   ``after_append``.
-3. Messages to the member itself are allowed only in ``after_append``.
-4. Only ``roles.py`` changes the role.
-"""
+"""A member's state and outgoing messages."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from random import Random
 
 import msgspec
@@ -59,113 +47,68 @@ _AFTER_APPEND_TYPES = frozenset(
 
 
 class SoftState(msgspec.Struct, frozen=True, gc=False):
-    """The volatile state, which is not needed after a restart."""
+    """Volatile state that is not persisted."""
 
     leader: int
     role: Role
 
 
+@dataclass(slots=True, eq=False)
 class Raft:
-    """The state of a member. Functions of other modules change it."""
+    """A member's state, which the handlers in the other modules operate on."""
 
-    __slots__ = (
-        "after_append",
-        "config",
-        "election_elapsed",
-        "heartbeat_elapsed",
-        "id",
-        "leader",
-        "learner",
-        "lease_broken",
-        "log",
-        "messages",
-        "no_vote_until",
-        "pending_change_index",
-        "random",
-        "randomized_election_ticks",
-        "read_states",
-        "reads",
-        "role",
-        "snapshot_source",
-        "term",
-        "term_first_index",
-        "ticks",
-        "tracker",
-        "transfer_target",
-        "uncommitted_bytes",
-        "vote",
-    )
+    id: int
+    config: RaftConfig
+    log: RaftLog
+    random: Random
+    snapshot_source: Callable[[], Snapshot | None]
+    """Returns the position for a new snapshot, or None if one cannot be taken now."""
 
-    def __init__(
-        self,
-        config: RaftConfig,
-        log: RaftLog,
-        random: Random,
-        snapshot_source: Callable[[], Snapshot | None],
-    ) -> None:
-        self.config = config
-        self.id = config.id
-        self.log = log
-        self.random = random
-        self.snapshot_source = snapshot_source
-        """Returns the position of a new snapshot; None if none can be taken now."""
+    # Persistent state (paper, figure 2).
+    term: int = 0
+    vote: int = NONE
+    """The candidate this member voted for in ``term``. Set at most once per term."""
 
-        # Persistent state (paper, figure 2).
-        self.term = 0
-        self.vote = NONE
-        """The candidate that has this member's vote in ``term``. Set at most once per
-        term.
-        """
+    # Volatile state on all members.
+    role: Role = Role.FOLLOWER
+    """Changed only by ``roles.py``."""
+    leader: int = NONE
+    tracker: Tracker = field(default_factory=Tracker)
+    ticks: int = 0
+    election_elapsed: int = 0
+    """Ticks since the leader's last message or, on a leader, the last quorum check."""
+    randomized_election_ticks: int = 0
+    no_vote_until: int = 0
+    """Tick at which the promise not to vote expires; see ``reads.py``."""
 
-        # Volatile state of all members.
-        self.role = Role.FOLLOWER
-        self.leader = NONE
-        self.learner = False
-        """True if this member is a learner."""
-        self.tracker = Tracker()
-        self.ticks = 0
-        """Number of ticks since the start."""
-        self.election_elapsed = 0
-        """Number of ticks since the last message from the leader; on a leader, since
-        the last quorum check.
-        """
-        self.randomized_election_ticks = 0
-        self.no_vote_until = 0
-        """Tick before which this member does not vote (``reads.py``, invariants 3 to
-        6)."""
+    # Volatile state on leaders.
+    term_first_index: int = 0
+    heartbeat_elapsed: int = 0
+    transfer_target: int = NONE
+    lease_broken: bool = False
+    """Set by a leadership transfer, whose target may be elected despite the lease."""
+    pending_change_index: int = 0
+    """The next membership change can be proposed once this index is applied."""
+    uncommitted_bytes: int = 0
+    reads: ReadQueue = field(default_factory=ReadQueue)
 
-        # Volatile state of leaders.
-        self.term_first_index = 0
-        """Index of the first entry of the leader's term."""
-        self.heartbeat_elapsed = 0
-        self.transfer_target = NONE
-        self.lease_broken = False
-        """True after a leadership transfer, because the target may be elected despite
-        the lease.
-        """
-        self.pending_change_index = 0
-        """The next membership change can be proposed after this index is applied."""
-        self.uncommitted_bytes = 0
-        self.reads = ReadQueue()
-
-        # Outgoing messages.
-        self.messages: list[Message] = []
-        self.after_append: list[Message] = []
-        self.read_states: list[ReadState] = []
+    # Output.
+    messages: list[Message] = field(default_factory=list)
+    """Can be sent immediately. This includes appends: a leader may replicate entries
+    before writing them, since its own copy does not count yet (thesis, section 10.2.1).
+    """
+    after_append: list[Message] = field(default_factory=list)
+    """Sent once all changes so far are durable. Only these may be self-addressed."""
+    read_states: list[ReadState] = field(default_factory=list)
 
     def soft_state(self) -> SoftState:
-        """Return leader and role."""
         return SoftState(self.leader, self.role)
 
     def hard_state(self) -> HardState:
-        """Return the state that must survive a restart."""
         return HardState(self.term, self.vote, self.log.committed)
 
     def promotable(self) -> bool:
-        """Return True if this member may campaign.
-
-        Learners and members that are installing a snapshot may not.
-        """
+        """Return True if this member is a voter and is not installing a snapshot."""
         progress = self.tracker.get(self.id)
         return (
             progress is not None
@@ -189,15 +132,10 @@ class Raft:
         reject_hint: int = 0,
         context: bytes = b"",
     ) -> None:
-        """Queue a message (invariants 1 to 3).
+        """Queue a message.
 
-        ``term`` is the term of the election. It is required for vote requests and their
-        responses, and not allowed for others. ``sender`` is only needed for forwarded
-        messages.
-
-        Raises:
-            InvariantViolation: ``term`` is missing or not allowed, or the message is
-                addressed to this member.
+        ``term`` is required for vote requests and responses, and forbidden otherwise.
+        ``sender`` is only needed when forwarding.
         """
         campaign = kind in _CAMPAIGN_TYPES
         if campaign != (term != 0):
@@ -219,7 +157,7 @@ class Raft:
             reject_hint,
             context,
         )
-        # These messages reveal term, vote or log (invariant 1).
+        # The term, vote and log must be durable before a response reveals them.
         if kind in _AFTER_APPEND_TYPES:
             self.after_append.append(message)
         elif to == self.id:

@@ -1,13 +1,8 @@
-"""The entry point for ticks and messages.
+"""Entry points for ticks and messages.
 
-Invariants:
-
-1. The term is compared first. After a message with a higher term, this member is a
-   follower in that term. A message with a lower term does not change the state (paper,
-   section 5.1).
-2. Then the message is passed to the handler for the role. The tables at the end contain
-   all handlers. Messages without a handler are ignored.
-3. Messages without a term are local, or requests for the leader.
+A message's term is checked first (paper, section 5.1); local messages and requests for
+the leader have none. It is then dispatched by role using the tables at the end of this
+file, or ignored if there is no handler.
 """
 
 from __future__ import annotations
@@ -66,7 +61,6 @@ _FROM_LEADER = frozenset({MessageType.APP, MessageType.HEARTBEAT, MessageType.SN
 
 
 def tick(raft: Raft) -> None:
-    """Advance the clock by one tick."""
     raft.ticks += 1
     if raft.role is Role.LEADER:
         _tick_leader(raft)
@@ -97,17 +91,11 @@ def _tick_leader(raft: Raft) -> None:
 
 
 def step(raft: Raft, message: Message) -> None:
-    """Process a message.
-
-    Raises:
-        ProposalDropped: it is a proposal, and this member can neither append nor
-            forward it.
-    """
+    """Process a message. Raises: ProposalDropped."""
     kind = message.type
     if message.term != 0:
         if kind in _VOTE_REQUESTS and message.context != CAMPAIGN_TRANSFER:
-            # The leader relies on this promise to serve reads without contacting a
-            # quorum.
+            # The leader relies on this promise to serve reads without a quorum check.
             if reads.has_promised_not_to_vote(raft):
                 return
             # A removed or partitioned member must not disrupt the leader (thesis,
@@ -127,11 +115,11 @@ def step(raft: Raft, message: Message) -> None:
 
 def _handle_higher_term(raft: Raft, message: Message) -> None:
     kind = message.type
-    # The term of a pre-vote is a future one, which must not change ours.
+    # A pre-vote carries a future term, which must not change ours.
     if kind is MessageType.PRE_VOTE:
         return
     if kind is MessageType.PRE_VOTE_RESP and not message.reject:
-        # This is the future term of our pre-vote. It begins only if a quorum grants it.
+        # This is our pre-vote's future term, which only starts if a quorum grants it.
         return
     # Only leaders send these messages.
     leader = message.sender if kind in _FROM_LEADER else NONE
@@ -148,7 +136,7 @@ def _handle_lower_term(raft: Raft, message: Message) -> None:
             # the next election has a higher term (thesis, sections 4.2.3 and 9.6).
             raft.send(MessageType.APP_RESP, message.sender)
     elif kind is MessageType.PRE_VOTE:
-        # Without a response, a candidate with an older term would never receive ours.
+        # Without a response, a candidate with an older term would never learn ours.
         raft.send(
             MessageType.PRE_VOTE_RESP, message.sender, term=raft.term, reject=True
         )
@@ -168,16 +156,14 @@ def _hup(raft: Raft, message: Message) -> None:
 
 
 def _leader_proposal(raft: Raft, message: Message) -> None:
-    if not changes.handle_proposal(raft, message):
+    if not changes.maybe_propose(raft, message.entries):
         raise ProposalDropped("raft proposal dropped")
 
 
 def _follower_proposal(raft: Raft, message: Message) -> None:
     if raft.leader == NONE or not raft.config.forward_proposals:
         raise ProposalDropped("raft proposal dropped")
-    raft.send(
-        MessageType.PROP, raft.leader, sender=message.sender, entries=message.entries
-    )
+    _forward(raft, message)
 
 
 def _drop_proposal(raft: Raft, message: Message) -> None:
@@ -185,8 +171,7 @@ def _drop_proposal(raft: Raft, message: Message) -> None:
 
 
 def _from_leader(handler: Handler) -> Handler:
-    """Return a follower's handler that also resets the election timeout and the
-    leader."""
+    """Wrap a follower's handler to reset the election timer and record the leader."""
 
     def handle(raft: Raft, message: Message) -> None:
         raft.election_elapsed = 0
@@ -197,7 +182,7 @@ def _from_leader(handler: Handler) -> Handler:
 
 
 def _follow_sender(handler: Handler) -> Handler:
-    """Return a candidate's handler that first becomes a follower of the sender."""
+    """Wrap a candidate's handler to step down and follow the sender first."""
 
     def handle(raft: Raft, message: Message) -> None:
         roles.become_follower(raft, message.term, message.sender)
@@ -207,7 +192,6 @@ def _follow_sender(handler: Handler) -> Handler:
 
 
 def _forward(raft: Raft, message: Message) -> None:
-    """Forward a request to the leader."""
     if raft.leader != NONE:
         raft.send(
             message.type, raft.leader, sender=message.sender, entries=message.entries
@@ -215,7 +199,7 @@ def _forward(raft: Raft, message: Message) -> None:
 
 
 def _forget_leader(raft: Raft, message: Message) -> None:
-    # Otherwise, the member could vote although it has promised the leader not to.
+    # Otherwise, the member could break its promise not to vote.
     if not raft.config.lease_reads:
         raft.leader = NONE
 

@@ -1,49 +1,40 @@
-"""Tracks membership, progress of all members, and votes.
+"""Membership, per-member progress and quorum decisions.
 
-Invariants:
-
-1. There are two sets of voters: ``incoming`` and, during joint consensus, ``outgoing``.
-   A decision needs a majority of both (``quorum.py``).
-2. A learner receives entries, but does not vote. ``learners_next`` are outgoing voters
-   that become learners when joint consensus ends.
-3. There is a ``Progress`` for each voter and learner, and for no other member.
-4. Members are sorted by id, so that runs are reproducible.
+During joint consensus a decision needs a majority of both configurations (thesis,
+section 4.3). An empty configuration commits every index and wins every vote, which
+leaves the decision to the other one.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
+from enum import Enum
 
 import msgspec
 
 from revstore.types import ConfState
+from revstore_raft.config import NO_LIMIT
 from revstore_raft.progress import Progress
-from revstore_raft.quorum import (
-    VoteResult,
-    joint_vote,
-    majority_committed,
-)
 
 
 class Membership(msgspec.Struct, frozen=True):
-    """The voters and learners of a cluster."""
+    """A cluster's voters and learners. No member is both."""
 
     incoming: frozenset[int] = frozenset()
     outgoing: frozenset[int] = frozenset()
-    """Empty without joint consensus."""
+    """Empty outside joint consensus."""
     learners: frozenset[int] = frozenset()
     learners_next: frozenset[int] = frozenset()
-    """Subset of ``outgoing``."""
+    """Outgoing voters that become learners when joint consensus ends."""
     auto_leave: bool = False
     """True if the leader ends joint consensus automatically."""
 
     @property
     def joint(self) -> bool:
-        """True during joint consensus."""
         return bool(self.outgoing)
 
     def voters(self) -> list[int]:
-        """Return the voters of both configurations, by id."""
+        """Return the voters of both configurations, sorted by ID."""
         return sorted(self.incoming | self.outgoing)
 
     def conf_state(self) -> ConfState:
@@ -58,41 +49,24 @@ class Membership(msgspec.Struct, frozen=True):
 
 
 class Tracker:
-    """The membership as known to one member; see the invariants above."""
-
-    __slots__ = (
-        "_incoming",
-        "_outgoing",
-        "_progress",
-        "get",
-        "members",
-        "membership",
-        "votes",
-    )
+    """One member's view of the cluster."""
 
     def __init__(self) -> None:
-        self.membership = Membership()
         self.votes: dict[int, bool] = {}
-        """Votes of the current election by member."""
+        """Votes received in the current election, by member."""
         self.replace(Membership(), {})
 
     def replace(self, membership: Membership, progress: dict[int, Progress]) -> None:
-        """Set a new membership."""
         self.membership = membership
-        self._progress = progress
+        self.progress = progress
+        """Has an item for every voter and learner, and no others. Read-only."""
         self._incoming = [progress[voter] for voter in membership.incoming]
         self._outgoing = [progress[voter] for voter in membership.outgoing]
         self.get: Callable[[int], Progress | None] = progress.get
-        """Returns the progress of a member; None if it is not in the membership."""
         self.members = sorted(progress.items())
-        """All members and their progress, sorted by id. Read-only."""
+        """Sorted by ID to keep runs reproducible. Read-only."""
 
-    def progress_map(self) -> dict[int, Progress]:
-        """Return a copy of the progress by member."""
-        return dict(self._progress)
-
-    def alone(self, member: int) -> bool:
-        """Return True if ``member`` is the only voter."""
+    def is_sole_voter(self, member: int) -> bool:
         return self.membership.incoming == {member} and not self.membership.outgoing
 
     def committed(self) -> int:
@@ -100,26 +74,69 @@ class Tracker:
         incoming, outgoing = self._incoming, self._outgoing
         if len(incoming) == 1 and not outgoing:
             return incoming[0].match
-        index = majority_committed([progress.match for progress in incoming])
-        if outgoing:
-            index = min(
-                index, majority_committed([progress.match for progress in outgoing])
-            )
-        return index
+        matches = [progress.match for progress in incoming]
+        if not outgoing:
+            return majority_committed(matches)
+        return joint_committed(matches, [progress.match for progress in outgoing])
 
-    def decided(self, votes: dict[int, bool]) -> VoteResult:
-        """Return the result of a vote."""
+    def tally(self, votes: dict[int, bool]) -> VoteResult:
         return joint_vote(self.membership.incoming, self.membership.outgoing, votes)
 
-    def quorum_among(self, members: Iterable[int]) -> bool:
-        """Return True if ``members`` contain a quorum."""
-        return self.decided(dict.fromkeys(members, True)) is VoteResult.WON
+    def is_quorum(self, members: Iterable[int]) -> bool:
+        return self.tally(dict.fromkeys(members, True)) is VoteResult.WON
 
     def quorum_active(self) -> bool:
         """Return True if a quorum was active since the last check."""
         active = [member for member, progress in self.members if progress.recent_active]
-        return self.quorum_among(active)
+        return self.is_quorum(active)
 
-    def record_vote(self, member: int, granted: bool) -> None:
-        """Record a vote. Only the first one of a member counts."""
-        self.votes.setdefault(member, granted)
+
+class VoteResult(Enum):
+    PENDING = "VotePending"
+    LOST = "VoteLost"
+    WON = "VoteWon"
+
+
+def majority_committed(acknowledged: Collection[int]) -> int:
+    """Given one index per voter, return the highest that a quorum has reached."""
+    count = len(acknowledged)
+    if count == 0:
+        return NO_LIMIT
+    # In ascending order, a quorum has acknowledged this index or a later one.
+    return sorted(acknowledged)[count - (count // 2 + 1)]
+
+
+def joint_committed(incoming: Collection[int], outgoing: Collection[int]) -> int:
+    """Return the highest index that is committed in both configurations."""
+    return min(majority_committed(incoming), majority_committed(outgoing))
+
+
+def majority_vote(voters: Collection[int], votes: Mapping[int, bool]) -> VoteResult:
+    """Tally a vote. Voters missing from ``votes`` have not voted yet."""
+    if not voters:
+        return VoteResult.WON
+    granted = missing = 0
+    for voter in voters:
+        if voter not in votes:
+            missing += 1
+        elif votes[voter]:
+            granted += 1
+    quorum = len(voters) // 2 + 1
+    if granted >= quorum:
+        return VoteResult.WON
+    if granted + missing >= quorum:
+        return VoteResult.PENDING
+    return VoteResult.LOST
+
+
+def joint_vote(
+    incoming: Collection[int], outgoing: Collection[int], votes: Mapping[int, bool]
+) -> VoteResult:
+    """Tally a vote that must be won in both configurations."""
+    incoming_result = majority_vote(incoming, votes)
+    outgoing_result = majority_vote(outgoing, votes)
+    if incoming_result is outgoing_result:
+        return incoming_result
+    if VoteResult.LOST in (incoming_result, outgoing_result):
+        return VoteResult.LOST
+    return VoteResult.PENDING

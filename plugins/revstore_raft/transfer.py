@@ -1,14 +1,7 @@
 """Leadership transfer (thesis, section 3.10).
 
-Invariants:
-
-1. During a transfer, the leader drops proposals, so that the target can catch up.
-2. When the target has all entries, the leader requests it to campaign. The target skips
-   the pre-vote, and voters accept its vote requests although there is an active leader.
-3. After an election timeout, the transfer is aborted, and the leader accepts proposals
-   again. The target may still campaign later, so the leader does not use its lease for
-   the rest of the term (``reads.py``).
-4. Learners cannot be targets.
+The leader drops proposals until the target has caught up, then asks it to campaign.
+The target skips the pre-vote, and voters consider it despite having an active leader.
 """
 
 from __future__ import annotations
@@ -27,7 +20,7 @@ def handle_transfer(raft: Raft, message: Message) -> None:
     raft.transfer_target = NONE
     if target == raft.id:
         return
-    # Start the timeout (invariant 3).
+    # The transfer is aborted after one election timeout.
     raft.election_elapsed = 0
     raft.transfer_target = target
     # With a shorter log, the target could lose the election.
@@ -37,16 +30,9 @@ def handle_transfer(raft: Raft, message: Message) -> None:
         replication.maybe_send_append(raft, target, progress, send_if_empty=True)
 
 
-def finish_if_caught_up(raft: Raft, member: int) -> None:
-    """Request the target to campaign if it has all entries."""
-    progress = raft.tracker.get(member)
-    if progress is not None and progress.match == raft.log.last_index:
-        send_timeout_now(raft, member)
-
-
 def send_timeout_now(raft: Raft, target: int) -> None:
-    """Request the target to campaign immediately."""
-    # Voters may vote for the target despite their promise, so the lease is not safe any
-    # more.
+    """Ask the target to campaign immediately."""
+    # Voters may elect the target despite their promise, even after the transfer is
+    # aborted, so the lease is unsafe for the rest of the term.
     raft.lease_broken = True
     raft.send(MessageType.TIMEOUT_NOW, target)

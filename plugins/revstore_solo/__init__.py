@@ -1,1 +1,1 @@
-"""The consensus plugin "solo", for a single member."""
+"""The "solo" consensus plugin for single-member clusters."""

@@ -1,15 +1,8 @@
 """Consensus for a single member: every durable entry is committed.
 
-Invariants:
-
-1. The member is the leader from the start, in a new term with an empty first entry, as
-   with Raft. So the consensus plugin of a data directory can be changed between
-   ``solo`` and ``raft``.
-2. An entry is committed only after its batch is durable, although there is only one
-   member (etcd #14370).
-3. Entries from before the start are durable, and therefore committed. They are applied
-   first.
-4. Reads are confirmed after the first entry of the new term is committed.
+The member starts as leader in a new term with an empty first entry, just as it would
+under Raft, so a data directory can be switched between ``solo`` and ``raft``. Reads
+are confirmed once that entry is committed.
 """
 
 from __future__ import annotations
@@ -38,22 +31,15 @@ CAPABILITIES = ConsensusCapabilities(multi_member=False)
 COMMITTED_ENTRIES_MAX = 10_000
 """Maximum number of committed entries in one ``Ready``."""
 
-SINGLE_MEMBER_ONLY = (
-    "consensus 'solo' has exactly one member; use consensus 'raft' for more"
-)
+SINGLE_MEMBER_ONLY = "consensus 'solo' supports one member; use consensus 'raft'"
 
 
 class SoloConsensus(Consensus):
-    """The consensus of a single member; see the invariants above."""
+    """The only voter; see ``Consensus``. Raises UsageError if there are others."""
 
     capabilities = CAPABILITIES
 
     def __init__(self, start: ConsensusStart) -> None:
-        """Start the only voter.
-
-        Raises:
-            UsageError: there are other members.
-        """
         others = {*start.conf_state.voters, *start.conf_state.learners} - {start.id}
         if others:
             raise UsageError(f"{SINGLE_MEMBER_ONLY}; this log has {len(others)} more")
@@ -71,7 +57,7 @@ class SoloConsensus(Consensus):
         self._in_flight: deque[tuple[Entry, ...]] = deque()
         """Batches that are not durable yet."""
         self._committed: tuple[Entry, ...] = ()
-        """Committed entries of this term that are not being applied yet."""
+        """Committed entries from this term that are not being applied yet."""
         self._hard_state: HardState | None = HardState(
             self._term, self._id, self._commit
         )
@@ -88,14 +74,12 @@ class SoloConsensus(Consensus):
         """Ignore the message: there are no other members."""
 
     def propose(self, data: Sequence[bytes]) -> tuple[int, int]:
-        """Append entries; see ``Consensus.propose``."""
         term, first = self._term, self._last + 1
         self._last += len(data)
         self._new_entries += map(Entry, repeat(term), count(first), data)
         return term, first
 
     def propose_conf_change(self, change: ConfChange) -> tuple[int, int] | None:
-        """Reject the change: there is always exactly one member."""
         raise UsageError(SINGLE_MEMBER_ONLY)
 
     def apply_conf_change(self, change: ConfChange) -> ConfState:
@@ -106,18 +90,15 @@ class SoloConsensus(Consensus):
         return self._conf_state
 
     def read_index(self, context: bytes) -> None:
-        """Confirm a read when invariant 4 allows it."""
         if self._commit >= self._term_first_index:
             self._read_states.append(ReadState(self._commit, context))
         else:
             self._waiting_reads.append(context)
 
     def read_index_now(self) -> int | None:
-        """Return the commit index, if invariant 4 allows reads."""
         return self._commit if self._commit >= self._term_first_index else None
 
     def transfer_leader(self, target: int) -> None:
-        """Reject the request: there is no other member."""
         raise UsageError(SINGLE_MEMBER_ONLY)
 
     def campaign(self) -> None:
@@ -130,7 +111,6 @@ class SoloConsensus(Consensus):
         """Do nothing: there is no other member."""
 
     def has_ready(self) -> bool:
-        """See ``Consensus.has_ready``."""
         return bool(
             self._new_entries
             or self._applying < self._commit
@@ -139,7 +119,6 @@ class SoloConsensus(Consensus):
         )
 
     def ready(self) -> Ready:
-        """See ``Consensus.ready``."""
         read_states = tuple(self._read_states)
         self._read_states.clear()
         role_changed, self._role_changed = self._role_changed, False
@@ -163,6 +142,7 @@ class SoloConsensus(Consensus):
         if self._applying == self._commit:
             return ()
         first = self._applying + 1
+        # Entries from earlier runs are durable, hence committed, and are applied first.
         if first < self._term_first_index:
             end = min(
                 first + COMMITTED_ENTRIES_MAX, self._term_first_index, self._commit + 1
@@ -175,7 +155,8 @@ class SoloConsensus(Consensus):
         return entries
 
     def persisted(self, sequence: int) -> None:
-        """Commit the entries of a durable batch (invariant 2)."""
+        # Even a sole member must not commit entries before they are durable (etcd
+        # #14370).
         if not self._persisted <= sequence <= self._sequence:
             raise InvariantViolation(
                 f"persisted({sequence}) after {self._persisted} of {self._sequence}"
@@ -192,13 +173,11 @@ class SoloConsensus(Consensus):
             self._waiting_reads.clear()
 
     def applied(self, index: int) -> None:
-        """See ``Consensus.applied``."""
         if not self._applied <= index <= self._applying:
             raise InvariantViolation(f"applied({index}) after {self._applied}")
         self._applied = index
 
     def status(self) -> Status:
-        """See ``Consensus.status``."""
         return Status(
             id=self._id,
             role=Role.LEADER,

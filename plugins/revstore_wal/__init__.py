@@ -1,1 +1,1 @@
-"""The write-ahead log "segment": etcd's file format, group commit, CRC-32C."""
+"""The "segment" write-ahead log: etcd's file format, group commit, CRC-32C."""

@@ -1,12 +1,8 @@
-"""Decodes the records of the log.
+"""Decodes log records from untrusted bytes.
 
-Invariants:
-
-1. File content is untrusted. If it is not a valid record, ``BadFrame`` is raised with
-   the offset of the frame.
-2. ``revstore_wal.scan`` distinguishes torn writes from damage, not this module.
-3. Unknown fields are rejected, except in snapshot markers and memberships, which etcd
-   has extended in the past.
+Invalid frames raise ``FrameError`` and invalid messages ``MalformedError``; it is up
+to ``scan`` to tell torn writes from corruption. Unknown fields are rejected, except in
+snapshot markers and memberships, which etcd has extended in the past.
 """
 
 from __future__ import annotations
@@ -17,16 +13,15 @@ from typing import Any, NamedTuple
 from google_crc32c import extend as crc32c_extend
 
 from revstore.types import ConfState, Entry, EntryType, HardState, SnapshotMeta
-from revstore_wal.encode import CRC, MARK_DATA, mark_check
+from revstore_wal.encode import CRC, HEADER_DATA, header_check
 
 _WORD = struct.Struct("<Q").unpack_from
 _U64_MAX = (1 << 64) - 1
 _TYPES = {int(kind): kind for kind in EntryType}
 
 
-class BadFrame(Exception):  # noqa: N818 - only used within the package
-    """The frame at ``offset`` is invalid. ``size`` is the length according to the
-    frame."""
+class FrameError(Exception):
+    """The frame at ``offset`` is invalid; ``size`` is the length it claims."""
 
     def __init__(self, offset: int, size: int, reason: str) -> None:
         super().__init__(reason)
@@ -35,7 +30,7 @@ class BadFrame(Exception):  # noqa: N818 - only used within the package
         self.reason = reason
 
 
-class Malformed(Exception):  # noqa: N818 - only used within the package
+class MalformedError(Exception):
     """The bytes are not a valid message."""
 
 
@@ -49,8 +44,8 @@ class Frame(NamedTuple):
     data: bytes
 
 
-class Mark(NamedTuple):
-    """The content of a batch mark."""
+class BatchHeader(NamedTuple):
+    """See ``HEADER_DATA``."""
 
     synced: int
     offset: int
@@ -58,11 +53,7 @@ class Mark(NamedTuple):
 
 
 def read_varint(data: bytes, offset: int) -> tuple[int, int]:
-    """Decode a varint; return it and the offset after it.
-
-    Raises:
-        Malformed: there is no valid varint.
-    """
+    """Decode a varint; return it and the offset after it."""
     try:
         byte = data[offset]
         offset += 1
@@ -78,73 +69,69 @@ def read_varint(data: bytes, offset: int) -> tuple[int, int]:
                 break
             shift += 7
     except IndexError:
-        raise Malformed("a number is truncated") from None
+        raise MalformedError("a number is truncated") from None
     if number > _U64_MAX:
-        raise Malformed("a number is too large")
+        raise MalformedError("a number is too large")
     return number, offset
 
 
 def read_frame(data: bytes, offset: int, end: int, crc: int) -> Frame:
-    """Decode the record whose frame starts at ``offset`` and ends at most at ``end``.
+    """Decode the record at ``offset``, reading no further than ``end``.
 
-    ``crc`` is the checksum before the record. The value of a crc record is not checked.
-
-    Raises:
-        BadFrame: there is no valid record.
+    ``crc`` is the running checksum. The value in a crc record is not checked.
     """
     if offset + 8 > end:
-        raise BadFrame(offset, end - offset, "the length word is truncated")
+        raise FrameError(offset, end - offset, "the length word is truncated")
     word: int = _WORD(data, offset)[0]
     if not word:
-        raise BadFrame(offset, 0, "the length word is zero")
+        raise FrameError(offset, 0, "the length word is zero")
     size = word & 0xFFFFFFFFFFFFFF
     top = word >> 56
     pad = top & 7
     if top != (0x80 | pad if pad else 0) or not size or -size & 7 != pad:
-        raise BadFrame(offset, 8, "the length word is invalid")
+        raise FrameError(offset, 8, "the length word is invalid")
     start = offset + 8
     stop = start + size
     next_offset = stop + pad
     if next_offset > end:
-        raise BadFrame(offset, next_offset - offset, "the record is truncated")
+        raise FrameError(offset, next_offset - offset, "the record is truncated")
     try:
         kind, record_crc, body = _read_record(data, start, stop)
-    except Malformed as error:
-        raise BadFrame(offset, next_offset - offset, str(error)) from None
+    except MalformedError as error:
+        raise FrameError(offset, next_offset - offset, str(error)) from None
     if kind != CRC and crc32c_extend(crc, body) != record_crc:
-        raise BadFrame(offset, next_offset - offset, "the checksum is wrong")
+        raise FrameError(offset, next_offset - offset, "checksum mismatch")
     if pad and data[stop:next_offset] != bytes(pad):
-        raise BadFrame(offset, next_offset - offset, "the padding is not zero")
+        raise FrameError(offset, next_offset - offset, "the padding is not zero")
     return Frame(offset, next_offset, kind, record_crc, body)
 
 
 def _read_record(data: bytes, offset: int, stop: int) -> tuple[int, int, bytes]:
-    """Return type, checksum and data of the walpb.Record in ``data[offset:stop]``."""
+    """Return the type, checksum and data of the walpb.Record in
+    ``data[offset:stop]``."""
     if data[offset] != 0x08 or data[offset + 2 : offset + 3] != b"\x10":
-        raise Malformed("the record is invalid")
+        raise MalformedError("the record is invalid")
     kind = data[offset + 1]
     crc, offset = read_varint(data, offset + 3)
     if crc >> 32 or offset > stop:
-        raise Malformed("the record's checksum is invalid")
+        raise MalformedError("the record's checksum is invalid")
     if offset == stop:
         return kind, crc, b""
     if data[offset] != 0x1A:
-        raise Malformed("the record has an unknown field")
+        raise MalformedError("the record has an unknown field")
     length, offset = read_varint(data, offset + 1)
     if offset + length != stop:
-        raise Malformed("the record's data has a wrong length")
+        raise MalformedError("the record's data has the wrong length")
     return kind, crc, data[offset:stop]
 
 
 def read_common_entry(
     data: bytes, offset: int, end: int, crc: int
 ) -> tuple[int, int, Entry] | None:
-    """Fast path of ``read_frame`` and ``read_entry`` for the most common form of
-    entries.
+    """Fast path for ``read_frame`` plus ``read_entry``; halves the time to open a log.
 
-    Returns the offset and the checksum after the entry, and the entry; None if it has
-    another form or is invalid. Most records have this form. Without this function,
-    opening and reading a log would take twice as long.
+    Returns the next offset, the new checksum and the entry, or None if the record is
+    invalid or not in the usual form.
     """
     start = offset + 8
     if start + 16 > end or data[start : start + 3] != b"\x08\x02\x10":
@@ -174,7 +161,7 @@ def read_common_entry(
         return None
     try:
         return next_offset, crc, read_entry(body)
-    except Malformed:
+    except MalformedError:
         return None
 
 
@@ -182,44 +169,36 @@ _PADDING = [(0x80 | -size & 7 if size else 0, bytes(-size & 7)) for size in rang
 
 
 def read_entry(data: bytes) -> Entry:
-    """Decode a raftpb.Entry.
-
-    Raises:
-        Malformed: it is invalid.
-    """
+    """Decode a raftpb.Entry."""
     if data[:1] != b"\x08" or data[2:3] != b"\x10":
         return _read_sparse_entry(data)
     kind = _TYPES.get(data[1])
     if kind is None:
-        raise Malformed("the entry's type is unknown")
+        raise MalformedError("the entry's type is unknown")
     term, offset = read_varint(data, 3)
     if data[offset : offset + 1] != b"\x18":
-        raise Malformed("the entry has no index")
+        raise MalformedError("the entry has no index")
     index, offset = read_varint(data, offset + 1)
     if offset == len(data):
         return Entry(term, index, b"", kind)
     if data[offset] != 0x22:
-        raise Malformed("the entry has an unknown field")
+        raise MalformedError("the entry has an unknown field")
     length, offset = read_varint(data, offset + 1)
     if offset + length != len(data):
-        raise Malformed("the entry's data has a wrong length")
+        raise MalformedError("the entry's data has the wrong length")
     return Entry(term, index, data[offset:], kind)
 
 
 def _read_sparse_entry(data: bytes) -> Entry:
-    """Decode an entry of etcd 3.7 or newer, which omits fields that are zero."""
+    """Decode an entry from etcd 3.7 or later, which omits zero fields."""
     kind, term, index, content = _read_known(data, 0, 0, 0, b"")
     if not index or kind not in _TYPES:
-        raise Malformed("the entry has no index, or an unknown type")
+        raise MalformedError("the entry has no index, or an unknown type")
     return Entry(term, index, content, _TYPES[kind])
 
 
 def read_state(data: bytes) -> HardState:
-    """Decode a raftpb.HardState. Fields that are zero may be missing.
-
-    Raises:
-        Malformed: it is invalid.
-    """
+    """Decode a raftpb.HardState. Fields that are zero may be missing."""
     return HardState(*_read_known(data, 0, 0, 0))
 
 
@@ -228,17 +207,13 @@ def _read_known(data: bytes, *defaults: Any) -> list[Any]:
     values = list(defaults)
     for number, value in read_fields(data):
         if not 0 < number <= len(values) or type(value) is not type(values[number - 1]):
-            raise Malformed(f"field {number} is unknown or has a wrong type")
+            raise MalformedError(f"field {number} is unknown or has the wrong type")
         values[number - 1] = value
     return values
 
 
 def read_fields(data: bytes) -> list[tuple[int, int | bytes]]:
-    """Return number and value of each field of a message with varints and bytes.
-
-    Raises:
-        Malformed: it is invalid.
-    """
+    """Return (field number, value) pairs; only varints and bytes are supported."""
     fields: list[tuple[int, int | bytes]] = []
     offset = 0
     while offset < len(data):
@@ -250,16 +225,12 @@ def read_fields(data: bytes) -> list[tuple[int, int | bytes]]:
             fields.append((tag >> 3, data[offset : offset + value]))
             offset += value
         else:
-            raise Malformed("a field has an unknown encoding")
+            raise MalformedError("a field has an unknown encoding")
     return fields
 
 
 def read_snapshot(data: bytes) -> SnapshotMeta:
-    """Decode a walpb.Snapshot.
-
-    Raises:
-        Malformed: it is invalid.
-    """
+    """Decode a walpb.Snapshot."""
     index = term = 0
     conf = ConfState()
     for number, value in read_fields(data):
@@ -277,31 +248,22 @@ def _read_conf_state(data: bytes) -> ConfState:
     auto_leave = False
     for number, value in read_fields(data):
         if not isinstance(value, int):
-            raise Malformed("a membership contains bytes")
+            raise MalformedError("a membership contains bytes")
         if number in members:
             members[number].append(value)
         elif number == 5:
             auto_leave = bool(value)
-    return ConfState(
-        tuple(members[1]),
-        tuple(members[2]),
-        tuple(members[3]),
-        tuple(members[4]),
-        auto_leave,
-    )
+    voters, learners, outgoing, learners_next = map(tuple, members.values())
+    return ConfState(voters, learners, outgoing, learners_next, auto_leave)
 
 
-def read_mark(frame: Frame) -> Mark | None:
-    """Decode a batch mark; return None for a plain crc record.
-
-    Raises:
-        BadFrame: the mark is invalid, or belongs to a different offset.
-    """
+def read_batch_header(frame: Frame) -> BatchHeader | None:
+    """Decode and verify a batch header; return None for a plain crc record."""
     if not frame.data:
         return None
-    if len(frame.data) == MARK_DATA.size:
-        synced, offset, length, check = MARK_DATA.unpack(frame.data)
-        expected = mark_check(synced, offset, length, frame.crc)
+    if len(frame.data) == HEADER_DATA.size:
+        synced, offset, length, check = HEADER_DATA.unpack(frame.data)
+        expected = header_check(synced, offset, length, frame.crc)
         if check == expected and offset == frame.offset and synced <= offset:
-            return Mark(synced, offset, length)
-    raise BadFrame(frame.offset, frame.end - frame.offset, "the batch mark is wrong")
+            return BatchHeader(synced, offset, length)
+    raise FrameError(frame.offset, frame.end - frame.offset, "invalid batch header")

@@ -1,20 +1,8 @@
-"""Encodes records in etcd's format, without the protobuf library.
+"""Encodes records in etcd's format; see docs/design/wal-format.md.
 
-Invariants:
-
-1. The bytes are equal to etcd's. Required proto2 fields are always present, in the
-   order of their numbers. Empty bytes fields are omitted.
-2. A frame consists of an 8-byte little-endian length word, a ``walpb.Record``, and
-   zeros up to a multiple of 8 bytes. With padding, the top byte of the length word is
-   0x80 plus the number of zeros.
-3. ``crc`` of a record is the CRC-32C of the data of all records of the log so far. A
-   crc record (type 4) repeats the value, and is not included itself.
-4. ``encode_entries`` is a hot path: per entry, it only calls the checksum function, and
-   uses tables for the rest.
-
-A batch mark is a crc record with 16 bytes of data, which etcd's reader ignores. It
-contains the durable length of the file at that time, and the length of the batch. They
-distinguish a torn write from damage; see docs/design/wal-format.md.
+The output matches etcd's byte for byte: required proto2 fields are always present, in
+field order, and empty bytes fields are omitted. ``encode_entries`` is a hot path, so it
+uses lookup tables instead of the protobuf library.
 """
 
 from __future__ import annotations
@@ -35,12 +23,12 @@ STATE = 3
 CRC = 4
 SNAPSHOT = 5
 
-MARK_BYTES_MAX = 40
-"""Maximum length of the frame of a batch mark."""
-MARK_DATA = struct.Struct("<IIII")
-"""Durable length of the file, offset of the mark, length of the batch, check value."""
+HEADER_BYTES_MAX = 40
+"""Maximum frame size of a batch header."""
+HEADER_DATA = struct.Struct("<IIII")
+"""Durable file length, header offset, batch length and check value."""
 OFFSET_MAX = (1 << 32) - 1
-"""Maximum file offset that a mark can contain."""
+"""Maximum file offset that a header can contain."""
 
 _DIRECT_DATA_MIN = 2048
 """Entries with at least this much data are written without copying the data."""
@@ -94,7 +82,7 @@ def encode_state(state: HardState) -> bytes:
 
 @lru_cache(maxsize=4)
 def _encode_vote(term: int, vote: int) -> bytes:
-    """Encode term and vote of a hard state; cached, because they rarely change."""
+    """Encode the term and vote; cached because they rarely change."""
     return b"\x08" + varint(term) + b"\x10" + varint(vote) + b"\x18"
 
 
@@ -123,24 +111,22 @@ def encode_snapshot(meta: SnapshotMeta) -> bytes:
     return data
 
 
-def mark_check(synced: int, offset: int, length: int, crc: int) -> int:
-    """Return the check value of a mark."""
+def header_check(synced: int, offset: int, length: int, crc: int) -> int:
     return int(crc32c_extend(crc, struct.pack("<III", synced, offset, length)))
 
 
-def encode_mark(synced: int, offset: int, length: int, crc: int) -> bytes:
-    """Encode the mark of a batch of ``length`` bytes; ``crc`` is the checksum before
-    it."""
-    check = mark_check(synced, offset, length, crc)
-    return encode_record(CRC, crc, MARK_DATA.pack(synced, offset, length, check))
+def encode_batch_header(synced: int, offset: int, length: int, crc: int) -> bytes:
+    """Encode the header for a ``length``-byte batch, given the running checksum."""
+    check = header_check(synced, offset, length, crc)
+    return encode_record(CRC, crc, HEADER_DATA.pack(synced, offset, length, check))
 
 
 def encode_head(
     crc: int, metadata: bytes, state: HardState, snapshot: SnapshotMeta
 ) -> tuple[bytes, int]:
-    """Encode the first records of a file: crc, metadata, hard state, snapshot marker.
+    """Encode the first records in a file: crc, metadata, hard state, snapshot marker.
 
-    The last one is the mark of an empty batch, which shows that the file has marks.
+    They are followed by an empty batch, which signals that the file uses batch headers.
     Returns the bytes and the checksum after them.
     """
     parts = [encode_record(CRC, crc, None)]
@@ -152,13 +138,13 @@ def encode_head(
         crc = crc32c_extend(crc, data)
         parts.append(encode_record(kind, crc, data))
     head = b"".join(parts)
-    return head + encode_mark(len(head), len(head), 0, crc), crc
+    return head + encode_batch_header(len(head), len(head), 0, crc), crc
 
 
 def _entry_frame(size: int) -> tuple[bytes, bytes, bytes]:
     """Return the parts of an entry's frame before, between and after its crc and data.
 
-    The data has ``size`` bytes, and the crc five varint bytes.
+    Assumes ``size`` bytes of data and a five-byte crc varint.
     """
     middle = b"\x1a" + varint(size)
     word, pad = length_word(3 + 5 + len(middle) + size)
@@ -170,23 +156,19 @@ _DATA_HEADS = [b""] + [b'"' + varint(size) for size in range(1, _DIRECT_DATA_MIN
 """Encoded tag and length of an entry's data by length. Empty data is omitted."""
 
 
-class Encoded(msgspec.Struct, eq=False):
-    """Encoded records, the checksum after them, and information for the index.
-
-    ``samples`` contains (index of an entry, offset of its frame in the pieces, checksum
-    before it), about one per ``sample_bytes``, and none for the first entry. ``terms``
-    contains (index, term) of the first entry, and of each entry at which the term may
-    change.
-    """
+class EncodedRecords(msgspec.Struct, eq=False):
+    """Encoded records, plus the information needed to index them."""
 
     start_crc: int
-    """Checksum before the records."""
+    """Running checksum before the records; ``crc`` is the value after them."""
     crc: int
     pieces: list[bytes] = []
     size: int = 0
     data_bytes: int = 0
     samples: list[tuple[int, int, int]] = []
+    """(index, relative offset, checksum) every ``sample_bytes``, skipping the first."""
     terms: list[tuple[int, int]] = []
+    """(index, term) for the first entry and wherever the term may change."""
 
     def add(self, kind: int, data: bytes) -> None:
         """Append one record."""
@@ -196,13 +178,11 @@ class Encoded(msgspec.Struct, eq=False):
         self.size += len(frame)
 
 
-def encode_entries(entries: Sequence[Entry], crc: int, sample_bytes: int) -> Encoded:
-    """Encode entries with consecutive indexes.
-
-    Raises:
-        InvariantViolation: the indexes are not consecutive.
-    """
-    out = Encoded(crc, crc)
+def encode_entries(
+    entries: Sequence[Entry], crc: int, sample_bytes: int
+) -> EncodedRecords:
+    """Encode entries, which must have consecutive indexes."""
+    out = EncodedRecords(crc, crc)
     pieces = out.pieces
     size = data_bytes = 0
     sample_at = sample_bytes

@@ -1,12 +1,7 @@
-"""The file system operations of the log.
+"""The log's only access to the disk, so that tests can simulate one.
 
-Invariants:
-
-1. The log accesses the disk only through ``Files``, so that tests can simulate a disk.
-2. Methods raise ``OSError`` after a failure, without retries. After a failed
-   ``fdatasync``, it is unknown which data is durable.
-3. Data is durable after ``fdatasync`` of its file, and a file name after ``fsync_dir``
-   of its directory.
+Methods raise ``OSError`` on failure and never retry. After a failed ``fdatasync``
+there is no way to know which data is durable.
 """
 
 from __future__ import annotations
@@ -20,93 +15,54 @@ from revstore.common.lock import DirectoryLock
 
 
 class Lock(Protocol):
-    """An acquired lock."""
-
-    def release(self) -> None:
-        """Release the lock."""
-        ...
+    def release(self) -> None: ...
 
 
 class Files(Protocol):
     """File system operations. A handle is a small integer, valid until it is closed."""
 
     def make_dir(self, directory: Path) -> None:
-        """Create one directory (mode 0700) if it does not exist.
-
-        Raises:
-            FileNotFoundError: its parent does not exist.
-            OSError: it cannot be created.
-        """
-        ...
+        """Ensure a directory exists (mode 0700); its parent must already exist."""
 
     def listdir(self, directory: Path) -> list[str]:
-        """Return the names in a directory, in any order. Raises: OSError."""
-        ...
+        """Return the names in a directory, in any order."""
 
     def open(self, path: Path, create: bool = False) -> int:
-        """Open a file for reading and writing; ``create`` creates an empty one (mode
-        0600).
+        """Open a file read-write; with ``create``, it must be new (mode 0600)."""
 
-        Raises:
-            OSError: the file does not exist, or it exists and ``create`` is set.
-        """
-        ...
+    def close(self, handle: int) -> None: ...
 
-    def close(self, handle: int) -> None:
-        """Close a handle. Raises: OSError."""
-        ...
-
-    def size(self, handle: int) -> int:
-        """Return the length of the file in bytes. Raises: OSError."""
-        ...
+    def size(self, handle: int) -> int: ...
 
     def read(self, handle: int, size: int, offset: int) -> bytes:
-        """Read ``size`` bytes at ``offset``, or fewer at the end. Raises: OSError."""
-        ...
+        """Read ``size`` bytes at ``offset``, or fewer at the end."""
 
     def pwrite(self, handle: int, data: bytes, offset: int) -> None:
-        """Write all of ``data`` at ``offset``. Raises: OSError."""
-        ...
+        """Write all of ``data`` at ``offset``."""
 
     def fdatasync(self, handle: int) -> None:
-        """Make content and length of the file durable. Raises: OSError."""
-        ...
+        """Make the file's contents and length durable."""
 
     def fallocate(self, handle: int, size: int) -> None:
-        """Extend the file to at least ``size`` bytes; new bytes are zero.
-
-        Reserves space if the file system supports it. Raises: OSError.
-        """
-        ...
+        """Zero-extend the file to at least ``size``, reserving space if possible."""
 
     def truncate(self, handle: int, size: int) -> None:
-        """Truncate or extend the file to ``size``. Raises: OSError."""
-        ...
+        """Truncate or extend the file to ``size``."""
 
     def rename(self, source: Path, target: Path) -> None:
-        """Rename a file atomically. Raises: OSError."""
-        ...
+        """Rename a file atomically."""
 
-    def remove(self, path: Path) -> None:
-        """Remove a file. Raises: OSError."""
-        ...
+    def remove(self, path: Path) -> None: ...
 
     def fsync_dir(self, directory: Path) -> None:
-        """Make the names in a directory durable. Raises: OSError."""
-        ...
+        """Make the names in a directory durable."""
 
     def lock(self, path: Path) -> Lock:
-        """Acquire an exclusive lock on a file, which is created if necessary.
-
-        Raises:
-            LockedError: this process or another one holds it.
-            OSError: the file cannot be created.
-        """
-        ...
+        """Lock a file exclusively, creating it if needed. Raises: LockedError."""
 
 
 class OsFiles:
-    """The files of the operating system."""
+    """The real file system."""
 
     def make_dir(self, directory: Path) -> None:
         directory.mkdir(mode=0o700, exist_ok=True)
@@ -128,15 +84,11 @@ class OsFiles:
 
     def read(self, handle: int, size: int, offset: int) -> bytes:
         data = os.pread(handle, size, offset)
-        if len(data) == size or not data:
-            return data
-        parts = [data]
-        received = len(data)
-        while received < size and data:
-            data = os.pread(handle, size - received, offset + received)
-            parts.append(data)
-            received += len(data)
-        return b"".join(parts)
+        while len(data) < size and (
+            more := os.pread(handle, size - len(data), offset + len(data))
+        ):
+            data += more
+        return data
 
     def pwrite(self, handle: int, data: bytes, offset: int) -> None:
         written = os.pwrite(handle, data, offset)
@@ -166,7 +118,7 @@ class OsFiles:
 
 
 class UnsyncedFiles(OsFiles):
-    """The files of the operating system without syncs, for fast tests."""
+    """The real file system with syncs disabled, for fast tests."""
 
     def fdatasync(self, handle: int) -> None:
         """Do nothing."""

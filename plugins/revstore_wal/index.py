@@ -1,14 +1,14 @@
-"""The in-memory index of the log: its range, terms, newest entries and file offsets.
+"""The log's in-memory index: its range, terms, newest entries and file offsets.
 
 Invariants:
 
-1. Memory use hardly depends on the length of the log: ``tail_bytes_max`` limits the
-   newest entries, and there is one offset per ``sample_bytes`` and one term per change.
+1. Memory use barely grows with the log: ``tail_bytes_max`` limits the newest entries,
+   and there is one offset per ``sample_bytes`` and one term per change.
 2. A sample (index, segment, offset, checksum) means that the segment contains the
-   entries from ``index`` to the next sample at ``offset``, in order and without
-   replaced ones. So there is always a sample for the first entry of a segment, and for
-   an entry that replaces another.
-3. The tail contains all entries that are not written yet.
+   entries from ``index`` to the next sample at ``offset``, in order and with none
+   replaced. A segment's first entry, and any entry that replaces another, therefore
+   always gets a sample.
+3. The tail contains all entries that have not been written yet.
 """
 
 from __future__ import annotations
@@ -50,8 +50,8 @@ class LogIndex:
         self._terms = array("Q")
         self._sample_index = array("Q")
         self._sample_segment = array("Q")
-        self._sample_offset = array("Q")
-        self._sample_crc = array("L")
+        self._samples = self._sample_index, self._sample_segment, array("Q"), array("L")
+        """One column per ``Sample`` field."""
 
     def append(
         self,
@@ -61,8 +61,7 @@ class LogIndex:
     ) -> None:
         """Add entries that continue the log or replace its end.
 
-        ``terms`` are (index, term) of the first entry and of each change of the term;
-        ``data_bytes`` is the total length of their data.
+        ``terms`` and ``data_bytes`` are as in ``EncodedRecords``.
         """
         start = entries[0].index
         if start <= self.last:
@@ -89,7 +88,6 @@ class LogIndex:
         self.last = entry.index
 
     def _remove_from(self, start: int) -> None:
-        """Remove the entries from ``start``."""
         self.epoch += 1
         keep = bisect_left(self._term_starts, start)
         del self._term_starts[keep:]
@@ -119,8 +117,7 @@ class LogIndex:
         """Record a newer snapshot marker; return True if the log restarts after it.
 
         It restarts if the marker is after the last entry, or if the entry at that index
-        has a different term. In both cases, the snapshot does not include the entries
-        of the log.
+        has a different term. Either way, the log does not lead up to the snapshot.
         """
         if meta.index < self.snapshot.index:
             return False
@@ -132,13 +129,12 @@ class LogIndex:
         return False
 
     def entry_term(self, index: int) -> int | None:
-        """Return the term of an entry in the log."""
         if not self.first <= index <= self.last:
             return None
         return self._terms[bisect_right(self._term_starts, index) - 1]
 
     def needs_trim(self) -> bool:
-        """Return True if the tail clearly exceeds its limit."""
+        """Return True if the tail is at least 25% over its limit."""
         return self._tail_bytes > self._tail_bytes_max * 5 // 4
 
     def trim(self, keep_from: int) -> None:
@@ -158,60 +154,36 @@ class LogIndex:
         keep = bisect_left(self._sample_index, sample.entry)
         if keep < len(self._sample_index):
             self._keep_samples(0, keep)
-        self._sample_index.append(sample.entry)
-        self._sample_segment.append(sample.segment)
-        self._sample_offset.append(sample.offset)
-        self._sample_crc.append(sample.crc)
+        for column, value in zip(self._samples, sample, strict=True):
+            column.append(value)
 
     def clear_samples(self) -> None:
-        """Remove all samples, because the log restarted."""
         self._keep_samples(0, 0)
 
     def _keep_samples(self, start: int, stop: int) -> None:
-        for column in (
-            self._sample_index,
-            self._sample_segment,
-            self._sample_offset,
-            self._sample_crc,
-        ):
+        for column in self._samples:
             del column[stop:]
             del column[:start]
-
-    def sample_at(self, position: int) -> Sample:
-        """Return the sample at a position of the table."""
-        return Sample(
-            self._sample_index[position],
-            self._sample_segment[position],
-            self._sample_offset[position],
-            self._sample_crc[position],
-        )
 
     def find_sample(self, index: int) -> tuple[Sample, int] | None:
         """Return the sample for reading ``index``, and the index after its range."""
         position = bisect_right(self._sample_index, index) - 1
         if position < 0:
             return None
-        next_position = position + 1
-        stop = (
-            self._sample_index[next_position]
-            if next_position < len(self._sample_index)
-            else self.last + 1
-        )
-        return self.sample_at(position), stop
+        sample = Sample(*(column[position] for column in self._samples))
+        return sample, self._sample_start(position + 1)
 
-    def first_after(self, segment: int) -> int:
-        """Return the first entry after ``segment``."""
-        position = bisect_right(self._sample_segment, segment)
+    def _sample_start(self, position: int) -> int:
+        """Return a sample's first entry, or the end of the log if there is none."""
         if position < len(self._sample_index):
             return self._sample_index[position]
         return self.last + 1
 
     def free_segments(self, segment: int) -> None:
         """Remove the samples of all segments up to ``segment``."""
-        first = self.first_after(segment)
-        self._keep_samples(
-            bisect_right(self._sample_segment, segment), len(self._sample_index)
-        )
+        position = bisect_right(self._sample_segment, segment)
+        first = self._sample_start(position)
+        self._keep_samples(position, len(self._sample_index))
         if first <= self.first:
             return
         self.first = first

@@ -1,4 +1,4 @@
-"""The write-ahead log "segment".
+"""The "segment" write-ahead log.
 
 Invariants:
 
@@ -9,10 +9,10 @@ Invariants:
    ``_read_lock`` protects the reader. ``_drain_lock`` is held while the queue is
    written.
 3. A batch that only changes the commit index is written without a sync, and becomes
-   durable with the next sync. Its callbacks are called after the write. A crash may
-   lose it, because consensus determines the commit index again.
+   durable with the next sync. Its callbacks are called after the write. It is safe to
+   lose in a crash, because consensus recovers the commit index.
 4. After the first failure, the log is poisoned: pending callbacks receive the error,
-   and nothing is written any more.
+   and nothing more is written.
 """
 
 from __future__ import annotations
@@ -36,12 +36,11 @@ from revstore.interfaces.wal import (
     WalStats,
 )
 from revstore.types import Entry, HardState, SnapshotMeta
-from revstore_wal.batch import BatchWriter, Item
 from revstore_wal.encode import (
-    MARK_BYTES_MAX,
+    HEADER_BYTES_MAX,
     SNAPSHOT,
     STATE,
-    Encoded,
+    EncodedRecords,
     encode_entries,
     encode_head,
     encode_snapshot,
@@ -51,11 +50,15 @@ from revstore_wal.files import Files, OsFiles, UnsyncedFiles
 from revstore_wal.index import LogIndex, Sample
 from revstore_wal.options import SegmentOptions
 from revstore_wal.reader import Reader
-from revstore_wal.scan import Scanned, Scanner
+from revstore_wal.scan import Scanner
 from revstore_wal.segments import LOCK_NAME, PREPARED_NAME, Segment, list_segments
-from revstore_wal.writer import SegmentWriter, create_log, make_durable_dir
-
-CAPABILITIES = WalCapabilities(persistent=True)
+from revstore_wal.writer import (
+    BatchWriter,
+    Item,
+    SegmentWriter,
+    create_log,
+    make_durable_dir,
+)
 
 
 class SegmentWal(Wal):
@@ -68,7 +71,7 @@ class SegmentWal(Wal):
         StorageError: an I/O error.
     """
 
-    capabilities = CAPABILITIES
+    capabilities = WalCapabilities(persistent=True)
 
     def __init__(
         self,
@@ -126,41 +129,35 @@ class SegmentWal(Wal):
             size = self._options.segment_bytes
             self._segments = [create_log(files, directory, metadata, size)]
         scanner = Scanner(files, directory, self._index, self._options.sample_bytes)
-        scanned = scanner.run(self._segments)
+        end = scanner.run(self._segments)
         self._writer = SegmentWriter(
-            files,
-            directory,
-            self._segments[-1],
-            scanned.offset,
-            self._options.segment_bytes,
+            files, directory, self._segments[-1], end, self._options.segment_bytes
         )
         try:
-            self._writer.repair(scanned.synced)
+            self._writer.repair(scanner.synced)
         except BaseException:
             self._writer.close()
             raise
-        self._restore(scanned)
-
-    def _restore(self, scanned: Scanned) -> None:
+        assert scanner.metadata is not None
+        assert scanner.crc is not None
         self._batches = BatchWriter(
             self._writer, self._index, self._lock, self._options.sample_bytes
         )
-        self._metadata = scanned.metadata
-        self._hard_state = scanned.hard_state
-        self._crc = scanned.crc
-        self._used = scanned.offset
+        self._metadata = scanner.metadata
+        self._hard_state = scanner.hard_state
+        self._crc = scanner.crc
+        self._used = end
         """Maximum length of the newest segment after the queue is written."""
-        self._head_bytes = scanned.offset
-        """Length of its first records. A segment without other records is never
-        full."""
+        self._head_bytes = end
+        """Length of its head. A segment that holds nothing else is never full."""
         index = self._index
         self._recovery = WalRecovery(
-            metadata=scanned.metadata,
-            hard_state=scanned.hard_state,
+            metadata=scanner.metadata,
+            hard_state=scanner.hard_state,
             snapshot=index.snapshot,
             first_index=index.first,
             last_index=index.last,
-            truncated_bytes=max(scanned.content_end - scanned.offset, 0),
+            truncated_bytes=max(scanner.content_end - end, 0),
         )
 
     def recovery(self) -> WalRecovery:
@@ -228,11 +225,7 @@ class SegmentWal(Wal):
             self._queue.append(item)
 
     def _must_sync(self, state: HardState) -> bool:
-        """Return True if term or vote have changed.
-
-        Raises:
-            InvariantViolation: term or commit index have decreased.
-        """
+        """Return True if the term or vote has changed."""
         previous = self._hard_state
         if state.term < previous.term or state.commit < previous.commit:
             raise InvariantViolation(
@@ -240,15 +233,16 @@ class SegmentWal(Wal):
             )
         return state.term != previous.term or state.vote != previous.vote
 
-    def _encode(self, entries: Sequence[Entry], state: HardState | None) -> Encoded:
-        """Encode records for the newest segment, or for the next one if they do not
-        fit."""
+    def _encode(
+        self, entries: Sequence[Entry], state: HardState | None
+    ) -> EncodedRecords:
+        """Encode records for the newest segment, starting a new one if it is full."""
         while True:
             encoded = encode_entries(entries, self._crc, self._options.sample_bytes)
             if state is not None:
                 encoded.add(STATE, encode_state(state))
-            size = encoded.size + MARK_BYTES_MAX
-            if not self._make_room(size):
+            size = encoded.size + HEADER_BYTES_MAX
+            if not self._maybe_cut(size):
                 break
         if state is not None:
             self._hard_state = state
@@ -256,17 +250,11 @@ class SegmentWal(Wal):
         self._used += size
         return encoded
 
-    def _make_room(self, size: int) -> bool:
-        """Start a new segment if ``size`` bytes do not fit; return True if it was
-        started."""
+    def _maybe_cut(self, size: int) -> bool:
+        """Start a new segment and return True if ``size`` more bytes do not fit."""
         fits = self._used + size <= self._options.segment_bytes
         if fits or self._used <= self._head_bytes:
             return False
-        self._cut()
-        return True
-
-    def _cut(self) -> None:
-        """Start a new segment for the next records."""
         segment = Segment(self._segments[-1].sequence + 1, self._index.last + 1)
         head, crc = encode_head(
             self._crc, self._metadata, self._hard_state, self._index.snapshot
@@ -277,6 +265,7 @@ class SegmentWal(Wal):
         with self._lock:
             self._segments.append(segment)
             self._queue.append(item)
+        return True
 
     # Writing, on the log's thread or the caller's.
 
@@ -294,10 +283,9 @@ class SegmentWal(Wal):
             self._wake.acquire()
 
     def _drain(self) -> bool:
-        """Write the queue and call its callbacks; return False if it was empty. Never
-        raises.
+        """Write the queue and run its callbacks; return False if it was empty.
 
-        The caller holds ``_drain_lock``.
+        Never raises. The caller must hold ``_drain_lock``.
         """
         with self._lock:
             items, self._queue = self._queue, []
@@ -306,7 +294,7 @@ class SegmentWal(Wal):
             return False
         try:
             if self._poison is not None:
-                raise PoisonedError(self._poison_text()) from self._poison
+                raise PoisonedError(self._poison_message()) from self._poison
             self._batches.write(items)
         except Exception as error:
             self._fail(error, items)
@@ -325,10 +313,7 @@ class SegmentWal(Wal):
                 self._poison = error
             items = items + self._queue
             self._queue = []
-        if not isinstance(error, StorageError):
-            cause = error
-            error = StorageError(f"writing the log in {self._directory}: {error}")
-            error.__cause__ = cause
+        error = self._wrap(error)
         for item in items:
             on_durable, item.on_durable = item.on_durable, None
             if on_durable is not None:
@@ -339,18 +324,16 @@ class SegmentWal(Wal):
         if self._thread is None:
             with self._drain_lock:
                 self._drain()
-            if self._poison is not None:
-                raise self._first_error()
-            return
-        with self._lock:
-            if not self._queue and not self._busy:
-                return
-            done = threading.Event()
-            self._queue.append(Item(on_durable=lambda _error: done.set()))
-        self._wake_thread()
-        done.wait()
+        else:
+            with self._lock:
+                if not self._queue and not self._busy:
+                    return
+                done = threading.Event()
+                self._queue.append(Item(on_durable=lambda _error: done.set()))
+            self._wake_thread()
+            done.wait()
         if self._poison is not None:
-            raise self._first_error()
+            raise self._wrap(self._poison)
 
     def _wake_thread(self) -> None:
         if self._wake.locked():
@@ -374,11 +357,11 @@ class SegmentWal(Wal):
 
     def _encode_marker(self, meta: SnapshotMeta) -> Item:
         data = encode_snapshot(meta)
-        self._make_room(len(data) + 2 * MARK_BYTES_MAX)
-        encoded = Encoded(self._crc, self._crc)
+        self._maybe_cut(len(data) + 2 * HEADER_BYTES_MAX)
+        encoded = EncodedRecords(self._crc, self._crc)
         encoded.add(SNAPSHOT, data)
         self._crc = encoded.crc
-        self._used += encoded.size + MARK_BYTES_MAX
+        self._used += encoded.size + HEADER_BYTES_MAX
         return Item(must_sync=True, encoded=encoded)
 
     def purge_to(self, index: int) -> None:
@@ -438,8 +421,7 @@ class SegmentWal(Wal):
             )
 
     def _read(self, lo: int, hi: int, bytes_max: int, epoch: int) -> list[Entry]:
-        """Read entries from disk and memory. The result is incomplete if entries are
-        replaced in the meantime."""
+        """Read from disk and memory, stopping early if entries are replaced."""
         entries: list[Entry] = []
         remaining = bytes_max
         while lo < hi:
@@ -499,22 +481,21 @@ class SegmentWal(Wal):
                 self._writer.close()
                 self._directory_lock.release()
         if self._poison is not None:
-            raise self._first_error()
+            raise self._wrap(self._poison)
 
     def _check_usable(self) -> None:
         if self._poison is not None:
-            raise PoisonedError(self._poison_text()) from self._poison
+            raise PoisonedError(self._poison_message()) from self._poison
         if self._closed:
             raise UsageError(f"the log in {self._directory} is closed")
 
-    def _poison_text(self) -> str:
+    def _poison_message(self) -> str:
         return (
-            f"the log in {self._directory} rejects all calls because an earlier write "
+            f"the log in {self._directory} is unusable because an earlier write "
             f"failed ({self._poison}); repair the disk and restart"
         )
 
-    def _first_error(self) -> StorageError:
-        error = self._poison
+    def _wrap(self, error: BaseException) -> StorageError:
         if isinstance(error, StorageError):
             return error
         wrapped = StorageError(f"writing the log in {self._directory}: {error}")
@@ -526,14 +507,4 @@ class SegmentWal(Wal):
         try:
             yield
         except OSError as error:
-            raise StorageError(f"{action} of the log in {self._directory}: {error}")
-
-
-def open_wal(
-    directory: Path, metadata: bytes, threaded: bool, options: SegmentOptions
-) -> SegmentWal:
-    """Open a log on the files of the operating system.
-
-    Raises: as ``SegmentWal``.
-    """
-    return SegmentWal(directory, metadata, threaded, options)
+            raise StorageError(f"cannot {action} the log in {self._directory}: {error}")

@@ -1,4 +1,4 @@
-"""Options of the write-ahead log "segment"."""
+"""Options for the "segment" write-ahead log."""
 
 from __future__ import annotations
 
@@ -11,8 +11,6 @@ SEGMENT_BYTES_MAX = 1 << 30
 
 
 class SegmentOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Options of the plugin "segment"."""
-
     segment_bytes: int = 16 * 1024 * 1024
     """Size of a segment, which is preallocated."""
     tail_bytes_max: int = 32 * 1024 * 1024
@@ -20,26 +18,16 @@ class SegmentOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     sample_bytes: int = 64 * 1024
     """Distance between entries whose file offsets are kept in memory."""
     unsafe_no_fsync: bool = False
-    """True to skip all syncs. Then a power failure can lose or damage acknowledged
-    data."""
+    """Skip all syncs. A power failure can then lose or corrupt acknowledged data."""
 
     def check(self) -> None:
-        """Validate the options.
-
-        Raises:
-            ConfigError: a value is out of range.
-        """
-        for name, value, low, high in (
-            (
-                "segment_bytes",
-                self.segment_bytes,
-                SEGMENT_BYTES_MIN,
-                SEGMENT_BYTES_MAX,
-            ),
-            ("tail_bytes_max", self.tail_bytes_max, 0, 1 << 40),
-            ("sample_bytes", self.sample_bytes, 1, SEGMENT_BYTES_MAX),
+        """Raise ConfigError if a value is out of range."""
+        for name, low, high in (
+            ("segment_bytes", SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX),
+            ("tail_bytes_max", 0, 1 << 40),
+            ("sample_bytes", 1, SEGMENT_BYTES_MAX),
         ):
-            if not low <= value <= high:
+            if not low <= (value := getattr(self, name)) <= high:
                 raise ConfigError(
-                    f"wal option {name} is {value}: choose {low} to {high}"
+                    f"wal option {name} must be between {low} and {high}, got {value}"
                 )

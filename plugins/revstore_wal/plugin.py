@@ -1,4 +1,4 @@
-"""Registers the write-ahead log "segment"."""
+"""Registers the "segment" write-ahead log."""
 
 from __future__ import annotations
 
@@ -12,14 +12,13 @@ from revstore_wal.options import SegmentOptions
 
 
 def _open(directory: Path, metadata: bytes, threaded: bool, options: Any) -> Wal:
-    from revstore_wal.log import open_wal
+    from revstore_wal.log import SegmentWal
 
-    return open_wal(directory, metadata, threaded, options)
+    return SegmentWal(directory, metadata, threaded, options)
 
 
 @hookimpl
 def revstore_register_wal(register: Callable[[WalPlugin], None]) -> None:
-    """Register ``segment``."""
     register(
         WalPlugin(
             name="segment",

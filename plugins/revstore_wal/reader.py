@@ -1,25 +1,27 @@
-"""Reads entries that are no longer in memory.
+"""Reads and verifies entries that are no longer in memory.
 
-Invariants:
-
-1. Checksum and structure of every record are checked. If the requested entries are not
-   there, CorruptionError is raised.
-2. A read starts at a sample, or where the previous read ended. So each record is
-   decoded only once if the log is read in order.
-3. Callers hold a lock, so there is only one reader, with one open file.
+A read starts at a sample or where the previous read ended, so a sequential scan
+decodes each record only once. Callers must hold the log's read lock.
 """
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
 from revstore.types import Entry
-from revstore_wal.decode import BadFrame, Frame, Malformed, read_entry, read_frame
+from revstore_wal.decode import (
+    Frame,
+    FrameError,
+    MalformedError,
+    read_entry,
+    read_frame,
+)
 from revstore_wal.encode import CRC, ENTRY
 from revstore_wal.files import Files
 from revstore_wal.index import Sample
-from revstore_wal.segments import corrupt
+from revstore_wal.segments import corruption_error
 
 _CHUNK_BYTES = 256 * 1024
 
@@ -31,34 +33,29 @@ class _Cursor(NamedTuple):
     position: Sample
 
 
+@dataclass
 class _Window:
-    """A growing part of one file."""
+    """A sliding read buffer over one file."""
 
-    def __init__(self, files: Files, handle: int, path: Path, offset: int) -> None:
-        self._files = files
-        self._handle = handle
-        self._path = path
-        self._start = offset
-        self._data = b""
-        self._offset = 0
+    _files: Files
+    _handle: int
+    _path: Path
+    _start: int
+    _data: bytes = b""
+    _offset: int = 0
 
     def next(self, crc: int) -> Frame:
-        """Decode the next record. Its offsets refer to the file.
-
-        Raises:
-            CorruptionError: the record is invalid.
-            OSError: the file cannot be read.
-        """
+        """Decode the next record, with offsets relative to the file."""
         while True:
             try:
                 frame = read_frame(self._data, self._offset, len(self._data), crc)
-            except BadFrame as error:
+            except FrameError as error:
                 available = len(self._data) - self._offset
                 is_incomplete = max(error.size, 8) > available
                 if is_incomplete and self._grow(error.size - available):
                     continue
                 offset = self._start + self._offset
-                raise corrupt(self._path, offset, error.reason) from None
+                raise corruption_error(self._path, offset, error.reason) from None
             self._offset = frame.end
             return frame._replace(
                 offset=frame.offset + self._start, end=frame.end + self._start
@@ -78,23 +75,22 @@ class _Window:
         return bool(chunk)
 
 
+@dataclass
 class Reader:
-    """Reads entries from the files of a log."""
+    """Reads entries from segments, keeping one file open at a time."""
 
-    def __init__(self, files: Files, directory: Path) -> None:
-        self._files = files
-        self._directory = directory
-        self._handle: int | None = None
-        self._name = ""
-        self._cursor: _Cursor | None = None
+    _files: Files
+    _directory: Path
+    _handle: int | None = None
+    _name: str = ""
+    _cursor: _Cursor | None = None
 
     def read(
         self, name: str, sample: Sample, epoch: int, lo: int, hi: int, bytes_max: int
     ) -> list[Entry]:
         """Read entries lo <= index < hi from the file ``name``, all within one sample.
 
-        ``bytes_max`` limits the size, which the last entry may exceed; 0 means no
-        limit.
+        Stops after the entry that exceeds ``bytes_max``; 0 means no limit.
 
         Raises:
             CorruptionError: the file does not contain these entries.
@@ -111,9 +107,7 @@ class Reader:
         while index < hi:
             frame = window.next(crc)
             if frame.kind == CRC and frame.crc != crc:
-                raise corrupt(
-                    path, frame.offset, "the checksum of the previous records is wrong"
-                )
+                raise corruption_error(path, frame.offset, "running checksum mismatch")
             if frame.kind == ENTRY:
                 if index >= lo:
                     entries.append(self._entry(path, frame, index))
@@ -129,10 +123,10 @@ class Reader:
     def _entry(self, path: Path, frame: Frame, index: int) -> Entry:
         try:
             entry = read_entry(frame.data)
-        except Malformed as error:
-            raise corrupt(path, frame.offset, str(error)) from None
+        except MalformedError as error:
+            raise corruption_error(path, frame.offset, str(error)) from None
         if entry.index != index:
-            raise corrupt(path, frame.offset, f"entry {index} is missing")
+            raise corruption_error(path, frame.offset, f"entry {index} is missing")
         return entry
 
     def _start_at(self, sample: Sample, epoch: int, lo: int) -> Sample:
@@ -156,7 +150,6 @@ class Reader:
         return self._handle
 
     def close(self) -> None:
-        """Close the file. Raises: OSError."""
         if self._handle is not None:
             handle, self._handle = self._handle, None
             self._cursor = None

@@ -1,87 +1,74 @@
-"""Reads the log when it is opened, and detects a torn write at its end.
+"""Scans the log on open and detects a torn write at the end.
 
 Invariants:
 
 1. Only the last file is truncated, and only if the removed data cannot have been
    durable. A batch of records is applied completely or not at all.
-2. Each batch starts with a mark that contains its length, and is written only after the
-   previous batch is durable. So an invalid batch was durable if it is not the last one,
-   or if a later mark proves it. Then the log is damaged: CorruptionError is raised, and
-   nothing is truncated.
-3. Files are filled with zeros in advance. So after a torn write, at least one sector of
-   512 bytes is zero. An invalid record without such a sector is damaged.
-4. Other records (file heads, hard states without a sync, and all records of etcd) are
+2. Each batch starts with a header that gives its length, and is written only after the
+   previous batch is durable. An invalid batch was therefore durable if it is not the
+   last one, or if a later header says so. That is corruption: we raise CorruptionError
+   and truncate nothing.
+3. Files are zero-filled in advance, so a torn write leaves at least one 512-byte sector
+   of zeros. An invalid record without such a sector is damaged.
+4. Other records (file heads, unsynced hard states, and anything written by etcd) are
    checked one by one, as in etcd.
 """
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import NamedTuple
 
+from revstore.errors import CorruptionError
 from revstore.types import Entry, HardState
 from revstore_wal.decode import (
-    BadFrame,
     Frame,
-    Malformed,
+    FrameError,
+    MalformedError,
+    read_batch_header,
     read_common_entry,
     read_entry,
     read_frame,
-    read_mark,
     read_snapshot,
     read_state,
 )
 from revstore_wal.encode import CRC, ENTRY, METADATA, SNAPSHOT, STATE
 from revstore_wal.files import Files
 from revstore_wal.index import LogIndex, Sample
-from revstore_wal.segments import Segment, corrupt
+from revstore_wal.segments import Segment, corruption_error
 
 SECTOR_BYTES = 512
 _ZERO_BLOCK_BYTES = 1 << 16
-_MARK_START = b"\x08\x04\x10"
+_HEADER_START = b"\x08\x04\x10"
 
 
-class Scanned(NamedTuple):
-    """The end of the log, and the state in it."""
-
-    metadata: bytes
-    hard_state: HardState
-    offset: int
-    """End of the valid records in the last file."""
-    synced: int
-    """Durable length of the last file. Later data may only be in the page cache."""
-    content_end: int
-    """Offset after the last non-zero byte of the last file."""
-    crc: int
-
-
+@dataclass
 class Scanner:
-    """Reads the files of a log in order and fills a ``LogIndex``."""
+    """Reads a log's segments in order and fills a ``LogIndex``."""
 
-    def __init__(
-        self, files: Files, directory: Path, index: LogIndex, sample_bytes: int
-    ) -> None:
-        self._files = files
-        self._directory = directory
-        self._index = index
-        self._sample_bytes = sample_bytes
-        self._metadata: bytes | None = None
-        self._hard_state = HardState()
-        self._crc: int | None = None
-        self._segment = Segment(0, 0)
-        self._sampled_at: int | None = None
-        self._data = b""
-        self._content_end = 0
-        self._batch_end: int | None = None
-        self._batch_crc = 0
-        self._has_marks = False
-        self._synced = 0
+    _files: Files
+    _directory: Path
+    _index: LogIndex
+    _sample_bytes: int
+    metadata: bytes | None = None
+    hard_state: HardState = field(default_factory=HardState)
+    crc: int | None = None
+    synced: int = 0
+    """Durable length of the current file. Later data may only be in the page cache."""
+    content_end: int = 0
+    """Offset after the current file's last non-zero byte."""
+    _segment: Segment = field(init=False)
+    _sampled_at: int | None = None
+    _data: bytes = b""
+    _batch_end: int | None = None
+    _batch_crc: int = 0
+    _has_headers: bool = False
 
-    def run(self, segments: list[Segment]) -> Scanned:
-        """Read all files.
+    def run(self, segments: list[Segment]) -> int:
+        """Read all files; return the end of the valid records in the last one.
 
         Raises:
-            CorruptionError: there is damage.
+            CorruptionError: the log is corrupt.
             OSError: a file cannot be read.
         """
         offset = 0
@@ -89,45 +76,41 @@ class Scanner:
         for segment in segments:
             offset = self._read_segment(segment, segment is segments[-1])
         self._finish_snapshot()
-        if self._metadata is None or self._crc is None:
-            raise corrupt(self._path(), 0, "the file has no metadata")
-        return Scanned(
-            self._metadata,
-            self._hard_state,
-            offset,
-            self._synced,
-            self._content_end,
-            self._crc,
-        )
+        if self.metadata is None or self.crc is None:
+            raise self._corrupt(0, "the file has no metadata")
+        return offset
 
     def _path(self) -> Path:
         return self._directory / self._segment.name
+
+    def _corrupt(self, offset: int, reason: str) -> CorruptionError:
+        return corruption_error(self._path(), offset, reason)
 
     def _read_segment(self, segment: Segment, is_last: bool) -> int:
         """Read one file; return the offset after its valid records."""
         self._segment = segment
         self._sampled_at = None
-        self._has_marks = False
-        self._synced = 0
+        self._has_headers = False
+        self.synced = 0
         handle = self._files.open(self._path())
         try:
             size = self._files.size(handle)
             self._data = data = self._files.read(handle, size, 0)
         finally:
             self._files.close(handle)
-        self._content_end = content_end(data)
+        self.content_end = _find_content_end(data)
         offset = self._read_first()
-        while offset < self._content_end:
+        while offset < self.content_end:
             try:
                 offset = self._read_next(offset)
-            except BadFrame as error:
+            except FrameError as error:
                 if is_last and self._is_torn(error, offset):
                     return offset
-                raise corrupt(self._path(), error.offset, error.reason) from None
+                raise self._corrupt(error.offset, error.reason) from None
         return offset
 
     def _read_first(self) -> int:
-        """Check the first records of a file: checksum and metadata.
+        """Check the checksum and metadata records at the start of a file.
 
         A file gets its final name only after its head is durable, so an invalid head
         means damage.
@@ -135,66 +118,53 @@ class Scanner:
         try:
             frame = read_frame(self._data, 0, len(self._data), 0)
             if frame.kind != CRC:
-                raise BadFrame(0, frame.end, "the file does not start with a checksum")
-            # Checksums do not include the type of a record, so check that it is not a
-            # snapshot marker.
+                raise FrameError(
+                    0, frame.end, "the file does not start with a checksum"
+                )
+            # Checksums do not cover the record type, so check it explicitly.
             second = read_frame(self._data, frame.end, len(self._data), frame.crc)
             if second.kind != METADATA:
-                raise BadFrame(
-                    frame.end, 0, "there is no metadata after the first checksum"
-                )
-        except BadFrame as error:
-            raise corrupt(self._path(), error.offset, error.reason) from None
-        if self._crc is not None and frame.crc != self._crc:
-            raise corrupt(
-                self._path(), 0, "the file does not continue the previous one"
-            )
-        self._crc = frame.crc
+                raise FrameError(frame.end, 0, "the metadata record is missing")
+        except FrameError as error:
+            raise self._corrupt(error.offset, error.reason) from None
+        if self.crc is not None and frame.crc != self.crc:
+            raise self._corrupt(0, "the file does not continue the previous one")
+        self.crc = frame.crc
         return frame.end
 
     def _read_next(self, offset: int) -> int:
-        """Apply the record or batch at ``offset``; return the offset after it.
-
-        Raises:
-            BadFrame: it is invalid, and was not applied.
-        """
-        crc = self._crc or 0
+        """Apply the record or batch at ``offset`` atomically; return its end."""
+        crc = self.crc or 0
         self._batch_end = None
         frame = read_frame(self._data, offset, len(self._data), crc)
         if frame.kind != CRC:
             self._apply(frame, crc, in_batch=False)
-            self._crc = frame.crc
+            self.crc = frame.crc
             return frame.end
         if frame.crc != crc:
             size = frame.end - offset
-            raise BadFrame(
-                offset, size, "the checksum of the previous records is wrong"
-            )
-        mark = read_mark(frame)
-        if mark is None:
+            raise FrameError(offset, size, "running checksum mismatch")
+        header = read_batch_header(frame)
+        if header is None:
             return frame.end
-        self._has_marks = True
-        end = self._batch_end = frame.end + mark.length
+        self._has_headers = True
+        end = self._batch_end = frame.end + header.length
         for position, previous, record in self._read_batch(frame.end, end, crc):
             if isinstance(record, Entry):
                 self._apply_entry(record, position, previous)
             else:
                 self._apply(record, previous, in_batch=True)
-        self._crc = self._batch_crc
-        self._synced = mark.synced
+        self.crc = self._batch_crc
+        self.synced = header.synced
         return end
 
     def _read_batch(
         self, position: int, end: int, crc: int
     ) -> list[tuple[int, int, Entry | Frame]]:
-        """Return a batch's records, each with its offset and the checksum before it.
-
-        Raises:
-            BadFrame: a record is invalid.
-        """
+        """Return a batch's records, each with its offset and the checksum before it."""
         data = self._data
         if end > len(data):
-            raise BadFrame(position, end - position, "the batch is truncated")
+            raise FrameError(position, end - position, "the batch is truncated")
         records: list[tuple[int, int, Entry | Frame]] = []
         while position < end:
             entry_record = read_common_entry(data, position, end, crc)
@@ -204,7 +174,7 @@ class Scanner:
                 continue
             frame = read_frame(data, position, end, crc)
             if frame.kind == CRC:
-                raise BadFrame(position, 0, "a batch contains another one")
+                raise FrameError(position, 0, "nested batch")
             records.append((position, crc, frame))
             position, crc = frame.end, frame.crc
         self._batch_crc = crc
@@ -219,13 +189,15 @@ class Scanner:
             elif frame.kind == SNAPSHOT:
                 self._apply_snapshot(frame, in_batch)
             elif frame.kind == METADATA:
-                if self._metadata not in (None, frame.data):
-                    raise Malformed("the metadata differs from the previous file's")
-                self._metadata = frame.data
+                if self.metadata not in (None, frame.data):
+                    raise MalformedError(
+                        "the metadata differs from the previous file's"
+                    )
+                self.metadata = frame.data
             else:
-                raise Malformed(f"a record has the unknown type {frame.kind}")
-        except Malformed as error:
-            raise corrupt(self._path(), frame.offset, str(error)) from None
+                raise MalformedError(f"unknown record type {frame.kind}")
+        except MalformedError as error:
+            raise self._corrupt(frame.offset, str(error)) from None
 
     def _apply_entry(self, entry: Entry, offset: int, crc: int) -> None:
         index = self._index
@@ -254,14 +226,14 @@ class Scanner:
             index.restart(entry_index)
         elif not 0 < entry_index <= index.last + 1:
             reason = f"entry {entry_index} leaves a gap after {index.last}"
-            raise corrupt(self._path(), offset, reason)
+            raise self._corrupt(offset, reason)
 
     def _apply_state(self, frame: Frame) -> None:
         state = read_state(frame.data)
-        previous = self._hard_state
+        previous = self.hard_state
         if state.term < previous.term or state.commit < previous.commit:
-            raise Malformed("the hard state decreased")
-        self._hard_state = state
+            raise MalformedError("the hard state decreased")
+        self.hard_state = state
 
     def _apply_snapshot(self, frame: Frame, in_batch: bool) -> None:
         """Apply a snapshot marker.
@@ -286,18 +258,16 @@ class Scanner:
             index.clear_samples()
             index.restart(marker + 1)
         elif index.first > marker + 1:
-            raise corrupt(
-                self._path(),
-                0,
-                f"entries {marker + 1} to {index.first - 1} are missing",
+            raise self._corrupt(
+                0, f"entries {marker + 1} to {index.first - 1} are missing"
             )
 
-    def _is_torn(self, error: BadFrame, start: int) -> bool:
+    def _is_torn(self, error: FrameError, start: int) -> bool:
         """Return True if the invalid data may be a torn write."""
         size = len(self._data)
         if self._batch_end is not None:
             end = self._batch_end
-            if self._content_end > end:
+            if self.content_end > end:
                 return False
         elif self._was_durable(start):
             return False
@@ -320,38 +290,38 @@ class Scanner:
         return False
 
     def _is_short(self, end: int) -> bool:
-        """Return True if a record that exceeds the file may be a torn write.
+        """Return True if a record that runs past EOF may be a torn write.
 
-        In a file with marks, records outside of batches are short. etcd's records may
+        In a file with headers, records outside of batches are short. etcd's records may
         be long, and written before the file is extended.
         """
         if self._batch_end is not None:
             return end > len(self._data)
-        in_content = len(self._data) - self._content_end < SECTOR_BYTES
-        return in_content or not self._has_marks
+        in_content = len(self._data) - self.content_end < SECTOR_BYTES
+        return in_content or not self._has_headers
 
     def _is_zero(self, start: int, stop: int) -> bool:
         part = self._data[start:stop]
         return part.count(0) == len(part)
 
     def _was_durable(self, offset: int) -> bool:
-        """Return True if a mark after ``offset`` proves that it was durable."""
-        match = self._data.find(_MARK_START, offset + 8, self._content_end)
+        """Return True if a header after ``offset`` proves that it was durable."""
+        match = self._data.find(_HEADER_START, offset + 8, self.content_end)
         while match >= 0:
             start = match - 8
             if start % 8 == 0 and start > offset:
                 try:
                     frame = read_frame(self._data, start, len(self._data), 0)
-                    mark = read_mark(frame)
-                except BadFrame:
-                    mark = None
-                if mark is not None and mark.synced > offset:
+                    header = read_batch_header(frame)
+                except FrameError:
+                    header = None
+                if header is not None and header.synced > offset:
                     return True
-            match = self._data.find(_MARK_START, match + 1, self._content_end)
+            match = self._data.find(_HEADER_START, match + 1, self.content_end)
         return False
 
 
-def content_end(data: bytes) -> int:
+def _find_content_end(data: bytes) -> int:
     """Return the offset after the last non-zero byte."""
     end = len(data)
     zeros = bytes(_ZERO_BLOCK_BYTES)

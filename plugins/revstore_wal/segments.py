@@ -1,4 +1,4 @@
-"""The files of the log."""
+"""Segment file names."""
 
 from __future__ import annotations
 
@@ -34,12 +34,7 @@ class Segment(NamedTuple):
 
 
 def list_segments(files: Files, directory: Path) -> list[Segment]:
-    """Return the segments of a log in order.
-
-    Raises:
-        CorruptionError: a segment is missing.
-        OSError: the directory cannot be read.
-    """
+    """Return the segments in order. Raises CorruptionError if there is a gap."""
     segments = []
     for name in files.listdir(directory):
         match = _NAME.fullmatch(name)
@@ -50,13 +45,12 @@ def list_segments(files: Files, directory: Path) -> list[Segment]:
         if segment.sequence != previous.sequence + 1:
             raise CorruptionError(
                 f"{directory / segment.name}: the previous file is missing (found "
-                f"{previous.name}); restore it, or the directory from a backup"
+                f"{previous.name}); restore it or the whole directory from a backup"
             )
     return segments
 
 
-def corrupt(path: Path, offset: int, reason: str) -> CorruptionError:
-    """Return the error for damage at an offset of a file."""
+def corruption_error(path: Path, offset: int, reason: str) -> CorruptionError:
     return CorruptionError(
         f"{path} is damaged at offset {offset}: {reason}; nothing was changed; "
         "restore the file from a backup or remove this member and add it again"

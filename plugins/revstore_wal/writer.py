@@ -1,32 +1,126 @@
-"""Writes batches to the newest segment, and creates new segments.
+"""Writes batches to the newest segment and creates new segments.
 
-Invariants:
-
-1. Only one thread at a time may use a ``SegmentWriter``.
-2. A batch that must be durable starts with a mark, and needs one write and one
-   ``fdatasync``. Other batches are written without a mark or a sync.
-3. A segment gets its final name after its head is durable. Other records are written
-   after the name is durable.
-4. There are no retries. After an ``OSError``, the writer must not be used again.
+I/O errors propagate as ``OSError`` and are never retried; the writer must not be used
+after one.
 """
 
 from __future__ import annotations
 
+import threading
+from dataclasses import dataclass
 from pathlib import Path
 from time import perf_counter
 
+import msgspec
+
 from revstore.common.histogram import DISK_BOUNDS_S, Histogram
 from revstore.errors import StorageError
+from revstore.interfaces.wal import OnDurable
 from revstore.types import HardState, SnapshotMeta
-from revstore_wal.encode import OFFSET_MAX, encode_head, encode_mark
+from revstore_wal.encode import (
+    OFFSET_MAX,
+    EncodedRecords,
+    encode_batch_header,
+    encode_head,
+)
 from revstore_wal.files import Files
+from revstore_wal.index import LogIndex, Sample
 from revstore_wal.segments import PREPARED_NAME, Segment
 
 REPAIR_CHUNK_BYTES = 1 << 20
 
 
+class Item(msgspec.Struct, eq=False):
+    """A queued item: records, a switch to the next segment, or just a callback."""
+
+    must_sync: bool = False
+    on_durable: OnDurable | None = None
+    encoded: EncodedRecords | None = None
+    first: int = 0
+    """Index of the first entry; 0 if there is none."""
+    replaces: bool = False
+    """True if the first entry replaces an existing one."""
+    restarts: bool = False
+    """True if this is a snapshot marker after which the log restarts."""
+    cut: tuple[Segment, bytes] | None = None
+    """The next segment and its first records."""
+
+
+@dataclass(eq=False)
+class BatchWriter:
+    """Writes queued items in order, one batch per segment. Not thread-safe."""
+
+    _writer: SegmentWriter
+    _index: LogIndex
+    _lock: threading.Lock
+    _sample_bytes: int
+    _sampled_at: int | None = None
+
+    def write(self, items: list[Item]) -> None:
+        """Write ``items`` and run their callbacks, stopping at the first exception."""
+        start = 0
+        for position, item in enumerate(items):
+            if item.cut is not None:
+                self._write_batch(items[start:position])
+                start = position
+                self._writer.cut(*item.cut)
+                self._sampled_at = None
+        self._write_batch(items[start:] if start else items)
+
+    def _write_batch(self, items: list[Item]) -> None:
+        """Write one batch to the newest segment, then run its callbacks."""
+        pieces: list[bytes] = []
+        size = 0
+        must_sync = False
+        crc = None
+        for item in items:
+            encoded = item.encoded
+            if encoded is not None:
+                if crc is None:
+                    crc = encoded.start_crc
+                pieces += encoded.pieces
+                size += encoded.size
+                must_sync = must_sync or item.must_sync
+        if crc is not None:
+            offset = self._writer.write(pieces, size, crc, must_sync)
+            with self._lock:
+                for item in items:
+                    if item.encoded is not None:
+                        self._sample(item, item.encoded, offset)
+                        offset += item.encoded.size
+        # Run callbacks without the lock. Clear each one first, so that after a failure
+        # only the remaining ones receive the error.
+        for item in items:
+            on_durable = item.on_durable
+            if on_durable is not None:
+                item.on_durable = None
+                on_durable(None)
+
+    def _sample(self, item: Item, encoded: EncodedRecords, offset: int) -> None:
+        """Record the offsets of an item's entries."""
+        index = self._index
+        segment = self._writer.segment.sequence
+        if item.restarts:
+            index.clear_samples()
+            self._sampled_at = None
+        if not item.first:
+            return
+        if (
+            item.replaces
+            or self._sampled_at is None
+            or offset - self._sampled_at >= self._sample_bytes
+        ):
+            index.add_sample(Sample(item.first, segment, offset, encoded.start_crc))
+            self._sampled_at = offset
+        for entry_index, relative_offset, crc in encoded.samples:
+            index.add_sample(
+                Sample(entry_index, segment, offset + relative_offset, crc)
+            )
+            self._sampled_at = offset + relative_offset
+
+
 class SegmentWriter:
-    """Appends to the newest segment."""
+    """Appends to the newest segment. Not thread-safe."""
 
     def __init__(
         self,
@@ -41,7 +135,6 @@ class SegmentWriter:
         self.synced = offset
         """Durable length of the segment."""
         self.syncs = Histogram(DISK_BOUNDS_S)
-        """Durations of syncs."""
         self._files = files
         self._directory = directory
         self._segment_bytes = segment_bytes
@@ -53,10 +146,8 @@ class SegmentWriter:
         """Make the end of the log durable, and truncate the file after it.
 
         Data after ``synced`` may only be in the page cache. After a failed sync, the
-        kernel considers these pages clean, and does not write them again. So this
-        method does.
-
-        Raises: OSError.
+        kernel considers these pages clean and will not write them again, so we rewrite
+        them here.
         """
         files = self._files
         for start in range(synced, self.offset, REPAIR_CHUNK_BYTES):
@@ -69,20 +160,16 @@ class SegmentWriter:
         files.fsync_dir(self._directory)
 
     def write(self, pieces: list[bytes], size: int, crc: int, must_sync: bool) -> int:
-        """Write records; ``crc`` is the checksum before them.
+        """Write records and return their offset; ``crc`` is the checksum before them.
 
-        Returns the offset of the first record.
-
-        Raises:
-            OSError: the write or the sync failed.
-            StorageError: the batch is too large for a file.
+        With ``must_sync`` they get a batch header and one ``fdatasync``.
         """
         if must_sync:
-            mark = encode_mark(self.synced, self.offset, size, crc)
-            pieces.insert(0, mark)
+            header = encode_batch_header(self.synced, self.offset, size, crc)
+            pieces.insert(0, header)
         else:
-            mark = b""
-        start = self.offset + len(mark)
+            header = b""
+        start = self.offset + len(header)
         if start + size > OFFSET_MAX:
             raise StorageError(f"a batch of {size} bytes is too large for the log")
         self._files.pwrite(self._handle, b"".join(pieces), self.offset)
@@ -95,13 +182,13 @@ class SegmentWriter:
         return start
 
     def sync(self) -> None:
-        """Sync records that were written without a sync. Raises: OSError."""
+        """Sync records that were written without a sync."""
         if self.synced != self.offset:
             self._files.fdatasync(self._handle)
             self.synced = self.offset
 
     def cut(self, segment: Segment, head: bytes) -> None:
-        """Continue in a new segment that starts with ``head``. Raises: OSError."""
+        """Switch to a new segment that starts with ``head``."""
         self._files.truncate(self._handle, self.offset)
         self._files.fdatasync(self._handle)
         self.prepare()
@@ -114,7 +201,6 @@ class SegmentWriter:
         self.offset = self.synced = len(head)
 
     def needs_next_segment(self) -> bool:
-        """Return True if ``maybe_prepare`` would create a file."""
         return self._prepared is None and self.offset > self._prepare_from
 
     def maybe_prepare(self) -> None:
@@ -129,15 +215,14 @@ class SegmentWriter:
                 self._prepare_from = OFFSET_MAX
 
     def prepare(self) -> None:
-        """Create the next segment in advance, so that ``cut`` is fast. Raises:
-        OSError."""
+        """Create the next segment in advance, so that ``cut`` is fast."""
         if self._prepared is None:
             self._prepared = create_prepared(
                 self._files, self._directory, self._segment_bytes
             )
 
     def close(self) -> None:
-        """Close the files without writing. Raises: OSError."""
+        """Close the files without writing."""
         if self._prepared is not None:
             handle, self._prepared = self._prepared, None
             self._files.close(handle)
@@ -146,7 +231,7 @@ class SegmentWriter:
 
 
 def create_prepared(files: Files, directory: Path, segment_bytes: int) -> int:
-    """Create a preallocated file with a temporary name. Raises: OSError."""
+    """Create a preallocated file with a temporary name."""
     path = directory / PREPARED_NAME
     handle = files.open(path, create=True)
     try:
@@ -161,7 +246,7 @@ def create_prepared(files: Files, directory: Path, segment_bytes: int) -> int:
 def publish(
     files: Files, directory: Path, handle: int, segment: Segment, head: bytes
 ) -> None:
-    """Write the head of a prepared file, then rename it. Raises: OSError."""
+    """Make a prepared file's head durable, then its name. Only then may it be used."""
     files.pwrite(handle, head, 0)
     files.fdatasync(handle)
     files.rename(directory / PREPARED_NAME, directory / segment.name)
@@ -169,7 +254,7 @@ def publish(
 
 
 def make_durable_dir(files: Files, directory: Path) -> None:
-    """Create a directory and its parents durably. Raises: OSError."""
+    """Create a directory and its parents durably."""
     try:
         files.make_dir(directory)
     except FileNotFoundError:
@@ -181,7 +266,6 @@ def make_durable_dir(files: Files, directory: Path) -> None:
 def create_log(
     files: Files, directory: Path, metadata: bytes, segment_bytes: int
 ) -> Segment:
-    """Create the first segment of a log. Raises: OSError."""
     segment = Segment(0, 0)
     handle = create_prepared(files, directory, segment_bytes)
     try:

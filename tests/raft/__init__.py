@@ -1,1 +1,1 @@
-"""Tests of the Raft plugin."""
+"""Tests for the Raft plugin."""

@@ -1,22 +1,22 @@
-"""A single Raft member, and functions that send messages to it."""
+"""Helpers for driving a single Raft member."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from random import Random
+from typing import Any
 
+from revstore.hookspecs import ConsensusPlugin
 from revstore.interfaces.consensus import (
     ConfChange,
     ConfChangeSingle,
-    ConfChangeTransition,
     ConfChangeType,
     Message,
     MessageType,
     Role,
     Snapshot,
 )
-from revstore.types import ConfState, Entry, HardState
-from revstore_raft import step
+from revstore.types import ConfState, Entry, HardState, SnapshotMeta
+from revstore_raft import plugin, step
 from revstore_raft.config import RaftConfig
 from revstore_raft.start import make_raft
 from revstore_raft.state import Raft
@@ -24,72 +24,82 @@ from revstore_sim.scenarios.storage import StubStorage
 
 T = MessageType
 ELECTION_TICKS = 10
+ADD, REMOVE = ConfChangeType.ADD_NODE, ConfChangeType.REMOVE_NODE
+
+_plugins: list[ConsensusPlugin] = []
+plugin.revstore_register_consensus(_plugins.append)
+(PLUGIN,) = _plugins
 
 
 def make_member(
     *terms: int,
     id: int = 1,
-    voters: Sequence[int] = (1, 2, 3),
-    learners: Sequence[int] = (),
+    voters: tuple[int, ...] = (1, 2, 3),
+    learners: tuple[int, ...] = (),
     term: int = 0,
     vote: int = 0,
     commit: int = 0,
     snapshot: Snapshot | None = None,
-    **settings: bool | int,
+    **settings: Any,
 ) -> Raft:
     """Return a member whose log has durable entries with these terms."""
     storage = StubStorage()
-    storage.append([Entry(t, index) for index, t in enumerate(terms, 1)])
+    storage.append(make_entries(0, *terms))
     config = RaftConfig(
-        id=id,
-        election_ticks=ELECTION_TICKS,
-        heartbeat_ticks=1,
-        **settings,  # type: ignore[arg-type] # named by each test
+        id=id, election_ticks=ELECTION_TICKS, heartbeat_ticks=1, **settings
     )
-    return make_raft(
-        config,
-        storage,
-        HardState(term, vote, commit),
-        ConfState(tuple(voters), tuple(learners)),
-        0,
-        Random(1),
-        lambda: snapshot,
-    )
+    state, conf = HardState(term, vote, commit), ConfState(voters, learners)
+    return make_raft(config, storage, state, conf, 0, Random(1), lambda: snapshot)
 
 
-def take_messages(raft: Raft) -> list[Message]:
-    """Remove and return all outgoing messages."""
+def make_entries(after: int, *terms: int) -> tuple[Entry, ...]:
+    return tuple(Entry(term, index) for index, term in enumerate(terms, after + 1))
+
+
+def make_snapshot(index: int, term: int, *voters: int) -> Snapshot:
+    return Snapshot(SnapshotMeta(index, term, ConfState(voters or (1, 2, 3))), b"state")
+
+
+def make_append(term: int, after: tuple[int, int], *terms: int) -> Message:
+    """Return an append from member 2 that follows the entry at (term, index)."""
+    return Message(T.APP, 1, 2, term, *after, make_entries(after[1], *terms))
+
+
+def take(raft: Raft, kind: MessageType | None = None) -> list[Message]:
+    """Clear the outgoing messages and return them, optionally filtered by type."""
     messages = raft.messages + raft.after_append
     raft.messages, raft.after_append = [], []
-    return messages
+    return [message for message in messages if kind in (None, message.type)]
 
 
-def of_type(messages: Sequence[Message], kind: MessageType) -> list[Message]:
-    """Return the messages of a type."""
-    return [message for message in messages if message.type is kind]
+def stub_storage(raft: Raft) -> StubStorage:
+    assert isinstance(raft.log.storage, StubStorage)
+    return raft.log.storage
+
+
+def tick(raft: Raft, count: int = 1) -> None:
+    for _ in range(count):
+        step.tick(raft)
 
 
 def campaign(raft: Raft) -> None:
     step.step(raft, Message(T.HUP))
 
 
-def receive(raft: Raft, kind: MessageType, sender: int, **fields: int | bool) -> None:
-    """Deliver a message from another member; its default term is the current one."""
+def receive(raft: Raft, kind: MessageType, sender: int, **fields: Any) -> None:
+    """Deliver a message from another member, in the current term by default."""
     fields.setdefault("term", raft.term)
-    step.step(raft, Message(kind, to=raft.id, sender=sender, **fields))  # type: ignore[arg-type] # named by each test
+    step.step(raft, Message(kind, to=raft.id, sender=sender, **fields))
 
 
-def make_leader(raft: Raft) -> Raft:
+def elect(raft: Raft) -> Raft:
     """Make a member the leader, with a durable log and no outgoing messages."""
     campaign(raft)
-    for message in of_type(take_messages(raft), T.VOTE_RESP):
-        step.step(raft, message)
     for voter in raft.tracker.membership.voters():
-        if voter != raft.id and raft.role is Role.CANDIDATE:
-            receive(raft, T.VOTE_RESP, voter)
+        receive(raft, T.VOTE_RESP, voter)
     assert raft.role is Role.LEADER
     persist(raft)
-    take_messages(raft)
+    take(raft)
     return raft
 
 
@@ -97,9 +107,7 @@ def persist(raft: Raft) -> None:
     """Make all entries durable, and deliver the member's responses to itself."""
     entries = raft.log.unstable.next_entries()
     raft.log.unstable.accept()
-    storage = raft.log.storage
-    assert isinstance(storage, StubStorage)
-    storage.append(entries)
+    stub_storage(raft).append(entries)
     if entries:
         raft.log.stable_to(entries[-1].term, entries[-1].index)
     own_responses = [m for m in raft.after_append if m.to == raft.id]
@@ -108,39 +116,9 @@ def persist(raft: Raft) -> None:
         step.step(raft, message)
 
 
-def propose(raft: Raft, *data: bytes) -> None:
-    entries = tuple(Entry(0, 0, item) for item in data)
-    step.step(raft, Message(T.PROP, sender=raft.id, entries=entries))
+def propose(raft: Raft, data: bytes) -> None:
+    receive(raft, T.PROP, raft.id, entries=(Entry(0, 0, data),))
 
 
-def append(
-    raft: Raft, term: int, previous: tuple[int, int], *terms: int, commit: int = 0
-) -> Message:
-    """Deliver an append from member 2, and return the response."""
-    log_term, index = previous
-    entries = tuple(Entry(t, index + 1 + n) for n, t in enumerate(terms))
-    message = Message(
-        T.APP,
-        to=raft.id,
-        sender=2,
-        term=term,
-        log_term=log_term,
-        index=index,
-        entries=entries,
-        commit=commit,
-    )
-    step.step(raft, message)
-    return of_type(take_messages(raft), T.APP_RESP)[-1]
-
-
-def terms_of(raft: Raft) -> list[int | None]:
-    """Return the terms of all entries."""
-    return [raft.log.term(index) for index in range(1, raft.log.last_index + 1)]
-
-
-def change_of(*steps: tuple[ConfChangeType, int], explicit: bool = False) -> ConfChange:
-    """Return a membership change."""
-    transition = (
-        ConfChangeTransition.JOINT_EXPLICIT if explicit else ConfChangeTransition.AUTO
-    )
-    return ConfChange(tuple(ConfChangeSingle(*item) for item in steps), transition)
+def make_change(*steps: tuple[ConfChangeType, int]) -> ConfChange:
+    return ConfChange(tuple(ConfChangeSingle(*item) for item in steps))

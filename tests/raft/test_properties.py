@@ -1,11 +1,12 @@
-"""Compares optimized code with simple models."""
+"""Property tests that compare the optimized code against simple models."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import product
 from random import Random
 
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from revstore.interfaces.consensus import (
@@ -15,21 +16,25 @@ from revstore.interfaces.consensus import (
     ConfChangeType,
 )
 from revstore.types import ConfState, Entry, EntryType
-from revstore_raft.change_codec import decode_change, encode_change
-from revstore_raft.inflights import Inflights
-from revstore_raft.limits import NO_LIMIT
+from revstore_raft.config import NO_LIMIT
 from revstore_raft.log import RaftLog
-from revstore_raft.membership import Changer, InvalidChangeError, restore
-from revstore_raft.progress import Progress
-from revstore_raft.quorum import (
+from revstore_raft.membership import (
+    Changer,
+    InvalidChangeError,
+    decode_change,
+    encode_change,
+    restore,
+)
+from revstore_raft.progress import Inflights, Progress
+from revstore_raft.sizes import entries_size, entry_size, limit_size, payload_size
+from revstore_raft.tracker import (
+    Membership,
     VoteResult,
     joint_committed,
     joint_vote,
     majority_committed,
     majority_vote,
 )
-from revstore_raft.sizes import entries_size, entry_size, limit_size, payload_size
-from revstore_raft.tracker import Membership
 from revstore_sim.scenarios.storage import StubStorage
 
 INDEXES = st.integers(0, 30)
@@ -50,7 +55,7 @@ def model_committed(acked: Sequence[int]) -> int:
 
 @given(st.lists(INDEXES, max_size=9))
 def test_majority_commit(acked: list[int]) -> None:
-    """The committed index equals that of the model."""
+    """The committed index matches the model."""
     assert majority_committed(acked) == model_committed(acked)
 
 
@@ -73,24 +78,24 @@ def test_commit_is_monotonic(acked: list[int], data: st.DataObject) -> None:
     assert majority_committed(increased) >= majority_committed(acked)
 
 
-def model_vote(voters: set[int], votes: dict[int, bool]) -> VoteResult:
-    """Return the result of a vote by testing all possible votes of the missing
-    members."""
+def model_vote(votes: dict[int, bool], *configurations: set[int]) -> VoteResult:
+    """Decide a vote by trying every way in which the missing members could vote."""
+    missing = set[int]().union(*configurations) - votes.keys()
     outcomes = set()
-    missing = sorted(voters - votes.keys())
-    for mask in range(1 << len(missing)):
-        final = {**votes, **{v: bool(mask >> n & 1) for n, v in enumerate(missing)}}
-        granted = sum(final[voter] for voter in voters)
-        outcomes.add(2 * granted > len(voters) or not voters)
-    if outcomes == {True}:
-        return VoteResult.WON
-    return VoteResult.LOST if outcomes == {False} else VoteResult.PENDING
+    for guess in product((False, True), repeat=len(missing)):
+        final = votes | dict(zip(missing, guess, strict=True))
+        won = all(2 * sum(final[v] for v in c) > len(c) for c in configurations if c)
+        outcomes.add(VoteResult.WON if won else VoteResult.LOST)
+    return outcomes.pop() if len(outcomes) == 1 else VoteResult.PENDING
 
 
 @given(VOTERS, st.dictionaries(IDS, st.booleans()))
 def test_majority_vote(voters: set[int], votes: dict[int, bool]) -> None:
     """A vote is won or lost when further votes cannot change the result."""
-    assert majority_vote(voters, votes) is model_vote(voters, votes)
+    expected = model_vote(votes, voters)
+    assert majority_vote(voters, votes) is expected
+    assert joint_vote(voters, (), votes) is expected
+    assert joint_vote(voters, voters, votes) is expected
 
 
 @given(VOTERS, VOTERS, st.dictionaries(IDS, st.booleans()))
@@ -98,13 +103,7 @@ def test_joint_vote(
     incoming: set[int], outgoing: set[int], votes: dict[int, bool]
 ) -> None:
     """A joint vote is won if both votes are won, and lost if one is lost."""
-    results = {model_vote(incoming, votes), model_vote(outgoing, votes)}
-    if VoteResult.LOST in results:
-        expected = VoteResult.LOST
-    elif results == {VoteResult.WON}:
-        expected = VoteResult.WON
-    else:
-        expected = VoteResult.PENDING
+    expected = model_vote(votes, incoming, outgoing)
     assert joint_vote(incoming, outgoing, votes) is expected
     assert joint_vote(outgoing, incoming, votes) is expected
 
@@ -120,104 +119,60 @@ STEPS = st.lists(
 )
 
 
-class ModelMembership:
-    """A membership of four sets, which is changed step by step."""
-
-    def __init__(self, state: ConfState) -> None:
-        self.voters = set(state.voters)
-        self.learners = set(state.learners)
-        self.outgoing = set(state.voters_outgoing)
-        self.next = set(state.learners_next)
-
-    def step(self, change: ConfChangeSingle) -> None:
-        member = change.node_id
-        if member == 0 or change.type == ConfChangeType.UPDATE_NODE:
-            return
-        if change.type == ConfChangeType.ADD_LEARNER_NODE and member in self.learners:
-            return
-        self.voters -= {member}
-        self.learners -= {member}
-        self.next -= {member}
-        if change.type == ConfChangeType.ADD_NODE:
-            self.voters |= {member}
-        elif change.type == ConfChangeType.ADD_LEARNER_NODE:
-            (self.next if member in self.outgoing else self.learners).add(member)
-
-    def state(self, auto_leave: bool) -> ConfState:
-        return ConfState(
-            tuple(sorted(self.voters)),
-            tuple(sorted(self.learners)),
-            tuple(sorted(self.outgoing)),
-            tuple(sorted(self.next)),
-            auto_leave,
-        )
-
-
 def model_change(
-    state: ConfState, steps: Sequence[ConfChangeSingle], joint: bool
-) -> ConfState | None:
-    """Return the membership after a change; None if the change is not allowed."""
-    model = ModelMembership(state)
-    before = set(model.voters)
-    if model.outgoing or (joint and not before):
+    old: Membership, kind: str, steps: Sequence[ConfChangeSingle]
+) -> Membership | None:
+    """Return the membership after a change, or None if the change is not allowed."""
+    voters, learners = old.incoming, old.learners | old.learners_next
+    if kind == "leave":
+        return Membership(voters, learners=learners) if old.outgoing else None
+    if old.outgoing or (kind == "enter" and not voters):
         return None
-    if joint:
-        model.outgoing = set(before)
     for step in steps:
-        model.step(step)
-    if not model.voters or (not joint and len(model.voters ^ before) > 1):
+        if step.node_id and step.type != ConfChangeType.UPDATE_NODE:
+            voters, learners = voters - {step.node_id}, learners - {step.node_id}
+            if step.type == ConfChangeType.ADD_NODE:
+                voters |= {step.node_id}
+            elif step.type == ConfChangeType.ADD_LEARNER_NODE:
+                learners |= {step.node_id}
+    if not voters or (kind == "simple" and len(voters ^ old.incoming) > 1):
         return None
-    return model.state(joint)
+    if kind == "simple":
+        return Membership(voters, learners=learners)
+    demoted = learners & old.incoming
+    return Membership(voters, old.incoming, learners - demoted, demoted, True)
 
 
-@settings(max_examples=100)
-@given(st.lists(st.tuples(st.sampled_from("sjl"), STEPS), max_size=8))
+KINDS = st.sampled_from(["simple", "enter", "leave"])
+
+
+@given(st.lists(st.tuples(KINDS, STEPS), max_size=8))
 def test_memberships(changes: list[tuple[str, list[ConfChangeSingle]]]) -> None:
-    """Any sequence of changes has the same result as in the model, and can be
-    restored."""
-    membership = Membership()
-    progress: dict[int, Progress] = {}
+    """Any sequence of changes matches the model, and the result can be restored."""
+    membership, progress = restore(ConfState(), 0, WINDOW)
     for index, (kind, steps) in enumerate(changes):
-        state = membership.conf_state()
+        expected, before = model_change(membership, kind, steps), repr(progress)
         changer = Changer(membership, progress, index, WINDOW)
-        expected: ConfState | None
-        if kind == "l":
-            model = ModelMembership(state)
-            model.learners |= model.next
-            joint = bool(model.outgoing)
-            model.outgoing, model.next = set(), set()
-            expected = model.state(False) if joint else None
-        else:
-            expected = model_change(state, steps, kind == "j")
-        before = (
-            membership,
-            {member: item.match for member, item in progress.items()},
-        )
         try:
-            if kind == "l":
-                result = changer.leave_joint()
-            elif kind == "j":
-                result = changer.enter_joint(True, steps)
+            if kind == "leave":
+                membership, progress = changer.leave_joint()
+            elif kind == "enter":
+                membership, progress = changer.enter_joint(True, steps)
             else:
-                result = changer.simple(steps)
+                membership, progress = changer.simple(steps)
         except InvalidChangeError:
             assert expected is None
-            assert before[0] is membership
-            assert before[1] == {
-                member: item.match for member, item in progress.items()
-            }
-            continue
-        membership, progress = result
-        assert membership.conf_state() == expected
-        assert restore(membership.conf_state(), index, WINDOW)[0] == membership
+            assert repr(progress) == before
+        else:
+            assert membership == expected
+            assert restore(membership.conf_state(), index, WINDOW)[0] == membership
 
 
 @given(st.sets(IDS, min_size=1), STEPS)
 def test_quorums_overlap_after_a_simple_change(
     voters: set[int], steps: list[ConfChangeSingle]
 ) -> None:
-    """Each quorum before a simple change has a member in common with each quorum after
-    it."""
+    """Every quorum before a simple change overlaps every quorum after it."""
     start = restore(ConfState(tuple(sorted(voters))), 1, WINDOW)
     try:
         after, _ = Changer(*start, 1, WINDOW).simple(steps)
@@ -228,20 +183,16 @@ def test_quorums_overlap_after_a_simple_change(
     assert needed > len(union)
 
 
-@given(
-    STEPS,
-    st.sampled_from(list(ConfChangeTransition)),
-    st.binary(max_size=9),
-)
+@given(STEPS, st.sampled_from(list(ConfChangeTransition)), st.binary(max_size=9))
 def test_change_encoding(
     steps: list[ConfChangeSingle], transition: ConfChangeTransition, context: bytes
 ) -> None:
-    """A decoded change equals the original."""
+    """Changes survive an encoding round trip."""
     change = ConfChange(tuple(steps), transition, context)
     assert decode_change(*encode_change(change)) == change
 
 
-def test_an_empty_change_leaves_joint_consensus() -> None:
+def test_empty_change_leaves_joint_consensus() -> None:
     """Empty data is decoded as an empty change."""
     assert decode_change(EntryType.CONF_CHANGE_V2, b"") == ConfChange()
 
@@ -261,7 +212,7 @@ ENTRIES = st.lists(
 
 @given(ENTRIES)
 def test_sizes(entries: list[Entry]) -> None:
-    """The size of a batch is the sum of the sizes of its entries."""
+    """A batch's size is the sum of its entries' sizes."""
     assert entries_size(entries) == sum(entry_size(entry) for entry in entries)
     assert payload_size(entries) == sum(len(entry.data) for entry in entries)
 
@@ -303,8 +254,7 @@ def test_inflights(
 
 
 def test_probing_resets_the_sent_commit_index() -> None:
-    """After a probe starts, the commit index is sent again, because messages may be
-    lost."""
+    """Probing resends the commit index, since messages may have been lost."""
     progress = Progress(5, Inflights(4, NO_LIMIT))
     progress.match = 4
     progress.become_replicate()
@@ -320,11 +270,9 @@ def test_probing_resets_the_sent_commit_index() -> None:
 # ---- the log ----
 
 
-@settings(max_examples=100)
 @given(st.integers(0, 10_000), st.sampled_from((20, 60, NO_LIMIT)))
 def test_log_equals_a_list(seed: int, bytes_max: int) -> None:
-    """The log equals a list after any sequence of appends, writes, applies and
-    compactions."""
+    """The log behaves like a list under appends, writes, applies and compactions."""
     random = Random(seed)
     storage = StubStorage()
     log = RaftLog(storage, bytes_max)
@@ -369,7 +317,6 @@ def test_log_equals_a_list(seed: int, bytes_max: int) -> None:
 
 
 def check_log(log: RaftLog, model: list[Entry]) -> None:
-    """Compare all entries and terms."""
     assert log.last_index == len(model)
     first = log.first_index()
     for index in range(first, len(model) + 1):

@@ -1,19 +1,20 @@
 """Runs clusters with random network faults, crashes and membership changes.
 
-In each step, ``Cluster`` checks election safety, leader completeness, equal state
-machines, durability of applied entries and votes, and linearizable reads.
+In each step, ``Cluster`` checks election safety, leader completeness, state machine
+safety, durability of applied entries and votes, and linearizable reads.
 ``REVSTORE_RAFT_SEEDS=a-b`` selects other seeds."""
 
 from __future__ import annotations
 
 import os
+from collections import Counter
 from collections.abc import Sequence
+from contextlib import suppress
 from random import Random
 
 import pytest
 
 from revstore.errors import UsageError
-from revstore.hookspecs import ConsensusPlugin
 from revstore.interfaces.consensus import (
     ConfChange,
     ConfChangeSingle,
@@ -23,16 +24,8 @@ from revstore.interfaces.consensus import (
 )
 from revstore_conformance.consensus.cluster import Cluster, Member
 from revstore_raft.config import RaftOptions
-from revstore_raft.machine import CAPABILITIES
-from revstore_raft.plugin import make
+from tests.raft.support import ADD, PLUGIN, REMOVE
 
-PLUGIN = ConsensusPlugin(
-    name="raft",
-    summary="",
-    capabilities=CAPABILITIES,
-    factory=make,
-    options=RaftOptions,
-)
 STEPS = 2500
 MEMBERS_MAX = 6
 
@@ -50,7 +43,7 @@ def seeds() -> Sequence[int]:
 
 
 def random_options(random: Random) -> RaftOptions:
-    """Return options that exercise all code, such as small windows."""
+    """Return options that exercise rare paths, such as full windows."""
     use_small_limits = random.random() < 0.5
     lease_reads = random.random() < 0.3
     return RaftOptions(
@@ -87,20 +80,17 @@ class RandomRun:
         self.sync_probability = random.choice((0.05, 0.3))
         self.heal_probability = random.choice((0.08, 0.3))
         self.number = 0
-        self.counts: dict[str, int] = {}
+        self.counts: Counter[str] = Counter()
 
     def up(self) -> list[Member]:
         return [m for m in self.cluster.members.values() if m.up]
-
-    def count(self, event: str) -> None:
-        self.counts[event] = self.counts.get(event, 0) + 1
 
     def step(self) -> None:
         """Run a random action, and the work that follows."""
         random, cluster = self.random, self.cluster
         member = random.choice(self.up())
         if random.random() < self.tick_probability:
-            # All clocks have the same speed, as required by lease reads.
+            # All clocks run at the same rate, as required by lease reads.
             for running in self.up():
                 running.machine.tick()
             return
@@ -142,9 +132,9 @@ class RandomRun:
         if index is not None:
             committed = self.cluster.history.committed
             assert index >= committed, f"{member.id} read {index}, not {committed}"
-            self.count("reads served immediately")
+            self.counts["reads served immediately"] += 1
         elif member.request_read(b"r%d" % self.number):
-            self.count("reads requested")
+            self.counts["reads requested"] += 1
 
     def propose(self, member: Member) -> None:
         self.number += 1
@@ -152,9 +142,9 @@ class RandomRun:
         data = [b"%d " % self.number + bytes(size)] * self.random.randrange(1, 5)
         try:
             if member.machine.propose(data) is not None:
-                self.count("proposals")
+                self.counts["proposals"] += 1
         except ProposalDropped:
-            self.count("proposals dropped")
+            self.counts["proposals dropped"] += 1
 
     def inject_fault(self, member: Member) -> None:
         """Crash a member, cut links, transfer leadership or change the membership."""
@@ -164,25 +154,23 @@ class RandomRun:
         kind = random.randrange(6)
         if kind == 0:
             member.crash()
-            self.count("crashes")
+            self.counts["crashes"] += 1
             member.start()
         elif kind == 1:
             members = sorted(cluster.members)
             group = random.sample(members, random.randrange(1, len(members)))
             cluster.split(set(group))
-            self.count("partitions")
+            self.counts["partitions"] += 1
         elif kind == 2:
             target = random.choice(list(cluster.members))
-            try:
+            with suppress(UsageError):
                 member.machine.transfer_leader(target)
-                self.count("transfers")
-            except UsageError:
-                pass
+                self.counts["transfers"] += 1
         elif kind == 3:
             member.machine.report_unreachable(random.choice(list(cluster.members)))
             member.machine.report_snapshot(random.choice(list(cluster.members)), False)
         elif cluster.propose_change(self.change()):
-            self.count("changes")
+            self.counts["changes"] += 1
 
     def change(self) -> ConfChange:
         random = self.random
@@ -192,24 +180,14 @@ class RandomRun:
         steps = []
         for _ in range(random.choice((1, 1, 2, 5))):
             id = random.randrange(1, MEMBERS_MAX + 1)
-            kind = random.choice(
-                (
-                    ConfChangeType.ADD_NODE,
-                    ConfChangeType.ADD_NODE,
-                    ConfChangeType.ADD_LEARNER_NODE,
-                    ConfChangeType.REMOVE_NODE,
-                )
-            )
-            if (
-                kind is not ConfChangeType.REMOVE_NODE
-                and id not in self.cluster.members
-            ):
+            kind = random.choice((ADD, ADD, ConfChangeType.ADD_LEARNER_NODE, REMOVE))
+            if kind is not REMOVE and id not in self.cluster.members:
                 self.cluster.add(id)
             steps.append(ConfChangeSingle(kind, id))
         return ConfChange(tuple(steps), transition)
 
     def check_recovery(self) -> None:
-        """End all faults. Then all members must agree on a new entry."""
+        """Heal the network and check that all members agree on a new entry."""
         cluster = self.cluster
         cluster.heal()
         for round in range(400):
@@ -248,7 +226,7 @@ class RandomRun:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds())
 def test_random_faults(seed: int) -> None:
-    """Members agree during all faults, and recover afterwards."""
+    """Members stay consistent under faults and recover afterwards."""
     command = f"REVSTORE_RAFT_SEEDS={seed} pytest {__file__}"
     run = RandomRun(seed)
     try:

@@ -6,8 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from revstore_sim.scenarios import find_files, replay
-from revstore_sim.scenarios.__main__ import main
+from revstore_sim.scenarios.__main__ import find_files, main, replay
 from revstore_sim.scenarios.commands import Session
 from revstore_sim.scenarios.script import ScriptError, parse, parse_arguments
 
@@ -16,27 +15,24 @@ SHARED_SCENARIOS = Path(__file__).parents[3] / "shared" / "raft-scenarios"
 
 
 @pytest.mark.parametrize("path", find_files([SCENARIOS]), ids=lambda path: path.stem)
-def test_own_scenarios(path: Path) -> None:
-    """Each scenario has the recorded output."""
-    assert [str(failure) for failure in replay(path)] == []
+def test_local_scenarios(path: Path) -> None:
+    """Each scenario produces the recorded output."""
+    assert list(replay(path)) == []
 
 
 def test_shared_scenarios(capsys: pytest.CaptureFixture[str]) -> None:
-    """Each shared scenario has the recorded output."""
+    """Each shared scenario produces the recorded output."""
     if not SHARED_SCENARIOS.is_dir():
         pytest.skip("the shared scenarios are not available")
     assert main([str(SHARED_SCENARIOS)]) == 0
-    assert (
-        capsys.readouterr().out
-        == f"{len(find_files([SHARED_SCENARIOS]))} passed, 0 failed\n"
-    )
+    count = len(find_files([SHARED_SCENARIOS]))
+    assert capsys.readouterr().out == f"{count} passed, 0 failed\n"
 
 
-def test_a_difference_is_reported(
+def test_difference_is_reported(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A failure shows the directive and a diff. The last line has the number of
-    files."""
+    """A failure shows the directive and a diff, followed by a summary line."""
     good, bad = tmp_path / "good.txt", tmp_path / "deep" / "bad.txt"
     bad.parent.mkdir()
     good.write_text("vote cfg=(1) votes=(y)\n----\nVoteWon\n")
@@ -49,10 +45,10 @@ def test_a_difference_is_reported(
     assert lines[-1] == "1 passed, 1 failed"
 
 
-def test_an_empty_directory_is_a_failure(
+def test_empty_directory_is_a_failure(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A directory without scenarios is not a success."""
+    """A directory without scenarios counts as a failure."""
     assert main([str(tmp_path)]) == 1
     assert capsys.readouterr().out == "0 passed, 0 failed\n"
 
@@ -75,7 +71,7 @@ def test_log_lines_are_ignored(tmp_path: Path) -> None:
         "add-nodes 1 voters=(1) index=2\n----\nINFO 1 switched to configuration\n\n"
         "tick-heartbeat 1\n----\nok\n\ncampaign 1\n----\n\n"
     )
-    assert replay(path) == []
+    assert list(replay(path)) == []
 
 
 def test_invalid_files_are_failures(tmp_path: Path) -> None:
@@ -83,7 +79,7 @@ def test_invalid_files_are_failures(tmp_path: Path) -> None:
     for text in ("campaign 1\n", "fly 1\n----\n", "add-nodes 1 wings=(2)\n----\n"):
         path = tmp_path / "a.txt"
         path.write_text(text)
-        assert len(replay(path)) == 1, text
+        assert len(list(replay(path))) == 1, text
 
 
 def test_arguments() -> None:
@@ -114,7 +110,7 @@ report-unreachable simple enter-joint leave-joint
 
 @pytest.mark.parametrize("command", COMMANDS.split())
 def test_all_commands_are_supported(command: str) -> None:
-    """No command of etcd's scenario format is unknown."""
+    """Every command in etcd's scenario format is recognized."""
     directives, _ = parse(f"{command}\n----\n")
     outcome = ""
     try:

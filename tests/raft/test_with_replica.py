@@ -1,8 +1,9 @@
-"""A single member with Raft, and its real log and store."""
+"""A single Raft member with a real log and store."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -14,9 +15,8 @@ from tests.replica.virtual import VirtualShell
 
 @pytest.fixture
 def shell() -> Iterator[VirtualShell]:
-    shell = VirtualShell()
-    yield shell
-    shell.close()
+    with closing(VirtualShell()) as shell:
+        yield shell
 
 
 def open_leader(shell: VirtualShell, path: Path) -> None:
@@ -31,11 +31,8 @@ def open_leader(shell: VirtualShell, path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_single_member_serves_reads_and_writes(
-    shell: VirtualShell, tmp_path: Path
-) -> None:
-    """A single member becomes the leader, and acknowledges writes after they are
-    durable."""
+def test_single_member_serves_requests(shell: VirtualShell, tmp_path: Path) -> None:
+    """A single member elects itself and acknowledges writes once they are durable."""
     open_leader(shell, tmp_path)
     results = shell.put(b"k", b"v")
     shell.replica.pump()
@@ -49,10 +46,8 @@ def test_a_single_member_serves_reads_and_writes(
 
 
 @pytest.mark.slow
-def test_solo_and_raft_share_a_data_directory(
-    shell: VirtualShell, tmp_path: Path
-) -> None:
-    """A data directory can be opened with both consensus plugins."""
+def test_switching_between_solo_and_raft(shell: VirtualShell, tmp_path: Path) -> None:
+    """A data directory can be opened with either consensus plugin."""
     shell.open(tmp_path)
     shell.settle()
     shell.put(b"a", b"1")

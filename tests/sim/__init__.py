@@ -1,1 +1,1 @@
-"""Tests of the simulator: short runs, its checkers and its mutants."""
+"""Tests for the simulator, its checkers and its mutants."""

@@ -3,32 +3,37 @@
 from __future__ import annotations
 
 import sys
+from unittest.mock import Mock
 
 import pytest
+from msgspec.structs import replace
 
 from revstore.cli.main import main
 from revstore.replica.log_appender import LogAppender
 from revstore_sim import cli
 from revstore_sim.cli import parse_seeds
-from revstore_sim.mutant import Mutant
+from revstore_sim.mutants import MUTANTS, Mutant
+from revstore_sim.profile import CALM, PROFILES
 from revstore_sim.run import Run
+
+Capture = pytest.CaptureFixture[str]
 
 
 def test_parse_seeds() -> None:
-    """Seeds are numbers, ranges that include both ends, and lists of them."""
+    """Seeds are numbers, inclusive ranges, or lists of them."""
     assert parse_seeds("7") == [7]
     assert parse_seeds("0..3,9") == [0, 1, 2, 3, 9]
 
 
-def test_invalid_seeds_are_rejected(capsys: pytest.CaptureFixture[str]) -> None:
+def test_invalid_seeds_are_rejected(capsys: Capture) -> None:
     """The exit code is 2, and the error contains a valid example."""
     assert main(["sim", "--seeds", "many"]) == 2
     assert "0..99" in capsys.readouterr().err
 
 
 @pytest.mark.slow
-def test_violation_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
-    """The report has the checker and the command that repeats the run."""
+def test_violation_is_reported(capsys: Capture) -> None:
+    """The report shows the checker and the command to reproduce the run."""
     arguments = ["sim", "--seed", "1", "--mutant", "resumed-watch-skips"]
     assert main(arguments) == 1
     output = capsys.readouterr().out
@@ -36,20 +41,13 @@ def test_violation_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
     assert "revstore sim --seed 1 --profile standard --mutant" in output
 
 
-@pytest.mark.slow
 def test_unexpected_exception_is_reported(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    monkeypatch: pytest.MonkeyPatch, capsys: Capture
 ) -> None:
-    """The report has the traceback and the command that repeats the run."""
+    """The report shows the traceback and the command to reproduce the run."""
 
-    def fail(self: Run) -> None:
-        raise ValueError("odd")
-
-    raising = Mutant(
-        "raising", "Raises an exception.", lambda: [(Run, "_final_checks", fail)]
-    )
-    monkeypatch.setattr(cli, "MUTANTS", (raising,))
-    monkeypatch.setattr(cli, "mutant", lambda name: raising)
+    patches = [(Run, "_fault_phase", Mock(side_effect=ValueError("boom")))]
+    monkeypatch.setitem(MUTANTS, "raising", Mutant(lambda: patches))
     assert main(["sim", "--seed", "0", "--mutant", "raising"]) == 1
     output = capsys.readouterr().out
     assert "seed 0 violates: no unexpected exception" in output
@@ -59,18 +57,15 @@ def test_unexpected_exception_is_reported(
 
 @pytest.mark.parametrize(
     "replacement",
-    [lambda self, persist: None, lambda self, persist, **named: self.nothing],
-    ids=["another signature", "another class"],
+    [lambda self, persist: None, lambda self, persist, **kwargs: self.nothing],
+    ids=["wrong signature", "missing attribute"],
 )
 def test_broken_mutant_does_not_count_as_caught(
-    replacement: object,
-    monkeypatch: pytest.MonkeyPatch,
-    capsys: pytest.CaptureFixture[str],
+    replacement: object, monkeypatch: pytest.MonkeyPatch, capsys: Capture
 ) -> None:
     """A mutant that no longer fits the code fails without testing its fault."""
-    broken = Mutant("odd", "Cannot run.", lambda: [(LogAppender, "add", replacement)])
-    monkeypatch.setattr(cli, "MUTANTS", (broken,))
-    monkeypatch.setattr(cli, "mutant", lambda name: broken)
+    broken = Mutant(lambda: [(LogAppender, "add", replacement)])
+    monkeypatch.setattr(cli, "MUTANTS", {"odd": broken})
     assert main(["sim", "--mutants", "--seeds", "0", "--jobs", "1"]) == 1
     output = capsys.readouterr().out
     assert "odd                          BROKEN" in output
@@ -78,10 +73,9 @@ def test_broken_mutant_does_not_count_as_caught(
 
 
 @pytest.mark.slow
-def test_trace_is_reproducible_and_names_members(
-    capsys: pytest.CaptureFixture[str],
-) -> None:
+def test_trace(monkeypatch: pytest.MonkeyPatch, capsys: Capture) -> None:
     """A seed always prints the same lines; only ``starts:`` lines have member IDs."""
+    monkeypatch.setitem(PROFILES, "calm", replace(CALM, fault_phase_s=8.0))
     arguments = ["sim", "--seed", "4", "--profile", "calm", "--steps", "50", "--trace"]
     assert main(arguments) == 0
     first = capsys.readouterr().out
@@ -95,8 +89,8 @@ def test_trace_is_reproducible_and_names_members(
 
 
 @pytest.mark.slow
-def test_summary_of_successful_runs(capsys: pytest.CaptureFixture[str]) -> None:
-    """The summary has the numbers of faults and checks."""
+def test_summary_of_successful_runs(capsys: Capture) -> None:
+    """The summary counts faults and checks."""
     assert main(["sim", "--seeds", "0..1", "--jobs", "1", "--profile", "solo"]) == 0
     output, progress = capsys.readouterr()
     assert "1/2 runs" in progress
@@ -106,7 +100,7 @@ def test_summary_of_successful_runs(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_missing_package_is_explained(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    monkeypatch: pytest.MonkeyPatch, capsys: Capture
 ) -> None:
     """Without the conformance package, the error names the extra to install."""
     monkeypatch.setitem(sys.modules, "revstore_sim.cli", None)

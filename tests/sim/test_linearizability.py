@@ -1,9 +1,11 @@
-"""The linearizability checker, with known histories and a brute-force search."""
+"""The linearizability checker, tested against known histories and a brute-force
+search."""
 
 from __future__ import annotations
 
 from itertools import permutations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -17,6 +19,7 @@ from revstore_sim.linearizability import (
 )
 
 KEY = b"x"
+PUT_BOTH = Action("put", b"a", b"1"), Action("put", b"b", b"2")
 
 
 def put(value: bytes, begin: float, end: float = UNKNOWN_TIME) -> Operation:
@@ -24,42 +27,35 @@ def put(value: bytes, begin: float, end: float = UNKNOWN_TIME) -> Operation:
 
 
 def get(seen: Value, begin: float, end: float) -> Operation:
-    """Return a get with its result."""
     return Operation("r", begin, end, then=(Action("get", KEY),), seen=(seen,))
 
 
-def test_read_after_a_write_returns_it() -> None:
-    """A get that starts after a put has returned must return the new value."""
-    assert check([put(b"1", 0, 1), get(b"1", 2, 3)]).linearizable
-    verdict = check([put(b"1", 0, 1), get(None, 2, 3)])
-    assert not verdict.linearizable
-    assert "get x->-" in verdict.text
+@pytest.mark.parametrize(
+    ("history", "linearizable"),
+    [
+        # A read after a write must see it.
+        ([put(b"1", 0, 1), get(b"1", 2, 3)], True),
+        ([put(b"1", 0, 1), get(None, 2, 3)], False),
+        # A read during a write may see either value, but cannot go back.
+        ([put(b"1", 0, 3), get(None, 1, 2)], True),
+        ([put(b"1", 0, 3), get(b"1", 1, 2)], True),
+        ([put(b"1", 0, 9), get(b"1", 1, 2), get(None, 3, 4)], False),
+        # A write without a response may take effect late, or never.
+        ([put(b"1", 0), get(None, 5, 6), get(b"1", 7, 8)], True),
+        ([put(b"1", 0), get(None, 5, 6)], True),
+        ([put(b"1", 0), get(b"1", 5, 6), get(None, 7, 8)], False),
+    ],
+)
+def test_known_histories(history: list[Operation], linearizable: bool) -> None:
+    """The verdict is correct, and a counterexample shows the stale read."""
+    verdict = check(history)
+    assert verdict.linearizable is linearizable
+    assert linearizable or "get x->-" in verdict.text
 
 
-def test_read_during_a_write_may_return_either_value() -> None:
-    """Overlapping operations may take effect in any order."""
-    assert check([put(b"1", 0, 3), get(None, 1, 2)]).linearizable
-    assert check([put(b"1", 0, 3), get(b"1", 1, 2)]).linearizable
-
-
-def test_value_does_not_disappear_after_it_was_read() -> None:
-    """Consecutive reads must not return the new value and then the old one."""
-    history = [put(b"1", 0, 9), get(b"1", 1, 2), get(None, 3, 4)]
-    assert not check(history).linearizable
-
-
-def test_write_with_unknown_result_may_take_effect_late_or_never() -> None:
-    """A put without a response can become visible late, or never."""
-    assert check([put(b"1", 0), get(None, 5, 6), get(b"1", 7, 8)]).linearizable
-    assert check([put(b"1", 0), get(None, 5, 6)]).linearizable
-    assert not check([put(b"1", 0), get(b"1", 5, 6), get(None, 7, 8)]).linearizable
-
-
-def test_transactions_combine_the_groups_of_their_keys() -> None:
+def test_transactions_merge_key_groups() -> None:
     """Keys that no transaction combines are in different groups."""
-    both = Operation(
-        "t", 0, 1, then=(Action("put", b"a", b"1"), Action("put", b"b", b"2"))
-    )
+    both = Operation("t", 0, 1, then=PUT_BOTH)
     other = Operation("t", 2, 3, then=(Action("put", b"c", b"3"),))
     late = Operation("t", 4, 5, then=(Action("get", b"b"),), seen=(b"2",))
     groups = partitions([both, other, late])
@@ -67,19 +63,12 @@ def test_transactions_combine_the_groups_of_their_keys() -> None:
 
 
 def test_transaction_is_atomic() -> None:
-    """A read must not return only one of two writes of a transaction."""
-    both = Operation(
-        "t", 0, 9, then=(Action("put", b"a", b"1"), Action("put", b"b", b"2"))
-    )
+    """A read must not see just one of a transaction's two writes."""
+    both = Operation("t", 0, 9, then=PUT_BOTH)
     torn = Operation(
         "r", 1, 2, then=(Action("get", b"a"), Action("get", b"b")), seen=(b"1", None)
     )
     assert not check([both, torn]).linearizable
-
-
-def is_linearizable(history: list[Operation]) -> bool:
-    """Check a history of puts and gets of one key by trying all orders."""
-    return any(_is_valid(order) for order in permutations(history))
 
 
 def _is_valid(order: tuple[Operation, ...]) -> bool:
@@ -115,5 +104,5 @@ def histories(draw: st.DrawFn) -> list[Operation]:
 @given(histories())
 @settings(max_examples=150, deadline=None)
 def test_search_agrees_with_brute_force(history: list[Operation]) -> None:
-    """On small histories, the search and trying all orders have the same result."""
-    assert check(history).linearizable == is_linearizable(history)
+    """On small histories, the search agrees with trying every order."""
+    assert check(history).linearizable == any(map(_is_valid, permutations(history)))

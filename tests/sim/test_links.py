@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from functools import partial
+from contextlib import suppress
 from random import Random
+from unittest.mock import Mock
 
-import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from revstore.errors import TransportError
 from revstore.interfaces.consensus import Message, MessageType
@@ -18,7 +18,6 @@ from revstore.replica.peers.codec import encode_message
 from revstore.replica.peers.peering import CALL
 from revstore_sim import framings
 from revstore_sim.framings import TcpFraming
-from revstore_sim.links import Connection
 from revstore_sim.network import Network
 from revstore_sim.profile import CALM, HARSH, Profile
 from revstore_sim.world import Violation, World
@@ -27,30 +26,27 @@ HEARTBEAT = encode_message(Message(MessageType.HEARTBEAT, to=2, sender=1, term=3
 PROPOSAL = encode_message(Message(MessageType.PROP, to=2, sender=1))
 
 
-class Process:
-    """A receiver that records all payloads."""
+class Harness:
+    """A link from member 1 to member 2, which records what it receives."""
 
-    def __init__(self, accepts: bool = True) -> None:
+    def __init__(self, framing: str, profile: Profile = CALM, seed: int = 1) -> None:
+        self.world = World(seed, replace(profile, framings=(framing,)))
+        self.network = Network(self.world)
         self.received: list[tuple[Lane, bytes]] = []
-        self.reasons: list[str] = []
-        self._accepts = accepts
+        self.on_broken = Mock()
+        self.link = self.network.link(1, 2, self.on_broken)
+        self.restart_receiver()
 
-    def post(self, action: Callable[[], None]) -> None:
-        action()
+    def restart_receiver(self, accepts: bool = True) -> None:
+        self.network.receivers[2] = Mock(
+            post=lambda action: action(),
+            admit=lambda sender, connection: accepts,
+            on_payload=lambda sender, lane, data: self.received.append((lane, data)),
+        )
 
-    def admit(self, sender: int, connection: Connection | None) -> bool:
-        return self._accepts
-
-    def on_payload(self, sender: int, lane: Lane, payload: bytes) -> None:
-        self.received.append((lane, payload))
-
-    def on_rejected(self, member: int, reason: str) -> None:
-        self.reasons.append(reason)
-
-
-def network(base: Profile, framing: str, seed: int = 1) -> Network:
-    """Return a network whose links all use one framing."""
-    return Network(World(seed, msgspec.structs.replace(base, framings=(framing,))))
+    def send(self, payload: bytes = HEARTBEAT, wait_s: float = 1.0) -> None:
+        self.link.send(Lane.LOG, payload)
+        self.world.run_for(wait_s)
 
 
 @pytest.mark.parametrize("name", sorted(framings.FRAMINGS))
@@ -75,119 +71,82 @@ def test_payloads_are_reassembled(name: str, payloads: list[bytes], seed: int) -
 
 @given(st.binary(min_size=1, max_size=300), st.integers(0), st.booleans())
 @settings(max_examples=100, deadline=None)
-def test_flipped_bit_never_results_in_a_payload(
-    payload: bytes, bit: int, more: bool
-) -> None:
+def test_bit_flip_yields_no_payload(payload: bytes, bit: int, more: bool) -> None:
     """The damage is detected, or the reader waits for more data."""
     framing = TcpFraming()
     framing.add(payload)
     data = bytearray(framing.take())
     data[bit // 8 % len(data)] ^= 1 << bit % 8
     received: list[bytes] = []
-    try:
+    with suppress(TransportError):
         received += framing.feed(bytes(data))
         if more:
             framing.add(payload)
             received += framing.feed(framing.take())
-    except TransportError:
-        pass
     assert received == []
 
 
 @pytest.mark.parametrize("framing", sorted(framings.FRAMINGS))
 @pytest.mark.parametrize("seed", range(5))
 def test_connection_preserves_order_without_duplicates(seed: int, framing: str) -> None:
-    """The payloads of a lane arrive in order, despite loss, delays and breaks."""
-    net = network(HARSH, framing, seed)
-    process = Process()
-    net.join(2, process)
-    link = net.link(1, 2, lambda: None)
-    sent = [b"%d" % number for number in range(1000, 1400)]
-    for payload in sent:
-        link.send(Lane.LOG, payload)
-        link.send(Lane.CONTROL, payload)
-        net.world.loop.run(net.world.loop.now + 0.05)
+    """Each lane delivers in order despite loss, delays and broken connections."""
+    net = Harness(framing, HARSH, seed)
+    for number in range(1000, 1400):
+        net.link.send(Lane.CONTROL, b"%d" % number)
+        net.send(b"%d" % number, wait_s=0.05)
     for lane in (Lane.LOG, Lane.CONTROL):
-        numbers = [
-            int(payload)
-            for received_lane, payload in process.received
-            if received_lane is lane
-        ]
-        assert numbers == sorted(set(numbers)), f"seed {seed}"
+        numbers = [int(payload) for on, payload in net.received if on is lane]
+        assert numbers == sorted(set(numbers))
         assert len(numbers) > 200
     assert net.world.counters["connections opened"] > 2
 
 
 def test_only_raft_messages_are_duplicated() -> None:
     """Forwarded proposals and calls have no ID by which to detect duplicates."""
-    profile = msgspec.structs.replace(CALM, duplicates=1.0)
     for payload, times in ((HEARTBEAT, 2), (PROPOSAL, 1), (CALL + b"x", 1)):
-        net = network(profile, "none")
-        process = Process()
-        net.join(2, process)
-        net.link(1, 2, lambda: None).send(Lane.CONTROL, payload)
-        net.world.loop.run(1.0)
-        assert process.received == [(Lane.CONTROL, payload)] * times
+        net = Harness("none", replace(CALM, duplicates=1.0))
+        net.send(payload)
+        assert net.received == [(Lane.LOG, payload)] * times
 
 
 def test_data_survives_short_partitions_only() -> None:
     """A connection holds its data during a partition, until it times out."""
     for seconds, arrivals, breaks in ((2.0, 1, 0), (9.0, 0, 1)):
-        broken: list[bool] = []
-        net = network(CALM, "tcp")
-        process = Process()
-        net.join(2, process)
-        link = net.link(1, 2, partial(broken.append, True))
-        restore = net.cut([(1, 2)])
-        link.send(Lane.LOG, HEARTBEAT)
-        net.world.loop.run(seconds)
+        net = Harness("tcp")
+        restore = net.network.cut([(1, 2)])
+        net.send(wait_s=seconds)
         restore()
-        net.world.loop.run(seconds + 1.0)
-        assert (len(process.received), len(broken)) == (arrivals, breaks)
+        net.world.run_for(1.0)
+        assert (len(net.received), net.on_broken.call_count) == (arrivals, breaks)
 
 
-def test_connection_breaks_when_its_process_ends() -> None:
-    """A restarted member does not receive data of the old connection."""
-    net = network(CALM, "tcp")
-    first, second = Process(), Process()
-    net.join(2, first)
-    broken: list[bool] = []
-    link = net.link(1, 2, lambda: broken.append(True))
-    link.send(Lane.LOG, HEARTBEAT)
-    net.world.loop.run(1.0)
-    net.leave(2, first)
-    net.join(2, second)
-    link.send(Lane.LOG, HEARTBEAT)
-    net.world.loop.run(2.0)
-    assert (len(first.received), len(second.received), len(broken)) == (1, 0, 1)
-    link.send(Lane.LOG, HEARTBEAT)
-    net.world.loop.run(3.0)
-    assert len(second.received) == 1
+def test_connection_breaks_on_restart() -> None:
+    """A restarted member does not receive data from the old connection."""
+    net = Harness("tcp")
+    net.send(b"first")
+    net.restart_receiver()
+    net.send(b"lost")
+    net.on_broken.assert_called_once()
+    net.send(b"third")
+    assert net.received == [(Lane.LOG, b"first"), (Lane.LOG, b"third")]
 
 
-def test_payloads_of_rejected_members_are_dropped() -> None:
+def test_rejected_sender_is_dropped() -> None:
     """This holds for links with and without a connection."""
     for framing in ("tcp", "none"):
-        net = network(CALM, framing)
-        process = Process(accepts=False)
-        net.join(2, process)
-        net.link(1, 2, lambda: None).send(Lane.LOG, HEARTBEAT)
-        net.world.loop.run(1.0)
-        assert process.received == []
+        net = Harness(framing)
+        net.restart_receiver(accepts=False)
+        net.send()
+        assert net.received == []
 
 
 def test_changed_payload_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     """The checker detects a framing that loses a byte."""
 
     class Lossy(TcpFraming):
-        """A framing that loses the first byte of each payload."""
-
         def add(self, payload: bytes) -> None:
             super().add(payload[1:])
 
     monkeypatch.setitem(framings.FRAMINGS, "lossy", Lossy)
-    net = network(CALM, "lossy")
-    net.join(2, Process())
-    net.link(1, 2, lambda: None).send(Lane.LOG, HEARTBEAT)
     with pytest.raises(Violation, match="payloads arrive unchanged"):
-        net.world.loop.run(1.0)
+        Harness("lossy").send()

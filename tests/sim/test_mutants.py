@@ -1,4 +1,4 @@
-"""Some of the mutants; ``revstore sim --mutants`` tests all of them."""
+"""Runs a sample of the mutants; ``revstore sim --mutants`` tests all of them."""
 
 from __future__ import annotations
 
@@ -8,11 +8,9 @@ from typing import Any
 
 import pytest
 
-from revstore_raft.log import RaftLog
-from revstore_sim.mutant import is_broken_mutant
-from revstore_sim.mutants import MUTANTS, mutant
+from revstore_sim.cli import run_seed
+from revstore_sim.mutants import MUTANTS, is_broken_mutant
 from revstore_sim.profile import PROFILES
-from revstore_sim.run import Run
 
 QUICK = (
     "vote-not-persisted",
@@ -30,21 +28,19 @@ QUICK = (
 @pytest.mark.parametrize("name", QUICK)
 def test_mutant_is_caught(name: str) -> None:
     """A checker reports a violation within a few seeds."""
-    chosen = mutant(name)
-    for seed in (*chosen.seeds, *range(4)):
-        with chosen.applied():
-            outcome = Run(seed, PROFILES[chosen.profile]).run()
+    mutant = MUTANTS[name]
+    for seed in (*mutant.seeds, *range(4)):
+        outcome = run_seed(seed, PROFILES[mutant.profile], name)
         if not outcome.ok:
-            assert not is_broken_mutant(outcome.text), outcome.text
+            assert not is_broken_mutant(outcome.message), outcome.message
             return
-    pytest.fail(f"{name} was not caught; {chosen.fault}")
+    pytest.fail(f"{name} was not caught; {mutant.patches.__doc__}")
 
 
 def test_mutants_are_described() -> None:
-    """Names are unique, and each fault is a sentence."""
-    names = [mutant.name for mutant in MUTANTS]
-    assert len(set(names)) == len(names) >= 15
-    assert all(mutant.fault.endswith(".") for mutant in MUTANTS)
+    """Each mutant's docstring describes its bug."""
+    assert len(MUTANTS) >= 15
+    assert all(str(m.patches.__doc__).endswith(".") for m in MUTANTS.values())
 
 
 def _parameters(function: Callable[..., Any]) -> list[tuple[object, str]]:
@@ -56,22 +52,13 @@ def _parameters(function: Callable[..., Any]) -> list[tuple[object, str]]:
     ]
 
 
-@pytest.mark.parametrize("name", [mutant.name for mutant in MUTANTS])
-def test_mutant_has_the_signature_of_the_original(name: str) -> None:
-    """A wrong signature would fail every run, without testing the mutant's fault."""
-    for owner, field, replacement in mutant(name).patches():
-        original = owner.__dict__[field]
+@pytest.mark.parametrize("name", MUTANTS)
+def test_patches(name: str) -> None:
+    """Patches keep the original signature, and are undone even after an exception."""
+    for owner, attribute, replacement in MUTANTS[name].patches():
+        original = vars(owner)[attribute]
         if inspect.isfunction(original):
-            assert _parameters(replacement) == _parameters(original), field
-
-
-@pytest.mark.parametrize("name", [mutant.name for mutant in MUTANTS])
-def test_original_is_restored(name: str) -> None:
-    """Replaced functions are restored, even after an exception."""
-    chosen = mutant(name)
-    patched = [(owner, field) for owner, field, _ in chosen.patches()]
-    originals = [owner.__dict__[field] for owner, field in patched]
-    with pytest.raises(ZeroDivisionError), chosen.applied():
-        raise ZeroDivisionError
-    assert [owner.__dict__[field] for owner, field in patched] == originals
-    assert RaftLog.__name__ == "RaftLog"
+            assert _parameters(replacement) == _parameters(original), attribute
+        with pytest.raises(ZeroDivisionError), MUTANTS[name].applied():
+            raise ZeroDivisionError
+        assert vars(owner)[attribute] is original

@@ -1,14 +1,15 @@
 """Regression tests for bugs that the simulator found.
 
-Seeds in docstrings found the bug in the simulator of that time.
+The seeds cited here found each bug at the time, but may no longer reproduce it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from unittest.mock import Mock
 
-import msgspec
 import pytest
+from msgspec.structs import replace
 
 from revstore import errors
 from revstore.errors import ApiError
@@ -18,32 +19,29 @@ from revstore.interfaces.consensus import (
     ConfChangeTransition,
     ConfChangeType,
 )
-from revstore.interfaces.peers import REMOVED
-from revstore.proto import rpc_pb2
-from revstore.replica.peers.peering import Peering
+from revstore.interfaces.peers import REMOVED, Lane
+from revstore.proto import membership_pb2, rpc_pb2
+from revstore.replica.peers import peering
+from revstore.replica.peers.peering import CALL, INTRODUCTION, Peering
 from revstore.requests import MemberChange, MemberChangeKind, Tag
-from revstore.types import ApplyResult
+from revstore.types import ApplyResult, ConfState
 from revstore_sim.cluster import SimCluster
 from revstore_sim.node import Node
+from revstore_sim.peers import SimulatedPeers
 from revstore_sim.profile import CALM
 from revstore_sim.run import redirect_logs
 from revstore_sim.world import World
 
 
 class StableCluster:
-    """A cluster of five members with a leader, without clients and faults."""
+    """Five members with a leader, and no clients or faults."""
 
     def __init__(self) -> None:
-        profile = msgspec.structs.replace(CALM, sizes=(5,))
-        self.world = World(1, profile)
+        self.world = World(1, replace(CALM, sizes=(5,)))
+        self.run_for = self.world.run_for
         self.cluster = SimCluster(self.world)
         self.cluster.start()
         self.run_for(5.0)
-
-    def run_for(self, seconds: float) -> None:
-        """Run the cluster for some simulated time."""
-        self.world.loop.run(self.world.loop.now + seconds, self.world.is_violated)
-        assert self.world.violation is None, self.world.violation
 
     def leader(self) -> Node:
         leader = self.cluster.leader()
@@ -51,13 +49,41 @@ class StableCluster:
         return leader
 
     def follower(self) -> Node:
-        """Return a member that is not the leader."""
         return next(n for n in self.cluster.running() if not n.replica.is_leader)
 
-    def remove(self, node: Node) -> None:
-        """Remove a member from the cluster."""
+    def follower_peers(self) -> SimulatedPeers:
+        peers = self.follower().peers
+        assert peers is not None
+        return peers
+
+    def add_member(self, learner: bool) -> Node:
+        urls, leader = ("http://m11:2380",), self.leader().replica
+        add = MemberChange(
+            kind=MemberChangeKind.ADD, peer_urls=urls, is_learner=learner
+        )
+        leader.change_members(add, done := Mock())
+        self.run_for(0.4)
+        done.assert_called_once_with(None)
+        id = next(m.ID for m in leader.members() if tuple(m.peerURLs) == urls)
+        return self.cluster.join(id, 11)
+
+    def remove_follower(self) -> Node:
+        node = self.follower()
         change = MemberChange(kind=MemberChangeKind.REMOVE, member_id=node.member_id)
         self.leader().replica.change_members(change, lambda error: None)
+        return node
+
+    def propose(self, change: ConfChange) -> None:
+        self.leader().replica.consensus.propose_conf_change(change)
+        self.leader().request_pump()
+
+    def shrink(self, transition: ConfChangeTransition) -> tuple[set[int], set[int]]:
+        """Remove three voters at once; return those staying and those leaving."""
+        staying = {self.leader().member_id, self.follower().member_id}
+        leaving = set(self.cluster.by_id) - staying
+        steps = [ConfChangeSingle(ConfChangeType.REMOVE_NODE, id) for id in leaving]
+        self.propose(ConfChange(tuple(steps), transition))
+        return staying, leaving
 
 
 @pytest.fixture
@@ -81,94 +107,51 @@ def test_deposed_leader_cannot_revoke_leases(sim: StableCluster) -> None:
     assert sim.world.counters["messages sent"] == sent
 
 
-def test_leaving_members_vote_until_joint_consensus_ends(sim: StableCluster) -> None:
+def test_outgoing_voters_keep_voting(sim: StableCluster) -> None:
     """Three of five stopped too early, so joint consensus never ended (seed 11)."""
-    leader = sim.leader()
-    status = leader.replica.consensus.status()
-    staying = [leader.member_id, sim.follower().member_id]
-    leaving = [id for id in status.conf_state.voters if id not in staying]
-    change = ConfChange(
-        tuple(ConfChangeSingle(ConfChangeType.REMOVE_NODE, id) for id in leaving),
-        ConfChangeTransition.JOINT_IMPLICIT,
-    )
-    leader.replica.consensus.propose_conf_change(change)
-    leader.request_pump()
+    staying, leaving = sim.shrink(ConfChangeTransition.JOINT_IMPLICIT)
     sim.run_for(8.0)
-    conf = sim.leader().replica.consensus.status().conf_state
-    assert conf.voters == tuple(sorted(staying))
-    assert not conf.voters_outgoing
+    assert sim.leader().conf_state == ConfState(tuple(sorted(staying)))
     assert [sim.cluster.by_id[id].up for id in leaving] == [False] * 3
 
 
-def test_leaving_members_are_peers_until_joint_consensus_ends(
-    sim: StableCluster,
-) -> None:
-    """Links to leaving voters were closed too early, losing the quorum (seed 14)."""
-    leader = sim.leader()
-    staying = sim.follower()
-    voters = leader.replica.consensus.status().conf_state.voters
-    kept = (leader.member_id, staying.member_id)
-    leaving = [id for id in voters if id not in kept]
-    change = ConfChange(
-        tuple(ConfChangeSingle(ConfChangeType.REMOVE_NODE, id) for id in leaving),
-        ConfChangeTransition.JOINT_EXPLICIT,
-    )
-    leader.replica.consensus.propose_conf_change(change)
-    leader.request_pump()
+def test_outgoing_voters_remain_peers(sim: StableCluster) -> None:
+    """Links to outgoing voters were closed too early, losing the quorum (seed 14)."""
+    staying, leaving = sim.shrink(ConfChangeTransition.JOINT_EXPLICIT)
     sim.run_for(2.0)
-    cluster = leader.replica.cluster
-    assert {member.ID for member in cluster.members()} == set(kept)
-    assert {member.ID for member in cluster.leaving()} == set(leaving)
-    # A member that restarts during joint consensus needs these links, too.
-    leader.crash(power=True)
+    cluster = sim.leader().replica.cluster
+    assert {member.ID for member in cluster.members()} == staying
+    assert {member.ID for member in cluster.leaving()} == leaving
+    # A member that restarts during joint consensus needs these links too.
+    sim.leader().crash(power=True)
     sim.run_for(5.0)
     leader = sim.leader()
-    leader.replica.consensus.propose_conf_change(ConfChange())
-    leader.request_pump()
+    sim.propose(ConfChange())
     sim.run_for(1.0)
-    conf = leader.replica.consensus.status().conf_state
-    assert (conf.voters, conf.voters_outgoing) == (tuple(sorted(kept)), ())
+    assert leader.conf_state == ConfState(tuple(sorted(staying)))
     assert not leader.replica.cluster.leaving()
 
 
 def test_new_member_can_respond_after_an_early_restart(sim: StableCluster) -> None:
-    """After a restart before its first entry, it knew no peers (seed 9 of harsh)."""
-    urls = ("http://m11:2380",)
-    results: list[ApiError | None] = []
-    change = MemberChange(kind=MemberChangeKind.ADD, peer_urls=urls, is_learner=True)
-    leader = sim.leader()
-    leader.replica.change_members(change, results.append)
-    sim.run_for(0.4)
-    assert results == [None]
-    members = leader.replica.members()
-    added = next(member.ID for member in members if tuple(member.peerURLs) == urls)
-    node = sim.cluster.join(added, 11)
+    """A member restarted before its first entry knew no peers (harsh seed 9)."""
+    node = sim.add_member(learner=True)
     node.crash(power=False)
     assert node.replica.store.applied_index == 0
     sim.run_for(3.0)
     assert node.serving
-    assert node.replica.applied == leader.replica.applied
+    assert node.replica.applied == sim.leader().replica.applied
 
 
-def test_member_responds_to_a_leader_added_while_it_was_down(
-    sim: StableCluster,
-) -> None:
+def test_member_follows_leader_added_while_it_was_down(sim: StableCluster) -> None:
     """The member did not know the leader, so it never caught up (seed 13)."""
     stopped = sim.follower()
     stopped.on_crash = lambda node: None
     stopped.crash(power=False)
-    results: list[ApiError | None] = []
-    urls = ("http://m11:2380",)
-    change = MemberChange(kind=MemberChangeKind.ADD, peer_urls=urls)
-    sim.leader().replica.change_members(change, results.append)
-    sim.run_for(0.4)
-    members = sim.leader().replica.members()
-    added = next(member.ID for member in members if tuple(member.peerURLs) == urls)
-    sim.cluster.join(added, 11)
+    added = sim.add_member(learner=False).member_id
     sim.run_for(2.0)
-    sim.leader().replica.transfer_leader(added, results.append)
+    sim.leader().replica.transfer_leader(added, done := Mock())
     sim.run_for(2.0)
-    assert results == [None, None]
+    done.assert_called_once_with(None)
     assert sim.leader().member_id == added
     sim.cluster.restart(stopped)
     sim.run_for(3.0)
@@ -178,10 +161,9 @@ def test_member_responds_to_a_leader_added_while_it_was_down(
 
 
 def test_rejected_member_stops_after_a_delay(sim: StableCluster) -> None:
-    """A removed member that stopped at once was missing in the old quorum (seed 1)."""
+    """A removed member that stopped immediately broke the old quorum (seed 1)."""
     follower = sim.follower()
-    assert follower.peers is not None
-    follower.peers.on_rejected(sim.leader().member_id, REMOVED)
+    sim.follower_peers().on_rejected(sim.leader().member_id, REMOVED)
     sim.run_for(3.0)
     assert not follower.replica.stopped
     sim.run_for(3.0)
@@ -190,19 +172,15 @@ def test_rejected_member_stops_after_a_delay(sim: StableCluster) -> None:
 
 def test_removed_member_receives_its_removal_from_the_log(sim: StableCluster) -> None:
     """Peers closed their links before they had sent the last entry (seed 1)."""
-    follower = sim.follower()
-    sim.remove(follower)
+    follower = sim.remove_follower()
     sim.run_for(0.4)
     assert follower.replica.removed
     assert follower.replica.applied == sim.leader().replica.applied
 
 
-def test_removed_member_stays_until_the_others_know_the_commit_index(
-    sim: StableCluster,
-) -> None:
-    """Others may need it to learn what is committed (seeds 1, 1383; 169 of harsh)."""
-    follower = sim.follower()
-    sim.remove(follower)
+def test_removed_member_waits_for_peers_to_catch_up(sim: StableCluster) -> None:
+    """Others may need it to learn what is committed (seeds 1, 1383; harsh 169)."""
+    follower = sim.remove_follower()
     while not follower.replica.removed:
         sim.run_for(0.001)
     removed = follower.member_id
@@ -216,26 +194,23 @@ def test_removed_member_stays_until_the_others_know_the_commit_index(
     assert follower.replica.stopped
 
 
-def test_removed_member_is_rejected_only_after_the_removal_is_durable(
-    sim: StableCluster,
-) -> None:
-    """Otherwise a power failure could undo the removal (seed 169 of harsh)."""
-    follower = sim.follower()
+def test_rejection_waits_for_durable_removal(sim: StableCluster) -> None:
+    """Otherwise a power failure could undo the removal (harsh seed 169)."""
+    follower = sim.remove_follower()
     leader = sim.leader().replica
-    sim.remove(follower)
     while not leader.cluster.is_removed(follower.member_id):
         sim.run_for(0.001)
-    peering = Peering(leader)
+    gate = Peering(leader)
     assert leader.store.durable_index < leader.store.applied_index
-    assert peering.admit(follower.member_id) == ""
+    assert gate.admit(follower.member_id) == ""
     sim.run_for(1.0)
     assert leader.store.durable_index == leader.store.applied_index
-    assert peering.admit(follower.member_id) == REMOVED
+    assert gate.admit(follower.member_id) == REMOVED
 
 
 def test_membership_change_survives_a_power_failure(sim: StableCluster) -> None:
     """A member that forgets a removal campaigns among removed members (seed 1)."""
-    sim.remove(sim.follower())
+    sim.remove_follower()
     sim.run_for(0.4)
     for node in sim.cluster.running():
         store = node.replica.store
@@ -250,3 +225,54 @@ def test_read_contexts_differ_between_restarts(sim: StableCluster) -> None:
     sim.run_for(2.0)
     assert node.up
     assert abs(node.replica.reads._number - previous) > 1_000_000
+
+
+# Introductions tell unknown peers how to reach a member.
+
+STRANGER = 0xABCDEF
+PAYLOAD = CALL + b"x"
+
+
+def introduction(member: int, *urls: str) -> bytes:
+    """Encode an introduction from a member with these peer URLs."""
+    attributes = membership_pb2.RaftAttributes(peer_urls=urls)
+    message = membership_pb2.Member(ID=member, raft_attributes=attributes)
+    return INTRODUCTION + message.SerializeToString()
+
+
+def test_introduction_creates_a_link(sim: StableCluster) -> None:
+    """Payloads to an unknown member are dropped until it introduces itself."""
+    peers = sim.follower_peers()
+    assert not peers.send(STRANGER, Lane.CONTROL, PAYLOAD)
+    peers.on_payload(STRANGER, Lane.CONTROL, introduction(STRANGER, "http://x:1"))
+    assert peers.send(STRANGER, Lane.CONTROL, PAYLOAD)
+
+
+@pytest.mark.parametrize(
+    "payload",
+    [
+        INTRODUCTION + b"\xff\xff",
+        INTRODUCTION,
+        introduction(STRANGER),
+        introduction(STRANGER + 1, "http://x:1"),
+    ],
+    ids=["unreadable", "empty", "without URLs", "wrong sender"],
+)
+def test_invalid_introductions_are_ignored(sim: StableCluster, payload: bytes) -> None:
+    """A member can only introduce itself, with at least one URL."""
+    peers = sim.follower_peers()
+    peers.on_payload(STRANGER, Lane.CONTROL, payload)
+    assert not peers.send(STRANGER, Lane.CONTROL, PAYLOAD)
+    assert not peers.send(STRANGER + 1, Lane.CONTROL, PAYLOAD)
+
+
+def test_number_of_unknown_peers_is_limited(
+    sim: StableCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Introductions beyond UNKNOWN_MEMBERS_MAX are ignored."""
+    peers = sim.follower_peers()
+    monkeypatch.setattr(peering, "UNKNOWN_MEMBERS_MAX", 3)
+    for id in range(1, 9):
+        peers.on_payload(id, Lane.CONTROL, introduction(id, f"http://x:{id}"))
+    accepted = [peers.send(member, Lane.CONTROL, PAYLOAD) for member in range(1, 9)]
+    assert accepted.count(True) == 3

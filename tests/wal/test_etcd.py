@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
+import os
 import shutil
-import socket
 import subprocess
-import time
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing
 from pathlib import Path
+from typing import Any
 
 import pytest
 from google.protobuf.message import DecodeError
+from tests.support.etcd import start_etcd
 
 from revstore.interfaces.wal import WalRecovery
 from revstore.proto import raft_internal_pb2, raft_pb2
@@ -19,7 +19,8 @@ from revstore.types import Entry, EntryType
 from revstore_wal.log import SegmentWal
 from revstore_wal.options import SegmentOptions
 
-PATIENCE_S = 30.0
+EXPECTED = [(f"key{n:02}".encode(), b"v" * n * 20) for n in range(30)]
+FAST_ELECTION: dict[str, Any] = {"heartbeat_interval": 20, "election_timeout": 200}
 pytestmark = [
     pytest.mark.etcd,
     pytest.mark.slow,
@@ -30,102 +31,30 @@ pytestmark = [
 ]
 
 
-class Etcd:
-    """One etcd process and its address."""
-
-    def __init__(self, data: Path, log: Path) -> None:
-        client, peer = (f"http://127.0.0.1:{port}" for port in _free_ports(2))
-        self.endpoint = client
-        self._log = log.open("ab")
-        self._process = subprocess.Popen(
-            [
-                "etcd",
-                "--name=one",
-                f"--data-dir={data}",
-                f"--listen-client-urls={client}",
-                f"--advertise-client-urls={client}",
-                f"--listen-peer-urls={peer}",
-                f"--initial-advertise-peer-urls={peer}",
-                f"--initial-cluster=one={peer}",
-            ],
-            stdout=self._log,
-            stderr=self._log,
-        )
-
-    def ctl(self, *arguments: str) -> str:
-        """Run etcdctl and return what it says."""
-        done = subprocess.run(
-            ["etcdctl", f"--endpoints={self.endpoint}", *arguments],
-            env={"ETCDCTL_API": "3", "PATH": "/usr/bin:/bin"},
-            capture_output=True,
-            text=True,
-            timeout=PATIENCE_S,
-            check=True,
-        )
-        return done.stdout
-
-    def wait(self, log: Path) -> None:
-        """Wait until it answers."""
-        deadline = time.monotonic() + PATIENCE_S
-        while time.monotonic() < deadline:
-            assert self._process.poll() is None, log.read_text()[-3000:]
-            try:
-                self.ctl("endpoint", "health")
-                return
-            except subprocess.SubprocessError:
-                continue
-        raise AssertionError("etcd did not become healthy: " + log.read_text()[-3000:])
-
-    def stop(self) -> None:
-        """End it and wait."""
-        self._process.terminate()
-        self._process.wait(PATIENCE_S)
-        self._log.close()
-
-
-@contextmanager
-def running_etcd(data: Path, log: Path) -> Iterator[Etcd]:
-    """An etcd that serves ``data``."""
-    etcd = Etcd(data, log)
-    try:
-        etcd.wait(log)
-        yield etcd
-    finally:
-        etcd.stop()
-
-
-def _free_ports(count: int) -> list[int]:
-    sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [server.getsockname()[1] for server in sockets]
-    for server in sockets:
-        server.close()
-    return ports
+def etcdctl(url: str, *arguments: str | bytes) -> bytes:
+    command = ["etcdctl", f"--endpoints={url}", *arguments]
+    return subprocess.check_output(command, env=os.environ | {"ETCDCTL_API": "3"})
 
 
 @pytest.fixture(scope="module")
 def etcd_wal(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Return the WAL directory of an etcd server after 30 puts."""
-    place = tmp_path_factory.mktemp("etcd")
-    with running_etcd(place / "data", place / "log") as etcd:
-        for number in range(30):
-            etcd.ctl("put", f"key{number:02}", "v" * number * 20)
-    return place / "data" / "member" / "wal"
+    """Return an etcd server's WAL directory after 30 puts."""
+    data = tmp_path_factory.mktemp("etcd") / "data"
+    with start_etcd(data, **FAST_ELECTION) as etcd:
+        for key, value in EXPECTED:
+            etcdctl(etcd.url, "put", key, value)
+        etcd.stop()
+    return data / "member" / "wal"
 
 
 def read_copy(source: Path, target: Path) -> tuple[WalRecovery, list[Entry]]:
-    """Copy a log, and return its content."""
     shutil.copytree(source, target)
-    wal = SegmentWal(target, b"", False)
-    recovery = wal.recovery()
-    entries = wal.read(recovery.first_index, recovery.last_index + 1)
-    wal.close()
-    return recovery, entries
+    with closing(SegmentWal(target, b"", False)) as wal:
+        return wal.recovery(), wal.read(wal.first_index(), wal.last_index() + 1)
 
 
-def puts_of(entries: list[Entry]) -> list[tuple[bytes, bytes]]:
-    """Return the puts in a log.
-
-    etcd 3.4 also writes requests of its v2 store, which are not this message."""
+def decode_puts(entries: list[Entry]) -> list[tuple[bytes, bytes]]:
+    """Return the puts in a log, skipping the v2 requests that etcd 3.4 also writes."""
     puts = []
     for entry in entries:
         if entry.type is EntryType.NORMAL and entry.data:
@@ -138,13 +67,10 @@ def puts_of(entries: list[Entry]) -> list[tuple[bytes, bytes]]:
     return puts
 
 
-EXPECTED = [(f"key{n:02}".encode(), b"v" * n * 20) for n in range(30)]
-
-
-def test_revstore_reads_etcds_log(etcd_wal: Path, tmp_path: Path) -> None:
-    """Entries, hard state and metadata of an etcd server are decoded."""
+def test_reads_log_written_by_etcd(etcd_wal: Path, tmp_path: Path) -> None:
+    """etcd's entries, hard state and metadata are decoded."""
     recovery, entries = read_copy(etcd_wal, tmp_path / "wal")
-    assert puts_of(entries) == EXPECTED
+    assert decode_puts(entries) == EXPECTED
     assert [entry.index for entry in entries] == list(range(1, len(entries) + 1))
     change = raft_pb2.ConfChange.FromString(entries[0].data)
     assert entries[0].type is EntryType.CONF_CHANGE
@@ -155,23 +81,18 @@ def test_revstore_reads_etcds_log(etcd_wal: Path, tmp_path: Path) -> None:
     assert recovery.metadata
 
 
-def test_revstore_continues_etcds_log(etcd_wal: Path, tmp_path: Path) -> None:
+def test_appends_to_log_written_by_etcd(etcd_wal: Path, tmp_path: Path) -> None:
     """Entries can be appended to a log that etcd has created."""
     recovery, entries = read_copy(etcd_wal, tmp_path / "wal")
     new_entries = [Entry(recovery.hard_state.term, recovery.last_index + 1, b"ours")]
-    wal = SegmentWal(tmp_path / "wal", b"", False)
-    wal.append(None, new_entries)
-    wal.close()
-    wal = SegmentWal(tmp_path / "wal", b"", False)
-    assert wal.read(1, wal.last_index() + 1) == entries + new_entries
-    wal.close()
+    with closing(SegmentWal(tmp_path / "wal", b"", False)) as wal:
+        wal.append(None, new_entries)
+    assert read_copy(tmp_path / "wal", tmp_path / "after")[1] == entries + new_entries
 
 
 @pytest.mark.parametrize("segment_bytes", [SegmentOptions().segment_bytes, 4096])
 def test_etcd_reads_our_log(etcd_wal: Path, tmp_path: Path, segment_bytes: int) -> None:
-    """An etcd server can use our log, including batch marks and several segments.
-
-    It appends to our files, and we can read the result."""
+    """etcd can read and extend our log, with batch headers and multiple segments."""
     recovery, entries = read_copy(etcd_wal, tmp_path / "wal")
     target = tmp_path / "data" / "member" / "wal"
     options = SegmentOptions(segment_bytes=segment_bytes)
@@ -181,11 +102,11 @@ def test_etcd_reads_our_log(etcd_wal: Path, tmp_path: Path, segment_bytes: int) 
         wal.append(state, [entry])
         wal.sync()
     wal.close()
-    with running_etcd(tmp_path / "data", tmp_path / "log") as etcd:
-        keys = etcd.ctl("get", "", "--prefix", "--keys-only").split()
-        assert keys == [key.decode() for key, _ in EXPECTED]
-        assert etcd.ctl("get", "key29", "--print-value-only").strip() == "v" * 580
-        etcd.ctl("put", "theirs", "1")
+    with start_etcd(tmp_path / "data", **FAST_ELECTION) as etcd:
+        lines = etcdctl(etcd.url, "get", "", "--prefix").splitlines()
+        assert lines == [line for pair in EXPECTED for line in pair]
+        etcdctl(etcd.url, "put", "theirs", "1")
+        etcd.stop()
     _, after = read_copy(target, tmp_path / "after")
     assert after[: len(entries)] == entries
-    assert puts_of(after) == [*EXPECTED, (b"theirs", b"1")]
+    assert decode_puts(after) == [*EXPECTED, (b"theirs", b"1")]

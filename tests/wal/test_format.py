@@ -1,10 +1,12 @@
-"""Records and entries have the same bytes as etcd's protobuf messages."""
+"""Records and entries match etcd's protobuf encoding."""
 
 from __future__ import annotations
 
 import struct
+from contextlib import suppress
 
 import google_crc32c
+import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -12,13 +14,14 @@ from hypothesis import strategies as st
 from revstore.proto import raft_pb2, record_pb2
 from revstore.types import ConfState, Entry, EntryType, HardState, SnapshotMeta
 from revstore_wal import decode, encode
+from revstore_wal.encode import CRC, METADATA, SNAPSHOT, STATE
 
 U64 = st.integers(0, (1 << 64) - 1)
 IDS = st.lists(U64, max_size=3).map(tuple)
 
 
 def read_records(data: bytes) -> list[record_pb2.Record]:
-    """Decode records without the reader of the log."""
+    """Decode records independently of the code under test."""
     records = []
     while data:
         (word,) = struct.unpack("<Q", data[:8])
@@ -44,13 +47,10 @@ def read_records(data: bytes) -> list[record_pb2.Record]:
     large=st.integers(0, 6000),
     crc=st.integers(0, (1 << 32) - 1),
 )
-def test_entries_equal_protobuf(
-    first: int,
-    bodies: list[tuple[int, EntryType, bytes]],
-    large: int,
-    crc: int,
+def test_entries_match_protobuf(
+    first: int, bodies: list[tuple[int, EntryType, bytes]], large: int, crc: int
 ) -> None:
-    """Each entry is encoded like protobuf does it, and can be decoded."""
+    """Entries match the protobuf encoding and survive a round trip."""
     bodies[0] = (*bodies[0][:2], bytes(large))
     entries = [
         Entry(term, first + n, data, kind)
@@ -75,7 +75,7 @@ def test_entries_equal_protobuf(
 
 
 @given(term=U64, vote=U64, commit=U64)
-def test_hard_states_equal_protobuf(term: int, vote: int, commit: int) -> None:
+def test_hard_states_match_protobuf(term: int, vote: int, commit: int) -> None:
     """All three fields are present, even if they are zero."""
     data = encode.encode_state(HardState(term, vote, commit))
     message = raft_pb2.HardState(term=term, vote=vote, commit=commit)
@@ -84,11 +84,9 @@ def test_hard_states_equal_protobuf(term: int, vote: int, commit: int) -> None:
 
 
 @given(
-    index=U64,
-    term=U64,
-    conf=st.builds(ConfState, IDS, IDS, IDS, IDS, st.booleans()),
+    index=U64, term=U64, conf=st.builds(ConfState, IDS, IDS, IDS, IDS, st.booleans())
 )
-def test_snapshot_markers_equal_protobuf(
+def test_snapshot_markers_match_protobuf(
     index: int, term: int, conf: ConfState
 ) -> None:
     """Index and term are always present. An empty membership is omitted."""
@@ -96,30 +94,18 @@ def test_snapshot_markers_equal_protobuf(
     data = encode.encode_snapshot(meta)
     message = record_pb2.Snapshot(index=index, term=term)
     if conf != ConfState():
-        message.conf_state.voters.extend(conf.voters)
-        message.conf_state.learners.extend(conf.learners)
-        message.conf_state.voters_outgoing.extend(conf.voters_outgoing)
-        message.conf_state.learners_next.extend(conf.learners_next)
-        message.conf_state.auto_leave = conf.auto_leave
+        message.conf_state.CopyFrom(raft_pb2.ConfState(**msgspec.structs.asdict(conf)))
     assert data == message.SerializeToString()
     assert decode.read_snapshot(data) == meta
 
 
-def test_the_head_of_a_file() -> None:
-    """A file starts with the checksum so far and the current state, so older files are
-    not needed."""
+def test_file_head() -> None:
+    """A file starts with the running checksum and state, so it can be read alone."""
     head, crc = encode.encode_head(
         77, b"meta", HardState(3, 2, 1), SnapshotMeta(9, 2, ConfState((1,)))
     )
     records = read_records(head)
-    kinds = [record.type for record in records]
-    assert kinds == [
-        encode.CRC,
-        encode.METADATA,
-        encode.STATE,
-        encode.SNAPSHOT,
-        encode.CRC,
-    ]
+    assert [record.type for record in records] == [CRC, METADATA, STATE, SNAPSHOT, CRC]
     assert records[0].crc == 77
     assert not records[0].HasField("data")
     assert records[-1].crc == crc == records[-2].crc
@@ -127,24 +113,20 @@ def test_the_head_of_a_file() -> None:
 
 @given(data=st.binary(max_size=120), crc=st.integers(0, (1 << 32) - 1))
 def test_random_bytes_raise_only_expected_errors(data: bytes, crc: int) -> None:
-    """For random bytes, the decoder raises only BadFrame and Malformed."""
+    """For random bytes, the decoder raises only FrameError and MalformedError."""
     for offset in range(0, len(data), 8):
-        try:
+        with suppress(decode.FrameError):
             decode.read_frame(data, offset, len(data), crc)
-        except decode.BadFrame:
-            continue
     for read in (decode.read_entry, decode.read_state, decode.read_snapshot):
-        try:
+        with suppress(decode.MalformedError):
             read(data)
-        except decode.Malformed:
-            continue
 
 
-def test_a_moved_mark_is_rejected() -> None:
-    """A batch mark is valid only at its own offset."""
-    mark = encode.encode_mark(0, 64, 100, 5)
-    frame = decode.read_frame(bytes(64) + mark, 64, 64 + len(mark), 5)
-    assert decode.read_mark(frame) == decode.Mark(0, 64, 100)
-    moved = decode.read_frame(bytes(72) + mark, 72, 72 + len(mark), 5)
-    with pytest.raises(decode.BadFrame, match="mark"):
-        decode.read_mark(moved)
+def test_moved_batch_header_is_rejected() -> None:
+    """A batch header is valid only at its own offset."""
+    header = encode.encode_batch_header(0, 64, 100, 5)
+    frame = decode.read_frame(bytes(64) + header, 64, 64 + len(header), 5)
+    assert decode.read_batch_header(frame) == decode.BatchHeader(0, 64, 100)
+    moved = decode.read_frame(bytes(72) + header, 72, 72 + len(header), 5)
+    with pytest.raises(decode.FrameError, match="header"):
+        decode.read_batch_header(moved)

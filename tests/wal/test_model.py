@@ -1,4 +1,4 @@
-"""Compares the log with a model for random calls and crashes."""
+"""Checks the log against a model under random calls and crashes."""
 
 from __future__ import annotations
 
@@ -24,12 +24,6 @@ def make_segment(directory: Path, metadata: bytes, threaded: bool, files: Files)
     return SegmentWal(directory, metadata, threaded, SMALL, files)
 
 
-def make_threaded(
-    directory: Path, metadata: bytes, threaded: bool, files: Files
-) -> Wal:
-    return SegmentWal(directory, metadata, True, SMALL, files)
-
-
 class SimulatedMachine(WalMachine):
     """Runs the log on a simulated disk, with crashes."""
 
@@ -42,7 +36,10 @@ class RealMachine(WalMachine):
 
     def make_harness(self) -> WalHarness:
         self.parent = Path(tempfile.mkdtemp(prefix="revstore-wal-"))
-        return RealHarness(make_threaded, self.parent)
+        return RealHarness(
+            lambda path, metadata, _, files: make_segment(path, metadata, True, files),
+            self.parent,
+        )
 
     def teardown(self) -> None:
         super().teardown()
@@ -50,8 +47,6 @@ class RealMachine(WalMachine):
 
 
 TestSimulated = pytest.mark.slow(SimulatedMachine.TestCase)
-TestSimulated.settings = settings(
-    max_examples=80, stateful_step_count=40, deadline=None
-)
+TestSimulated.settings = settings(max_examples=80, stateful_step_count=40)
 TestReal = pytest.mark.slow(RealMachine.TestCase)
-TestReal.settings = settings(max_examples=12, stateful_step_count=25, deadline=None)
+TestReal.settings = settings(max_examples=12, stateful_step_count=25)

@@ -1,45 +1,36 @@
-"""The commands of the scenario format.
-
-Invariants:
-
-1. A session is one file, with one cluster and one membership under test.
-2. A rejected command prints the reason as part of its output. Only an
-   ``InvariantViolation`` ends the replay.
-"""
+"""Scenario commands. Messages that end up in the transcript match etcd's."""
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable
+from contextlib import nullcontext
 from functools import partial
+from typing import Any
 
-from revstore.errors import ConfigError, InvariantViolation, RevstoreError
+from revstore.errors import InvariantViolation, RevstoreError
 from revstore.interfaces.consensus import (
     ConfChange,
     ConfChangeSingle,
     ConfChangeTransition,
-    ConfChangeType,
     Message,
     MessageType,
     Snapshot,
 )
-from revstore.types import ConfState, EntryType, SnapshotMeta
-from revstore_raft.change_codec import encode_v1, encode_v2
-from revstore_raft.config import RaftConfig
-from revstore_sim.scenarios import describe
-from revstore_sim.scenarios.cluster import Cluster, Member, Recipient, Rejected
-from revstore_sim.scenarios.quorum_commands import MembershipUnderTest, committed, vote
-from revstore_sim.scenarios.script import Directive, ScriptError
+from revstore.types import ConfState, Entry, EntryType, SnapshotMeta
+from revstore_raft import step
+from revstore_raft.config import NO_LIMIT, RaftConfig
+from revstore_raft.membership import Changer, encode_v1, encode_v2
+from revstore_raft.tracker import Tracker
+from revstore_sim.scenarios import describe, quorum_commands
+from revstore_sim.scenarios.cluster import Cluster
+from revstore_sim.scenarios.rawnode import RawNode
+from revstore_sim.scenarios.script import CommandError, Directive, ScriptError
 
 ELECTION_TICKS = 3
 HEARTBEAT_TICKS = 1
 LOG_LEVELS = ("debug", "info", "warn", "error", "fatal", "none")
 
-_STEPS = {
-    "v": ConfChangeType.ADD_NODE,
-    "l": ConfChangeType.ADD_LEARNER_NODE,
-    "r": ConfChangeType.REMOVE_NODE,
-    "u": ConfChangeType.UPDATE_NODE,
-}
 _TRANSITIONS = {
     "auto": ConfChangeTransition.AUTO,
     "implicit": ConfChangeTransition.JOINT_IMPLICIT,
@@ -57,344 +48,242 @@ _CONFIG_KEYS = {
     "disable-proposal-forwarding": "forward_proposals",
     "disable-conf-change-validation": "validate_changes",
 }
-"""Arguments of add-nodes that set a field of ``RaftConfig``."""
-
-
-def parse_boolean(text: str) -> bool:
-    """Parse a boolean like Go.
-
-    Raises:
-        Rejected: the text is not a boolean.
-    """
-    if text in ("1", "t", "T", "true", "TRUE", "True"):
-        return True
-    if text in ("0", "f", "F", "false", "FALSE", "False"):
-        return False
-    raise Rejected(f"{text!r} is not a boolean")
-
-
-def parse_steps(text: str) -> list[ConfChangeSingle]:
-    """Parse steps such as ``v1 l2 r3 u4``.
-
-    Raises:
-        Rejected: a step is invalid.
-    """
-    out: list[ConfChangeSingle] = []
-    for token in text.split():
-        if len(token) < 2:
-            raise Rejected(f"unknown token {token}")
-        kind = _STEPS.get(token[0])
-        if kind is None:
-            raise Rejected(f"unknown input: {token}")
-        if not token[1:].isdecimal():
-            raise Rejected(f"{token[1:]!r} is not a member ID")
-        out.append(ConfChangeSingle(kind, int(token[1:])))
-    return out
+"""Maps add-nodes arguments to ``RaftConfig`` fields."""
 
 
 class Session:
-    """The state that the commands of one file share."""
+    """The state for one file. A command such as ``raft-log`` runs ``do_raft_log``."""
 
     def __init__(self) -> None:
         self._cluster = Cluster()
-        self._membership = MembershipUnderTest()
-        self._commands: dict[str, Callable[[Directive], None]] = {
-            "_breakpoint": lambda directive: None,
-            "add-nodes": self._add_nodes,
-            "campaign": lambda d: self._member(d).node.campaign(),
-            "compact": self._compact,
-            "deliver-msgs": self._deliver,
-            "forget-leader": lambda d: self._member(d).node.forget_leader(),
-            "log-level": self._log_level,
-            "process-append-thread": self._process_append_thread,
-            "process-apply-thread": self._process_apply_thread,
-            "process-ready": self._process_ready,
-            "propose": self._propose,
-            "propose-conf-change": self._propose_change,
-            "raft-log": lambda d: self._write_log(self._member(d)),
-            "raft-state": self._write_states,
-            "read-index": self._read_index,
-            "report-snapshot": self._report_snapshot,
-            "report-unreachable": self._report_unreachable,
-            "send-snapshot": self._send_snapshot,
-            "set-randomized-election-timeout": self._set_timeout,
-            "stabilize": self._stabilize,
-            "status": self._write_status,
-            "tick-election": lambda d: self._tick(d, ELECTION_TICKS),
-            "tick-heartbeat": lambda d: self._tick(d, HEARTBEAT_TICKS),
-            "transfer-leadership": self._transfer,
-            "committed": lambda d: self._write(committed(d)),
-            "vote": lambda d: self._write(vote(d)),
-            "simple": self._change_membership,
-            "enter-joint": self._change_membership,
-            "leave-joint": self._change_membership,
-        }
+        self._write = self._cluster.write
+        self._tracker = Tracker()
+        """The membership for ``simple``, ``enter-joint`` and ``leave-joint``."""
+        self._last_index = itertools.count()
+        """Advanced by those commands, so ``next`` shows when a member was added."""
 
     def handle(self, directive: Directive) -> str:
-        """Run a command; return its output.
-
-        Raises:
-            ScriptError: the command is unknown or incomplete.
-            InvariantViolation: an invariant of the Raft core was violated.
-        """
-        command = self._commands.get(directive.command)
+        """Run a command and return its output, including any rejection message."""
+        command = getattr(self, "do_" + directive.command.replace("-", "_"), None)
         if command is None:
-            raise ScriptError(
-                f"line {directive.line}: unknown command {directive.command!r}"
-            )
-        error = ""
+            raise ScriptError(f"unknown command {directive.command!r}")
+        self._cluster.output = ""
         try:
             command(directive)
-        except (InvariantViolation, ScriptError):
+        except InvariantViolation:
             raise
         except RevstoreError as exc:
-            error = str(exc)
-        return self._cluster.output.take() + error or "ok"
+            self._cluster.output += str(exc)
+        return self._cluster.output or "ok"
 
-    def _write(self, text: str) -> None:
-        self._cluster.output.write(text)
+    def do__breakpoint(self, directive: Directive) -> None:
+        """Do nothing; this is a place to stop a debugger."""
 
-    def _member(self, directive: Directive) -> Member:
-        return self._cluster.member(directive.node())
-
-    # ---- creating members ----
-
-    def _add_nodes(self, directive: Directive) -> None:
-        settings: dict[str, int | bool] = {}
-        voters: list[int] = []
-        learners: list[int] = []
-        index, content, asynchronous = 0, b"", False
-        for key, text in directive.pairs():
-            if key == "voters":
-                voters.append(int(text))
-            elif key == "learners":
-                learners.append(int(text))
-            elif key == "index":
-                index = int(text)
-            elif key == "content":
-                content = text.encode()
-            elif key == "async-storage-writes":
-                asynchronous = parse_boolean(text)
-            elif key == "read-only":
-                settings["lease_reads"] = _lease_reads(text)
-            elif key in _CONFIG_KEYS:
-                name = _CONFIG_KEYS[key]
-                settings[name] = int(text) if text.isdecimal() else parse_boolean(text)
-                if key.startswith("disable-"):
-                    settings[name] = not settings[name]
-            else:
-                raise ScriptError(f"line {directive.line}: unknown key {key!r}")
-        conf_state = ConfState(tuple(voters), tuple(learners))
-        first = Snapshot(SnapshotMeta(index, 0, conf_state), content)
-        if first != Snapshot():
-            if index <= 1:
-                raise Rejected("index must be specified as > 1 due to bootstrap")
-            first = Snapshot(SnapshotMeta(index, 1, conf_state), content)
-        members = self._cluster.members
+    def do_add_nodes(self, directive: Directive) -> None:
+        known = "voters", "learners", "index", "content", "async-storage-writes"
+        if unknown := directive.unknown_keys(*known, "read-only", *_CONFIG_KEYS):
+            raise ScriptError(f"unknown keys {unknown}")
+        settings = _parse_settings(directive)
+        index = int(directive.value("index", "0"))
+        conf_state = ConfState(directive.ids("voters"), directive.ids("learners"))
+        meta = SnapshotMeta(index, 1 if index else 0, conf_state)
+        state = Snapshot(meta, directive.value("content", "").encode())
+        if state != Snapshot() and index <= 1:
+            raise CommandError("index must be specified as > 1 due to bootstrap")
+        asynchronous = directive.flag("async-storage-writes")
         for _ in range(directive.node()):
-            config = _config(len(members) + 1, settings)
-            members.append(Member(config, first, asynchronous=asynchronous))
+            config = RaftConfig(id=len(self._cluster.members) + 1, **settings)
+            self._cluster.members[config.id] = RawNode(config, state, asynchronous)
 
     # ---- messages and work ----
 
-    def _deliver(self, directive: Directive) -> None:
-        kind: MessageType | None = None
-        recipients = [Recipient(id) for id in directive.nodes()]
-        for key, text in directive.pairs():
-            if key == "drop":
-                if Recipient(int(text)) in recipients:
-                    raise ScriptError(
-                        f"line {directive.line}: can't both deliver and drop msgs "
-                        f"to {text}"
-                    )
-                recipients.append(Recipient(int(text), drop=True))
-            elif key == "type":
-                if text not in describe.MESSAGE_TYPES:
-                    raise ScriptError(
-                        f"line {directive.line}: unknown message type {text}"
-                    )
-                kind = describe.MESSAGE_TYPES[text]
-        if self._cluster.deliver(recipients, kind) == 0:
+    def do_deliver_msgs(self, directive: Directive) -> None:
+        name = directive.value("type", "")
+        kind = describe.MESSAGE_TYPES.get(name)
+        if name and kind is None:
+            raise ScriptError(f"unknown message type {name}")
+        deliver, drop = directive.nodes(), directive.ids("drop")
+        if both := set(deliver) & set(drop):
+            raise ScriptError(f"can't both deliver and drop msgs to {both}")
+        ids = *deliver, *drop
+        if not sum(self._cluster.deliver(id, kind, id in drop) for id in ids):
             self._write("no messages\n")
 
-    def _process_ready(self, directive: Directive) -> None:
-        self._run_on_nodes(directive, "handling Ready", self._cluster.process_ready)
+    def do_process_ready(self, directive: Directive) -> None:
+        self._for_each(directive.nodes(), "handling Ready", self._cluster.process_ready)
 
-    def _process_append_thread(self, directive: Directive) -> None:
-        work = self._cluster.process_append_thread
-        self._run_on_nodes(directive, "processing append thread", work)
+    def do_process_append_thread(self, directive: Directive) -> None:
+        work = partial(self._cluster.process_thread, "append")
+        self._for_each(directive.nodes(), "processing append thread", work)
 
-    def _process_apply_thread(self, directive: Directive) -> None:
-        work = self._cluster.process_apply_thread
-        self._run_on_nodes(directive, "processing apply thread", work)
+    def do_process_apply_thread(self, directive: Directive) -> None:
+        work = partial(self._cluster.process_thread, "apply")
+        self._for_each(directive.nodes(), "processing apply thread", work)
 
-    def _run_on_nodes(
-        self, directive: Directive, title: str, work: Callable[[int], None]
-    ) -> None:
-        nodes = directive.nodes()
-        for id in nodes:
-            if len(nodes) == 1:
-                work(id)
-                return
-            self._write(f"> {id} {title}\n")
-            self._cluster.output.indented(partial(work, id))
+    def _for_each(self, ids: list[int], title: str, run: Callable[[int], None]) -> None:
+        for id in ids:
+            with self._cluster.section(id, title) if len(ids) > 1 else nullcontext():
+                run(id)
 
-    def _stabilize(self, directive: Directive) -> None:
-        output = self._cluster.output
-        previous = output.disabled
+    def do_stabilize(self, directive: Directive) -> None:
+        quiet = self._cluster.quiet
         try:
-            for key, text in directive.pairs():
-                if key == "log-level":
-                    self._set_level(text)
-            all_ids = [member.id for member in self._cluster.members]
-            self._cluster.stabilize(directive.nodes() or all_ids)
+            for level in directive.values("log-level"):
+                self._set_level(level)
+            self._cluster.stabilize(directive.nodes() or list(self._cluster.members))
         finally:
-            output.disabled = previous
+            self._cluster.quiet = quiet
 
-    def _send_snapshot(self, directive: Directive) -> None:
-        nodes = directive.nodes()
-        if len(nodes) != 2:
-            raise ScriptError(f"line {directive.line}: send-snapshot FROM TO")
-        source = self._cluster.member(nodes[0])
-        message = Message(
-            MessageType.SNAP,
-            to=nodes[1],
-            sender=source.id,
-            term=source.node.raft.term,
-            snapshot=source.history.newest(),
-        )
+    def do_send_snapshot(self, directive: Directive) -> None:
+        source, to = self._member(directive), int(directive.positional(2)[1])
+        term = source.raft.term
+        message = Message(MessageType.SNAP, to, source.id, term, snapshot=source.state)
         self._cluster.messages.append(message)
         self._write(describe.message_text(message))
 
-    # ---- input of one member ----
+    # ---- input to one member ----
 
-    def _tick(self, directive: Directive, ticks: int) -> None:
-        node = self._member(directive).node
-        for _ in range(ticks):
-            node.tick()
+    def _member(self, directive: Directive) -> RawNode:
+        return self._cluster.member(directive.node())
 
-    def _propose(self, directive: Directive) -> None:
-        member, data = self._member(directive), directive.positional()[1:]
-        if len(data) != 1:
-            raise ScriptError(f"line {directive.line}: propose ID DATA")
-        member.node.propose(data[0].encode())
+    def _step(self, directive: Directive, kind: MessageType, **fields: Any) -> None:
+        step.step(self._member(directive).raft, Message(kind, **fields))
 
-    def _propose_change(self, directive: Directive) -> None:
-        member = self._member(directive)
-        is_v1, transition = False, ConfChangeTransition.AUTO
-        for key, text in directive.pairs():
-            if key == "v1":
-                is_v1 = parse_boolean(text)
-            elif key == "transition":
-                if text not in _TRANSITIONS:
-                    raise Rejected(f"unknown transition {text}")
-                transition = _TRANSITIONS[text]
-            else:
-                raise Rejected(f"unknown command {key}")
-        steps = parse_steps(" ".join(directive.input))
-        if not is_v1:
-            data = encode_v2(ConfChange(tuple(steps), transition))
-            member.node.propose_change(EntryType.CONF_CHANGE_V2, data)
-            return
-        if len(steps) > 1 or transition is not ConfChangeTransition.AUTO:
-            raise Rejected(
-                "v1 conf change can only have one operation and no transition"
-            )
-        if not steps:
-            raise ScriptError(f"line {directive.line}: a v1 change needs a step")
-        member.node.propose_change(EntryType.CONF_CHANGE, encode_v1(steps[0]))
+    def do_campaign(self, directive: Directive) -> None:
+        self._step(directive, MessageType.HUP)
 
-    def _compact(self, directive: Directive) -> None:
-        member, rest = self._member(directive), directive.positional()[1:]
-        if len(rest) != 1:
-            raise ScriptError(f"line {directive.line}: compact ID INDEX")
-        member.storage.compact(int(rest[0]))
-        self._write_log(member)
+    def do_forget_leader(self, directive: Directive) -> None:
+        self._step(directive, MessageType.FORGET_LEADER)
 
-    def _transfer(self, directive: Directive) -> None:
-        source = self._cluster.member(int(directive.value("from")))
-        source.node.transfer_leader(int(directive.value("to")))
+    def do_tick_election(self, directive: Directive) -> None:
+        for _ in range(ELECTION_TICKS):
+            step.tick(self._member(directive).raft)
 
-    def _report_unreachable(self, directive: Directive) -> None:
-        nodes = directive.nodes()
-        if len(nodes) != 2:
-            raise ScriptError(
-                f"line {directive.line}: report-unreachable ID UNREACHABLE_ID"
-            )
-        self._member(directive).node.report_unreachable(nodes[1])
+    def do_tick_heartbeat(self, directive: Directive) -> None:
+        for _ in range(HEARTBEAT_TICKS):
+            step.tick(self._member(directive).raft)
 
-    def _report_snapshot(self, directive: Directive) -> None:
-        nodes = directive.nodes()
-        if len(nodes) != 2:
-            raise ScriptError(
-                f"line {directive.line}: report-snapshot ID RECEIVER_ID ok="
-            )
-        ok = parse_boolean(directive.value("ok"))
-        self._member(directive).node.report_snapshot(nodes[1], ok)
+    def do_propose(self, directive: Directive) -> None:
+        entry = Entry(0, 0, directive.positional(2)[1].encode())
+        self._step(directive, MessageType.PROP, entries=(entry,))
 
-    def _read_index(self, directive: Directive) -> None:
-        member, rest = self._member(directive), directive.positional()[1:]
-        if len(rest) != 1:
-            raise ScriptError(f"line {directive.line}: read-index ID CONTEXT")
-        member.node.read_index(rest[0].encode())
+    def do_propose_conf_change(self, directive: Directive) -> None:
+        if unknown := directive.unknown_keys("v1", "transition"):
+            raise CommandError(f"unknown command {unknown[0]}")
+        if (transition := directive.value("transition", "auto")) not in _TRANSITIONS:
+            raise CommandError(f"unknown transition {transition}")
+        steps = _parse_steps(directive)
+        if not directive.flag("v1"):
+            data = encode_v2(ConfChange(steps, _TRANSITIONS[transition]))
+            entry = Entry(0, 0, data, EntryType.CONF_CHANGE_V2)
+        elif len(steps) > 1 or transition != "auto":
+            message = "v1 conf change can only have one operation and no transition"
+            raise CommandError(message)
+        elif not steps:
+            raise ScriptError("a v1 change needs a step")
+        else:
+            entry = Entry(0, 0, encode_v1(steps[0]), EntryType.CONF_CHANGE)
+        self._step(directive, MessageType.PROP, entries=(entry,))
 
-    def _set_timeout(self, directive: Directive) -> None:
+    def do_compact(self, directive: Directive) -> None:
+        self._member(directive).storage.compact(int(directive.positional(2)[1]))
+        self.do_raft_log(directive)
+
+    def do_transfer_leadership(self, directive: Directive) -> None:
+        source, target = int(directive.value("from")), int(directive.value("to"))
+        message = Message(MessageType.TRANSFER_LEADER, sender=target)
+        step.step(self._cluster.member(source).raft, message)
+
+    def do_report_unreachable(self, directive: Directive) -> None:
+        peer = int(directive.positional(2)[1])
+        self._step(directive, MessageType.UNREACHABLE, sender=peer)
+
+    def do_report_snapshot(self, directive: Directive) -> None:
+        peer, ok = int(directive.positional(2)[1]), directive.flag("ok", default=None)
+        self._step(directive, MessageType.SNAP_STATUS, sender=peer, reject=not ok)
+
+    def do_read_index(self, directive: Directive) -> None:
+        entry = Entry(0, 0, directive.positional(2)[1].encode())
+        self._step(directive, MessageType.READ_INDEX, entries=(entry,))
+
+    def do_set_randomized_election_timeout(self, directive: Directive) -> None:
         ticks = int(directive.value("timeout"))
-        self._member(directive).node.raft.randomized_election_ticks = ticks
+        self._member(directive).raft.randomized_election_ticks = ticks
 
     # ---- output ----
 
-    def _log_level(self, directive: Directive) -> None:
+    def do_log_level(self, directive: Directive) -> None:
         self._set_level((directive.positional() or [""])[0])
 
     def _set_level(self, name: str) -> None:
         if name.lower() not in LOG_LEVELS:
-            levels = ", ".join(level.upper() for level in LOG_LEVELS)
-            raise Rejected(f"log levels must be either of [{levels}]")
-        self._cluster.output.disabled = name.lower() == "none"
+            levels = ", ".join(LOG_LEVELS).upper()
+            raise CommandError(f"log levels must be either of [{levels}]")
+        self._cluster.quiet = name.lower() == "none"
 
-    def _write_log(self, member: Member) -> None:
-        storage = member.storage
+    def do_raft_log(self, directive: Directive) -> None:
+        storage = self._member(directive).storage
         first, last = storage.first_index(), storage.last_index()
-        if last < first:
-            self._write(f"log is empty: first index={first}, last index={last}")
-        else:
-            self._write(describe.entries_text(storage.all_entries()))
+        empty = f"log is empty: first index={first}, last index={last}"
+        self._write(describe.entries_text(storage.entries) or empty)
 
-    def _write_states(self, directive: Directive) -> None:
-        for member in self._cluster.members:
-            raft = member.node.raft
-            voter = member.id in raft.tracker.membership.voters()
-            self._write(
-                f"{member.id}: {describe.ROLES[raft.role]} "
-                f"({'Voter' if voter else 'Non-Voter'}) "
-                f"Term:{raft.term} Lead:{raft.leader}\n"
-            )
+    def do_raft_state(self, directive: Directive) -> None:
+        for id, member in self._cluster.members.items():
+            raft, role = member.raft, describe.go_name("State", member.raft.role)
+            voter = "Voter" if id in raft.tracker.membership.voters() else "Non-Voter"
+            self._write(f"{id}: {role} ({voter}) Term:{raft.term} Lead:{raft.leader}\n")
 
-    def _write_status(self, directive: Directive) -> None:
-        raft = self._member(directive).node.raft
+    def do_status(self, directive: Directive) -> None:
+        raft = self._member(directive).raft
         if raft.leader == raft.id:
             self._write(describe.progress_map_text(raft.tracker.members))
 
-    # ---- membership changes without a cluster ----
+    # ---- quorums and membership changes, without a cluster ----
+
+    def do_committed(self, directive: Directive) -> None:
+        self._write(quorum_commands.committed(directive))
+
+    def do_vote(self, directive: Directive) -> None:
+        self._write(quorum_commands.vote(directive))
 
     def _change_membership(self, directive: Directive) -> None:
-        self._write(self._membership.change(directive, parse_steps, parse_boolean))
+        tracker, index = self._tracker, next(self._last_index)
+        changer = Changer(tracker.membership, tracker.progress, index, (10, NO_LIMIT))
+        steps = _parse_steps(directive)
+        if directive.command == "simple":
+            tracker.replace(*changer.simple(steps))
+        elif directive.command == "enter-joint":
+            tracker.replace(*changer.enter_joint(directive.flag("autoleave"), steps))
+        elif steps:
+            raise CommandError("this command does not accept input")
+        else:
+            tracker.replace(*changer.leave_joint())
+        self._write(f"{describe.membership_text(tracker.membership)}\n")
+        self._write(describe.progress_map_text(tracker.members))
+
+    do_simple = do_enter_joint = do_leave_joint = _change_membership
 
 
-def _lease_reads(text: str) -> bool:
-    if text not in ("safe", "lease-based"):
-        raise Rejected(f'invalid read-only option "{text}"')
-    return text == "lease-based"
+def _parse_settings(directive: Directive) -> dict[str, Any]:
+    if (mode := directive.value("read-only", "safe")) not in ("safe", "lease-based"):
+        raise CommandError(f'invalid read-only option "{mode}"')
+    settings = {"election_ticks": ELECTION_TICKS, "heartbeat_ticks": HEARTBEAT_TICKS}
+    for key, name in _CONFIG_KEYS.items():
+        for text in directive.values(key):
+            value = int(text) if text.isdecimal() else directive.flag(key)
+            settings[name] = not value if key.startswith("disable-") else value
+    return settings | {"lease_reads": mode == "lease-based"}
 
 
-def _config(id: int, settings: dict[str, int | bool]) -> RaftConfig:
-    try:
-        return RaftConfig(
-            id=id,
-            election_ticks=ELECTION_TICKS,
-            heartbeat_ticks=HEARTBEAT_TICKS,
-            **settings,  # type: ignore[arg-type] # types match _CONFIG_KEYS
-        )
-    except ConfigError as exc:
-        raise Rejected(str(exc)) from exc
+def _parse_steps(directive: Directive) -> tuple[ConfChangeSingle, ...]:
+    """Parse input such as ``v1 l2 r3 u4``."""
+    kinds = {letter: kind for kind, letter in describe.STEP_LETTERS.items()}
+    tokens = " ".join(directive.input).split()
+    for token in tokens:
+        if len(token) < 2:
+            raise CommandError(f"unknown token {token}")
+        if token[0] not in kinds:
+            raise CommandError(f"unknown input: {token}")
+        if not token[1:].isdecimal():
+            raise CommandError(f"{token[1:]!r} is not a member ID")
+    return tuple(ConfChangeSingle(kinds[token[0]], int(token[1:])) for token in tokens)

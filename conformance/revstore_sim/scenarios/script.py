@@ -1,31 +1,27 @@
-"""Reads and writes scenario files.
-
-A file is a sequence of directives::
-
-    # Comment.
-    command argument key=value key=(value, value)
-    input lines
-    ----
-    expected output, up to a blank line
-
-Output that contains blank lines is enclosed in double ``----`` lines. A directive that
-ends in a backslash continues on the next line.
-"""
+"""Reads and writes scenario files; see docs/design/raft-scenarios.md for the format."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections import deque
+from collections.abc import Callable
+from itertools import islice
 from pathlib import Path
 
 import msgspec
+
+from revstore.errors import RevstoreError
 
 SEPARATOR = "----"
 _ARGUMENT = re.compile(r"([^\s=()]+)(=(?:\(([^)]*)\)|(\S*)))?")
 
 
 class ScriptError(Exception):
-    """The file is invalid; the message has the line and the reason."""
+    """The scenario file is malformed."""
+
+
+class CommandError(RevstoreError):
+    """A command was rejected; the message becomes part of the transcript."""
 
 
 class Directive(msgspec.Struct):
@@ -42,40 +38,45 @@ class Directive(msgspec.Struct):
     input: list[str]
     expected: list[str]
 
-    def positional(self) -> list[str]:
-        """Keys without values."""
-        return [key for key, values in self.arguments if not values]
-
-    def node(self) -> int:
-        """Return the first member id.
-
-        Raises:
-            ScriptError: the directive has none.
-        """
-        for key in self.positional():
-            if key.isdecimal():
-                return int(key)
-            break
-        raise ScriptError(f"line {self.line}: {self.command} requires a member ID")
+    def positional(self, count: int = 0) -> list[str]:
+        """Return the keys without values, requiring exactly ``count`` if given."""
+        keys = [key for key, values in self.arguments if not values]
+        if count and len(keys) != count:
+            raise ScriptError(f"{self.command} takes {count} arguments")
+        return keys
 
     def nodes(self) -> list[int]:
         return [int(key) for key in self.positional() if key.isdecimal()]
 
-    def pairs(self) -> Iterator[tuple[str, str]]:
-        for key, values in self.arguments:
-            for value in values:
-                yield key, value
+    def node(self) -> int:
+        if not self.nodes():
+            raise ScriptError(f"{self.command} requires a member ID")
+        return self.nodes()[0]
 
-    def value(self, name: str) -> str:
-        """Return the value of a key.
+    def values(self, name: str) -> list[str]:
+        return [v for key, values in self.arguments if key == name for v in values]
 
-        Raises:
-            ScriptError: the key is missing.
-        """
-        for key, value in self.pairs():
-            if key == name:
-                return value
-        raise ScriptError(f"line {self.line}: {self.command} requires {name}=")
+    def ids(self, name: str) -> tuple[int, ...]:
+        return tuple(int(value) for value in self.values(name) if value != "zero")
+
+    def value(self, name: str, default: str | None = None) -> str:
+        if values := self.values(name):
+            return values[-1]
+        if default is None:
+            raise ScriptError(f"{self.command} requires {name}=")
+        return default
+
+    def flag(self, name: str, default: str | None = "false") -> bool:
+        """Parse a boolean the way Go does."""
+        text = self.value(name, default)
+        if text in ("1", "t", "T", "true", "TRUE", "True"):
+            return True
+        if text in ("0", "f", "F", "false", "FALSE", "False"):
+            return False
+        raise CommandError(f"{text!r} is not a boolean")
+
+    def unknown_keys(self, *known: str) -> list[str]:
+        return [key for key, values in self.arguments if values and key not in known]
 
 
 def parse_arguments(text: str) -> list[tuple[str, list[str]]]:
@@ -93,83 +94,48 @@ def parse_arguments(text: str) -> list[tuple[str, list[str]]]:
 
 
 def parse(text: str) -> tuple[list[Directive], list[str]]:
-    """Parse a file; return its directives, and the lines after the last one.
+    """Return a file's directives and the lines after the last one."""
+    lines = deque(text.splitlines())
+    line_count = len(lines)
 
-    Raises:
-        ScriptError: a directive has no separator.
-    """
-    lines = text.splitlines()
+    def take_until(stop: Callable[[str], bool]) -> list[str]:
+        taken = []
+        while lines and not stop(lines[0]):
+            taken.append(lines.popleft())
+        return taken
+
     directives: list[Directive] = []
-    leading_lines: list[str] = []
-    position = 0
-    while position < len(lines):
-        line = lines[position]
-        if not line.strip() or line.startswith("#"):
-            leading_lines.append(line)
-            position += 1
-            continue
-        directive, position = _parse_directive(lines, position, leading_lines)
-        directives.append(directive)
-        leading_lines = []
-    return directives, leading_lines
-
-
-def _parse_directive(
-    lines: list[str], start: int, leading_lines: list[str]
-) -> tuple[Directive, int]:
-    position = start
-    header = [lines[position]]
-    while header[-1].endswith("\\") and position + 1 < len(lines):
-        position += 1
-        header.append(lines[position])
-    joined = " ".join(line.rstrip("\\") for line in header)
-    command, _, rest = joined.strip().partition(" ")
-    position += 1
-    begin = position
-    while position < len(lines) and lines[position] != SEPARATOR:
-        position += 1
-    if position == len(lines):
-        raise ScriptError(f"line {start + 1}: no {SEPARATOR} after {command!r}")
-    input_lines = lines[begin:position]
-    expected, position = _parse_output(lines, position + 1)
-    directive = Directive(
-        start + 1,
-        leading_lines,
-        header,
-        command,
-        parse_arguments(rest),
-        input_lines,
-        expected,
-    )
-    return directive, position
-
-
-def _parse_output(lines: list[str], start: int) -> tuple[list[str], int]:
-    position = start
-    if lines[position : position + 1] == [SEPARATOR]:
-        position += 1
-        begin = position
-        while position < len(lines) and lines[position : position + 2] != [
-            SEPARATOR,
-            SEPARATOR,
-        ]:
-            position += 1
-        return lines[begin:position], position + 2
-    while position < len(lines) and lines[position].strip():
-        position += 1
-    return lines[start:position], position
+    while True:
+        leading = take_until(lambda line: bool(line.strip()) and line[0] != "#")
+        if not lines:
+            return directives, leading
+        number = line_count - len(lines) + 1
+        header = [lines.popleft()]
+        while lines and header[-1].endswith("\\"):
+            header.append(lines.popleft())
+        input = take_until(lambda line: line == SEPARATOR)
+        if not lines:
+            raise ScriptError(f"line {number}: no {SEPARATOR} after {header[0]!r}")
+        lines.popleft()
+        if lines and lines[0] == SEPARATOR:
+            lines.popleft()
+            expected = take_until(lambda _: list(islice(lines, 2)) == [SEPARATOR] * 2)
+            take_until(lambda line: line != SEPARATOR)
+        else:
+            expected = take_until(lambda line: not line.strip())
+        joined = " ".join(line.rstrip("\\") for line in header)
+        (command, _), *arguments = parse_arguments(joined)
+        directives.append(
+            Directive(number, leading, header, command, arguments, input, expected)
+        )
 
 
 def write(path: Path, directives: list[Directive], trailing_lines: list[str]) -> None:
     """Write the directives, with ``expected`` as their output."""
     out: list[str] = []
     for directive in directives:
-        out += [
-            *directive.leading_lines,
-            *directive.header,
-            *directive.input,
-            SEPARATOR,
-        ]
+        out += directive.leading_lines + directive.header + directive.input
+        out.append(SEPARATOR)
         if any(not line.strip() for line in directive.expected):
             out += [SEPARATOR, *directive.expected, SEPARATOR, SEPARATOR]
         else:

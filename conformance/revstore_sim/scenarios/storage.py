@@ -1,48 +1,40 @@
-"""An in-memory log, and a state machine that keeps a snapshot of each state."""
+"""An in-memory log."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from revstore.errors import InvariantViolation, RevstoreError
-from revstore.interfaces.consensus import Snapshot
-from revstore.types import Entry, HardState, SnapshotMeta
-
-
-class StorageRejected(RevstoreError):  # noqa: N818 - part of the transcript
-    """The request is outside the log's range; the message equals etcd's."""
+from revstore.errors import InvariantViolation
+from revstore.types import Entry, SnapshotMeta
+from revstore_sim.scenarios.script import CommandError
 
 
 class StubStorage:
-    """A log of entries after a compacted one, whose term is still known."""
+    """The entries after a compaction point, whose term is still known."""
 
     def __init__(self) -> None:
-        self.hard_state = HardState()
         self._base = Entry(0, 0)
-        self._entries: list[Entry] = []
+        self.entries: list[Entry] = []
 
     def first_index(self) -> int:
         return self._base.index + 1
 
     def last_index(self) -> int:
-        return self._base.index + len(self._entries)
+        return self._base.index + len(self.entries)
 
     def term(self, index: int) -> int | None:
         if index == self._base.index:
             return self._base.term
         position = index - self._base.index - 1
-        if 0 <= position < len(self._entries):
-            return self._entries[position].term
+        if 0 <= position < len(self.entries):
+            return self.entries[position].term
         return None
 
     def read(self, lo: int, hi: int, bytes_max: int = 0) -> list[Entry]:
         """See ``LogReader``; ``bytes_max`` is ignored."""
         if not self.first_index() <= lo <= hi <= self.last_index() + 1:
             raise InvariantViolation(f"read [{lo}, {hi}) is outside of the log")
-        return self._entries[lo - self.first_index() : hi - self.first_index()]
-
-    def all_entries(self) -> list[Entry]:
-        return list(self._entries)
+        return self.entries[lo - self.first_index() : hi - self.first_index()]
 
     def append(self, entries: Sequence[Entry]) -> None:
         """Add entries, replacing those at the same and later indexes."""
@@ -50,42 +42,23 @@ class StubStorage:
         if not entries:
             return
         position = entries[0].index - self.first_index()
-        if position > len(self._entries):
-            raise InvariantViolation(
-                f"entry {entries[0].index} is not adjacent to the log"
-            )
-        self._entries[position:] = entries
+        if position > len(self.entries):
+            raise InvariantViolation(f"entry {entries[0].index} leaves a gap")
+        self.entries[position:] = entries
 
     def apply_snapshot(self, meta: SnapshotMeta) -> None:
         """Restart the log after a snapshot."""
         self._base = Entry(meta.term, meta.index)
-        self._entries = []
+        self.entries = []
 
     def compact(self, index: int) -> None:
-        """Remove entries up to ``index``.
-
-        Raises:
-            StorageRejected: they have already been compacted.
-        """
+        """Remove entries up to ``index``. The error messages match etcd's."""
         if index <= self._base.index:
-            raise StorageRejected("requested index is unavailable due to compaction")
+            raise CommandError("requested index is unavailable due to compaction")
         term = self.term(index)
         if term is None:
             raise InvariantViolation(
                 f"compact {index} is out of bound lastindex({self.last_index()})"
             )
-        self._entries = self._entries[index - self._base.index :]
+        self.entries = self.entries[index - self._base.index :]
         self._base = Entry(term, index)
-
-
-class History:
-    """A state machine that concatenates all data, and keeps every state."""
-
-    def __init__(self, first: Snapshot) -> None:
-        self._snapshots = [first]
-
-    def newest(self) -> Snapshot:
-        return self._snapshots[-1]
-
-    def add(self, snapshot: Snapshot) -> None:
-        self._snapshots.append(snapshot)
