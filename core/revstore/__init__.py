@@ -1,4 +1,4 @@
-"""revstore: an etcd-compatible, revisioned key-value store made of plugins.
+"""revstore: an etcd-compatible, revisioned key-value store built from plugins.
 
 As a library::
 
@@ -8,9 +8,8 @@ As a library::
         store.put("greeting", "hello")
         print(store.get("greeting"))
 
-``revstore.connect`` opens a server or a cluster in its place, ``revstore.aio`` has both
-for asyncio. ``revstore serve`` runs a server that any etcd client can use. Nothing is
-imported before it is needed.
+Use ``revstore.connect`` instead to talk to a server or cluster, and ``revstore.aio``
+for asyncio. ``revstore serve`` runs a server that works with any etcd client.
 """
 
 from __future__ import annotations
@@ -27,9 +26,8 @@ if TYPE_CHECKING:
     from revstore.embedded.sync import EmbeddedStore
     from revstore.embedded.sync import open_store as open
     from revstore.errors import ApiError, RevstoreError
-    from revstore.library.events import WatchCanceled
+    from revstore.library.arguments import prefix_end
     from revstore.library.rows import Rows
-    from revstore.library.spans import prefix_end
     from revstore.library.sync.lease import Lease
     from revstore.library.sync.store import Store, TypedStore, View
     from revstore.library.sync.watch import Watcher
@@ -45,6 +43,7 @@ if TYPE_CHECKING:
         RangeResult,
         TxnResult,
         WatchBatch,
+        WatchCanceled,
         WatchEvent,
     )
     from revstore.offline.restore import restore
@@ -100,15 +99,14 @@ __getattr__, __dir__ = lazy_names(
         "codecs": "codecs=",
         "embedded.sync": "EmbeddedStore open=open_store",
         "errors": "errors= ApiError RevstoreError",
-        "library.events": "WatchCanceled",
         "library.rows": "Rows",
-        "library.spans": "prefix_end",
+        "library.arguments": "prefix_end",
         "library.sync.lease": "Lease",
         "library.sync.store": "Store TypedStore View",
         "library.sync.watch": "Watcher",
         "library.txn": "Compare Delete Get Operation Put Txn",
         "library.values": "DeleteResult EventType HashResult KeyValue LeaseInfo"
-        " Position PutResult RangeResult TxnResult WatchBatch WatchEvent",
+        " Position PutResult RangeResult TxnResult WatchBatch WatchCanceled WatchEvent",
         "offline.restore": "restore",
         "recipes": "recipes=",
         "version": "__version__",
@@ -116,13 +114,10 @@ __getattr__, __dir__ = lazy_names(
 )
 
 
+# Exit handlers run in reverse order, so any that the application registers after
+# importing revstore can still use their stores.
+@atexit.register
 def _close_stores() -> None:
-    """Close what the program left open."""
     running = sys.modules.get("revstore.embedded.running")
     if running is not None:
         running.close_all()
-
-
-# Exit handlers run in reverse order: those that the program registers after this import
-# can still use their store.
-atexit.register(_close_stores)

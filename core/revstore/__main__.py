@@ -1,4 +1,4 @@
-"""``python -m revstore``: the command line."""
+"""Entry point for ``python -m revstore``."""
 
 from __future__ import annotations
 

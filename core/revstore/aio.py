@@ -1,11 +1,11 @@
-"""The asyncio API: the names of ``revstore``, prefixed with ``Async``::
+"""The asyncio API, which mirrors ``revstore`` with ``Async``-prefixed classes::
 
     import revstore.aio
 
     async with revstore.aio.open("data") as store:
         await store.put("greeting", "hello")
 
-``open`` opens a store in this process, ``connect`` a server or a cluster.
+``open`` opens an embedded store; ``connect`` connects to a server or cluster.
 """
 
 from __future__ import annotations

@@ -1,30 +1,21 @@
-"""Codecs store values of your own types: ``revstore.open("data", codec=Json(User))``.
+"""Codecs let you store your own types: ``revstore.open("data", codec=Json(User))``.
 
-Use ``Json``, ``MsgPack`` or ``Text``, or any object with the methods of ``Codec``.
+Use ``Json``, ``MsgPack``, ``Text``, or any object that implements ``Codec``.
 """
 
 from __future__ import annotations
 
-from typing import (
-    TYPE_CHECKING,
-    Any,
-    Generic,
-    NoReturn,
-    Protocol,
-    TypeVar,
-    cast,
-    overload,
-)
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar, overload
 
 import msgspec
 
-from revstore.errors import CodecError, UsageError
+from revstore.errors import UsageError
 
 T = TypeVar("T")
 if TYPE_CHECKING:
     from typing_extensions import TypeVar as TypeVarWithDefault
 
-    # What a type checker cannot infer is Any.
+    # Fall back to Any if the type checker cannot infer the type.
     S = TypeVarWithDefault("S", default=Any)
 else:
     S = TypeVar("S")
@@ -48,11 +39,9 @@ class Text:
     value_type = str
 
     def encode(self, value: str, /) -> bytes:
-        """See ``Codec``."""
         return value.encode()
 
     def decode(self, data: bytes, /) -> str:
-        """See ``Codec``."""
         return data.decode()
 
 
@@ -77,19 +66,19 @@ class _Typed(Generic[S]):
         self._decoder = self._format.Decoder(type)
 
     def encode(self, value: S, /) -> bytes:
-        """See ``Codec``."""
-        data = cast(bytes, self._encoder.encode(value))
+        data: bytes = self._encoder.encode(value)
         if self.value_type is not Any:
-            # The next reader could not decode a value of another type.
+            # Fail now rather than store a value that readers cannot decode.
             self._decoder.decode(data)
         return data
 
     def decode(self, data: bytes, /) -> S:
-        """See ``Codec``."""
-        return cast(S, self._decoder.decode(data))
+        value: S = self._decoder.decode(data)
+        return value
 
     def __repr__(self) -> str:
-        return f"{type(self).__name__}({getattr(self.value_type, '__name__', self.value_type)})"
+        name = getattr(self.value_type, "__name__", self.value_type)
+        return f"{type(self).__name__}({name})"
 
 
 class Json(_Typed[S]):
@@ -105,40 +94,20 @@ class MsgPack(_Typed[S]):
 
 
 class Pickle:
-    """Not supported: unpickling runs code that anyone with write access can store."""
+    """Not supported: anyone with write access could run code in every reader."""
 
     def __init__(self) -> NoReturn:
         raise UsageError(
-            "values are not pickled: reading one could run any code, and renaming a "
+            "values are not pickled: unpickling can run arbitrary code, and renaming a "
             "class would make old values unreadable; use revstore.codecs.Json or "
             "MsgPack with a dataclass or a msgspec.Struct"
         )
 
 
 def check_codec(codec: object) -> None:
-    """Check that an object is a codec. Raises: UsageError."""
+    """Raise UsageError unless the object is a codec."""
     if isinstance(codec, type):
-        raise UsageError(
-            f"{codec.__name__} is a class; pass a codec: {codec.__name__}()"
-        )
+        raise UsageError(f"expected a codec instance, such as {codec.__name__}()")
     for name in ("encode", "decode"):
         if not callable(getattr(codec, name, None)):
             raise UsageError(f"{codec!r} is not a codec: it has no method {name}")
-
-
-def encode(codec: Codec[T], value: T) -> bytes:
-    """Encode a value. Raises: CodecError."""
-    try:
-        return codec.encode(value)
-    except Exception as exc:
-        raise CodecError(f"{codec!r} cannot encode this value: {exc}") from exc
-
-
-def decode(codec: Codec[T], data: bytes, key: bytes) -> T:
-    """Decode a stored value. Raises: CodecError."""
-    try:
-        return codec.decode(data)
-    except Exception as exc:
-        raise CodecError(
-            f"{codec!r} cannot decode the value of {key!r}: {exc}"
-        ) from exc

@@ -9,7 +9,7 @@ RevstoreError
 │   ├── CompactedError         the revision was compacted
 │   ├── FutureRevisionError    the store has not reached the revision yet
 │   ├── LeaseNotFoundError     the lease has expired or was revoked
-│   └── LimitError             the request exceeds a limit; says which setting it is
+│   └── LimitError             the request exceeds a configured limit
 ├── JobLostError               a worker lost its claim on a queued job
 ├── Unavailable                try again later (no leader, stopped, overloaded)
 │   └── ClosedError            the program has closed the store
@@ -32,6 +32,7 @@ one, use ``raise errors.X.fresh()``: a shared instance would chain tracebacks.
 from __future__ import annotations
 
 from enum import IntEnum
+from functools import partial
 
 
 class RevstoreError(Exception):
@@ -47,7 +48,7 @@ class CodecError(UsageError):
 
 
 class ConfigError(RevstoreError):
-    """The configuration is wrong; the message says which value and what to do."""
+    """The configuration is invalid; the message names the setting and the fix."""
 
 
 class PluginError(RevstoreError):
@@ -55,10 +56,9 @@ class PluginError(RevstoreError):
 
 
 class ApiError(RevstoreError):
-    """An error of the etcd v3 API.
+    """An etcd v3 API error.
 
-    ``code`` is the gRPC status number, ``message`` the exact text that etcd's
-    clients recognise. The instances are at the end of this file.
+    ``code`` is the gRPC status code, and ``message`` the exact text etcd clients match.
     """
 
     def __init__(self, code: int, message: str, advice: str = "") -> None:
@@ -100,7 +100,7 @@ class LimitError(ApiError):
     """The request or the store exceeds a limit; the message names the setting."""
 
 
-class Unavailable(RevstoreError):  # noqa: N818 - the field's own word
+class Unavailable(RevstoreError):  # noqa: N818 - gRPC's term
     """The operation cannot be performed right now and may be retried."""
 
 
@@ -109,15 +109,15 @@ class ClosedError(Unavailable):
 
 
 class JobLostError(RevstoreError):
-    """The claim on a queued job expired, so the job is done twice.
+    """The claim on a queued job expired, so the job may run twice.
 
     The worker was paused or cut off for longer than the queue's ``ttl_s``.
     """
 
     def __init__(self, key: bytes) -> None:
         super().__init__(
-            f"the claim on the job {key!r} has expired, and another worker may have it; "
-            "give the queue a longer ttl_s if workers are paused for so long"
+            f"the claim on job {key!r} has expired, and another worker may have it; "
+            "increase the queue's ttl_s if workers can pause for this long"
         )
         self.key = key
 
@@ -147,10 +147,10 @@ class OutdatedError(StorageError):
     The member must not vote or acknowledge anything in this state.
     """
 
-    def __init__(self, what: str) -> None:
+    def __init__(self, detail: str) -> None:
         super().__init__(
-            f"{what}. The data of this member was lost or replaced by an old copy, and "
-            "with it entries that it acknowledged. Remove the member from the cluster "
+            f"{detail}. This member's data was lost or replaced by an old copy, so it "
+            "is missing entries it acknowledged. Remove the member from the cluster "
             "(member remove), add it again (member add), and start it with an empty "
             "data directory and --initial-cluster-state existing"
         )
@@ -194,150 +194,98 @@ class Code(IntEnum):
     UNAUTHENTICATED = 16
 
 
-EMPTY_KEY = ApiError(Code.INVALID_ARGUMENT, "etcdserver: key is not provided")
-KEY_NOT_FOUND = ApiError(Code.INVALID_ARGUMENT, "etcdserver: key not found")
-VALUE_PROVIDED = ApiError(Code.INVALID_ARGUMENT, "etcdserver: value is provided")
-LEASE_PROVIDED = ApiError(Code.INVALID_ARGUMENT, "etcdserver: lease is provided")
-TOO_MANY_OPS = ApiError(
-    Code.INVALID_ARGUMENT, "etcdserver: too many operations in txn request"
+def _etcd(code: Code, message: str) -> ApiError:
+    return ApiError(code, f"etcdserver: {message}")
+
+
+_invalid = partial(_etcd, Code.INVALID_ARGUMENT)
+_precondition = partial(_etcd, Code.FAILED_PRECONDITION)
+_unavailable = partial(_etcd, Code.UNAVAILABLE)
+
+EMPTY_KEY = _invalid("key is not provided")
+KEY_NOT_FOUND = _invalid("key not found")
+VALUE_PROVIDED = _invalid("value is provided")
+LEASE_PROVIDED = _invalid("lease is provided")
+TOO_MANY_OPS = _invalid("too many operations in txn request")
+DUPLICATE_KEY = _invalid("duplicate key given in txn request")
+INVALID_CLIENT_API_VERSION = _invalid("invalid client api version")
+INVALID_SORT_OPTION = _invalid("invalid sort option")
+MEMBER_BAD_URLS = _invalid("given member URLs are invalid")
+REQUEST_TOO_LARGE = _invalid("request is too large")
+USER_EMPTY = _invalid("user name is empty")
+ROLE_EMPTY = _invalid("role name is empty")
+AUTH_FAILED = _invalid("authentication failed, invalid user ID or password")
+PERMISSION_NOT_GIVEN = _invalid("permission not given")
+INVALID_AUTH_MGMT = _invalid("invalid auth management")
+AUTH_OLD_REVISION = _invalid("revision of auth store is old")
+WRONG_DOWNGRADE_VERSION_FORMAT = _invalid("wrong downgrade target version format")
+INVALID_DOWNGRADE_TARGET_VERSION = _invalid("invalid downgrade target version")
+
+LEASE_EXIST = _precondition("lease already exists")
+MEMBER_EXIST = _precondition("member ID already exist")
+PEER_URL_EXIST = _precondition("Peer URLs already exists")
+MEMBER_NOT_LEARNER = _precondition("can only promote a learner member")
+LEARNER_NOT_READY = _precondition(
+    "can only promote a learner member which is in sync with leader"
 )
-DUPLICATE_KEY = ApiError(
-    Code.INVALID_ARGUMENT, "etcdserver: duplicate key given in txn request"
+TOO_MANY_LEARNERS = _precondition("too many learner members in cluster")
+CLUSTER_ID_MISMATCH = _precondition("cluster ID mismatch")
+ROOT_USER_NOT_EXIST = _precondition("root user does not exist")
+ROOT_ROLE_NOT_EXIST = _precondition("root user does not have root role")
+USER_ALREADY_EXIST = _precondition("user name already exists")
+USER_NOT_FOUND = _precondition("user name not found")
+ROLE_ALREADY_EXIST = _precondition("role name already exists")
+ROLE_NOT_FOUND = _precondition("role name not found")
+ROLE_NOT_GRANTED = _precondition("role is not granted to the user")
+PERMISSION_NOT_GRANTED = _precondition("permission is not granted to the role")
+AUTH_NOT_ENABLED = _precondition("authentication is not enabled")
+NOT_LEADER = _precondition("not leader")
+NOT_CAPABLE = _precondition("not capable")
+NOT_SUPPORTED_FOR_LEARNER = _precondition("rpc not supported for learner")
+BAD_LEADER_TRANSFEREE = _precondition("bad leader transferee")
+CLUSTER_VERSION_UNAVAILABLE = _precondition(
+    "cluster version not found during downgrade"
 )
-INVALID_CLIENT_API_VERSION = ApiError(
-    Code.INVALID_ARGUMENT, "etcdserver: invalid client api version"
+DOWNGRADE_IN_PROCESS = _precondition("cluster has a downgrade job in progress")
+NO_INFLIGHT_DOWNGRADE = _precondition("no inflight downgrade job")
+
+NO_LEADER = _unavailable("no leader")
+LEADER_CHANGED = _unavailable("leader changed")
+STOPPED = _unavailable("server stopped")
+TIMEOUT = _unavailable("request timed out")
+TIMEOUT_DUE_TO_LEADER_FAIL = _unavailable(
+    "request timed out, possibly due to previous leader failure"
 )
-INVALID_SORT_OPTION = ApiError(Code.INVALID_ARGUMENT, "etcdserver: invalid sort option")
-COMPACTED = ApiError(
-    Code.OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted"
+TIMEOUT_DUE_TO_CONNECTION_LOST = _unavailable(
+    "request timed out, possibly due to connection lost"
 )
-FUTURE_REV = ApiError(
-    Code.OUT_OF_RANGE, "etcdserver: mvcc: required revision is a future revision"
+TIMEOUT_WAIT_APPLIED_INDEX = _unavailable(
+    "request timed out, waiting for the applied index took too long"
 )
-NO_SPACE = ApiError(
-    Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded"
+UNHEALTHY = _unavailable("unhealthy cluster")
+
+COMPACTED = _etcd(Code.OUT_OF_RANGE, "mvcc: required revision has been compacted")
+FUTURE_REV = _etcd(Code.OUT_OF_RANGE, "mvcc: required revision is a future revision")
+NO_SPACE = _etcd(Code.RESOURCE_EXHAUSTED, "mvcc: database space exceeded")
+LEASE_NOT_FOUND = _etcd(Code.NOT_FOUND, "requested lease not found")
+LEASE_TTL_TOO_LARGE = _etcd(Code.OUT_OF_RANGE, "too large lease TTL")
+WATCH_CANCELED = _etcd(Code.CANCELLED, "watch canceled")
+MEMBER_NOT_ENOUGH_STARTED = _etcd(
+    Code.UNKNOWN, "re-configuration failed due to not enough started members"
 )
-LEASE_NOT_FOUND = ApiError(Code.NOT_FOUND, "etcdserver: requested lease not found")
-LEASE_EXIST = ApiError(Code.FAILED_PRECONDITION, "etcdserver: lease already exists")
-LEASE_TTL_TOO_LARGE = ApiError(Code.OUT_OF_RANGE, "etcdserver: too large lease TTL")
-WATCH_CANCELED = ApiError(Code.CANCELLED, "etcdserver: watch canceled")
-MEMBER_EXIST = ApiError(Code.FAILED_PRECONDITION, "etcdserver: member ID already exist")
-PEER_URL_EXIST = ApiError(
-    Code.FAILED_PRECONDITION, "etcdserver: Peer URLs already exists"
+MEMBER_NOT_FOUND = _etcd(Code.NOT_FOUND, "member not found")
+TOO_MANY_REQUESTS = _etcd(Code.UNKNOWN, "too many requests")
+PERMISSION_DENIED = _etcd(Code.PERMISSION_DENIED, "permission denied")
+INVALID_AUTH_TOKEN = _etcd(Code.UNAUTHENTICATED, "invalid auth token")
+CORRUPT = _etcd(Code.DATA_LOSS, "corrupt cluster")
+CANCELED = _etcd(Code.CANCELLED, "request canceled")
+DEADLINE_EXCEEDED = _etcd(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
+TIMEOUT_LEADER_TRANSFER = _etcd(
+    Code.UNKNOWN, "request timed out, leader transfer took too long"
 )
-MEMBER_NOT_ENOUGH_STARTED = ApiError(
-    Code.UNKNOWN,
-    "etcdserver: re-configuration failed due to not enough started members",
-)
-MEMBER_BAD_URLS = ApiError(
-    Code.INVALID_ARGUMENT, "etcdserver: given member URLs are invalid"
-)
-MEMBER_NOT_FOUND = ApiError(Code.NOT_FOUND, "etcdserver: member not found")
-MEMBER_NOT_LEARNER = ApiError(
-    Code.FAILED_PRECONDITION, "etcdserver: can only promote a learner member"
-)
-LEARNER_NOT_READY = ApiError(
-    Code.FAILED_PRECONDITION,
-    "etcdserver: can only promote a learner member which is in sync with leader",
-)
-TOO_MANY_LEARNERS = ApiError(
-    Code.FAILED_PRECONDITION, "etcdserver: too many learner members in cluster"
-)
-CLUSTER_ID_MISMATCH = ApiError(
-    Code.FAILED_PRECONDITION, "etcdserver: cluster ID mismatch"
-)
-REQUEST_TOO_LARGE = ApiError(Code.INVALID_ARGUMENT, "etcdserver: request is too large")
-TOO_MANY_REQUESTS = ApiError(Code.UNKNOWN, "etcdserver: too many requests")
-ROOT_USER_NOT_EXIST = ApiError(
-    Code.FAILED_PRECONDITION, "etcdserver: root user does not exist"
-)
-ROOT_ROLE_NOT_EXIST = ApiError(
-    Code.FAILED_PRECONDITION, "etcdserver: root user does not have root role"
-)
-USER_ALREADY_EXIST = ApiError(
-    Code.FAILED_PRECONDITION, "etcdserver: user name already exists"
-)
-USER_EMPTY = ApiError(Code.INVALID_ARGUMENT, "etcdserver: user name is empty")
-USER_NOT_FOUND = ApiError(Code.FAILED_PRECONDITION, "etcdserver: user name not found")
-ROLE_ALREADY_EXIST = ApiError(
-    Code.FAILED_PRECONDITION, "etcdserver: role name already exists"
-)
-ROLE_NOT_FOUND = ApiError(Code.FAILED_PRECONDITION, "etcdserver: role name not found")
-ROLE_EMPTY = ApiError(Code.INVALID_ARGUMENT, "etcdserver: role name is empty")
-AUTH_FAILED = ApiError(
-    Code.INVALID_ARGUMENT,
-    "etcdserver: authentication failed, invalid user ID or password",
-)
-PERMISSION_NOT_GIVEN = ApiError(
-    Code.INVALID_ARGUMENT, "etcdserver: permission not given"
-)
-PERMISSION_DENIED = ApiError(Code.PERMISSION_DENIED, "etcdserver: permission denied")
-ROLE_NOT_GRANTED = ApiError(
-    Code.FAILED_PRECONDITION, "etcdserver: role is not granted to the user"
-)
-PERMISSION_NOT_GRANTED = ApiError(
-    Code.FAILED_PRECONDITION, "etcdserver: permission is not granted to the role"
-)
-AUTH_NOT_ENABLED = ApiError(
-    Code.FAILED_PRECONDITION, "etcdserver: authentication is not enabled"
-)
-INVALID_AUTH_TOKEN = ApiError(Code.UNAUTHENTICATED, "etcdserver: invalid auth token")
-INVALID_AUTH_MGMT = ApiError(
-    Code.INVALID_ARGUMENT, "etcdserver: invalid auth management"
-)
-AUTH_OLD_REVISION = ApiError(
-    Code.INVALID_ARGUMENT, "etcdserver: revision of auth store is old"
-)
-NO_LEADER = ApiError(Code.UNAVAILABLE, "etcdserver: no leader")
-NOT_LEADER = ApiError(Code.FAILED_PRECONDITION, "etcdserver: not leader")
-LEADER_CHANGED = ApiError(Code.UNAVAILABLE, "etcdserver: leader changed")
-NOT_CAPABLE = ApiError(Code.FAILED_PRECONDITION, "etcdserver: not capable")
-STOPPED = ApiError(Code.UNAVAILABLE, "etcdserver: server stopped")
+
 INSTALLING = ApiError(
-    Code.UNAVAILABLE,
-    "revstore: this member is installing a snapshot; use another one",
-)
-TIMEOUT = ApiError(Code.UNAVAILABLE, "etcdserver: request timed out")
-TIMEOUT_DUE_TO_LEADER_FAIL = ApiError(
-    Code.UNAVAILABLE,
-    "etcdserver: request timed out, possibly due to previous leader failure",
-)
-TIMEOUT_DUE_TO_CONNECTION_LOST = ApiError(
-    Code.UNAVAILABLE, "etcdserver: request timed out, possibly due to connection lost"
-)
-TIMEOUT_WAIT_APPLIED_INDEX = ApiError(
-    Code.UNAVAILABLE,
-    "etcdserver: request timed out, waiting for the applied index took too long",
-)
-UNHEALTHY = ApiError(Code.UNAVAILABLE, "etcdserver: unhealthy cluster")
-CORRUPT = ApiError(Code.DATA_LOSS, "etcdserver: corrupt cluster")
-NOT_SUPPORTED_FOR_LEARNER = ApiError(
-    Code.FAILED_PRECONDITION, "etcdserver: rpc not supported for learner"
-)
-BAD_LEADER_TRANSFEREE = ApiError(
-    Code.FAILED_PRECONDITION, "etcdserver: bad leader transferee"
-)
-WRONG_DOWNGRADE_VERSION_FORMAT = ApiError(
-    Code.INVALID_ARGUMENT, "etcdserver: wrong downgrade target version format"
-)
-INVALID_DOWNGRADE_TARGET_VERSION = ApiError(
-    Code.INVALID_ARGUMENT, "etcdserver: invalid downgrade target version"
-)
-CLUSTER_VERSION_UNAVAILABLE = ApiError(
-    Code.FAILED_PRECONDITION, "etcdserver: cluster version not found during downgrade"
-)
-DOWNGRADE_IN_PROCESS = ApiError(
-    Code.FAILED_PRECONDITION, "etcdserver: cluster has a downgrade job in progress"
-)
-NO_INFLIGHT_DOWNGRADE = ApiError(
-    Code.FAILED_PRECONDITION, "etcdserver: no inflight downgrade job"
-)
-CANCELED = ApiError(Code.CANCELLED, "etcdserver: request canceled")
-DEADLINE_EXCEEDED = ApiError(
-    Code.DEADLINE_EXCEEDED, "etcdserver: context deadline exceeded"
-)
-TIMEOUT_LEADER_TRANSFER = ApiError(
-    Code.UNKNOWN, "etcdserver: request timed out, leader transfer took too long"
+    Code.UNAVAILABLE, "revstore: this member is installing a snapshot; use another one"
 )
 NO_PASSWORD_USER = ApiError(
     Code.UNKNOWN, "auth: authentication failed, password was given for no password user"
@@ -347,22 +295,22 @@ PROPOSAL_DROPPED = ApiError(Code.UNKNOWN, "raft proposal dropped")
 
 
 def bad_request(detail: str) -> ApiError:
-    """The request's bytes are not a message of the expected type."""
+    """Return the error for a request that cannot be parsed."""
     return ApiError(Code.INVALID_ARGUMENT, f"revstore: malformed request: {detail}")
 
 
 def not_storable(detail: str) -> ApiError:
-    """The request is larger than what every backend can store."""
+    """Return the error for a request that exceeds a backend limit."""
     return ApiError(Code.INVALID_ARGUMENT, f"revstore: {detail}")
 
 
 def unreadable_entry(error: Exception) -> ApiError:
-    """A log entry has no request that this version can read."""
+    """Return the error for a log entry that this version cannot decode."""
     return ApiError(Code.INTERNAL, f"revstore: the log entry is unreadable: {error}")
 
 
 def apply_failed(error: Exception) -> ApiError:
-    """A bug: a request that was accepted cannot be applied."""
+    """Return the error for an accepted request that failed to apply, which is a bug."""
     text = f"revstore: the request had no effect, please report this: {error!r}"
     return ApiError(Code.INTERNAL, text)
 

@@ -9,27 +9,26 @@ from typing import Any
 
 
 def lazy_names(
-    package: str, homes: Mapping[str, str]
+    package: str, exports: Mapping[str, str]
 ) -> tuple[Callable[[str], Any], Callable[[], list[str]]]:
-    """``__getattr__`` and ``__dir__`` for a package.
+    """Return the ``__getattr__`` and ``__dir__`` functions for a package.
 
-    ``homes`` has the names that each module below ``revstore`` gives, separated by
-    spaces; ``name=attribute`` renames one. A name without an attribute, as in ``aio=``,
-    is the module itself.
+    ``exports`` maps each ``revstore`` submodule to a space-separated list of names.
+    ``name=attribute`` exports an alias, and a bare ``name=`` exports the module itself.
     """
-    found: dict[str, tuple[str, str]] = {}
-    for home, names in homes.items():
+    origins: dict[str, tuple[str, str]] = {}
+    for submodule, names in exports.items():
         for text in names.split():
             name, renamed, attribute = text.partition("=")
-            found[name] = (home, attribute if renamed else name)
+            origins[name] = (submodule, attribute if renamed else name)
 
     def get(name: str) -> Any:
-        if name not in found:
+        if name not in origins:
             raise AttributeError(f"module {package!r} has no attribute {name!r}")
-        home, attribute = found[name]
-        module = import_module(f"revstore.{home}")
+        submodule, attribute = origins[name]
+        module = import_module(f"revstore.{submodule}")
         value = getattr(module, attribute) if attribute else module
         setattr(sys.modules[package], name, value)
         return value
 
-    return get, lambda: sorted(found)
+    return get, lambda: sorted(origins)

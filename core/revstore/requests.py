@@ -1,5 +1,4 @@
-"""Requests to a replica: their tags in the log, callbacks for results, and membership
-changes."""
+"""Types for requests to a replica: log tags, callbacks and membership changes."""
 
 from __future__ import annotations
 
@@ -104,7 +103,7 @@ class MemberChange(msgspec.Struct, frozen=True):
 
 
 def parse(parser: Callable[[bytes], M], message: bytes) -> M:
-    """Parse a request. Raises: ApiError: INVALID_ARGUMENT with the parser's message."""
+    """Parse a request; raise ApiError (INVALID_ARGUMENT) if it is malformed."""
     try:
         return parser(message)
     except DecodeError as error:

@@ -1,4 +1,4 @@
-"""pytest fixtures: put ``pytest_plugins = ["revstore.testing"]`` into conftest.py."""
+"""pytest fixtures; add ``pytest_plugins = ["revstore.testing"]`` to conftest.py."""
 
 from __future__ import annotations
 
@@ -11,6 +11,6 @@ import revstore
 
 @pytest.fixture
 def revstore_store() -> Iterator[revstore.Store]:
-    """An empty store, which is gone after the test."""
+    """An empty store that is discarded after the test."""
     with revstore.open(":memory:") as store:
         yield store

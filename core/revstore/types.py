@@ -1,10 +1,6 @@
-"""Types shared by all components: terms, indexes, entries, events, results.
+"""Plain value types shared by all components.
 
-Invariants:
-
-1. Values only: no behaviour beyond construction, no I/O, no clock.
-2. Shapes and numbers of log entries follow raftpb (etcd), so that a log written
-   here can be read by etcd's tools and vice versa.
+Log entries mirror etcd's raftpb, so etcd's tools can read our logs and vice versa.
 """
 
 from __future__ import annotations
@@ -21,16 +17,16 @@ Index = NewType("Index", int)
 """Position in the log, 1 for the first entry; 0 means "before the log"."""
 
 MemberId = NewType("MemberId", int)
-"""Unsigned 64-bit id of a member; 0 means "none"."""
+"""Unsigned 64-bit member id; 0 means "none"."""
 
 ClusterId = NewType("ClusterId", int)
-"""Unsigned 64-bit id of a cluster."""
+"""Unsigned 64-bit cluster id."""
 
 Revision = NewType("Revision", int)
-"""Main revision of the store; a fresh store is at 1."""
+"""The store's main revision; a new store starts at 1."""
 
 LeaseId = NewType("LeaseId", int)
-"""Signed 64-bit id of a lease; 0 means "no lease"."""
+"""Signed 64-bit lease id; 0 means "no lease"."""
 
 
 class EntryType(IntEnum):
@@ -83,10 +79,9 @@ class SnapshotMeta(msgspec.Struct, frozen=True):
 class Event(msgspec.Struct, frozen=True, gc=False):
     """A change to one key, as stored in the event log.
 
-    ``kv`` is a serialized ``mvccpb.KeyValue``: the full new pair for a put; for a
-    delete the stored tombstone, which has the key only (section 2.1 of etcd's data
-    model). ``prev`` is the serialized pair before the change, None if there was none
-    or if the event's producer did not look it up.
+    ``kv`` is a serialized ``mvccpb.KeyValue``: the new pair for a put, or a tombstone
+    with only the key for a delete (section 2.1 of etcd's data model). ``prev`` is the
+    serialized previous pair, or None if there was none or it was not looked up.
     """
 
     revision: int

@@ -6,12 +6,11 @@ from importlib.metadata import PackageNotFoundError, version
 
 __version__: str
 ETCD_API_VERSION = "3.7.1"
-"""The etcd release that revstore is compared with.
+"""The etcd release that revstore is tested against.
 
-Clients use it to detect features: Kubernetes reads from its cache if progress requests
-are reliable (3.5.13), and ``RangeStream`` exists since 3.7. An etcd 3.7 member agrees
-with it on a cluster version, and ``etcdctl downgrade`` accepts the previous minor
-version.
+Clients use it for feature detection: Kubernetes serves reads from its cache if progress
+requests are reliable (3.5.13), and ``RangeStream`` was added in 3.7. It also determines
+the cluster version negotiated with etcd members, and the valid downgrade target.
 """
 CLUSTER_VERSION = ETCD_API_VERSION.rpartition(".")[0] + ".0"
 """Cluster versions have no patch number: etcd 3.7.1 will not join a 3.7.1 cluster."""

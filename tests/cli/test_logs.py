@@ -120,7 +120,7 @@ def test_rotation(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("level", "form", "outputs", "message"),
     [
-        ("loud", "json", ["stderr"], "log-level: 'loud' is none of debug"),
+        ("loud", "json", ["stderr"], "log-level: 'loud' is not one of debug"),
         ("info", "xml", ["stderr"], "neither json nor console"),
         ("info", "json", ["/no/such/dir/x"], "/no/such/dir/x cannot be opened"),
     ],

@@ -1,8 +1,4 @@
-"""A program that forks while clients are open; ``test_lifecycle`` runs it.
-
-``python -m tests.client.fork_program URL`` prints the outcome of each call in the
-child.
-"""
+"""Forks while clients are open, then uses them in both processes. Argument: URL."""
 
 from __future__ import annotations
 
@@ -10,53 +6,50 @@ import asyncio
 import os
 import sys
 from collections.abc import Callable
+from functools import partial
 
-import revstore.client
-from revstore.errors import RevstoreError
+import pytest
+
+import revstore
 
 
-def report(name: str, call: Callable[[], object]) -> None:
-    """Make a call and print its outcome."""
-    try:
-        call()
-        outcome = "returned"
-    except RevstoreError as error:
-        outcome = f"{type(error).__name__}: {error}"
-    sys.stdout.write(f"{name}: {outcome}\n")
+def check_rejected(*calls: Callable[[], object]) -> None:
+    for call in calls:
+        with pytest.raises(revstore.RevstoreError, match="before a fork"):
+            call()
 
 
 def main(url: str) -> None:
-    """Fork while watches and leases are open, then use clients in both processes."""
     client = revstore.client.connect_sync(url, timeout_s=None)
     watcher, lease = client.watch("k"), client.lease(60, keep=True)
     loop = asyncio.new_event_loop()
     other = loop.run_until_complete(revstore.client.connect(url, timeout_s=None))
     child = os.fork()
     if not child:
-        report("get", lambda: client.get("k"))
-        report("put", lambda: client.put("k", "1"))
-        report("range", lambda: list(client.range()))
-        report("watch", lambda: client.watch("k"))
-        report("next_event", watcher.next_event)
-        report("revoke", lease.revoke)
-        report("status", client.maintenance.status)
-        report("with_options", lambda: client.with_options(timeout_s=1.0).get("k"))
-        report("close", client.close)
-        fresh = asyncio.new_event_loop()
-        report("asyncio", lambda: fresh.run_until_complete(other.get("k")))
-        report("asyncio close", lambda: fresh.run_until_complete(other.close()))
+        child_loop = asyncio.new_event_loop()
+        check_rejected(
+            partial(client.get, "k"),
+            partial(client.put, "k", "1"),
+            client.range,
+            client.watch,
+            watcher.next_event,
+            lease.revoke,
+            client.maintenance.status,
+            partial(client.with_options(timeout_s=1.0).get, "k"),
+            partial(child_loop.run_until_complete, other.get("k")),
+        )
+        client.close()
+        child_loop.run_until_complete(other.close())
         del client, watcher, lease, other
-        report("new client", lambda: revstore.client.connect_sync(url).close())
-        sys.stdout.flush()
+        revstore.connect(url).close()
         os._exit(0)
-    os.waitpid(child, 0)
+    assert os.waitpid(child, 0)[1] == 0
     client.put("k", "2")
     assert watcher.next_event(10.0)
     client.close()
     loop.run_until_complete(other.put("k", "3"))
     loop.run_until_complete(other.close())
     loop.close()
-    sys.stdout.write("parent: works\n")
 
 
 if __name__ == "__main__":

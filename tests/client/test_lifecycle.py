@@ -1,13 +1,12 @@
-"""Tests of interrupted calls, forks, dropped clients and closing at any time."""
+"""Tests for clients that are interrupted, forked, dropped or closed mid-call."""
 
 from __future__ import annotations
 
 import asyncio
 import gc
-import subprocess
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
 from types import FrameType
 from typing import Any
@@ -15,47 +14,35 @@ from typing import Any
 import pytest
 
 import revstore.client
-from revstore.client import AsyncClient, Client
+from revstore.client import Client
 from revstore.errors import Unavailable, UsageError
-from tests.client.fakes import FakeCluster, put_response
-from tests.support.server import ServerProcess, start_server
+from tests.client.fakes import FakeCluster
+from tests.library.programs import run_python
 
 pytestmark = pytest.mark.slow
 
 LINES_MAX = 500
 LOOP_LINES_MAX = 5000
-URLS = "http://127.0.0.1:0,tcp://127.0.0.1:0"
-
-
-@pytest.fixture(scope="module")
-def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServerProcess]:
-    """Start a member that supports both transports."""
-    data = tmp_path_factory.mktemp("life") / "data"
-    with start_server("memory", data, listen_client_urls=URLS) as running:
-        yield running
 
 
 @pytest.fixture
-def url(server: ServerProcess) -> str:
-    """Return the server's URL for gRPC."""
-    return str(server.ready["addresses"][0])
+def url(urls: dict[str, str]) -> str:
+    return urls["http"]
 
 
-def client_threads() -> int:
-    """Return the number of client threads."""
-    return sum(thread.name == "revstore-client" for thread in threading.enumerate())
+def client_threads() -> set[threading.Thread]:
+    return {t for t in threading.enumerate() if t.name == "revstore-client"}
 
 
 def act_at_line(
     number: int,
     act: Callable[[], object],
     call: Callable[[], object],
-    part: str = "/revstore/",
+    path: str = "/revstore/",
 ) -> bool:
-    """Make a call and run ``act`` at its ``number``-th line in our code.
+    """Run ``act`` like a signal handler, at a call's nth line in files under ``path``.
 
-    ``act`` runs between two lines in the caller's thread, as a signal handler does.
-    Returns False if the call had fewer lines.
+    Returns False if the call finishes first.
     """
     lines = 0
 
@@ -63,7 +50,7 @@ def act_at_line(
         nonlocal lines
         # Python ignores exceptions in destructors.
         code = frame.f_code
-        if part not in code.co_filename or code.co_name == "__del__":
+        if path not in code.co_filename or code.co_name == "__del__":
             return None
         if event == "line":
             lines += 1
@@ -84,7 +71,6 @@ def act_at_line(
 
 
 def interrupt() -> None:
-    """Raise the exception of Ctrl-C."""
     raise KeyboardInterrupt
 
 
@@ -101,9 +87,9 @@ CALLS: dict[str, Callable[[Client], object]] = {
 @pytest.mark.parametrize("name", CALLS)
 @pytest.mark.parametrize("act", ["interrupted", "handler"])
 def test_calls_can_be_interrupted_at_every_line(url: str, name: str, act: str) -> None:
-    """After an interrupt at any line the client still works, and a signal handler can
-    use it."""
+    """The client survives interrupts, and a signal handler can use it mid-call."""
     with revstore.client.connect_sync(url) as client:
+        client.delete(prefix="")
         client.put("k", "1")
         acts = {"interrupted": interrupt, "handler": lambda: client.put("h", "1")}
         for number in range(1, LINES_MAX):
@@ -114,12 +100,14 @@ def test_calls_can_be_interrupted_at_every_line(url: str, name: str, act: str) -
 
 
 @pytest.mark.parametrize("scheme", ["http", "tcp"])
-def test_an_event_loop_can_be_interrupted_at_every_line(
-    server: ServerProcess, scheme: str
+def test_interrupted_event_loop(
+    urls: dict[str, str], scheme: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """After an interrupt at any line of the connection's code, the client works in the
-    same loop."""
-    url = next(url for url in server.ready["addresses"] if url.startswith(scheme))
+    """The client still works after its loop is interrupted anywhere in our code."""
+    # Most interrupts break the connection, so reconnect quickly.
+    monkeypatch.setattr("revstore.client.balancer.PROBE_BACKOFF_MIN_S", 0.001)
+    monkeypatch.setattr("revstore.client.retry.BACKOFF_MIN_S", 0.001)
+    url = urls[scheme]
     loop = asyncio.new_event_loop()
     client = loop.run_until_complete(revstore.client.connect(url, timeout_s=None))
     loop.run_until_complete(client.put("k", "0"))
@@ -138,8 +126,8 @@ def test_an_event_loop_can_be_interrupted_at_every_line(
 
 
 @pytest.mark.filterwarnings("ignore:unclosed client:ResourceWarning")
-def test_opening_and_closing_interrupted_at_every_line(url: str) -> None:
-    """An interrupted ``connect`` leaves no thread, and ``close`` can be repeated."""
+def test_interrupted_connect_and_close(url: str) -> None:
+    """An interrupted ``connect`` leaks no thread, and ``close`` can be retried."""
     before = client_threads()
     clients: list[Client] = []
 
@@ -156,13 +144,12 @@ def test_opening_and_closing_interrupted_at_every_line(url: str) -> None:
             break
     assert 10 < number < LINES_MAX
     gc.collect()
-    ended = [each for each in threading.enumerate() if each.name == "revstore-client"]
-    for thread in ended[before:]:
+    for thread in client_threads() - before:
         thread.join(30.0)
     assert client_threads() == before
 
 
-def test_a_signal_handler_can_close_a_closing_client(url: str) -> None:
+def test_reentrant_close(url: str) -> None:
     """A signal handler can close the client while the program is closing it."""
     for number in range(1, LINES_MAX):
         client = revstore.client.connect_sync(url)
@@ -171,24 +158,13 @@ def test_a_signal_handler_can_close_a_closing_client(url: str) -> None:
     assert 5 < number < LINES_MAX
 
 
-def test_clients_cannot_be_used_after_a_fork(url: str) -> None:
-    """In the child every call fails immediately, even without a timeout; the parent is
-    not affected."""
-    command = [sys.executable, "-m", "tests.client.fork_program", url]
-    result = subprocess.run(
-        command, capture_output=True, text=True, timeout=60, check=False
-    )
-    assert result.returncode == 0, result.stderr
-    lines = dict(line.split(": ", 1) for line in result.stdout.splitlines())
-    returned = {"close", "asyncio close", "new client"}
-    assert {name for name, text in lines.items() if text == "returned"} == returned
-    assert lines.pop("parent") == "works"
-    for name in lines.keys() - returned:
-        assert "before a fork" in lines[name], name
+def test_fork(url: str) -> None:
+    """Every call fails immediately in the child, and the parent is unaffected."""
+    run_python("-m", "tests.client.fork_program", url)
 
 
-def test_a_dropped_client_is_closed(url: str) -> None:
-    """Its thread ends, and a warning names the line that opened it."""
+def test_dropped_client_is_closed(url: str) -> None:
+    """Its thread exits, and a warning points to the line that opened it."""
     before = set(threading.enumerate())
     line = sys._getframe().f_lineno + 1
     client = revstore.client.connect_sync(url)
@@ -201,11 +177,9 @@ def test_a_dropped_client_is_closed(url: str) -> None:
     assert not thread.is_alive()
 
 
-@pytest.mark.usefixtures("virtual_time")
-async def test_a_dropped_asyncio_client_is_closed() -> None:
-    """Its channels are closed and its tasks end, although a watch is open."""
-    cluster = FakeCluster(1)
-    client = await cluster.client()
+async def test_dropped_asyncio_client_is_closed(cluster: FakeCluster) -> None:
+    """Its tasks finish even though a watch is still open."""
+    client = await cluster.connect()
     held = [client, client.watch("k")]
     del client
     tasks = asyncio.all_tasks()
@@ -216,15 +190,10 @@ async def test_a_dropped_asyncio_client_is_closed() -> None:
     await asyncio.gather(*(tasks - {current}), return_exceptions=True)
 
 
-def test_a_client_belongs_to_one_event_loop(url: str) -> None:
-    """Calls on another loop are rejected, but closing works there, even after the first
-    loop has ended."""
-
-    async def opened() -> AsyncClient:
-        return await revstore.client.connect(url, timeout_s=None)
-
+def test_client_is_bound_to_one_loop(url: str) -> None:
+    """Another loop can close the client at any time, but cannot make calls."""
     loop = asyncio.new_event_loop()
-    client = loop.run_until_complete(opened())
+    client = loop.run_until_complete(revstore.client.connect(url, timeout_s=None))
     with pytest.raises(UsageError, match="another event loop"):
         asyncio.run(client.get("k"))
     thread = threading.Thread(target=loop.run_forever)
@@ -238,12 +207,10 @@ def test_a_client_belongs_to_one_event_loop(url: str) -> None:
     asyncio.run(client.close())
 
 
-@pytest.mark.usefixtures("virtual_time")
-async def test_calls_and_close_can_be_cancelled_at_every_step() -> None:
-    """The client is usable after a cancelled call, and can be closed after a cancelled
-    ``close``."""
+async def test_cancellation(cluster: FakeCluster) -> None:
+    """Calls and ``close`` can be cancelled at any step, and then retried."""
 
-    async def cancelled(work: Any, steps: int) -> bool:
+    async def finishes_within(work: Any, steps: int) -> bool:
         task = asyncio.ensure_future(work)
         for _ in range(steps):
             await asyncio.sleep(0)
@@ -252,16 +219,14 @@ async def test_calls_and_close_can_be_cancelled_at_every_step() -> None:
         await asyncio.gather(task, return_exceptions=True)
         return done
 
-    cluster = FakeCluster(1)
-    cluster.respond("Put", lambda *_: put_response())
-    client = await cluster.client()
+    client = await cluster.connect()
     steps = 0
-    while not await cancelled(client.put("k", "1"), steps):
+    while not await finishes_within(client.put("k", "1"), steps):
         steps += 1
         await client.put("k", "2")
     await client.close()
     for steps in range(10):
-        client = await cluster.client()
-        await cancelled(client.close(), steps)
+        client = await cluster.connect()
+        await finishes_within(client.close(), steps)
         await client.close()
         assert len(asyncio.all_tasks()) == 1, steps

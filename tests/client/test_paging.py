@@ -1,60 +1,47 @@
-"""Tests of pagination, compared with a single range request."""
+"""Tests for paginated range reads."""
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from copy import deepcopy
+from typing import Any, cast
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from revstore.library.paging import FIRST_PAGE_ROWS, TARGET_PAGE_BYTES, Paginator
+from revstore.library.calls import FIRST_PAGE_ROWS, TARGET_PAGE_BYTES, paginate
 from revstore.proto import kv_pb2, rpc_pb2
 
 DESCEND = rpc_pb2.RangeRequest.DESCEND
 EVERYTHING = rpc_pb2.RangeRequest(key=b"\x00", range_end=b"\x00")
 
 
-class FakeRange:
-    """A sorted keyspace that responds to range requests like a member."""
+class FakeKeyspace:
+    """Serves range requests; its revision advances with each one."""
 
-    def __init__(self, keys: list[bytes], revision: int = 5) -> None:
-        self.keys = sorted(set(keys))
-        self.revision = revision
+    def __init__(self, keys: list[bytes], value: bytes = b"") -> None:
+        self.keys, self.value = sorted(set(keys)), value
         self.requests: list[rpc_pb2.RangeRequest] = []
 
     def respond(self, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeResponse:
-        """Return the response to a request; the revision increases each time."""
-        self.requests.append(request)
-        self.revision += 1
-        low = bisect_left(self.keys, request.key)
-        if request.range_end == b"\x00":
-            high = len(self.keys)
-        elif request.range_end:
-            high = max(low, bisect_left(self.keys, request.range_end))
-        else:
-            high = low + (self.keys[low : low + 1] == [request.key])
-        matches = self.keys[low:high]
+        self.requests.append(deepcopy(request))
+        start, end = request.key, request.range_end or request.key + b"\x00"
+        matches = [k for k in self.keys if start <= k and (k < end or end == b"\x00")]
         if request.sort_order == DESCEND:
             matches.reverse()
         returned = matches[: request.limit] if request.limit else matches
-        response = rpc_pb2.RangeResponse(
-            kvs=[kv_pb2.KeyValue(key=key) for key in returned],
+        return rpc_pb2.RangeResponse(
+            header={"revision": 41 + len(self.requests)},
+            kvs=[kv_pb2.KeyValue(key=key, value=self.value) for key in returned],
             more=len(returned) < len(matches),
-            count=len(matches),
         )
-        response.header.revision = self.revision
-        return response
 
-
-def read_keys(space: FakeRange, pages: Paginator, size: int = 0) -> list[bytes]:
-    """Return the keys of all pages."""
-    keys: list[bytes] = []
-    while pages.request is not None:
-        response = space.respond(pages.request)
-        keys += [pair.key for pair in response.kvs]
-        pages.handle_response(response, size)
-    return keys
+    def read_pages(self, request: rpc_pb2.RangeRequest) -> list[bytes]:
+        pages = (
+            call.decode(self.respond(cast(Any, call.request)))
+            for call in paginate(request)
+        )
+        return [pair.key for page in pages for pair in page]
 
 
 @settings(max_examples=100)
@@ -68,36 +55,24 @@ def read_keys(space: FakeRange, pages: Paginator, size: int = 0) -> list[bytes]:
 def test_pages_equal_a_single_request(
     keys: list[bytes], reverse: bool, limit: int, low: bytes, high: bytes
 ) -> None:
-    """All pages together contain the same keys as the response to a single request."""
-    space = FakeRange(keys)
+    """The pages add up to the same keys as an unpaginated request."""
+    space = FakeKeyspace(keys)
     request = rpc_pb2.RangeRequest(key=low, range_end=high, limit=limit)
     if reverse:
         request.sort_order = DESCEND
     expected = [pair.key for pair in space.respond(request).kvs]
-    assert read_keys(space, Paginator(request)) == expected
-
-
-def test_all_pages_have_the_same_revision() -> None:
-    """Later pages are read at the revision of the first one, although the store has
-    changed."""
-    space = FakeRange([b"%04d" % number for number in range(1000)], revision=41)
-    read_keys(space, Paginator(EVERYTHING))
-    revisions = [request.revision for request in space.requests]
-    assert len(revisions) > 2
-    assert revisions[0] == 0
-    assert set(revisions[1:]) == {42}
+    assert space.read_pages(request) == expected
 
 
 @pytest.mark.parametrize(
-    ("size", "second"),
-    [(10, 2 * FIRST_PAGE_ROWS), (3 * TARGET_PAGE_BYTES, FIRST_PAGE_ROWS // 2)],
+    ("page_bytes", "growth"), [(0, 2), (3 * TARGET_PAGE_BYTES, 0.5)]
 )
-def test_the_page_size_adapts(size: int, second: int) -> None:
-    """After a small response the next page is larger, and after a big one it is
-    smaller."""
-    space = FakeRange([b"%04d" % number for number in range(500)])
-    read_keys(space, Paginator(EVERYTHING), size)
-    assert [request.limit for request in space.requests][:2] == [
-        FIRST_PAGE_ROWS,
-        second,
-    ]
+def test_later_pages(page_bytes: int, growth: float) -> None:
+    """Later pages adapt their size, and stay at the first page's revision."""
+    value = bytes(page_bytes // FIRST_PAGE_ROWS)
+    space = FakeKeyspace([b"%04d" % number for number in range(500)], value)
+    space.read_pages(EVERYTHING)
+    first, second, *rest = space.requests
+    assert (first.limit, first.revision) == (FIRST_PAGE_ROWS, 0)
+    assert (second.limit, second.revision) == (FIRST_PAGE_ROWS * growth, 42)
+    assert {request.revision for request in rest} == {42}

@@ -1,8 +1,8 @@
-"""Tests of the renewal schedule and the detection of lost leases."""
+"""Tests for the lease renewal schedule."""
 
 from __future__ import annotations
 
-from revstore.client.renewal_schedule import LossReason, RenewalSchedule
+from revstore.client.renewal_schedule import RenewalSchedule
 
 LEASE = 7
 
@@ -14,19 +14,20 @@ def lease_schedule(ttl_s: float = 9.0) -> RenewalSchedule:
     return schedule
 
 
-def test_a_lease_is_renewed_after_a_third_of_its_time() -> None:
-    """A lease is renewed a third of its time to live after the last acknowledged
-    renewal was sent."""
+def test_renews_after_a_third_of_the_ttl() -> None:
+    """Renewal and expiry are both measured from when the last renewal was sent."""
     schedule = lease_schedule()
     assert schedule.take_due(2.99) == []
     assert schedule.take_due(3.0) == [LEASE]
-    assert schedule.handle_response(LEASE, 9) is None
+    schedule.handle_response(LEASE, 9)
     assert schedule.take_due(5.99) == []
     assert schedule.take_due(6.0) == [LEASE]
+    assert schedule.expired(11.9) == []
+    assert schedule.expired(12.0) == [LEASE]
 
 
-def test_renewals_without_a_response_are_sent_again() -> None:
-    """A renewal is repeated after a second, or earlier for a short lease."""
+def test_unacknowledged_renewals_are_resent() -> None:
+    """A renewal is resent after a second, or sooner for a short lease."""
     schedule = lease_schedule()
     assert schedule.take_due(3.0) == [LEASE]
     assert schedule.take_due(3.5) == []
@@ -36,78 +37,53 @@ def test_renewals_without_a_response_are_sent_again() -> None:
     assert short_lease.take_due(1.0) == [LEASE]
 
 
-def test_the_time_to_live_counts_from_the_request() -> None:
-    """A slow response does not extend the lease, because its time to live starts when
-    the renewal was sent."""
-    schedule = lease_schedule()
-    schedule.take_due(3.0)
-    schedule.handle_response(LEASE, 9)
-    assert schedule.alive_until(LEASE) == 12.0
-    assert schedule.remove_expired(11.9) == []
-    assert schedule.remove_expired(12.0) == [LEASE]
-    assert len(schedule) == 0
-
-
-def test_a_response_belongs_to_the_oldest_renewal() -> None:
-    """If several renewals have no response, the next response extends the lease from
-    the oldest one."""
+def test_responses_match_renewals_in_order() -> None:
+    """Each response extends the lease from the oldest outstanding renewal."""
     schedule = lease_schedule()
     schedule.take_due(3.0)
     schedule.take_due(4.0)
-    schedule.handle_response(LEASE, 9)
-    assert schedule.alive_until(LEASE) == 12.0
-    schedule.handle_response(LEASE, 9)
-    assert schedule.alive_until(LEASE) == 13.0
+    for expiry in (12.0, 13.0):
+        schedule.handle_response(LEASE, 9)
+        assert schedule.next_deadline(connected=False) == expiry
 
 
-def test_a_lease_with_no_time_left_has_expired() -> None:
-    """A response with a TTL of 0 means that the lease expired or was revoked."""
+def test_disconnect() -> None:
+    """Outstanding renewals become due immediately; the others stay on schedule."""
     schedule = lease_schedule()
-    schedule.take_due(3.0)
-    assert schedule.handle_response(LEASE, 0) is LossReason.EXPIRED
-    assert schedule.handle_response(LEASE, 0) is None
-    assert schedule.next_deadline() is None
-
-
-def test_renewals_are_sent_again_after_a_disconnect() -> None:
-    """After the stream broke, renewals without a response are due immediately and all
-    others as scheduled."""
-    schedule = lease_schedule()
-    schedule.handle_stream_lost(1.0)
+    schedule.handle_disconnect(1.0)
     assert schedule.take_due(2.9) == []
     assert schedule.take_due(3.0) == [LEASE]
-    schedule.handle_stream_lost(3.2)
+    schedule.handle_disconnect(3.2)
     assert schedule.take_due(3.2) == [LEASE]
-    assert schedule.alive_until(LEASE) == 9.0
+    assert schedule.next_deadline(connected=False) == 9.0
 
 
-def test_late_responses_are_detected() -> None:
+def test_overdue_response() -> None:
     """A response is overdue while there is still time to try another member."""
     schedule = lease_schedule()
     assert not schedule.is_response_overdue(8.0)
     schedule.take_due(3.0)
     assert not schedule.is_response_overdue(5.9)
     assert schedule.is_response_overdue(6.0)
-    schedule.handle_stream_lost(6.0)
+    schedule.handle_disconnect(6.0)
     assert not schedule.is_response_overdue(6.0)
 
 
-def test_the_member_decides_the_time_to_live() -> None:
+def test_server_can_change_the_ttl() -> None:
     """The time to live in a response replaces the old one."""
     schedule = lease_schedule(3.0)
     schedule.take_due(1.0)
     schedule.handle_response(LEASE, 30)
-    assert schedule.alive_until(LEASE) == 31.0
+    assert schedule.next_deadline(connected=False) == 31.0
     assert schedule.take_due(10.9) == []
     assert schedule.take_due(11.0) == [LEASE]
 
 
 def test_next_deadline() -> None:
-    """The next deadline is a renewal while connected, and otherwise the expiry of the
-    lease."""
+    """The next deadline is a renewal while connected, and the expiry otherwise."""
     schedule = lease_schedule()
     assert schedule.next_deadline() == 3.0
     assert schedule.next_deadline(connected=False) == 9.0
     schedule.remove(LEASE)
+    schedule.handle_response(LEASE, 9)  # A late response must not revive the lease.
     assert schedule.next_deadline() is None
-    assert schedule.alive_until(LEASE) == 0.0

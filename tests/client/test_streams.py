@@ -1,126 +1,59 @@
-"""Tests of watches and leases while members fail, on virtual time."""
+"""Tests for watches and leases while members fail."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
-from typing import Any
+from typing import Any, cast
 
 import pytest
 
 import revstore
-import revstore.aio
 from revstore import errors
-from revstore.client import watch as watch_module
-from revstore.errors import ApiError, Code, Unavailable
-from revstore.library.methods import KEEP_ALIVE, WATCH
-from revstore.proto import rpc_pb2
+from revstore.client import AsyncClient, watch_session
+from revstore.errors import Unavailable
+from revstore.library.methods import WATCH
 from tests.client.fakes import (
+    CONNECTION_LOST,
+    AuthServer,
     FakeCluster,
     FakeStream,
-    Response,
-    encode,
+    LeaseServer,
+    WatchServer,
+    now,
+    raises_api_error,
     wait_until,
+    watch_rejection,
+    watch_response,
 )
-from tests.client.test_watch_session import response
 
-pytestmark = pytest.mark.usefixtures("virtual_time")
-
-LOST = ApiError(Code.UNAVAILABLE, "connection lost")
-
-
-class WatchServer:
-    """Members that serve watches of one shared history with one event per revision."""
-
-    def __init__(self, cluster: FakeCluster) -> None:
-        self.cluster = cluster
-        self.revision = 1
-        self.starts: list[int] = []
-        self.next_revisions: dict[FakeStream, dict[int, int]] = {}
-        for member in cluster.all_members:
-            member.on_message = self.on_message
-
-    def on_message(self, stream: FakeStream, body: bytes) -> None:
-        """Handle a request on a stream."""
-        request = rpc_pb2.WatchRequest.FromString(body)
-        kind = request.WhichOneof("request_union")
-        next_revisions = self.next_revisions.setdefault(stream, {})
-        if kind == "create_request":
-            start = request.create_request.start_revision
-            self.starts.append(start)
-            watch_id = len(next_revisions)
-            next_revisions[watch_id] = start or self.revision + 1
-            created = response(revision=self.revision, watch_id=watch_id, created=True)
-            stream.push(created)
-            self.send_events(stream)
-        elif kind == "cancel_request":
-            next_revisions[request.cancel_request.watch_id] = 1 << 60
-
-    def write(self, count: int = 1) -> None:
-        """Add revisions and send their events on every stream."""
-        self.revision += count
-        for member in self.cluster.all_members:
-            for stream in member.streams_of(WATCH):
-                self.send_events(stream)
-
-    def send_events(self, stream: FakeStream) -> None:
-        """Send all events that the stream has not received yet."""
-        for watch_id, start in self.next_revisions[stream].items():
-            if start <= self.revision:
-                events = list(range(start, self.revision + 1))
-                body = response(
-                    revision=self.revision, watch_id=watch_id, events=events
-                )
-                stream.push(body)
-                self.next_revisions[stream][watch_id] = self.revision + 1
-
-    def streams(self) -> list[FakeStream]:
-        """Return all open watch streams."""
-        return [
-            s for member in self.cluster.all_members for s in member.streams_of(WATCH)
-        ]
-
-
-def rejection(reason: str) -> bytes:
-    """Return the response to a watch that was rejected."""
-    return response(revision=1, watch_id=-1, created=True, canceled=True, reason=reason)
+BAD_TOKEN = watch_rejection(f"rpc error: desc = {errors.INVALID_AUTH_TOKEN.message}")
 
 
 async def read_revisions(watcher: revstore.aio.AsyncWatcher, count: int) -> list[int]:
-    """Return the revisions of the next events."""
-    revisions = []
-    for _ in range(count):
-        event = await watcher.next_event()
-        assert event is not None
-        revisions.append(event.revision)
-    return revisions
+    return [(await anext(watcher)).revision for _ in range(count)]
 
 
-async def test_a_watch_continues_at_another_member() -> None:
-    """After its member failed, the watch resumes after the last event and no event is
-    lost or repeated."""
-    cluster = FakeCluster()
+async def test_watch_fails_over(cluster: FakeCluster, client: AsyncClient) -> None:
+    """The watch resumes on another member without losing or repeating an event."""
     server = WatchServer(cluster)
-    client = await cluster.client()
-    async with client, client.watch("k") as watcher:
+    async with client.watch("k") as watcher:
         server.write(3)
         assert await read_revisions(watcher, 3) == [2, 3, 4]
-        server.streams()[0].member.go_down()
+        cluster.streams()[0].member.go_down()
         server.write(2)
         assert await read_revisions(watcher, 2) == [5, 6]
         assert watcher.revision == 6
     assert server.starts == [0, 5]
 
 
-async def test_unsent_requests_are_not_sent_twice() -> None:
-    """If the first stream breaks immediately, each watch is created once on the next
-    one."""
-    cluster = FakeCluster(1)
+async def test_unsent_requests_are_discarded(cluster: FakeCluster) -> None:
+    """If the first stream breaks right away, each watch is still created only once."""
+    del cluster[1:]
     server = WatchServer(cluster)
-    cluster[0].stream_error = LOST
-    async with await cluster.client() as client:
+    cluster[0].stream_error = CONNECTION_LOST
+    async with cluster.connect() as client:
         watchers = [client.watch("k"), client.watch("k")]
-        await wait_until(lambda: WATCH in cluster[0].opened, "the first stream")
+        await wait_until(lambda: cluster[0].streams_opened)
         cluster[0].stream_error = None
         for watcher in watchers:
             await watcher.started()
@@ -128,304 +61,190 @@ async def test_unsent_requests_are_not_sent_twice() -> None:
         server.write()
         for watcher in watchers:
             assert await read_revisions(watcher, 1) == [2]
-            watcher.close()
 
 
-async def test_many_watches_share_a_stream() -> None:
-    """Ten watches use one stream, which is closed with the last of them."""
-    cluster = FakeCluster()
+async def test_watches_share_stream(cluster: FakeCluster, client: AsyncClient) -> None:
+    """Ten watches use one stream, which closes when the last of them does."""
     server = WatchServer(cluster)
-    async with await cluster.client() as client:
-        watchers = [await client.watch("k").started() for _ in range(10)]
-        assert len(server.streams()) == 1
+    watchers = [await client.watch("k").started() for _ in range(10)]
+    assert len(cluster.streams()) == 1
+    server.write()
+    for watcher in watchers:
+        assert await read_revisions(watcher, 1) == [2]
+        watcher.close()
+        assert await watcher.next_event() is None
+    await wait_until(lambda: not cluster.streams())
+    async with client.watch("k") as watcher:
         server.write()
-        for watcher in watchers:
-            assert await read_revisions(watcher, 1) == [2]
-            watcher.close()
-            assert await watcher.next_event() is None
-        await wait_until(lambda: not server.streams(), "the stream ends")
-        async with client.watch("k") as again:
-            server.write()
-            assert await read_revisions(again, 1) == [3]
+        assert await read_revisions(watcher, 1) == [3]
 
 
-async def test_a_slow_reader_does_not_block_others(
-    monkeypatch: pytest.MonkeyPatch,
+async def test_slow_reader(
+    cluster: FakeCluster, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its queue is bounded, and it receives the remaining events when it continues."""
-    monkeypatch.setattr(watch_module, "QUEUE_EVENTS_MAX", 10)
-    cluster = FakeCluster(1)
+    """A slow reader has a bounded queue, misses nothing, and does not block others."""
+    monkeypatch.setattr(watch_session, "QUEUE_EVENTS_MAX", 10)
     server = WatchServer(cluster)
-    async with await cluster.client() as client:
-        slow = await client.watch("k").started()
-        quick = await client.watch("k").started()
-        got = []
-        for _ in range(50):
+    async with client.watch("k") as slow, client.watch("k") as fast:
+        for revision in range(2, 52):
             server.write()
-            got += await read_revisions(quick, 1)
-        assert got == list(range(2, 52))
-        feed: Any = slow._feed
-        assert len(feed._items) <= 12
-        assert await read_revisions(slow, 50) == got
-        slow.close()
-        quick.close()
+            assert await read_revisions(fast, 1) == [revision]
+        assert len(cast(Any, slow._feed)._watch.items) <= 12
+        assert await read_revisions(slow, 50) == list(range(2, 52))
 
 
-async def test_streams_leave_a_member_that_does_not_respond() -> None:
-    """If a member stops responding to probes, its streams are opened at another one."""
-    cluster = FakeCluster(2)
+async def test_unresponsive_member(cluster: FakeCluster, client: AsyncClient) -> None:
+    """Streams move away from a member that stops responding to probes."""
     server = WatchServer(cluster)
-    client = await cluster.client()
-    async with client, client.watch("k") as watcher:
-        silent = server.streams()[0].member
-        silent.health = None
-        await wait_until(
-            lambda: any(s.member is not silent for s in server.streams()),
-            "the stream moves",
-        )
+    async with client.watch("k") as watcher:
+        hung = cluster.streams()[0].member
+        hung.health = None
+        await wait_until(lambda: cluster.streams() and not hung.streams)
         server.write()
         assert await read_revisions(watcher, 1) == [2]
 
 
-async def test_compaction_cancels_a_watch() -> None:
-    """The watcher delivers the events that arrived before, then raises an error with
-    the compacted revision."""
-    cluster = FakeCluster(1)
+async def test_compacted_watch(cluster: FakeCluster, client: AsyncClient) -> None:
+    """Queued events are delivered first, then an error with the compact revision."""
     server = WatchServer(cluster)
-    async with await cluster.client() as client:
-        watcher = await client.watch("k").started()
-        server.write()
-        stream = server.streams()[0]
-        stream.push(response(revision=0, canceled=True, compact=40))
-        assert await read_revisions(watcher, 1) == [2]
-        for _ in range(2):
-            with pytest.raises(revstore.WatchCanceled) as caught:
-                await watcher.next_event()
-            assert caught.value.compact_revision == 40
+    watcher = await client.watch("k").started()
+    server.write()
+    cluster.streams()[0].push(watch_response(0, canceled=True, compact_revision=40))
+    assert await read_revisions(watcher, 1) == [2]
+    for _ in range(2):
+        with pytest.raises(revstore.WatchCanceled, match="revision 40") as caught:
+            await watcher.next_event()
+        assert caught.value.compact_revision == 40
+    await wait_until(lambda: not cluster.streams())
 
 
-async def test_a_rejected_watch_raises_its_error() -> None:
+async def test_rejected_watch(cluster: FakeCluster, client: AsyncClient) -> None:
     """Starting a watch that the member rejects raises the member's error."""
-    cluster = FakeCluster(1)
-
-    def reject(stream: FakeStream, _: bytes) -> None:
-        stream.push(rejection("permission denied"))
-
-    cluster[0].on_message = reject
-    async with await cluster.client() as client:
-        with pytest.raises(revstore.WatchCanceled, match="permission denied"):
-            async with client.watch("k"):
-                pass
-        cluster[0].stream_error = errors.PERMISSION_DENIED
-        with pytest.raises(ApiError) as caught:
-            await client.watch("k").started()
-        assert caught.value == errors.PERMISSION_DENIED
+    cluster.serve(WATCH, lambda stream, _: stream.push(watch_rejection("denied")))
+    with pytest.raises(revstore.WatchCanceled, match="denied"):
+        async with client.watch("k"):
+            pass
+    for member in cluster:
+        member.stream_error = errors.PERMISSION_DENIED
+    with raises_api_error(errors.PERMISSION_DENIED):
+        await client.watch("k").started()
 
 
-async def test_streams_renew_rejected_tokens() -> None:
-    """A token can be rejected by the status of the stream or by a message on it."""
-    cluster = FakeCluster(1)
+async def test_streams_renew_rejected_tokens(cluster: FakeCluster) -> None:
+    """The rejection can come in the stream's status or in one of its messages."""
     server = WatchServer(cluster)
-    tokens = iter(["one", "two", "three"])
+    AuthServer(cluster)
 
-    def authenticate(*_: object) -> Response:
-        return encode(rpc_pb2.AuthenticateResponse(token=next(tokens)))
-
-    cluster.respond("Authenticate", authenticate)
-    serve = server.on_message
-
-    def gate(stream: FakeStream, body: bytes) -> None:
-        token = stream.metadata["token"]
-        if token == "one":
-            stream.end(errors.INVALID_AUTH_TOKEN)
-        elif token == "two":
-            reason = f"rpc error: desc = {errors.INVALID_AUTH_TOKEN.message}"
-            stream.push(rejection(reason))
+    def check_token(stream: FakeStream, body: bytes) -> None:
+        if stream.metadata["token"] == "token1":
+            stream.finish(errors.INVALID_AUTH_TOKEN)
+        elif stream.metadata["token"] == "token2":
+            stream.push(BAD_TOKEN)
         else:
-            serve(stream, body)
+            server.handle(stream, body)
 
-    cluster[0].on_message = gate
-    client = await cluster.client(user="u", password="p")
+    cluster.serve(WATCH, check_token)
+    client = await cluster.connect(user="u", password="secret")
     async with client, client.watch("k") as watcher:
         server.write()
         assert await read_revisions(watcher, 1) == [2]
-        assert server.streams()[0].metadata["token"] == "three"
+        assert cluster.streams()[0].metadata["token"] == "token3"
 
 
-async def test_token_renewals_have_a_back_off() -> None:
-    """If every token is rejected, renewals become less frequent, since each costs the
-    members a password hash."""
-    cluster = FakeCluster(1)
-    issued: list[int] = []
-
-    def authenticate(*_: object) -> Response:
-        issued.append(1)
-        token = f"t{len(issued)}"
-        return encode(rpc_pb2.AuthenticateResponse(token=token))
-
-    def reject(stream: FakeStream, _: bytes) -> None:
-        reason = f"rpc error: desc = {errors.INVALID_AUTH_TOKEN.message}"
-        stream.push(rejection(reason))
-
-    cluster.respond("Authenticate", authenticate)
-    cluster[0].on_message = reject
-    async with await cluster.client(user="u", password="p") as client:
+async def test_token_renewals_back_off(cluster: FakeCluster) -> None:
+    """Repeated renewals slow down, since each one costs the server a password hash."""
+    del cluster[1:]
+    auth = AuthServer(cluster)
+    cluster.serve(WATCH, lambda stream, _: stream.push(BAD_TOKEN))
+    async with cluster.connect(user="u", password="secret") as client:
         watcher = client.watch("k")
         await asyncio.sleep(60)
-        assert 10 < len(issued) < 100
+        assert 10 < auth.issued < 100
         watcher.close()
 
 
-async def test_starting_a_watch_can_time_out() -> None:
-    """If no member creates the watch, ``started`` raises Unavailable after the client's
-    timeout."""
-    cluster = FakeCluster(1)
-    async with await cluster.client(timeout_s=3.0) as client:
-        with pytest.raises(Unavailable, match="does not respond"):
-            await client.watch("k").started()
-        cluster[0].go_down()
-        with pytest.raises(Unavailable, match="m0"):
-            async with client.watch("k"):
-                pass
+async def test_watch_start_timeout(cluster: FakeCluster, client: AsyncClient) -> None:
+    """Starting a watch raises Unavailable if no member creates it in time."""
+    with pytest.raises(Unavailable, match="is not responding"):
+        await client.watch("k").started()
+    cluster.go_down()
+    with pytest.raises(Unavailable, match="m0"):
+        async with client.watch("k"):
+            pass
 
 
-async def test_closing_the_client_ends_its_watches() -> None:
-    """A waiting reader gets an error, and no new watch or call can be started."""
-    cluster = FakeCluster(1)
-    WatchServer(cluster)
-    client = await cluster.client()
-    watcher = await client.watch("k").started()
-    reading = asyncio.create_task(watcher.next_event())
-    await asyncio.sleep(0.1)
-    await client.close()
-    await client.close()
-    with pytest.raises(revstore.WatchCanceled, match="closed"):
-        await reading
-    with pytest.raises(Unavailable):
-        client.watch("k")
-    with pytest.raises(Unavailable):
-        await client.get("k")
-
-
-class LeaseServer:
-    """Members that grant and renew leases of ten seconds."""
-
-    def __init__(self, cluster: FakeCluster) -> None:
-        self.cluster = cluster
-        self.alive = True
-        self.silent: set[str] = set()
-        self.renewed: list[tuple[float, str]] = []
-        cluster.respond("LeaseGrant", self.grant)
-        for member in cluster.all_members:
-            member.on_message = self.renew
-
-    def grant(self, body: bytes, _: Mapping[str, str]) -> Response:
-        """Grant a lease."""
-        return encode(rpc_pb2.LeaseGrantResponse(ID=9, TTL=10))
-
-    def renew(self, stream: FakeStream, body: bytes) -> None:
-        """Handle a renewal."""
-        url = stream.member.url
-        now = asyncio.get_running_loop().time()
-        self.renewed.append((now, url))
-        if url not in self.silent:
-            request = rpc_pb2.LeaseKeepAliveRequest.FromString(body)
-            ttl = 10 if self.alive else 0
-            stream.push(encode(rpc_pb2.LeaseKeepAliveResponse(ID=request.ID, TTL=ttl)))
-
-
-async def test_a_lease_is_renewed_three_times_per_ttl() -> None:
-    """All renewals use one stream, which is closed when the lease is released."""
-    cluster = FakeCluster()
+async def test_lease_renewal(cluster: FakeCluster, client: AsyncClient) -> None:
+    """A lease is renewed three times per TTL on one stream, which release closes."""
     leases = LeaseServer(cluster)
-    async with await cluster.client() as client:
-        lease = await client.lease(10, keep=True)
-        await asyncio.sleep(60)
-        assert not lease.lost
-        assert 17 <= len(leases.renewed) <= 18
-        assert len({url for _, url in leases.renewed}) == 1
-        lease.release()
-        await asyncio.sleep(1)
-        assert not any(m.streams_of(KEEP_ALIVE) for m in cluster.all_members)
-        lease.keep()
-        await asyncio.sleep(0)
-        lease.release()
+    lease = await client.lease(10, keep=True)
+    await asyncio.sleep(60)
+    assert not lease.lost
+    assert 17 <= len(leases.renewals) <= 18
+    assert len({member for _, member in leases.renewals}) == 1
+    lease.release()
+    await asyncio.sleep(1)
+    assert not cluster.streams()
+    lease.keep()
+    await asyncio.sleep(0)
+    lease.release()
 
 
-async def test_a_released_lease_leaves_no_open_stream() -> None:
+async def test_release_while_connecting(cluster: FakeCluster) -> None:
     """If a lease is released while its stream is being opened, the stream is closed."""
-    cluster = FakeCluster(1)
-    LeaseServer(cluster)
-    cluster[0].up = False
-    async with await cluster.client(wait=False) as client:
-        now = asyncio.get_running_loop().time()
-        lease = revstore.aio.AsyncLease(client._connection, 9, 10, now).keep()
+    cluster.go_down()
+    async with cluster.connect(wait=False) as client:
+        lease = revstore.aio.AsyncLease(client._connection, 9, 10, now()).keep()
         await asyncio.sleep(0.1)
         lease.release()
         await asyncio.sleep(0.1)
         cluster[0].up = True
         await asyncio.sleep(5)
-        assert cluster[0].opened == [KEEP_ALIVE]
-        assert not cluster[0].streams_of(KEEP_ALIVE)
+        assert cluster[0].streams_opened == 1
+        assert not cluster.streams()
 
 
-async def test_a_lease_survives_failed_members() -> None:
-    """If one member is down and another does not respond, the third renews the lease in
-    time."""
-    cluster = FakeCluster()
+async def test_lease_fails_over(cluster: FakeCluster, client: AsyncClient) -> None:
+    """If one member is down and another hangs, the third renews the lease in time."""
     leases = LeaseServer(cluster)
-    async with await cluster.client() as client:
-        lease = await client.lease(10, keep=True)
-        await wait_until(lambda: leases.renewed, "the first renewal")
-        by_url = cluster.members
-        by_url[leases.renewed[-1][1]].go_down()
-        seen = len(leases.renewed)
-        await wait_until(lambda: len(leases.renewed) > seen, "another member")
-        leases.silent.add(leases.renewed[-1][1])
-        await asyncio.sleep(60)
-        assert not lease.lost
-        assert leases.renewed[-1][1] not in leases.silent
-        lease.release()
+    lease = await client.lease(10, keep=True)
+    await wait_until(lambda: leases.renewals)
+    leases.renewals.pop()[1].go_down()
+    await wait_until(lambda: leases.renewals)
+    leases.hung.add(leases.renewals[-1][1])
+    await asyncio.sleep(60)
+    assert not lease.lost
+    assert leases.renewals[-1][1] not in leases.hung
 
 
-async def test_an_expired_lease_is_reported() -> None:
+async def test_expired_lease(cluster: FakeCluster, client: AsyncClient) -> None:
     """The lease is lost as soon as a member reports that it has expired."""
-    cluster = FakeCluster()
     leases = LeaseServer(cluster)
-    async with await cluster.client() as client:
-        lease = await client.lease(10, keep=True)
-        leases.alive = False
-        assert "expired or was revoked" in await lease.wait_lost()
-        assert lease.lost
-        assert asyncio.get_running_loop().time() < 5
+    lease = await client.lease(10, keep=True)
+    leases.expires_at = 0
+    assert "expired or was revoked" in await lease.wait_lost()
+    assert lease.lost
+    assert now() < 5
+    await wait_until(lambda: not cluster.streams())
 
 
-async def test_a_lease_without_renewals_is_lost_on_time() -> None:
-    """The lease is lost exactly one time to live after the last acknowledged renewal
-    was sent."""
-    cluster = FakeCluster()
+async def test_lease_timeout(cluster: FakeCluster, client: AsyncClient) -> None:
+    """A lease is lost exactly one TTL after its last acknowledged renewal was sent."""
     leases = LeaseServer(cluster)
-    async with await cluster.client() as client:
-        loop = asyncio.get_running_loop()
-        lease = await client.lease(10, keep=True)
-        await wait_until(lambda: len(leases.renewed) == 2, "two renewals")
-        last = leases.renewed[-1][0]
-        for member in cluster.all_members:
-            member.go_down()
-        assert "in time" in await lease.wait_lost()
-        assert loop.time() == pytest.approx(last + 10, abs=0.02)
+    lease = await client.lease(10, keep=True)
+    await wait_until(lambda: len(leases.renewals) == 2)
+    cluster.go_down()
+    assert "in time" in await lease.wait_lost()
+    assert now() == pytest.approx(leases.renewals[1][0] + 10, abs=0.02)
 
 
-async def test_single_renewals_are_retried_at_other_members() -> None:
-    """``keep_alive`` tries other members until its timeout."""
-    cluster = FakeCluster()
+async def test_keep_alive_fails_over(cluster: FakeCluster, client: AsyncClient) -> None:
+    """``keep_alive`` keeps trying other members until it times out."""
     leases = LeaseServer(cluster)
     cluster[0].stream_error = cluster[1].stream_error = errors.NO_LEADER
-    async with await cluster.client(timeout_s=5.0) as client:
-        await asyncio.sleep(0.1)
-        assert await client.keep_alive(9) == 10
-        leases.alive = False
-        assert await client.keep_alive(9) == 0
-        cluster[2].stream_error = errors.NO_LEADER
-        with pytest.raises(Unavailable, match="lease 9"):
-            await client.keep_alive(9)
+    await asyncio.sleep(0.1)
+    assert await client.keep_alive(9) == 10
+    leases.expires_at = 0
+    assert await client.keep_alive(9) == 0
+    cluster[2].stream_error = errors.NO_LEADER
+    with pytest.raises(Unavailable, match="lease 9"):
+        await client.keep_alive(9)

@@ -19,7 +19,7 @@ KEYS = [f"k{number}" for number in range(5)]
 
 
 @pytest.fixture
-def quick_switches() -> Iterator[None]:
+def fast_switching() -> Iterator[None]:
     """Switch threads every few bytecodes."""
     before = sys.getswitchinterval()
     sys.setswitchinterval(1e-6)
@@ -29,11 +29,11 @@ def quick_switches() -> Iterator[None]:
 
 @pytest.mark.parametrize("backend", ["memory", "lmdb", "rocksdb"])
 def test_reader_never_sees_partial_transaction(
-    tmp_path: Path, backend: str, quick_switches: None
+    tmp_path: Path, backend: str, fast_switching: None
 ) -> None:
     """Reads are atomic and monotonic, even during flushes."""
-    faults: list[object] = []
-    over = threading.Event()
+    violations: list[object] = []
+    stop = threading.Event()
     with revstore.open(
         tmp_path / "data",
         backend=backend,
@@ -46,16 +46,16 @@ def test_reader_never_sees_partial_transaction(
 
         def read() -> None:
             newest = 0
-            while not over.is_set():
+            while not stop.is_set():
                 for key in KEYS:
                     pair = store.get(key)
                     current = int(pair.value) if pair else -1
                     if current < newest:
-                        faults.append((key, current, newest))
+                        violations.append((key, current, newest))
                     newest = max(newest, current)
                 values = {pair.value for pair in store.range(prefix="k")}
                 if len(values) != 1 or int(values.pop()) < newest:
-                    faults.append((values, newest))
+                    violations.append((values, newest))
 
         write(0)
         readers = [threading.Thread(target=read) for _ in range(READERS)]
@@ -63,10 +63,10 @@ def test_reader_never_sees_partial_transaction(
             reader.start()
         for number in range(1, ROUNDS):
             write(number)
-        over.set()
+        stop.set()
         for reader in readers:
             reader.join()
-    assert not faults, faults[:5]
+    assert not violations, violations[:5]
 
 
 def test_read_during_transaction_is_deferred(
@@ -77,10 +77,10 @@ def test_read_during_transaction_is_deferred(
     with revstore.open(tmp_path / "data", backend="memory") as store:
         store.put("a", "old")
         assert store._head.get(b"a") is not ASK
-        change = WriteTxn.put_all
+        original = WriteTxn.put_all
 
         def put_all(txn: WriteTxn, items: list[Put]) -> list[bytes | None]:
-            before = change(txn, items)
+            before = original(txn, items)
             results.append(store._head.get(b"a"))
             return before
 
@@ -98,12 +98,11 @@ def test_small_and_large_ranges_agree(tmp_path: Path, backend: str) -> None:
         keys = [b"%04d" % number for number in range(ROWS_MAX + 3)]
         store.put_many((key, key) for key in keys)
         for _ in range(2):
-            # The first read gives this thread a snapshot.
+            # The first read gives this thread a read view.
             for count in (0, 1, 2, *range(ROWS_MAX - 2, ROWS_MAX + 4)):
                 end = keys[count] if count < len(keys) else b"a"
-                assert [pair.key for pair in store.range(start=b"0", end=end)] == keys[
-                    :count
-                ]
+                pairs = store.range(start=b"0", end=end)
+                assert [pair.key for pair in pairs] == keys[:count]
                 limited = [pair.key for pair in store.range(limit=count or 1)]
                 assert limited == keys[: count or 1]
             store.sync()

@@ -24,9 +24,9 @@ class Tracer:
     """Raises ``Interrupt`` before the ``at``-th traced bytecode or line."""
 
     def __init__(self, at: int, *, lines: bool = False) -> None:
-        self._left = at
+        self._remaining = at
         self._event = "line" if lines else "opcode"
-        self.place = ""
+        self.location = ""
         """Location of the interrupt; empty if the call finished first."""
         # One object for all frames: the interpreter does not keep it alive.
         self._hook = self._trace
@@ -42,10 +42,10 @@ class Tracer:
             return None
         frame.f_trace_opcodes = self._event == "opcode"
         if event == self._event and frame.f_code.co_code[frame.f_lasti] != RETURN:
-            self._left -= 1
-            if self._left == 0:
-                self.place = f"{frame.f_code.co_qualname}:{frame.f_lineno}"
-                raise Interrupt(self.place)
+            self._remaining -= 1
+            if self._remaining == 0:
+                self.location = f"{frame.f_code.co_qualname}:{frame.f_lineno}"
+                raise Interrupt(self.location)
         return self._hook
 
 
@@ -59,4 +59,4 @@ def interrupted(call: Callable[[], Any], at: int, *, lines: bool = False) -> str
         pass
     finally:
         sys.settrace(None)
-    return tracer.place
+    return tracer.location

@@ -13,22 +13,21 @@ from random import Random
 
 import revstore
 
-LONGEST_S = 0.004
+DELAY_MAX_S = 0.004
 HANG_S = 60.0
 
 
 def main() -> None:
     """Write while being interrupted, and verify the acknowledged writes."""
-    path, backend, seed, wanted = sys.argv[1], sys.argv[2], *map(int, sys.argv[3:5])
+    path, backend, seed, total = sys.argv[1], sys.argv[2], *map(int, sys.argv[3:5])
     random = Random(seed)
-    faulthandler.dump_traceback_later(HANG_S + wanted / 10, exit=True)
+    faulthandler.dump_traceback_later(HANG_S + total / 10, exit=True)
     signal.signal(signal.SIGALRM, signal.default_int_handler)
     store = revstore.open(path, backend=backend)
     acknowledged = interrupts = 0
-    while interrupts < wanted:
-        done = acknowledged
+    while interrupts < total:
         try:
-            signal.setitimer(signal.ITIMER_REAL, random.uniform(1e-5, LONGEST_S))
+            signal.setitimer(signal.ITIMER_REAL, random.uniform(1e-5, DELAY_MAX_S))
             while True:
                 store.put("number", str(acknowledged + 1))
                 acknowledged += 1
@@ -46,15 +45,12 @@ def main() -> None:
         store.put("next", "x")
         pair = store.get("number")
         stored = 0 if pair is None else int(pair.value)
-        if stored not in (acknowledged, acknowledged + 1):
-            sys.exit(f"{stored} instead of {acknowledged}, before: {done}")
+        assert stored in (acknowledged, acknowledged + 1), (stored, acknowledged)
         acknowledged = stored
     store.close()
     with revstore.open(path) as store:
-        pair = store.get("number")
-        if pair is None or int(pair.value) != acknowledged:
-            sys.exit(f"{pair} instead of {acknowledged} after the end")
-    print(f"{interrupts} interrupts, {acknowledged} writes")  # noqa: T201 - its result
+        assert [int(pair.value) for pair in store.range("number")] == [acknowledged]
+    sys.stdout.write(f"{interrupts} interrupts, {acknowledged} writes\n")
 
 
 if __name__ == "__main__":

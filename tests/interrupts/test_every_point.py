@@ -22,6 +22,7 @@ import revstore.aio
 from revstore import ApiError, Compare, Get, Put
 from revstore.aio import AsyncEmbeddedStore as AsyncStore
 from tests.interrupts.points import Interrupt, Tracer, interrupted
+from tests.library.stores import get_value
 
 BACKENDS = ("memory", "lmdb", "rocksdb")
 OPTIONS: dict[str, Any] = {"wal_options": {"unsafe_no_fsync": True}}
@@ -34,7 +35,7 @@ pytestmark = [
 
 
 @pytest.fixture(autouse=True)
-def destructors_are_interrupted_too(monkeypatch: pytest.MonkeyPatch) -> None:
+def ignore_interrupted_destructors(monkeypatch: pytest.MonkeyPatch) -> None:
     """Tolerate interrupts in destructors, which are reported but do not propagate.
 
     pytest would retain the exception, keeping the object alive.
@@ -46,19 +47,16 @@ Store = revstore.EmbeddedStore
 
 
 def watch_once(store: Store) -> None:
-    """Open a watch and read from it."""
     with store.watch("k", start_revision=2) as watcher:
         assert watcher.next_event() is not None
 
 
 def lease_once(store: Store) -> None:
-    """Grant, renew and revoke a lease."""
     with store.lease(60) as lease:
         lease.keep_alive()
 
 
 def compact_once(store: Store) -> None:
-    """Compact the writes since the last compaction."""
     with suppress(ApiError):
         store.compact(store.revision)
 
@@ -83,12 +81,9 @@ CALLS: dict[str, Callable[[Store], Any]] = {
 }
 
 
-def calls_after(store: Store, number: int, place: str) -> None:
-    """Check that writes and reads still work."""
-    assert store.put("acknowledged", str(number)).revision > 0, place
-    pair = store.get("acknowledged")
-    assert pair is not None, place
-    assert pair.value == str(number).encode(), place
+def check_durable(path: Path, number: int, location: str = "") -> None:
+    with revstore.open(path, **OPTIONS) as store:
+        assert get_value(store.get("acknowledged")) == b"%d" % number, location
 
 
 def points(backend: str, long_run: bool) -> Iterator[int]:
@@ -111,16 +106,14 @@ def test_interrupted_call(tmp_path: Path, backend: str, name: str) -> None:
         # Flushed rows are read from the engine, others from memory.
         if at % 2:
             store.sync()
-        place = interrupted(lambda: call(store), at)
-        calls_after(store, at, place)
-        if not place:
+        location = interrupted(lambda: call(store), at)
+        assert store.put("acknowledged", str(at)).revision > 0, location
+        assert get_value(store.get("acknowledged")) == b"%d" % at, location
+        if not location:
             break
     assert at > 30
     store.close()
-    with revstore.open(tmp_path / "data") as store:
-        pair = store.get("acknowledged")
-        assert pair is not None
-        assert pair.value == str(at).encode()
+    check_durable(tmp_path / "data", at)
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
@@ -129,17 +122,14 @@ def test_interrupted_close(tmp_path: Path, backend: str, long_run: bool) -> None
     for at in points(backend, long_run):
         store = revstore.open(tmp_path / "data", backend=backend, **OPTIONS)
         store.put("acknowledged", str(at))
-        place = interrupted(store.close, at)
+        location = interrupted(store.close, at)
         if at % 2:
             store.close()
         else:
             # Reopening works even without a second ``close``.
             del store
-        with revstore.open(tmp_path / "data", **OPTIONS) as again:
-            pair = again.get("acknowledged")
-            assert pair is not None, place
-            assert pair.value == str(at).encode(), place
-        if not place:
+        check_durable(tmp_path / "data", at, location)
+        if not location:
             return
 
 
@@ -150,10 +140,9 @@ def test_interrupted_open(tmp_path: Path, backend: str, long_run: bool) -> None:
     with revstore.open(path, backend=backend, **OPTIONS) as store:
         store.put("acknowledged", "1")
     for at in points(backend, long_run):
-        place = interrupted(lambda: revstore.open(path, **OPTIONS), at, lines=True)
-        with revstore.open(path, **OPTIONS) as store:
-            assert store.get("acknowledged") is not None, place
-        if not place:
+        location = interrupted(lambda: revstore.open(path, **OPTIONS), at, lines=True)
+        check_durable(path, 1, location)
+        if not location:
             return
 
 
@@ -163,33 +152,27 @@ def test_interrupted_watcher_misses_no_events(tmp_path: Path) -> None:
         watcher = store.watch()
         for at in count(1):
             store.put_many([("a", str(at)), ("b", str(at))])
-            place = interrupted(watcher.next_event, at)
-            seen = [] if place else [(b"a", at)]
+            location = interrupted(watcher.next_event, at)
+            seen = [] if location else [(b"a", at)]
             while len(seen) < 2:
                 event = watcher.next_event(60)
-                assert event is not None, place
+                assert event is not None, location
                 seen.append((event.key, int(event.value)))
-            assert seen == [(b"a", at), (b"b", at)], place
-            if not place:
+            assert seen == [(b"a", at), (b"b", at)], location
+            if not location:
                 return
 
 
-# ----- asyncio
-
-
 async def next_change(store: AsyncStore) -> None:
-    """Open a watch and read from it."""
     async with store.watch("k", start_revision=2) as watcher:
         assert await watcher.next_event() is not None
 
 
 async def all_rows(store: AsyncStore) -> None:
-    """Read a range."""
     assert [pair async for pair in store.range()]
 
 
 async def lease(store: AsyncStore) -> None:
-    """Grant, renew and revoke a lease."""
     async with await store.lease(60) as granted:
         await granted.keep_alive()
 
@@ -219,15 +202,13 @@ def interrupted_task(call: Callable[[], Coroutine[Any, Any, Any]], at: int) -> s
 
     with suppress(Interrupt):
         asyncio.run(traced())
-    return tracer.place
+    return tracer.location
 
 
-async def check(store: AsyncStore, number: int, place: str) -> None:
+async def check(store: AsyncStore, number: int, location: str) -> None:
     """Check that the store still works in another event loop."""
-    assert (await store.put("acknowledged", str(number))).revision > 0, place
-    pair = await store.get("acknowledged")
-    assert pair is not None, place
-    assert pair.value == str(number).encode(), place
+    assert (await store.put("acknowledged", str(number))).revision > 0, location
+    assert get_value(await store.get("acknowledged")) == b"%d" % number, location
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
@@ -236,7 +217,7 @@ def test_interrupted_task(tmp_path: Path, backend: str, name: str) -> None:
     """The store works in a second event loop, and can be closed from a third."""
     call = ASYNC_CALLS[name]
 
-    async def opened() -> AsyncStore:
+    async def open_store() -> AsyncStore:
         store: AsyncStore = await revstore.aio.open(
             tmp_path / "data", backend=backend, **OPTIONS
         )
@@ -244,15 +225,12 @@ def test_interrupted_task(tmp_path: Path, backend: str, name: str) -> None:
         await call(store)
         return store
 
-    store = asyncio.run(opened())
+    store = asyncio.run(open_store())
     for at in count(1):
-        place = interrupted_task(lambda: call(store), at)
-        asyncio.run(check(store, at, place))
-        if not place:
+        location = interrupted_task(lambda: call(store), at)
+        asyncio.run(check(store, at, location))
+        if not location:
             break
     assert at > 10
     asyncio.run(store.close())
-    with revstore.open(tmp_path / "data") as again:
-        pair = again.get("acknowledged")
-        assert pair is not None
-        assert pair.value == str(at).encode()
+    check_durable(tmp_path / "data", at)

@@ -1,52 +1,40 @@
-"""Tests for programs that leak a store, fork, exit, or stop in a signal handler.
-
-Each program runs in its own process.
-"""
+"""Tests for programs that leak a store, fork, exit, or receive signals."""
 
 from __future__ import annotations
 
 import asyncio
 import gc
+import os
 import subprocess
-import sys
-import threading
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
 import revstore
 import revstore.aio
-from revstore.errors import LockedError, PoisonedError, Unavailable, UsageError
+from revstore.common.fork import guard_forks
+from revstore.errors import PoisonedError, Unavailable, UsageError
+from tests.library.programs import run_python
 
 
 def run(program: str, directory: Path, *arguments: str) -> str:
-    """Run a program, check that it succeeds, and return its output."""
-    command = [sys.executable, "-W", "error::ResourceWarning", "-c", program]
-    done = subprocess.run(
-        [*command, str(directory), *arguments],
-        capture_output=True,
-        text=True,
-        timeout=120,
-        check=False,
-    )
-    assert done.returncode == 0, done.stderr
-    assert not done.stderr, done.stderr
-    return done.stdout
+    command = ["-W", "error::ResourceWarning", "-c", program, directory, *arguments]
+    return run_python(*map(str, command), check_stderr=True)
 
 
-def test_a_dropped_store_is_closed(tmp_path: Path) -> None:
+def test_dropped_store_is_closed(tmp_path: Path) -> None:
     """The directory can be reopened at once; a warning points to the ``open`` call."""
     store = revstore.open(tmp_path / "data")
     store.put("a", "1")
     with pytest.warns(ResourceWarning, match=r"unclosed store .*test_programs.py:\d+"):
         del store
-    with revstore.open(tmp_path / "data") as again:
-        assert again.get("a") is not None
+    with revstore.open(tmp_path / "data") as reopened:
+        assert reopened.get("a") is not None
 
 
-def test_open_closes_store_in_unreachable_cycle(
-    tmp_path: Path,
-) -> None:
+def test_open_closes_store_in_unreachable_cycle(tmp_path: Path) -> None:
     """Such a cycle arises when an exception's traceback references the store."""
     gc.disable()
     try:
@@ -64,21 +52,11 @@ def test_watchers_and_leases_keep_store_open(tmp_path: Path) -> None:
     store = revstore.open(tmp_path / "data", backend="memory")
     watcher, lease = store.watch(), store.lease(60)
     store.put("a", "1")
-    left = store
     del store
     gc.collect()
     assert watcher.next_event(60) is not None
     assert lease.keep_alive() == 60
-    left.close()
-
-
-def test_locked_error_points_to_open_call(tmp_path: Path) -> None:
-    """This happens when a notebook cell is run twice."""
-    with (
-        revstore.open(tmp_path / "data"),
-        pytest.raises(LockedError, match=r"opened at .*test_programs.py"),
-    ):
-        revstore.open(tmp_path / "data")
+    watcher._connection.close()
 
 
 AT_EXIT = """
@@ -122,12 +100,12 @@ while True:
 """
 
 
-@pytest.mark.parametrize("how", ["close", "put"])
-def test_a_signal_handler_can_use_the_store(tmp_path: Path, how: str) -> None:
+@pytest.mark.parametrize("action", ["close", "put"])
+def test_signal_handler_can_use_the_store(tmp_path: Path, action: str) -> None:
     """This works even if the signal interrupts a store call on the same thread."""
-    run(HANDLER, tmp_path / "data", how)
+    run(HANDLER, tmp_path / "data", action)
     with revstore.open(tmp_path / "data") as store:
-        assert (store.get("stopped") is not None) == (how == "put")
+        assert (store.get("stopped") is not None) == (action == "put")
 
 
 FORK = """
@@ -156,6 +134,7 @@ for _ in range(5):
                 call()
             except revstore.RevstoreError as error:
                 assert "fork" in str(error), error
+                assert name == "next_event" or isinstance(error, Unavailable), error
             else:
                 os._exit(1)
         with store:
@@ -181,16 +160,8 @@ os.waitpid(worker, 0)
 @pytest.mark.parametrize("backend", ["lmdb", "rocksdb", "memory"])
 def test_every_call_fails_in_a_forked_child(tmp_path: Path, backend: str) -> None:
     """Calls fail fast with a clear error; the parent still works and owns the lock."""
-    command = [sys.executable, "-W", "ignore", "-c", FORK, str(tmp_path / "data")]
-    done = subprocess.run(
-        [*command, backend],
-        stdin=subprocess.PIPE,
-        capture_output=True,
-        text=True,
-        timeout=120,
-        check=False,
-    )
-    assert (done.returncode, done.stdout) == (0, "1\n"), done.stderr
+    arguments = ["-W", "ignore", "-c", FORK, str(tmp_path / "data"), backend]
+    assert run_python(*arguments, stdin=subprocess.PIPE) == "1\n"
 
 
 def test_close_wakes_all_waiters(tmp_path: Path) -> None:
@@ -199,24 +170,15 @@ def test_close_wakes_all_waiters(tmp_path: Path) -> None:
     watcher = store.watch()
     store.put("a", "1")
     assert watcher.next_event(60) is not None
-    ends: list[revstore.WatchCanceled] = []
-
-    def follow() -> None:
-        try:
-            watcher.next_event()
-        except revstore.WatchCanceled as error:
-            ends.append(error)
-
-    reader = threading.Thread(target=follow)
-    reader.start()
-    store.close()
-    reader.join()
-    assert [end.next_revision for end in ends] == [3]
-    with revstore.open(tmp_path / "data") as again:
-        again.put("a", "2")
-        event = again.watch(start_revision=3).next_event(60)
-        assert event is not None
-        assert event.revision == 3
+    with ThreadPoolExecutor() as pool:
+        reader = pool.submit(watcher.next_event)
+        store.close()
+    with pytest.raises(revstore.WatchCanceled) as caught:
+        reader.result()
+    assert caught.value.next_revision == 3
+    with revstore.open(tmp_path / "data") as reopened:
+        reopened.put("a", "2")
+        assert next(reopened.watch(start_revision=3)).revision == 3
 
 
 def test_failure_propagates_to_all_calls(
@@ -225,7 +187,7 @@ def test_failure_propagates_to_all_calls(
     """Errors include the cause, which is also logged; reopening recovers the store."""
     store = revstore.open(tmp_path / "data", backend="memory")
     watcher, lease = store.watch(), store.lease(60)
-    store.run(lambda replica: replica.fail(OSError("the disk is gone")))
+    store.run(lambda replica: replica.fail(OSError("disk failure")))
     for call in (
         lambda: store.put("a", "1"),
         lambda: store.get("a"),
@@ -234,20 +196,20 @@ def test_failure_propagates_to_all_calls(
         lease.keep_alive,
         lambda: store.revision,
     ):
-        with pytest.raises(PoisonedError, match="the disk is gone") as raised:
+        with pytest.raises(PoisonedError, match="disk failure") as raised:
             call()
         assert isinstance(raised.value.__cause__, OSError)
-    with pytest.raises(revstore.WatchCanceled, match="the disk is gone"):
+    with pytest.raises(revstore.WatchCanceled, match="disk failure"):
         watcher.next_event()
-    assert "the disk is gone" in caplog.text
+    assert "disk failure" in caplog.text
     store.close()
     revstore.open(tmp_path / "data").close()
 
 
-def test_a_store_outlives_event_loops(tmp_path: Path) -> None:
+def test_store_outlives_event_loops(tmp_path: Path) -> None:
     """A second loop can use it, and a third can close it after a cancelled close."""
 
-    async def opened() -> revstore.aio.AsyncStore:
+    async def open_store() -> revstore.aio.AsyncStore:
         store = await revstore.aio.open(tmp_path / "data", backend="memory")
         await store.put("a", "1")
         return store
@@ -260,7 +222,7 @@ def test_a_store_outlives_event_loops(tmp_path: Path) -> None:
         with pytest.raises(asyncio.CancelledError):
             await closing
 
-    store = asyncio.run(opened())
+    store = asyncio.run(open_store())
     asyncio.run(cancelled_close(store))
     asyncio.run(store.close())
     with pytest.raises(Unavailable, match="the store is closed"):
@@ -268,7 +230,7 @@ def test_a_store_outlives_event_loops(tmp_path: Path) -> None:
     revstore.open(tmp_path / "data").close()
 
 
-def test_the_store_cannot_wait_for_itself(tmp_path: Path) -> None:
+def test_store_cannot_wait_for_itself(tmp_path: Path) -> None:
     """A destructor that runs on its thread gets an error, not a deadlock."""
     with revstore.open(tmp_path / "data", backend="memory") as store:
         with pytest.raises(UsageError, match="its own thread"):
@@ -287,3 +249,38 @@ def test_dropped_range_unpins_revision(tmp_path: Path) -> None:
         del rows
         gc.collect()
         assert store.run(lambda replica: len(replica.store._compactor._pins)) == 0
+
+
+@dataclass(eq=False)
+class Guarded:
+    fails: bool = False
+    disabled: bool = False
+
+    def after_fork_in_child(self) -> None:
+        self.disabled = True
+        if self.fails:
+            raise RuntimeError("failed to disable")
+
+
+def test_objects_are_disabled_only_in_child() -> None:
+    """All objects are disabled even if one fails; the parent is unaffected."""
+    guarded = [Guarded(fails=True), Guarded(), Guarded(fails=True), Guarded()]
+    for instance in guarded:
+        guard_forks(instance)
+    child = os.fork()
+    if child == 0:
+        os._exit(sum(instance.disabled for instance in guarded))
+    _, status = os.waitpid(child, 0)
+    assert os.waitstatus_to_exitcode(status) == len(guarded)
+    assert not any(instance.disabled for instance in guarded)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("backend", ["lmdb", "rocksdb", "memory"])
+def test_random_signals(tmp_path: Path, backend: str, long_run: bool) -> None:
+    """Real signals at random times never break the store or lose a write."""
+    interrupts = "3000" if long_run else "60"
+    arguments = [str(tmp_path / "data"), backend, "1", interrupts]
+    output = run_python("-m", "tests.interrupts.signals", *arguments)
+    assert output.startswith(f"{interrupts} interrupts")

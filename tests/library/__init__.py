@@ -1,1 +1,1 @@
-"""Tests of the ``Store`` API, for embedded stores and clients, and of the recipes."""
+"""Tests for the ``Store`` API and the recipes, on embedded stores and clients."""

@@ -1,28 +1,28 @@
-"""Fixtures that open all kinds of stores."""
+"""Fixtures that open every kind of store, with both APIs."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import partial
+from itertools import product
 from pathlib import Path
+from typing import Any
 
 import pytest
 
-from tests.library.stores import Open, opener
+import revstore
+from revstore.aio import AsyncStore
+from tests.library.stores import Open, call_in_thread, serve
 from tests.support.etcd import NO_TOOLS, start_etcd, tool
-from tests.support.server import start_server
 
-STORE_KINDS = ("embedded", "grpc", "tcp", "etcd")
-APIS = ("sync", "asyncio")
+KINDS = product(("embedded", "http", "tcp", "etcd"), ("sync", "asyncio"))
 
 
 @pytest.fixture(scope="session")
 def server_urls(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]:
-    """Start a revstore server with both transports."""
-    folder = tmp_path_factory.mktemp("server")
-    urls = "http://127.0.0.1:0,tcp://127.0.0.1:0"
-    with start_server("memory", folder / "data", listen_client_urls=urls) as server:
-        grpc, tcp = server.ready["addresses"]
-        yield {"grpc": grpc, "tcp": tcp}
+    with serve(tmp_path_factory.mktemp("server")) as urls:
+        yield urls
 
 
 @pytest.fixture(scope="session")
@@ -36,13 +36,7 @@ def etcd_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield etcd.url
 
 
-@pytest.fixture(
-    params=[
-        pytest.param((kind, api), id=f"{kind}-{api}")
-        for kind in STORE_KINDS
-        for api in APIS
-    ]
-)
+@pytest.fixture(params=list(KINDS), ids="-".join)
 def open_store(request: pytest.FixtureRequest, tmp_path: Path) -> Open:
     """Return a function that opens the same store each time."""
     kind, api = request.param
@@ -52,4 +46,17 @@ def open_store(request: pytest.FixtureRequest, tmp_path: Path) -> Open:
         location = request.getfixturevalue("etcd_url")
     else:
         location = request.getfixturevalue("server_urls")[kind]
-    return opener(location, api)
+    module: Any = revstore.aio if api == "asyncio" else revstore
+    opener = partial(module.open if kind == "embedded" else module.connect, location)
+    return opener if api == "asyncio" else partial(call_in_thread, opener)
+
+
+@pytest.fixture
+def store(open_store: Open) -> AbstractAsyncContextManager[AsyncStore]:
+    @asynccontextmanager
+    async def open_empty() -> AsyncIterator[AsyncStore]:
+        async with await open_store() as store:
+            await store.delete(prefix="")
+            yield store
+
+    return open_empty()

@@ -1,24 +1,47 @@
-"""Adapters that give synchronous stores the asyncio API, so that all tests are written
-once."""
+"""Helpers, including an adapter that runs asyncio tests on synchronous stores."""
 
 from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import AsyncGenerator, Awaitable, Callable
-from typing import Any, cast
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any
 
 import revstore
 import revstore.aio
 from revstore import recipes
 from revstore.aio import AsyncStore
+from tests.support.server import start_server
 
 END = object()
+Open = Callable[..., Awaitable[AsyncStore]]
+
+
+@contextmanager
+def serve(folder: Path) -> Iterator[dict[str, str]]:
+    """Run a server with both transports, and yield its URLs by scheme."""
+    urls = "http://127.0.0.1:0,tcp://127.0.0.1:0"
+    with start_server(
+        "memory", folder / "data", listen_client_urls=urls, bcrypt_cost=4
+    ) as server:
+        yield {url.partition(":")[0]: url for url in server.ready["addresses"]}
+
+
+def get_value(item: revstore.KeyValue | revstore.WatchEvent | None) -> bytes | None:
+    return None if item is None else item.value
+
+
+async def call_in_thread(
+    function: Callable[..., Any], *args: Any, **kwargs: Any
+) -> Any:
+    return as_async(await asyncio.to_thread(function, *args, **kwargs))
 
 
 def as_async(value: Any) -> Any:
-    """Wrap synchronous objects of the library as asynchronous ones; return other values
-    unchanged."""
+    """Wrap the library's synchronous objects, and pass anything else through."""
     for kind in type(value).__mro__:
         name = f"Async{kind.__name__}"
         async_type = getattr(revstore.aio, name, None) or getattr(recipes, name, None)
@@ -40,17 +63,10 @@ class AsyncAdapter:
             return as_async(value)
         if not inspect.iscoroutinefunction(getattr(self._async_type, name)):
             return lambda *args, **kwargs: as_async(value(*args, **kwargs))
-
-        async def call(*args: Any, **kwargs: Any) -> Any:
-            return as_async(await asyncio.to_thread(value, *args, **kwargs))
-
-        return call
+        return partial(call_in_thread, value)
 
     def __index__(self) -> int:
         return int(self.inner.__index__())
-
-    def __repr__(self) -> str:
-        return repr(self.inner)
 
     def __aiter__(self) -> AsyncAdapter:
         return self
@@ -69,30 +85,8 @@ class AsyncAdapter:
         await asyncio.to_thread(self.inner.__exit__, *exc)
 
 
-Open = Callable[..., Awaitable[AsyncStore]]
-
-
-def opener(location: str, api: str) -> Open:
-    """Return a function that opens a store, given its directory or URL and "sync" or
-    "asyncio"."""
-    module: Any = revstore.aio if api == "asyncio" else revstore
-    function = module.connect if "://" in location else module.open
-
-    async def open_store(**options: Any) -> AsyncStore:
-        if api == "asyncio":
-            return cast(AsyncStore, await function(location, **options))
-        return cast(
-            AsyncStore, as_async(await asyncio.to_thread(function, location, **options))
-        )
-
-    return open_store
-
-
 def make_recipe(name: str, store: Any, *args: Any, **kwargs: Any) -> Any:
     """Create a synchronous or asynchronous recipe, as the store requires."""
-    async_type = getattr(recipes, f"Async{name}")
     if isinstance(store, AsyncAdapter):
-        return AsyncAdapter(
-            getattr(recipes, name)(store.inner, *args, **kwargs), async_type
-        )
-    return async_type(store, *args, **kwargs)
+        return as_async(getattr(recipes, name)(store.inner, *args, **kwargs))
+    return getattr(recipes, f"Async{name}")(store, *args, **kwargs)

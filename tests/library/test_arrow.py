@@ -1,4 +1,4 @@
-"""The Arrow schema of typed values."""
+"""Tests for the Arrow schema of typed values."""
 
 from __future__ import annotations
 
@@ -19,9 +19,7 @@ class Reading:
     note: str | None
 
 
-def test_the_schema_does_not_depend_on_the_values(
-    revstore_store: revstore.Store,
-) -> None:
+def test_schema_is_independent_of_values(revstore_store: revstore.Store) -> None:
     """An empty table has the same schema as one with values, and dates stay dates."""
     store = revstore_store.with_codec(Json(Reading))
     empty = store.to_arrow()

@@ -1,20 +1,28 @@
-"""Runs and type-checks the examples in the documentation of the library."""
+"""Runs and type-checks the examples in the documentation and in ``examples``."""
 
 from __future__ import annotations
 
+import os
 import re
-import subprocess
 import sys
 import tempfile
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 import revstore
-from tests.library.type_checkers import check_types
+from revstore.client import admin
+from tests.library.programs import run_python
+from tests.library.stores import get_value
 from tests.tidy.files import REPOSITORY
 
-EXAMPLE = re.compile(r"^```python\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+EXAMPLES = REPOSITORY / "examples"
+PYRIGHT = """{
+  "typeCheckingMode": "strict",
+  "reportMissingTypeStubs": false,
+  "reportDuplicateImport": false
+}"""
 SETUP = {
     "library": "store = revstore.open(':memory:')",
     "embedding": "store = revstore.open(':memory:')",
@@ -49,51 +57,99 @@ for event in store.plain.history():
     if event.value is not None:
         print(event.value.decode())
 """
-IMPORT_CHECK = """
-import sys, time
-start = time.process_time()
-import revstore
-duration = time.process_time() - start
-heavy = ("revstore.embedded", "revstore.server", "google.protobuf", "msgspec", "asyncio")
-print([name for name in heavy if name in sys.modules], duration < 0.06)
+SERVICE = """
+from fastapi.testclient import TestClient
+from config_service import app
+with TestClient(app) as web:
+    revision = web.put("/mail", json={"port": 25}).json()
+    assert web.put("/mail", json={"port": 26}).status_code == 409
+    while (response := web.get("/mail")).status_code == 404:
+        pass
+    assert response.json() == {"port": 25}
+    assert response.headers["etag"] == str(revision)
+    assert web.put(f"/mail?if_revision={revision}", json={"port": 26}).status_code == 200
 """
 
 
-def test_examples_run(tmp_path: Path) -> None:
-    """The examples of docs/library.md run: the first two on their own, the others as
-    one program."""
-    text = (REPOSITORY / "docs" / "library.md").read_text()
-    first, second, *others = EXAMPLE.findall(text)
-    shared = "import revstore\nstore = revstore.open(':memory:')\n"
-    for code in (first, second, "".join([shared, *others, "store.close()\n"])):
-        result = subprocess.run(
-            [sys.executable, "-c", code],
-            cwd=tmp_path,
-            capture_output=True,
-            text=True,
-            check=False,
-        )
-        assert result.returncode == 0, result.stderr
+def read_page(name: str) -> str:
+    return (REPOSITORY / "docs" / f"{name}.md").read_text()
 
 
-def test_type_checkers_accept_the_examples(tmp_path: Path) -> None:
-    """The examples of all pages about the library pass strict type checks."""
+def examples(page: str) -> list[str]:
+    blocks = re.findall(r"^```python\n(.*?)^```$", read_page(page), re.M | re.S)
+    # After the first two, the examples in library.md form a single program.
+    return [*blocks[:2], "".join(blocks[2:])] if page == "library" else blocks
+
+
+def run_example(folder: Path, *arguments: str, **env: str) -> str:
+    env |= {"PYTHONPATH": os.pathsep.join([str(EXAMPLES), *sys.path])}
+    return run_python(*arguments, cwd=folder, env={"HOME": str(folder), **env})
+
+
+def test_library_page(tmp_path: Path) -> None:
+    """The examples in docs/library.md run."""
+    first, second, rest = examples("library")
+    rest = f"import revstore\n{SETUP['library']}\n{rest}store.close()"
+    for code in (first, second, rest):
+        run_python("-c", code, cwd=tmp_path)
+
+
+def test_client_page(server_urls: dict[str, str]) -> None:
+    """Each example in docs/client.md runs on its own, given a connected client."""
+    assert len(examples("client")) >= 6
+    for code in examples("client"):
+        with revstore.connect(server_urls["http"]) as client:
+            names: dict[str, Any] = {"client": client, "revstore": revstore}
+            exec(code.replace("http://127.0.0.1:2379", server_urls["http"]), names)
+            if put_once := names.get("put_once"):
+                assert put_once(client, "once", b"v", 0)
+                assert not put_once(client, "once", b"w", 0)
+                assert get_value(client.get("once")) == b"v"
+
+
+def test_client_page_names() -> None:
+    """Every name and method that docs/client.md mentions exists."""
+    text = read_page("client")
+    for name in re.findall(r"`revstore\.client\.(\w+)`", text):
+        assert name in revstore.client.__all__
+    for service in (admin.Cluster, admin.Maintenance):
+        (line,) = re.findall(rf"`client.{service.__name__.lower()}` has (.*)", text)
+        assert set(re.findall(r"`(\w+)`", line)) <= set(dir(service))
+
+
+def test_locks_page() -> None:
+    """A former holder's write fails, regardless of who holds the lock now."""
+    (example,) = examples("locks")
+    names: dict[str, Any] = {}
+    exec(example, names)
+    write = names["write_as_holder"]
+    with revstore.open(":memory:") as store:
+        created = store.put(b"job/1", b"").revision
+        assert write(store, b"job/1", created)
+        store.delete(b"job/1")
+        assert not write(store, b"job/1", created)
+        store.put(b"job/1", b"")
+        assert not write(store, b"job/1", created)
+
+
+def test_examples_type_check(tmp_path: Path) -> None:
+    """The examples pass strict type checking."""
     for name in ("library", "embedding", "client", "locks"):
         shared = f"import revstore\n{SETUP[name]}\n" if name in SETUP else ""
-        examples = EXAMPLE.findall((REPOSITORY / "docs" / f"{name}.md").read_text())
-        if name == "library":
-            examples = [*examples[:2], "".join(examples[2:])]
-        for number, code in enumerate(examples):
+        for number, code in enumerate(examples(name)):
             (tmp_path / f"{name}{number}.py").write_text(shared + code)
     (tmp_path / "typed.py").write_text(TYPED_PROGRAM)
-    check_types(tmp_path)
+    (tmp_path / "pyrightconfig.json").write_text(PYRIGHT)
+    mypy = ["mypy", "--strict", "--config-file=", "--follow-imports=silent"]
+    run_python("-m", *mypy, *map(str, tmp_path.glob("*.py")), cwd=tmp_path)
+    for folder in (tmp_path, EXAMPLES):
+        run_python("-m", "pyright", "--pythonpath", sys.executable, "-p", str(folder))
 
 
 def test_memory_stores_are_temporary(
     revstore_store: revstore.Store, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A store in memory removes its files at the end, and does not share data with
-    another one."""
+    """In-memory stores are independent, and remove their files when closed."""
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     with revstore.open(":memory:") as store:
         store.put("a", "1")
@@ -102,11 +158,32 @@ def test_memory_stores_are_temporary(
     assert not any(tmp_path.iterdir())
 
 
-def test_import_is_fast() -> None:
-    """``import revstore`` takes less than 60 ms and loads no large dependency."""
-    result = subprocess.run(
-        [sys.executable, "-c", IMPORT_CHECK], capture_output=True, text=True, check=True
-    )
-    assert result.stdout.startswith("[]"), result.stdout
+def test_import_is_lazy() -> None:
+    """``import revstore`` loads no heavy dependencies, yet exposes every name."""
+    modules = run_python("-c", "import sys, revstore; print(*sys.modules)").split()
+    assert {"revstore.embedded", "revstore.server"}.isdisjoint(modules)
+    assert {"google.protobuf", "msgspec", "asyncio"}.isdisjoint(modules)
     assert set(revstore.__all__) == set(dir(revstore))
     assert all(getattr(revstore, name) is not None for name in revstore.__all__)
+
+
+@pytest.mark.parametrize("remote", [False, True], ids=["embedded", "server"])
+def test_example_programs(
+    tmp_path: Path, remote: bool, server_urls: dict[str, str]
+) -> None:
+    """The job queue and the configuration service work embedded and with a server."""
+    url = server_urls["http"]
+    with revstore.connect(url) as client:
+        client.delete(prefix="")
+    queue = (str(EXAMPLES / "job_queue.py"), url if remote else "data")
+    assert run_example(tmp_path, *queue, "add", "one", "two") == "2 jobs\n"
+    assert run_example(tmp_path, *queue, "work") == "one\ntwo\n2 done\n"
+    run_example(tmp_path, "-c", SERVICE, **({"STORE": url} if remote else {}))
+
+
+def test_notebook_session(tmp_path: Path) -> None:
+    """The session can be rerun on the history left by the previous run."""
+    for _ in range(2):
+        output = run_example(tmp_path, str(EXAMPLES / "notebook_session.py"))
+        assert "[2.0, 2.0]" in output
+        assert "  11  0.08" in output

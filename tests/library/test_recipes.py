@@ -1,9 +1,10 @@
-"""Tests of the recipes with all kinds of stores."""
+"""Tests for the recipes, on every kind of store."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Iterator
+from functools import partial
 from itertools import count
 from typing import Any
 
@@ -16,12 +17,12 @@ from revstore.aio import AsyncStore
 from revstore.client import OutcomeUnknown
 from revstore.codecs import Json
 from revstore.errors import ClosedError, JobLostError, UsageError
-from tests.library.stores import Open, as_async, make_recipe
+from tests.library.stores import as_async, make_recipe
 
 WAIT_S = 20.0
 
 
-async def counters(store: AsyncStore) -> None:
+async def test_counters(store: AsyncStore) -> None:
     """Concurrent additions are not lost."""
     counter = make_recipe("Counter", store, "hits")
     assert await counter.get() == 0
@@ -29,9 +30,8 @@ async def counters(store: AsyncStore) -> None:
     assert await counter.add(-3) == await counter.get() == 7
 
 
-async def locks(store: AsyncStore) -> None:
-    """A lock has one holder at a time, fences increase, and an earlier holder cannot
-    write."""
+async def test_locks(store: AsyncStore) -> None:
+    """A lock is exclusive, fences increase, and a former holder cannot write."""
     first, second = (make_recipe("Lock", store, "lock") for _ in range(2))
     check_not_held(first)
     async with first:
@@ -55,15 +55,14 @@ async def locks(store: AsyncStore) -> None:
 
 
 def check_not_held(lock: Any) -> None:
-    """Check that ``holds`` raises, since a transaction without comparisons would always
-    succeed."""
+    # ``holds`` must raise, because a transaction with no conditions always succeeds.
     with pytest.raises(UsageError, match="does not hold"):
         assert lock.holds
     assert lock.lost
 
 
-async def elections(store: AsyncStore) -> None:
-    """All candidates see the leader, and the next candidate succeeds it."""
+async def test_elections(store: AsyncStore) -> None:
+    """All candidates see the leader, and the next in line takes over from it."""
     first, second = (make_recipe("Election", store, "head") for _ in range(2))
     assert await first.leader() is None
     assert await first.campaign("one")
@@ -76,11 +75,8 @@ async def elections(store: AsyncStore) -> None:
     await second.release()
 
 
-async def queues(store: AsyncStore) -> None:
-    """Each job goes to one worker, in order.
-
-    Failed and abandoned jobs become available again.
-    """
+async def test_queues(store: AsyncStore) -> None:
+    """Each job goes to one worker, in order; failed or abandoned jobs are requeued."""
     queue = make_recipe("Queue", store, "jobs")
     assert await queue.take(0.0) is None
     waiting = asyncio.create_task(queue.take(WAIT_S))
@@ -91,8 +87,8 @@ async def queues(store: AsyncStore) -> None:
     with pytest.raises(ZeroDivisionError):
         async with first:
             raise ZeroDivisionError
-    async with await queue.take() as again:
-        assert again.value == b"0"
+    async with await queue.take() as repeat:
+        assert repeat.value == b"0"
     for lease in await store.leases():
         await store.revoke(lease)
     for use in (second.__aenter__, second.done):
@@ -101,7 +97,7 @@ async def queues(store: AsyncStore) -> None:
     async with await queue.take() as job:
         await job.put_back()
     for use in (job.done, job.put_back, job.__aenter__):
-        with pytest.raises(UsageError, match="has ended"):
+        with pytest.raises(UsageError, match="already completed"):
             await use()
     done_values = []
     async for job in queue.jobs(timeout_s=0.0):
@@ -116,8 +112,8 @@ async def queues(store: AsyncStore) -> None:
         assert job.value == 7
 
 
-async def closing_the_store_ends_waiting_calls(store: AsyncStore) -> None:
-    """A loop over jobs ends, and other calls raise ClosedError."""
+async def test_close_wakes_waiters(store: AsyncStore) -> None:
+    """A ``jobs()`` loop stops, and other blocked calls raise ClosedError."""
     queue = make_recipe("Queue", store, "jobs")
     await queue.put("")
     await make_recipe("Lock", store, "lock").acquire()
@@ -129,7 +125,7 @@ async def closing_the_store_ends_waiting_calls(store: AsyncStore) -> None:
                 pass
             first_job_done.set()
 
-    working = asyncio.create_task(work())
+    worker = asyncio.create_task(work())
     waiting = [
         asyncio.create_task(make_recipe("Queue", store, "none").take()),
         asyncio.create_task(make_recipe("Lock", store, "lock").acquire()),
@@ -138,9 +134,9 @@ async def closing_the_store_ends_waiting_calls(store: AsyncStore) -> None:
     while await store.count(prefix="lock/") < 2:
         pass
     await store.close()
-    await working
+    await worker
     for task in waiting:
-        # The put of the lock may have been sent but not acknowledged.
+        # The lock's put may have been sent but not acknowledged.
         with pytest.raises((ClosedError, OutcomeUnknown)):
             await task
 
@@ -149,9 +145,8 @@ class Interrupt(BaseException):
     """An exception like KeyboardInterrupt."""
 
 
-async def interrupted_workers(store: AsyncStore) -> None:
-    """If a worker is interrupted before or after any call, its job is either done or
-    available."""
+async def test_interrupted_workers(store: AsyncStore) -> None:
+    """Wherever a worker is interrupted, its job is either done or still available."""
     queue = make_recipe("Queue", store, "jobs")
     connection: Any = getattr(store, "inner", store)._connection
     call = connection.call
@@ -159,26 +154,15 @@ async def interrupted_workers(store: AsyncStore) -> None:
     def interrupt(response: object) -> None:
         raise Interrupt
 
+    def call_or_interrupt(countdown: Iterator[int], after: bool, request: Any) -> Any:
+        if next(countdown):
+            return call(request)
+        return call(replace(request, decode=interrupt)) if after else interrupt(request)
+
     for after in (False, True):
         for last in count(1):
-            calls = count(1)
-
-            def interrupted_call(
-                next_call: Any,
-                calls: Any = calls,
-                last: int = last,
-                after: bool = after,
-            ) -> Any:
-                if next(calls) != last:
-                    return call(next_call)
-                return (
-                    call(replace(next_call, decode=interrupt))
-                    if after
-                    else interrupt(next_call)
-                )
-
             await queue.put("")
-            connection.call = interrupted_call
+            connection.call = partial(call_or_interrupt, count(last - 1, -1), after)
             try:
                 async with await queue.take():
                     pass
@@ -194,34 +178,8 @@ async def interrupted_workers(store: AsyncStore) -> None:
     assert await queue.count() == await store.count(prefix="jobs/claims/") == 0
 
 
-CASES: list[Callable[[AsyncStore], Awaitable[None]]] = [
-    counters,
-    locks,
-    elections,
-    queues,
-    closing_the_store_ends_waiting_calls,
-    interrupted_workers,
-]
-
-
-@pytest.mark.parametrize("case", CASES, ids=lambda case: case.__name__)
-def test_recipes(
-    open_store: Open, case: Callable[[AsyncStore], Awaitable[None]]
-) -> None:
-    """All recipes work with all kinds of stores."""
-
-    async def session() -> None:
-        async with await open_store() as store:
-            await store.delete(prefix="")
-            await case(store)
-
-    asyncio.run(session())
-    assert revstore.recipes is recipes
-
-
 def test_unstarted_jobs_become_available() -> None:
-    """A job that was taken but not started becomes available again, although the worker
-    is alive."""
+    """A job that is claimed but never started is requeued, even if its worker lives."""
     with revstore.open(":memory:") as store:
         queue = recipes.Queue(store, "jobs", ttl_s=1)
         queue.put("")
@@ -230,32 +188,28 @@ def test_unstarted_jobs_become_available() -> None:
             assert job.item == unstarted.item
 
 
-def test_recipes_reject_the_wrong_kind_of_store() -> None:
-    """The error names the recipe for the other kind of store."""
-
-    async def session() -> None:
-        async with revstore.aio.open(":memory:") as store:
-            for name in ("Counter", "Lock", "Election", "Queue"):
-                with pytest.raises(UsageError, match=f"recipes.Async{name}$"):
-                    getattr(recipes, name)(store, "x")
-
-    asyncio.run(session())
+async def test_sync_async_mismatch() -> None:
+    """The error suggests the right recipe for the store."""
+    async with revstore.aio.open(":memory:") as store:
+        for name in ("Counter", "Lock", "Election", "Queue"):
+            with pytest.raises(UsageError, match=f"recipes.Async{name}$"):
+                getattr(recipes, name)(store, "x")
     with revstore.open(":memory:", codec=Json(int)) as store:
         assert recipes.Counter(store, "x").add() == 1
         with pytest.raises(UsageError, match=r"recipes.Queue$"):
-            recipes.AsyncQueue(store, "x")  # type: ignore[arg-type]  # on purpose
+            recipes.AsyncQueue(store, "x")  # type: ignore[arg-type]
 
 
-def test_the_result_of_a_job_is_written_once() -> None:
+def test_job_result_is_written_once() -> None:
     """Only the worker that removes a job writes its result, in the same revision."""
     with revstore.open(":memory:") as store:
         queue = recipes.Queue(store, "jobs")
         queue.put("")
-        lost = queue.take()
+        expired = queue.take()
         store.revoke(*store.leases())
         job = queue.take()
         with pytest.raises(JobLostError):
-            lost.done(Put("result", "lost"))
+            expired.done(Put("result", "lost"))
         job.done(Put("result", "done"))
         (written,) = store.history("result")
         *_, removed = store.history(job.item.key)

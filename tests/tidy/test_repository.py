@@ -102,9 +102,9 @@ def test_pages_have_one_title_and_live_links() -> None:
 def test_synchronous_forms_are_up_to_date() -> None:
     """Generated sync modules match what ``make fix`` produces from the asyncio code."""
     stale = [
-        relative(make_sync.target_of(source))
+        relative(make_sync.target_path(source))
         for source in make_sync.sources()
-        if make_sync.target_of(source).read_text() != make_sync.make_sync(source)
+        if make_sync.target_path(source).read_text() != make_sync.make_sync(source)
     ]
     assert not stale, stale
 

@@ -12,7 +12,7 @@ from random import Random
 from typing import Any, Protocol
 
 from revstore.common.closing import AsyncClosing
-from revstore.common.logs import fields_of
+from revstore.common.logs import get_fields
 from revstore.interfaces.peers import (
     IncomingStream,
     Lane,
@@ -232,6 +232,6 @@ def was_logged(
     """
     return any(
         message in (None, record.getMessage())
-        and reason in str(fields_of(record).get("reason", ""))
+        and reason in str(get_fields(record).get("reason", ""))
         for record in records
     )

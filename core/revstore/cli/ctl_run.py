@@ -29,8 +29,7 @@ from revstore.cli.ctl_options import (
     resolve_option,
 )
 from revstore.client.aio import AsyncClient, connect
-from revstore.client.cluster import endpoints_of
-from revstore.client.endpoints import parse_endpoints
+from revstore.client.endpoints import parse_endpoints, preferred_urls
 from revstore.client.retry import OutcomeUnknown
 from revstore.errors import ApiError, RevstoreError, Unavailable, UsageError
 from revstore.interfaces.channel import ChannelTls
@@ -129,7 +128,7 @@ class Session:
         if not of_cluster:
             return self.client.endpoints
         members = await self.client.cluster.members()
-        urls = endpoints_of(members, self.client.endpoints)
+        urls = preferred_urls(members, self.client.endpoints)
         if not urls:
             raise UsageError("no member has a client URL; use --endpoints instead")
         return urls

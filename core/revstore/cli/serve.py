@@ -10,7 +10,8 @@ from revstore.cli import output
 from revstore.cli.config import RAW_ARGUMENTS
 
 if TYPE_CHECKING:
-    from revstore.common.logs import LogSetup
+    from contextlib import ExitStack
+
     from revstore.config import LoadedConfig
 
 
@@ -47,7 +48,7 @@ def _check_plugins(loaded: LoadedConfig) -> None:
         raise ConfigProblems(problems)
 
 
-def _start_logs(loaded: LoadedConfig) -> LogSetup:
+def _start_logs(loaded: LoadedConfig) -> ExitStack:
     from revstore.common import logs
 
     config = loaded.config

@@ -1,33 +1,37 @@
-"""The asyncio client of a cluster: ``revstore.aio.connect`` and ``AsyncClient``."""
+"""The asyncio client: ``revstore.aio.connect`` and ``AsyncClient``."""
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from random import Random, SystemRandom
 from typing import Any, overload
 
-import msgspec
 from google.protobuf.message import Message
+from msgspec import UNSET, UnsetType
 
-from revstore.client.auth import AuthAdmin
+from revstore.aio import AsyncStore
+from revstore.client.admin import AuthAdmin, Cluster, Maintenance
 from revstore.client.caller import Caller, CallOptions
-from revstore.client.cluster import Cluster, endpoints_of
-from revstore.client.connection import AsyncClusterConnection, SharedState
+from revstore.client.connection import (
+    AsyncClusterConnection,
+    ClientResources,
+    ResourceOwner,
+)
 from revstore.client.endpoints import (
     channel_opener,
     parse_endpoints,
+    preferred_urls,
     with_absolute_paths,
 )
-from revstore.client.maintenance import Maintenance
+from revstore.client.lease import LeaseRenewer
 from revstore.client.pool import OpenChannel, Pool
 from revstore.codecs import Codec, check_codec
 from revstore.common.closing import AsyncOpening
 from revstore.errors import UsageError
 from revstore.interfaces.channel import ChannelOptions, ChannelTls
-from revstore.library.aio.store import AsyncBaseStore, AsyncStore, AsyncTypedStore
+from revstore.library.aio.store import AsyncBaseStore, AsyncTypedStore
+from revstore.library.arguments import deadline_after
 from revstore.library.methods import Method, Response
-from revstore.library.numbers import deadline_after
 from revstore.library.values import T
 from revstore.plugin.manager import PluginManager
 
@@ -36,12 +40,11 @@ KEEPALIVE_TIMEOUT_S = 5.0
 
 
 class AsyncClient(AsyncStore):
-    """A client of a cluster, bound to one event loop.
+    """A cluster client, bound to one event loop.
 
-    Every call may also raise ``Unavailable`` if no endpoint could be reached in time,
-    ``ApiError`` for an error returned by the cluster, and ``OutcomeUnknown`` for a
-    write that was sent but not acknowledged. Such a write is never retried
-    automatically.
+    Any call can also raise ``Unavailable`` if no endpoint was reachable in time,
+    ``ApiError`` if the cluster returned an error, or ``OutcomeUnknown`` if a write was
+    sent but not acknowledged. Such writes are never retried automatically.
     """
 
     _connection: AsyncClusterConnection
@@ -53,37 +56,24 @@ class AsyncClient(AsyncStore):
         self.maintenance = Maintenance(caller, options)
         self.auth = AuthAdmin(caller, options)
 
-    @classmethod
-    def from_caller(
-        cls, caller: Caller, options: CallOptions, random: Random
-    ) -> AsyncClient:
-        """Create a client that owns ``caller`` and closes it."""
-        return cls(
-            AsyncClusterConnection(SharedState(caller, options, random), options)
-        )
-
     def with_options(
         self,
         *,
-        timeout_s: float | msgspec.UnsetType | None = msgspec.UNSET,
-        require_leader: bool | msgspec.UnsetType = msgspec.UNSET,
-        serializable: bool | msgspec.UnsetType = msgspec.UNSET,
+        timeout_s: float | UnsetType | None = UNSET,
+        require_leader: bool | UnsetType = UNSET,
+        serializable: bool | UnsetType = UNSET,
     ) -> AsyncClient:
-        """Return the same client with other options; connections are shared.
+        """Return a client with different options that shares this one's connections.
 
-        ``serializable`` reads from one member without a quorum; the result may be
-        stale.
+        ``serializable`` reads skip the quorum check, so they may be stale.
         """
-        options = {
-            "timeout_s": timeout_s,
-            "require_leader": require_leader,
-            "serializable": serializable,
-        }
-        changes = {
-            name: value for name, value in options.items() if value is not msgspec.UNSET
-        }
-        merged = msgspec.structs.replace(self._connection.options, **changes)
-        return AsyncClient(AsyncClusterConnection(self._connection.shared, merged))
+        old = self._connection.options
+        new = CallOptions(
+            old.timeout_s if timeout_s is UNSET else timeout_s,
+            old.require_leader if require_leader is UNSET else require_leader,
+            old.serializable if serializable is UNSET else serializable,
+        )
+        return AsyncClient(AsyncClusterConnection(self._connection.owner, new))
 
     @property
     def endpoints(self) -> tuple[str, ...]:
@@ -91,15 +81,13 @@ class AsyncClient(AsyncStore):
         return self._connection.caller.pool.urls
 
     async def sync_endpoints(self) -> tuple[str, ...]:
-        """Replace the endpoints by the client URLs of the voters.
+        """Replace the endpoints with the voting members' client URLs, if they have any.
 
-        If a member has URLs of several schemes, those with a scheme already in use are
-        preferred. If no member has client URLs, the endpoints do not change.
+        URLs whose scheme is already in use are preferred.
         """
         members = await self.cluster.members()
         voters = [member for member in members if not member.is_learner]
-        urls = endpoints_of(voters, self.endpoints)
-        if urls:
+        if urls := preferred_urls(voters, self.endpoints):
             self.use_endpoints(urls)
         return self.endpoints
 
@@ -110,10 +98,8 @@ class AsyncClient(AsyncStore):
     async def call_endpoint(
         self, url: str, method: Method[Response], request: Message, options: CallOptions
     ) -> Response:
-        """Call a method of one endpoint, for tools. Raises: ApiError, Unavailable."""
-        return await self._connection.caller.call_endpoint(
-            url, method, request, options
-        )
+        """Send a raw request to a specific endpoint. Raises: ApiError, Unavailable."""
+        return await self._connection.caller.call(method, request, options, url)
 
 
 @overload
@@ -139,37 +125,31 @@ def connect(
 def connect(
     endpoints: str | Sequence[str], *, codec: Codec[Any] | None = None, **options: Any
 ) -> AsyncOpening[Any]:
-    """Connect to a cluster or a single server, of etcd or revstore.
+    """Connect to a revstore or etcd cluster, or to a single server.
 
-    ``endpoints`` are URLs, in a list or separated by commas: ``http://``, ``https://``
-    or ``unix://`` for gRPC, ``tcp://`` or ``tcps://`` for the transport "tcp". The
-    client is ready as soon as one endpoint responds; calls are balanced over all
-    healthy endpoints. It is bound to the running event loop.
+    ``endpoints`` is a list or a comma-separated string of URLs: ``http://``,
+    ``https://`` or ``unix://`` for gRPC, and ``tcp://`` or ``tcps://`` for the TCP
+    transport. The client is ready as soon as one endpoint responds, and balances calls
+    across the healthy ones. It is bound to the running event loop.
 
-    ``codec``: stores values of your own types; see ``revstore.codecs``.
-    ``user``, ``password``, ``tls``: credentials of this client, and the CA to trust.
-    ``timeout_s``: limit for each call including retries; None disables it.
-    ``wait=False``: return before an endpoint has responded, to inspect a cluster that
-    may be down.
+    ``codec``: converts values to and from your own types; see ``revstore.codecs``.
+    ``user``, ``password``, ``tls``: the client's credentials, and the CA to trust.
+    ``timeout_s``: the timeout for each call, including retries; None disables it.
+    ``wait=False``: don't wait for an endpoint; useful if the cluster may be down.
 
     Raises:
-        Unavailable: no endpoint responded within ``connect_timeout_s``; the message
-            gives the reason for each.
+        Unavailable: no endpoint responded within ``connect_timeout_s``.
         ApiError: authentication failed.
         UsageError, ConfigError, PluginError: an argument is invalid.
     """
-    return AsyncOpening(_connect(endpoints, codec, options))
 
+    async def open_store() -> AsyncBaseStore[Any, Any]:
+        if codec is not None:
+            check_codec(codec)
+        client = await open_client(endpoints, **options)
+        return client if codec is None else client.with_codec(codec)
 
-async def _connect(
-    endpoints: str | Sequence[str],
-    codec: Codec[Any] | None,
-    options: Mapping[str, Any],
-) -> AsyncBaseStore[Any, Any]:
-    if codec is not None:
-        check_codec(codec)
-    client = await open_client(endpoints, **options)
-    return client if codec is None else client.with_codec(codec)
+    return AsyncOpening(open_store())
 
 
 async def open_client(
@@ -189,11 +169,11 @@ async def open_client(
 ) -> AsyncClient:
     """Open a client; see ``connect``."""
     if user and not password:
-        raise UsageError(f"the user {user!r} needs a password")
+        raise UsageError(f"user {user!r} needs a password")
     urls = parse_endpoints(endpoints, secure=tls is not None)
     deadline_after(connect_timeout_s, "connect_timeout_s")
     call_options = CallOptions(timeout_s=timeout_s, require_leader=require_leader)
-    generator = random or SystemRandom()
+    random = random or SystemRandom()
     if open_channel is None:
         options = ChannelOptions(
             tls=None if tls is None else with_absolute_paths(tls),
@@ -202,14 +182,14 @@ async def open_client(
             keepalive_timeout_s=KEEPALIVE_TIMEOUT_S,
         )
         open_channel = channel_opener(plugins or PluginManager(), options, transport)
-    pool = Pool(urls, open_channel, generator)
+    pool = Pool(urls, open_channel, random)
     try:
-        caller = Caller(pool, generator, user, password)
+        caller = Caller(pool, random, user, password)
         if wait:
-            clock = asyncio.get_running_loop().time
-            await pool.pick((), clock() + connect_timeout_s)
-            await caller.fetch_first_token(timeout_s)
+            await pool.pick((), caller.deadline(connect_timeout_s))
+            await caller.log_in(caller.deadline(timeout_s))
     except BaseException:
         await pool.close()
         raise
-    return AsyncClient.from_caller(caller, call_options, generator)
+    owner = ResourceOwner(ClientResources(caller, LeaseRenewer(caller, call_options)))
+    return AsyncClient(AsyncClusterConnection(owner, call_options))

@@ -1,15 +1,15 @@
-"""The connection of a client to its cluster."""
+"""A client's connection to its cluster."""
 
 from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from random import Random
+from dataclasses import dataclass, field
 from typing import TypeVar
 
+from revstore.client.admin import Maintenance
 from revstore.client.caller import Caller, CallOptions
 from revstore.client.lease import LeaseRenewer
-from revstore.client.maintenance import Maintenance
 from revstore.client.watch import StreamFeed, WatchStream
 from revstore.common.closing import program_line, warn_unclosed
 from revstore.common.paths import AnyPath
@@ -23,40 +23,36 @@ from revstore.proto import rpc_pb2
 T = TypeVar("T")
 
 
-class SharedState:
-    """State shared by all views of one client (see ``with_options``).
+@dataclass
+class ResourceOwner:
+    """Closes a client's resources when the client is garbage-collected.
 
-    Background tasks hold no reference to it, so it is collected when the program drops
-    the client without closing it.
+    Shared by the copies that ``with_options`` returns. Background tasks must not hold a
+    reference to it.
     """
 
-    def __init__(self, caller: Caller, options: CallOptions, random: Random) -> None:
-        self.caller = caller
-        self.random = random
-        self.resources = _Resources(caller, LeaseRenewer(caller, options, random))
-        self.opened_at = program_line()
+    resources: ClientResources
+    opened_at: str = field(default_factory=program_line)
 
     def __del__(self) -> None:
-        resources = getattr(self, "resources", None)
-        if resources is not None and resources.close_soon():
-            description = f"client of {', '.join(self.caller.pool.urls)}"
-            warn_unclosed(description, self.opened_at, self)
+        # The attribute is missing if __init__ was interrupted.
+        if hasattr(self, "opened_at") and self.resources.close_soon():
+            urls = ", ".join(self.resources.pool.urls)
+            warn_unclosed(f"client for {urls}", self.opened_at, self)
 
 
-class _Resources:
-    """The resources of a client.
-
-    One task closes them, so that a cancelled caller does not interrupt it.
-    """
+class ClientResources:
+    """The channels and streams that a client has to close."""
 
     def __init__(self, caller: Caller, renewer: LeaseRenewer) -> None:
+        self.caller = caller
         self.pool = caller.pool
         self.renewer = renewer
         self.streams: dict[bool, WatchStream] = {}
         self._closing: asyncio.Task[None] | None = None
 
     async def close(self) -> None:
-        """Close all resources; can be called again, even after a cancelled call."""
+        """Close everything, in a task that keeps going if the caller is cancelled."""
         loop = self.pool.loop
         if self.pool.forked or loop.is_closed():
             return
@@ -66,8 +62,8 @@ class _Resources:
             future = asyncio.run_coroutine_threadsafe(self.close(), loop)
             await asyncio.wrap_future(future)
         else:
-            # The task runs if the program starts that loop again. If not, closing the
-            # loop closes the sockets.
+            # This runs if the loop is restarted. Otherwise the sockets are closed along
+            # with the loop.
             loop.call_soon_threadsafe(self._start_closing)
 
     def _start_closing(self) -> asyncio.Task[None]:
@@ -76,16 +72,15 @@ class _Resources:
         return self._closing
 
     async def _close(self) -> None:
-        for streams in self.streams.values():
-            await streams.close()
-        await self.renewer.close()
+        for stream in (*self.streams.values(), self.renewer):
+            await stream.close()
         await self.pool.close()
 
     def close_soon(self) -> bool:
-        """Start closing, from any thread; return False if it has already started."""
+        """Start closing from any thread; return False if there is nothing to do."""
         if self._closing is not None or self.pool.forked:
             return False
-        with suppress(RuntimeError):  # The loop is closed, and its connections with it.
+        with suppress(RuntimeError):  # The loop and its sockets are already closed.
             self.pool.loop.call_soon_threadsafe(self._start_closing)
         return True
 
@@ -93,10 +88,10 @@ class _Resources:
 class AsyncClusterConnection(AsyncConnection):
     """Sends calls to healthy members; bound to one event loop."""
 
-    def __init__(self, shared: SharedState, options: CallOptions) -> None:
-        self.shared = shared
+    def __init__(self, owner: ResourceOwner, options: CallOptions) -> None:
+        self.owner = owner
         self.options = options
-        self.caller = shared.caller
+        self.caller = owner.resources.caller
 
     @property
     def revision(self) -> int:
@@ -115,25 +110,23 @@ class AsyncClusterConnection(AsyncConnection):
         return call.decode(response)
 
     def watch(self, request: rpc_pb2.WatchCreateRequest) -> AsyncFeed:
-        streams = self.shared.resources.streams
+        streams = self.owner.resources.streams
         require_leader = self.options.require_leader
         if require_leader not in streams:
-            streams[require_leader] = WatchStream(
-                self.caller, self.options, self.shared.random
-            )
+            streams[require_leader] = WatchStream(self.caller, self.options)
         return StreamFeed(streams[require_leader], request, self.options.timeout_s)
 
     async def renew(self, lease_id: int) -> int:
-        return await self.shared.resources.renewer.renew_once(lease_id, self.options)
+        return await self.owner.resources.renewer.renew_once(lease_id, self.options)
 
     def keep(self, lease_id: int, ttl_s: int, alive_at: float) -> AsyncRenewal:
-        return self.shared.resources.renewer.keep(lease_id, ttl_s, alive_at)
+        return self.owner.resources.renewer.keep(lease_id, ttl_s, alive_at)
 
     async def backup(self, path: AnyPath) -> int:
         return await Maintenance(self.caller, self.options).backup(path)
 
     async def close(self) -> None:
-        await self.shared.resources.close()
+        await self.owner.resources.close()
 
     def __repr__(self) -> str:
         return ",".join(self.caller.pool.urls)

@@ -2,37 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from functools import cache
 
 import msgspec
 
+from revstore.client.values import Member
 from revstore.common.paths import absolute_path
 from revstore.errors import UsageError
 from revstore.interfaces.channel import Channel, ChannelOptions, ChannelTls
-from revstore.interfaces.transport import Transport
 from revstore.plugin.manager import PluginManager
 
-SCHEMES = {
-    "http": "grpc",
-    "https": "grpc",
-    "unix": "grpc",
-    "tcp": "tcp",
-    "tcps": "tcp",
-}
+SCHEMES = {"http": "grpc", "https": "grpc", "unix": "grpc", "tcp": "tcp", "tcps": "tcp"}
 """Default transport for each URL scheme."""
 
 
 def parse_endpoints(
     endpoints: str | Sequence[str], *, secure: bool = False
 ) -> tuple[str, ...]:
-    """Convert endpoints to URLs. HOST:PORT means gRPC, with TLS if ``secure``.
-
-    Raises:
-        UsageError: the list is empty, or an endpoint is malformed.
-    """
-    texts = endpoints.split(",") if isinstance(endpoints, str) else list(endpoints)
+    """Normalize endpoints to URLs; a bare HOST:PORT means gRPC. Raises: UsageError."""
     urls = []
-    for text in texts:
+    for text in endpoints.split(",") if isinstance(endpoints, str) else endpoints:
         url = text.strip().rstrip("/")
         if not url:
             continue
@@ -49,12 +39,24 @@ def parse_endpoints(
             )
         urls.append(url)
     if not urls:
-        raise UsageError("give at least one endpoint, such as http://127.0.0.1:2379")
+        raise UsageError("specify at least one endpoint, such as http://127.0.0.1:2379")
+    return tuple(dict.fromkeys(urls))
+
+
+def preferred_urls(
+    members: Iterable[Member], like: Iterable[str] = ()
+) -> tuple[str, ...]:
+    """Return the members' client URLs, preferring the schemes used in ``like``."""
+    schemes = tuple(f"{url.partition('://')[0]}://" for url in like)
+    urls: list[str] = []
+    for member in members:
+        preferred = [url for url in member.client_urls if url.startswith(schemes)]
+        urls += preferred or member.client_urls
     return tuple(dict.fromkeys(urls))
 
 
 def with_absolute_paths(tls: ChannelTls) -> ChannelTls:
-    """Make the file paths absolute, since the files are read again when they change."""
+    """Make the paths absolute, because the files are reloaded when they change."""
     names = ("trusted_ca_file", "cert_file", "key_file")
     files = {name: getattr(tls, name) for name in names}
     absolute = {name: str(absolute_path(file)) for name, file in files.items() if file}
@@ -64,14 +66,12 @@ def with_absolute_paths(tls: ChannelTls) -> ChannelTls:
 def channel_opener(
     plugins: PluginManager, options: ChannelOptions, transport: str | None = None
 ) -> Callable[[str], Channel]:
-    """Return a function that opens channels, with ``transport`` or by URL scheme."""
-    transports: dict[str, Transport] = {}
+    """Return a channel factory. By default, the URL scheme selects the transport."""
+    get_transport = cache(plugins.make_transport)
 
     def open_channel(url: str) -> Channel:
         name = transport or _transport_for(url.partition("://")[0], plugins)
-        if name not in transports:
-            transports[name] = plugins.make_transport(name)
-        return transports[name].open_channel(url, options)
+        return get_transport(name).open_channel(url, options)
 
     return open_channel
 

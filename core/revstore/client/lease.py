@@ -1,30 +1,17 @@
-"""Background renewal of leases, with failover between members.
-
-``renewal_schedule`` decides when to renew and when a lease is lost; this module does
-the I/O.
-"""
+"""Background lease renewal with failover; ``renewal_schedule`` decides the timing."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
-from random import Random
-from typing import Any
 
 from revstore.client.caller import Caller, CallOptions
-from revstore.client.pool import CLOSED
-from revstore.client.reconnecting_stream import ReconnectingStream, Work
-from revstore.client.renewal_schedule import LossReason, RenewalSchedule
-from revstore.client.retry import backoff_s
-from revstore.errors import (
-    ApiError,
-    ClosedError,
-    InvariantViolation,
-    RevstoreError,
-    Unavailable,
-)
+from revstore.client.pool import wait_for_signal
+from revstore.client.reconnecting_stream import ReconnectingStream, StreamTask
+from revstore.client.renewal_schedule import RenewalSchedule
+from revstore.errors import ApiError, RevstoreError, Unavailable
 from revstore.interfaces.channel import UNAVAILABLE, ChannelStream
 from revstore.library.aio.connection import AsyncRenewal
 from revstore.library.methods import KEEP_ALIVE
@@ -36,7 +23,7 @@ SEND_TIMEOUT_S = 1.0
 class LeaseRenewal(AsyncRenewal):
     """A lease that is renewed in the background.
 
-    It holds no reference to the client, so that a dropped client can be collected.
+    It must not reference the client, or the client could never be garbage-collected.
     """
 
     def __init__(self, renewer: LeaseRenewer, lease_id: int) -> None:
@@ -49,7 +36,6 @@ class LeaseRenewal(AsyncRenewal):
         return self._loss
 
     def mark_lost(self, loss: str) -> None:
-        """Record that the lease is lost; called by the renewer."""
         self._loss = loss
         self._lost.set()
 
@@ -64,126 +50,70 @@ class LeaseRenewal(AsyncRenewal):
 
 
 class LeaseRenewer(ReconnectingStream):
-    """Renews all leases of a client over one stream."""
+    """Renews all of a client's leases over one stream."""
 
-    def __init__(self, caller: Caller, options: CallOptions, random: Random) -> None:
-        super().__init__(KEEP_ALIVE, caller, options, random)
-        self._clock = asyncio.get_running_loop().time
+    def __init__(self, caller: Caller, options: CallOptions) -> None:
+        super().__init__(KEEP_ALIVE, caller, options)
         self._schedule = RenewalSchedule()
         self._leases: dict[int, LeaseRenewal] = {}
         self._wake = asyncio.Event()
-        self._sender: asyncio.Task[None] | None = None
-        self._receiver: asyncio.Task[None] | None = None
-        self._closed = False
 
     def keep(self, lease_id: int, ttl_s: int, alive_at: float) -> LeaseRenewal:
-        """Renew a lease until it is released or lost. Raises: Unavailable: closed."""
-        if self._closed:
-            raise ClosedError(CLOSED)
-        if lease_id in self._leases:
-            return self._leases[lease_id]
-        lease = self._leases[lease_id] = LeaseRenewal(self, lease_id)
-        self._schedule.add(lease_id, ttl_s, alive_at)
-        self._wake.set()
-        loop = asyncio.get_running_loop()
-        if self._sender is None or self._sender.done():
-            self._sender = loop.create_task(self._guard(self._renew_all()))
-        if self._receiver is None or self._receiver.done():
-            self._receiver = loop.create_task(self._guard(self.run()))
-        return lease
+        """Renew a lease until it is released or lost. Raises: ClosedError."""
+        self._ensure_running(self._renew_loop, self._connect_loop)
+        if lease_id not in self._leases:
+            self._leases[lease_id] = LeaseRenewal(self, lease_id)
+            self._schedule.add(lease_id, ttl_s, alive_at)
+            self._wake.set()
+        return self._leases[lease_id]
 
-    def release(self, lease_id: int) -> None:
-        """Stop renewing a lease."""
-        self._leases.pop(lease_id, None)
+    def release(self, lease_id: int, loss: str = "") -> None:
+        """Stop renewing a lease, and report it as lost if a reason is given."""
+        lease = self._leases.pop(lease_id, None)
+        if lease is not None and loss:
+            lease.mark_lost(loss)
         self._schedule.remove(lease_id)
         self._wake.set()
 
     async def renew_once(self, lease_id: int, options: CallOptions) -> int:
-        """Renew once; return the new time to live, or 0 if the lease does not exist.
-
-        Raises:
-            ApiError, Unavailable: no member renewed it in time.
-        """
-        deadline = self._caller.deadline(options.timeout_s)
+        """Return the renewed TTL, or 0 if expired. Raises: ApiError, Unavailable."""
         attempts = 0
-        try:
-            async with asyncio.timeout_at(deadline):
-                while True:
-                    ttl_s = await self._try_renew(lease_id)
-                    if ttl_s is not None:
-                        return ttl_s
+        with suppress(TimeoutError):
+            async with asyncio.timeout(options.timeout_s):
+                while (response := await self._try_renew(lease_id)) is None:
                     attempts += 1
-                    count = len(self._caller.pool.urls)
-                    await asyncio.sleep(backoff_s(attempts, count, self._random))
-        except TimeoutError:
-            raise Unavailable(
-                f"no member renewed the lease {lease_id:x} in time; "
-                f"{self._caller.pool.reasons()}"
-            ) from None
+                    await self._caller.back_off(attempts)
+            return rpc_pb2.LeaseKeepAliveResponse.FromString(response).TTL
+        failures = self._caller.pool.describe_failures()
+        raise Unavailable(f"timed out renewing lease {lease_id:x}; {failures}")
 
-    async def close(self) -> None:
-        """Stop all renewals; can be called repeatedly."""
-        self._closed = True
-        for lease_id in tuple(self._leases):
-            self._mark_lost(lease_id, CLOSED)
-        tasks = [task for task in (self._sender, self._receiver) if task is not None]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
-
-    # ----- single renewals
-
-    async def _try_renew(self, lease_id: int) -> int | None:
+    async def _try_renew(self, lease_id: int) -> bytes | None:
         """Renew over a new stream; return None if the caller should retry."""
-        url, token = "", self._caller.tokens.token
+        url, token = "", self._caller.token
         try:
-            opened = await self._caller.open_stream(KEEP_ALIVE, self._options)
-            url, token = opened.url, opened.token
+            url, stream, token = await self._open()
             try:
-                await opened.stream.send(_encode_request(lease_id))
-                message = await opened.stream.receive()
+                await stream.send(_encode_request(lease_id))
+                return await stream.receive()
             finally:
-                await opened.stream.cancel()
+                await stream.cancel()
         except ApiError as error:
-            if not await self._caller.handle_stream_error(url, error, token):
-                raise
+            await self._caller.recover_stream(url, error, token)
             return None
-        if message is None:
-            return None
-        return int(rpc_pb2.LeaseKeepAliveResponse.FromString(message).TTL)
 
-    # ----- background tasks
-
-    async def _guard(self, work: Coroutine[Any, Any, None]) -> None:
-        try:
-            await work
-        except Exception as error:
-            # Only a bug leads here. No lease is renewed any more, so report all as
-            # lost.
-            self.on_failed(
-                InvariantViolation(f"the renewal of leases failed: {error!r}")
-            )
-            raise
-
-    async def _renew_all(self) -> None:
-        """Send renewals when they are due, and report leases that expired."""
+    async def _renew_loop(self) -> None:
         while self._leases:
-            now = self._clock()
-            for lease_id in self._schedule.remove_expired(now):
-                self._mark_lost(lease_id, LossReason.TIMED_OUT)
-            if self._opened is not None:
+            now = self._caller.clock()
+            for lease_id in self._schedule.expired(now):
+                self.release(lease_id, "no member responded in time")
+            if self._current is not None:
                 if self._schedule.is_response_overdue(now):
-                    self.disconnect(ApiError(UNAVAILABLE, "renewals get no response"))
+                    self._disconnect(ApiError(UNAVAILABLE, "lease renewal timed out"))
                 else:
-                    await self._send(self._opened.stream, self._schedule.take_due(now))
-            self._wake.clear()
-            deadline = self._schedule.next_deadline(connected=self._opened is not None)
-            try:
-                async with asyncio.timeout_at(deadline):
-                    await self._wake.wait()
-            except TimeoutError:
-                continue
-        self.disconnect(None)
+                    await self._send(self._current.stream, self._schedule.take_due(now))
+            deadline = self._schedule.next_deadline(connected=self._current is not None)
+            await wait_for_signal(self._wake, deadline)
+        self._disconnect(None)
 
     async def _send(self, stream: ChannelStream, lease_ids: list[int]) -> None:
         try:
@@ -191,46 +121,33 @@ class LeaseRenewer(ReconnectingStream):
                 for lease_id in lease_ids:
                     await stream.send(_encode_request(lease_id))
         except TimeoutError:
-            self.disconnect(ApiError(UNAVAILABLE, "sending a renewal timed out"))
+            self._disconnect(ApiError(UNAVAILABLE, "timed out sending a renewal"))
         except ApiError as error:
-            self.disconnect(error)
+            self._disconnect(error)
 
-    # ----- the stream
-
-    def is_needed(self) -> bool:
-        """Return True while there are leases to renew."""
+    def _is_needed(self) -> bool:
         return bool(self._leases)
 
-    def on_opened(self, stream: ChannelStream) -> Sequence[Work]:
-        """Wake the sender: there is a stream again."""
+    def _on_connect(self, stream: ChannelStream) -> Sequence[StreamTask]:
         self._wake.set()
         return ()
 
-    def on_message(self, message: bytes) -> None:
-        """Handle a response. Raises: DecodeError: the message is invalid."""
+    def _on_message(self, message: bytes) -> bool:
         response = rpc_pb2.LeaseKeepAliveResponse.FromString(message)
-        self._was_useful = True
-        loss = self._schedule.handle_response(response.ID, response.TTL)
-        if loss is not None:
-            self._mark_lost(response.ID, loss)
+        if response.TTL > 0:
+            self._schedule.handle_response(response.ID, response.TTL)
+            self._wake.set()
+        else:
+            self.release(response.ID, "it expired or was revoked")
+        return True
+
+    def _on_disconnect(self) -> None:
+        self._schedule.handle_disconnect(self._caller.clock())
         self._wake.set()
 
-    def on_lost(self) -> None:
-        """Schedule renewals without a response again, for the next stream."""
-        self._schedule.handle_stream_lost(self._clock())
-        self._wake.set()
-
-    def _mark_lost(self, lease_id: int, loss: str) -> None:
-        lease = self._leases.pop(lease_id, None)
-        if lease is not None:
-            lease.mark_lost(str(loss))
-
-    def on_failed(self, error: RevstoreError) -> None:
-        """Report all leases as lost."""
+    def _on_failure(self, error: RevstoreError) -> None:
         for lease_id in tuple(self._leases):
-            self._schedule.remove(lease_id)
-            self._mark_lost(lease_id, str(error))
-        self._wake.set()
+            self.release(lease_id, str(error))
 
 
 def _encode_request(lease_id: int) -> bytes:

@@ -1,13 +1,13 @@
-"""An event loop on its own thread, for programs without one.
+"""An event loop on a background thread, for synchronous programs.
 
 Invariants:
 
-1. The caller owns nothing that the loop needs. It passes a function to the loop and
-   waits on its own lock. An exception in the caller, such as KeyboardInterrupt, can
-   occur between any two instructions; it only discards the result. For the same reason
-   a signal handler that interrupts a call can make calls itself.
-2. The running loop holds no reference to its ``LoopThread``. If the program drops the
-   ``LoopThread`` without closing it, the loop ends.
+1. The caller never holds anything the loop needs: it hands the loop a function and
+   waits on a private lock. An exception such as KeyboardInterrupt can hit the caller
+   between any two instructions, and all it does is discard the result. For the same
+   reason, a signal handler that interrupts a call can safely make calls of its own.
+2. The running loop does not reference its ``LoopThread``, so the loop stops when an
+   unclosed ``LoopThread`` is garbage-collected.
 """
 
 from __future__ import annotations
@@ -16,10 +16,11 @@ import asyncio
 import threading
 from _thread import LockType, allocate_lock
 from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
 from functools import partial
 from typing import Any, Generic, ParamSpec, TypeVar
 
-from revstore.client.pool import CLOSED, FORKED
+from revstore.client.pool import CLOSED, FORKED, cancel_all
 from revstore.common.closing import program_line, warn_unclosed
 from revstore.common.fork import guard_forks, make_immortal
 from revstore.errors import ClosedError, Unavailable, UsageError
@@ -28,7 +29,7 @@ Result = TypeVar("Result")
 Arguments = ParamSpec("Arguments")
 
 LIVENESS_CHECK_S = 1.0
-"""Interval at which a waiting caller checks that the loop is still running."""
+"""How often a waiting caller checks that the loop is still running."""
 
 
 def _acquired_lock() -> LockType:
@@ -64,28 +65,25 @@ class _Call(Generic[Result]):
             self.done.release()
 
     def abandon(self) -> None:
-        """Cancel the coroutine, called on the loop; the caller no longer waits."""
+        """Cancel the coroutine because the caller gave up. Runs on the loop."""
         if self.task is not None and not self._abandoned:
             self.task.cancel()
         self._abandoned = True
 
 
 class _LoopState:
-    """The state that the thread uses."""
-
     def __init__(self) -> None:
         self.loop: asyncio.AbstractEventLoop | None = None
         self.ready = _acquired_lock()
         self.calls: set[_Call[Any]] = set()
-        self.at_end: Callable[[], Awaitable[None]] | None = None
+        self.cleanup: Callable[[], Awaitable[None]] | None = None
         self.closing = False
         self._stopped = False
-        self.ended = False
-        self.waiting: list[LockType] = []
-        """Locks of callers that wait for the thread to end."""
+        self.exited = False
+        self.exit_waiters: list[LockType] = []
 
     def run(self) -> None:
-        """Create and run the loop; an interrupted caller cannot leak it."""
+        # Create the loop here so that an interrupted caller cannot leak it.
         self.loop = loop = asyncio.new_event_loop()
         self.ready.release()
         try:
@@ -95,28 +93,23 @@ class _LoopState:
             loop.run_until_complete(loop.shutdown_asyncgens())
         finally:
             loop.close()
-            self.ended = True
-            for lock in self.waiting:
+            self.exited = True
+            for lock in self.exit_waiters:
                 lock.release()
 
     async def _finish(self) -> None:
-        if self.at_end is None:
+        if self.cleanup is None:
             # An interrupted ``connect`` is closing its sockets. A second cancellation
             # would leave them open.
             for call in self.calls:
                 call.abandon()
             opening = [call.task for call in self.calls if call.task]
             await asyncio.gather(*opening, return_exceptions=True)
-        if self.at_end is not None:
-            await self.at_end()
-        current = asyncio.current_task()
-        tasks = [task for task in asyncio.all_tasks() if task is not current]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        if self.cleanup is not None:
+            await self.cleanup()
+        await cancel_all(asyncio.all_tasks() - {asyncio.current_task()})
 
     def close_soon(self) -> None:
-        """Request the end of the thread without waiting."""
         # Do both on every call, since the first caller may have been interrupted here.
         self.closing = True
         self.call_soon(self._stop)
@@ -127,21 +120,19 @@ class _LoopState:
             self.loop.stop()
 
     def call_soon(self, function: Callable[[], object]) -> bool:
-        """Schedule a function on the loop; return False if the loop has ended."""
-        if self.loop is None:
-            return False
-        try:
-            self.loop.call_soon_threadsafe(function)
-        except RuntimeError:
-            return False
-        return True
+        """Schedule a function on the loop; return False if the loop is not running."""
+        if self.loop is not None:
+            with suppress(RuntimeError):
+                self.loop.call_soon_threadsafe(function)
+                return True
+        return False
 
 
 class LoopThread:
     """An event loop on its own thread; must be closed."""
 
     def __init__(self, description: str) -> None:
-        self._unusable = ""
+        self._forked = False
         self._description = description
         self._opened_at = program_line()
         self._state = state = _LoopState()
@@ -152,41 +143,36 @@ class LoopThread:
         self._thread.start()
         state.ready.acquire()
 
-    def close_at_end(self, close: Callable[[], Awaitable[None]]) -> None:
-        """Register a function that the loop awaits before it ends."""
-        self._state.at_end = close
+    def set_cleanup(self, cleanup: Callable[[], Awaitable[None]]) -> None:
+        """Register a function for the loop to await before it exits."""
+        self._state.cleanup = cleanup
 
-    def start(self, function: Callable[[], Coroutine[Any, Any, object]]) -> None:
-        """Start a coroutine function on the loop without waiting for it.
-
-        Raises: Unavailable: as ``run``.
-        """
+    def call_soon(self, function: Callable[[], object]) -> None:
+        """Schedule a function on the loop without waiting. Raises: Unavailable."""
         self._check_open()
-        state = self._state
-        state.call_soon(partial(_Call(function).start, state.calls))
+        self._state.call_soon(function)
 
     def run(
         self,
         function: Callable[Arguments, Coroutine[Any, Any, Result]],
-        *arguments: Arguments.args,
-        **keywords: Arguments.kwargs,
+        *args: Arguments.args,
+        **kwargs: Arguments.kwargs,
     ) -> Result:
         """Run a coroutine function on the loop and return its result.
 
-        Raises:
-            Unavailable: the thread is closed, or belongs to the parent of this process.
+        Raises Unavailable after ``close``, or in a forked child.
         """
         self._check_open()
         state = self._state
-        call = _Call(partial(function, *arguments, **keywords))
+        call = _Call(partial(function, *args, **kwargs))
         try:
             if not state.call_soon(partial(call.start, state.calls)):
                 raise ClosedError(CLOSED)
             while not call.done.acquire(True, LIVENESS_CHECK_S):
-                if state.ended:
+                if state.exited:
                     raise ClosedError(CLOSED)
                 if threading.current_thread() is self._thread:
-                    raise UsageError("this call would wait for its own thread")
+                    raise UsageError("the client cannot be called from its own thread")
         except BaseException:
             state.call_soon(call.abandon)
             raise
@@ -197,34 +183,34 @@ class LoopThread:
         raise call.error
 
     def _check_open(self) -> None:
-        if self._unusable:
-            raise Unavailable(self._unusable)
+        if self._forked:
+            raise Unavailable(FORKED)
         if self._state.closing:
             raise ClosedError(CLOSED)
 
     def close(self) -> None:
-        """End the thread and wait for it; can be called again, from any thread."""
+        """Stop the thread and wait for it. Idempotent, and safe from any thread."""
         state = self._state
-        if self._unusable:
+        if self._forked:
             return
         state.close_soon()
         if threading.current_thread() is self._thread:
             return
-        end = _acquired_lock()
-        state.waiting.append(end)
-        while not state.ended and not end.acquire(True, LIVENESS_CHECK_S):
+        waiter = _acquired_lock()
+        state.exit_waiters.append(waiter)
+        while not state.exited and not waiter.acquire(True, LIVENESS_CHECK_S):
             continue
         # The thread is about to return. Use a timeout, since a signal handler that
         # interrupts this call may wait here, too.
         self._thread.join(LIVENESS_CHECK_S)
 
     def after_fork_in_child(self) -> None:
-        """Reject further use: connections and selector are shared with the parent."""
-        self._unusable = FORKED
+        """Reject further use: the sockets and selector are shared with the parent."""
+        self._forked = True
         make_immortal(self._state)
 
     def __del__(self) -> None:
         state = getattr(self, "_state", None)
-        if state is not None and not state.closing and not self._unusable:
+        if state is not None and not state.closing and not self._forked:
             state.close_soon()
             warn_unclosed(self._description, self._opened_at, self)

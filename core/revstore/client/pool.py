@@ -1,96 +1,71 @@
-"""Channels to all endpoints, with health probes.
-
-``balancer`` makes the decisions; this module does the I/O and the timing.
-"""
+"""A channel to each endpoint, with health probes scheduled by ``balancer``."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Coroutine, Sequence
+from contextlib import suppress
 from random import Random
+from typing import Any
 
-from revstore.client.balancer import LIMITS, Balancer, BalancerLimits, Health
+from revstore.client.balancer import Balancer, Health
 from revstore.client.retry import health_after_call, health_after_probe
 from revstore.common.fork import guard_forks, make_immortal
 from revstore.errors import ApiError, ClosedError, Unavailable, UsageError
 from revstore.interfaces.channel import Channel
 from revstore.library.methods import HEALTH
-from revstore.proto import health_pb2
 
 OpenChannel = Callable[[str], Channel]
 
 PROBE_TIMEOUT_S = 2.0
 CLOSED = "the client is closed"
-FORKED = (
-    "the client was opened before a fork and cannot be used in the child; open another"
-)
+FORKED = "the client was opened before a fork; open a new one in the child"
 OTHER_LOOP = (
     "the client belongs to another event loop; open one on each loop, or use "
     "revstore.connect"
 )
-_PROBE_METADATA = {"hasleader": "true"}
-_NOT_SERVING = health_pb2.HealthCheckResponse.NOT_SERVING
 
 
 class Pool:
     """One channel for each endpoint; must be closed."""
 
     def __init__(
-        self,
-        urls: Sequence[str],
-        open_channel: OpenChannel,
-        random: Random,
-        limits: BalancerLimits = LIMITS,
+        self, urls: Sequence[str], open_channel: OpenChannel, random: Random
     ) -> None:
-        self._loop = asyncio.get_running_loop()
-        self.balancer = Balancer(urls, self._loop.time(), random, limits)
+        self.loop = asyncio.get_running_loop()
+        self.forked = self._closed = False
+        self.on_down: list[Callable[[str], None]] = []
+        """Called with an endpoint's URL when it goes down."""
+        self._balancer = Balancer(urls, self.loop.time(), random)
         self._open_channel = open_channel
         self._channels = {url: open_channel(url) for url in urls}
         self._closing: set[asyncio.Task[None]] = set()
         self._probes: set[asyncio.Task[None]] = set()
-        self._reasons: dict[str, str] = {}
+        self._failures: dict[str, str] = {}
         self._endpoint_up = asyncio.Event()
         self._reschedule = asyncio.Event()
-        self._unusable = ""
-        """The reason to reject calls; empty while the pool is usable."""
-        self.on_down: list[Callable[[str], None]] = []
-        """Callbacks, called with the URL of an endpoint when it goes down."""
-        self._prober = self._loop.create_task(self._probe_all())
+        self._spawn(self._probes, self._probe_loop())
         guard_forks(self)
 
     @property
     def urls(self) -> tuple[str, ...]:
-        """All endpoints."""
-        return self.balancer.urls
-
-    @property
-    def loop(self) -> asyncio.AbstractEventLoop:
-        """The event loop of the client."""
-        return self._loop
-
-    @property
-    def forked(self) -> bool:
-        """True in a forked child: the pool belongs to the parent."""
-        return self._unusable == FORKED
+        return self._balancer.urls
 
     def check(self) -> None:
-        """Raises: Unavailable: closed or forked; UsageError: on another event loop."""
-        if self._unusable:
-            error = Unavailable if self.forked else ClosedError
-            raise error(self._unusable)
-        if asyncio.get_running_loop() is not self._loop:
+        """Raise if the pool is closed, or belongs to another process or event loop."""
+        if self.forked:
+            raise Unavailable(FORKED)
+        if self._closed:
+            raise ClosedError(CLOSED)
+        if asyncio.get_running_loop() is not self.loop:
             raise UsageError(OTHER_LOOP)
 
     def after_fork_in_child(self) -> None:
-        """Reject further use: connections and selector are shared with the parent."""
-        self._unusable = FORKED
+        """Reject further use: the sockets and selector are shared with the parent."""
+        self.forked = True
         make_immortal(self)
 
     def channel(self, url: str) -> Channel:
-        """Return the channel to an endpoint.
-
-        Raises: Unavailable: the endpoint was removed; otherwise as ``check``.
-        """
         self.check()
         channel = self._channels.get(url)
         if channel is None:
@@ -98,119 +73,102 @@ class Pool:
         return channel
 
     async def pick(self, avoid: Collection[str], deadline: float | None) -> str:
-        """Return the endpoint for the next call, waiting if all are down.
-
-        Raises:
-            Unavailable: all were down until the deadline; the message gives the
-                reasons.
-            UsageError: as ``check``.
-        """
+        """Return the next endpoint, waiting while all are down. Raises: Unavailable."""
         while True:
             self.check()
-            url = self.balancer.pick(avoid)
-            if url is not None:
+            if (url := self._balancer.pick(avoid)) is not None:
                 return url
-            self._endpoint_up.clear()
-            try:
-                async with asyncio.timeout_at(deadline):
-                    await self._endpoint_up.wait()
-            except TimeoutError:
-                raise Unavailable(self.reasons()) from None
+            if not await wait_for_signal(self._endpoint_up, deadline):
+                raise Unavailable(self.describe_failures())
 
-    def reasons(self) -> str:
+    def describe_failures(self) -> str:
         """Describe in one line why each endpoint is down."""
-        parts = [f"{url}: {self._reason(url)}" for url in self.urls]
+        parts = []
+        for url in self.urls:
+            failure = self._failures.get(url, "no response yet")
+            parts.append(f"{url}: {failure.removeprefix(f'cannot connect to {url}: ')}")
         return f"no endpoint can be reached ({'; '.join(parts)})"
-
-    def _reason(self, url: str) -> str:
-        reason = self._reasons.get(url, "no response yet")
-        return reason.removeprefix(f"cannot connect to {url}: ")
 
     def report(self, url: str, error: ApiError) -> None:
         """Record a failed call."""
         health = health_after_call(error)
-        now = self._loop.time()
-        if health is None:
-            return
         if health is Health.DOWN:
-            self._reasons[url] = error.message
-            self._update(url, lambda: self.balancer.mark_down(url, now))
-        elif health is Health.DEGRADED:
-            self.balancer.mark_degraded(url, now)
-        else:
-            self.balancer.probe_now(url, now)
-        self._reschedule.set()
+            self._failures[url] = error.message
+        if health is not None:
+            self._update(self._balancer.record_failure, url, health)
 
     def replace(self, urls: Sequence[str]) -> None:
-        """Replace the endpoints; channels to removed ones are closed."""
+        """Replace the endpoints, closing the channels that are no longer needed."""
         for url in self._channels.keys() - set(urls):
-            task = self._loop.create_task(self._channels.pop(url).close())
-            self._closing.add(task)
-            task.add_done_callback(self._closing.discard)
+            self._spawn(self._closing, self._channels.pop(url).close())
         for url in urls:
             if url not in self._channels:
                 self._channels[url] = self._open_channel(url)
-        self.balancer.replace(urls, self._loop.time())
+        self._balancer.replace(urls, self.loop.time())
         self._reschedule.set()
 
     async def close(self) -> None:
-        """Close all channels; can be called repeatedly."""
-        self._unusable = self._unusable or CLOSED
+        self._closed = True
         self._endpoint_up.set()
-        tasks = [self._prober, *self._probes]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, *self._closing, return_exceptions=True)
+        await cancel_all(self._probes)
+        await asyncio.gather(*self._closing, return_exceptions=True)
         for channel in self._channels.values():
             await channel.close()
 
-    # ----- probes
+    def _spawn(
+        self, tasks: set[asyncio.Task[None]], work: Coroutine[Any, Any, None]
+    ) -> None:
+        task = self.loop.create_task(work)
+        tasks.add(task)
+        task.add_done_callback(tasks.discard)
 
-    async def _probe_all(self) -> None:
+    async def _probe_loop(self) -> None:
         while True:
-            for url in self.balancer.begin_probes(self._loop.time()):
-                task = self._loop.create_task(self._probe(url))
-                self._probes.add(task)
-                task.add_done_callback(self._probes.discard)
-            next_probe = self.balancer.next_probe()
-            self._reschedule.clear()
-            try:
-                async with asyncio.timeout_at(next_probe):
-                    await self._reschedule.wait()
-            except TimeoutError:
-                continue
+            for url in self._balancer.begin_probes(self.loop.time()):
+                self._spawn(self._probes, self._probe(url))
+            await wait_for_signal(self._reschedule, self._balancer.next_probe())
 
     async def _probe(self, url: str) -> None:
         health = Health.DOWN
         try:
-            channel = self._channels.get(url)
-            if channel is not None:
-                health = await self._check(url, channel)
-        finally:
-            now = self._loop.time()
-            self._update(url, lambda: self.balancer.probed(url, health, now))
-            if health is not Health.DOWN:
-                self._endpoint_up.set()
-            self._reschedule.set()
-
-    async def _check(self, url: str, channel: Channel) -> Health:
-        try:
-            await channel.connect()
-            response = await channel.unary(
-                HEALTH.path, b"", _PROBE_METADATA, PROBE_TIMEOUT_S
-            )
+            if (channel := self._channels.get(url)) is not None:
+                await channel.connect()
+                metadata = {"hasleader": "true"}
+                body = await channel.unary(HEALTH.path, b"", metadata, PROBE_TIMEOUT_S)
+                response = HEALTH.response.FromString(body)
+                is_serving = response.status != response.NOT_SERVING
+                health = Health.HEALTHY if is_serving else Health.DEGRADED
         except ApiError as error:
             health = health_after_probe(error)
             if health is Health.DOWN:
-                self._reasons[url] = error.message
-            return health
-        status = health_pb2.HealthCheckResponse.FromString(response).status
-        return Health.DEGRADED if status == _NOT_SERVING else Health.HEALTHY
+                self._failures[url] = error.message
+        finally:
+            self._update(self._balancer.finish_probe, url, health)
+            if health is not Health.DOWN:
+                self._endpoint_up.set()
 
-    def _update(self, url: str, update: Callable[[], None]) -> None:
-        """Update the balancer, and run the callbacks if the endpoint is now down."""
-        old_health = self.balancer.health(url)
-        update()
-        if old_health is not Health.DOWN and self.balancer.health(url) is Health.DOWN:
+    def _update(
+        self, record: Callable[[str, Health, float], None], url: str, health: Health
+    ) -> None:
+        was_up = self._balancer.health(url) is not Health.DOWN
+        record(url, health, self.loop.time())
+        self._reschedule.set()
+        if was_up and health is Health.DOWN:
             for callback in tuple(self.on_down):
                 callback(url)
+
+
+async def wait_for_signal(event: asyncio.Event, deadline: float | None) -> bool:
+    """Clear an event and wait for it to be set again; return False on timeout."""
+    event.clear()
+    with suppress(TimeoutError):
+        async with asyncio.timeout_at(deadline):
+            return await event.wait()
+    return False
+
+
+async def cancel_all(tasks: Collection[asyncio.Task[Any]]) -> None:
+    """Cancel tasks and wait for them to finish."""
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)

@@ -1,138 +1,137 @@
-"""A long-lived stream that reconnects to another endpoint when it breaks.
+"""A long-lived stream that fails over to another endpoint when it breaks.
 
-Invariants:
-
-1. A stream is used until it ends, its endpoint goes down, or ``disconnect`` is called.
-2. Another one is then opened: immediately if the last one delivered something,
-   otherwise with exponential back-off.
-3. After an error that cannot be retried, ``on_failed`` is called.
+A stream that made progress is replaced immediately; otherwise we back off first.
 """
 
 from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Coroutine, Sequence
-from random import Random
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any
 
 import msgspec
 from google.protobuf.message import DecodeError
 
 from revstore.client.caller import Caller, CallOptions, OpenStream
-from revstore.client.retry import backoff_s
-from revstore.errors import ApiError, Code, RevstoreError
+from revstore.client.pool import CLOSED, cancel_all
+from revstore.errors import (
+    ApiError,
+    ClosedError,
+    Code,
+    InvariantViolation,
+    RevstoreError,
+)
 from revstore.interfaces.channel import UNAVAILABLE, ChannelStream
 
-Work = Coroutine[Any, Any, ApiError | None]
-"""A coroutine that uses the stream; returns the error that ended it."""
+StreamTask = Coroutine[Any, Any, None]
+"""A coroutine that uses a stream, and raises ApiError when the stream breaks."""
 
 
 class ReconnectingStream(ABC):
-    """A long-lived stream of one method; subclasses send and handle the messages."""
+    """Keeps a streaming RPC open; subclasses send and handle the messages."""
 
-    def __init__(
-        self, path: str, caller: Caller, options: CallOptions, random: Random
-    ) -> None:
+    def __init__(self, path: str, caller: Caller, options: CallOptions) -> None:
         self._path = path
         self._caller = caller
         self._options = msgspec.structs.replace(options, timeout_s=None)
-        self._random = random
-        self._opened: OpenStream | None = None
+        self._current: OpenStream | None = None
         self._disconnected: asyncio.Future[ApiError | None] | None = None
-        self._was_useful = False
-        """True if the stream delivered something, so the next one needs no back-off."""
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._made_progress = self._closed = False
         caller.pool.on_down.append(self._endpoint_down)
 
     @abstractmethod
-    def is_needed(self) -> bool:
-        """Return True while a stream is needed."""
+    def _is_needed(self) -> bool:
+        """Return True while the stream should be kept open."""
 
     @abstractmethod
-    def on_opened(self, stream: ChannelStream) -> Sequence[Work]:
-        """Called when a stream is open; returns coroutines to run with the reader."""
+    def _on_connect(self, stream: ChannelStream) -> Sequence[StreamTask]:
+        """Set up a new stream; return the coroutines to run alongside the reader."""
 
     @abstractmethod
-    def on_message(self, message: bytes) -> None:
-        """Handle a message. Raises: DecodeError: the message is invalid."""
+    def _on_message(self, message: bytes) -> bool:
+        """Handle a message; return True if it counts as progress."""
 
     @abstractmethod
-    def on_lost(self) -> None:
-        """Called when the stream is lost."""
+    def _on_disconnect(self) -> None:
+        """Discard any state tied to the stream that just closed."""
 
     @abstractmethod
-    def on_failed(self, error: RevstoreError) -> None:
-        """Called when no further stream will be opened because of an error."""
+    def _on_failure(self, error: RevstoreError) -> None:
+        """Report an error that reconnecting cannot fix."""
 
-    async def run(self) -> None:
-        """Keep a stream open until it is not needed or an error cannot be retried."""
+    async def close(self) -> None:
+        self._closed = True
+        self._on_failure(ClosedError(CLOSED))
+        await cancel_all(self._tasks.values())
+
+    def _ensure_running(self, *loops: Callable[[], Awaitable[None]]) -> None:
+        """Start any of these loops that are not running. Raises: ClosedError."""
+        if self._closed:
+            raise ClosedError(CLOSED)
+        for loop in loops:
+            task = self._tasks.get(loop.__name__)
+            if task is None or task.done():
+                self._tasks[loop.__name__] = asyncio.create_task(self._guard(loop))
+
+    async def _guard(self, loop: Callable[[], Awaitable[None]]) -> None:
+        try:
+            await loop()
+        except RevstoreError as error:
+            self._on_failure(error)
+        except Exception as error:
+            # This is a bug. Report it, or callers would wait forever.
+            self._on_failure(InvariantViolation(f"{self._path} failed: {error!r}"))
+            raise
+
+    async def _open(self) -> OpenStream:
+        return await self._caller.open_stream(self._path, self._options)
+
+    async def _connect_loop(self) -> None:
         attempts = 0
-        while self.is_needed():
-            self._was_useful = False
-            token = self._caller.tokens.token
+        while self._is_needed():
+            self._made_progress = False
+            url, token = "", self._caller.token
             try:
-                opened = await self._caller.open_stream(self._path, self._options)
-            except RevstoreError as failure:
-                reconnect = await self._handle_error("", token, failure)
-            else:
-                error = await self._use(opened)
-                if error is None:
-                    continue
-                reconnect = await self._handle_error(opened.url, opened.token, error)
-            if not reconnect:
-                return
-            attempts = 0 if self._was_useful else attempts + 1
-            if attempts:
-                count = len(self._caller.pool.urls)
-                await asyncio.sleep(backoff_s(attempts, count, self._random))
+                url, stream, token = self._current = await self._open()
+                await self._run_stream(stream)
+            except ApiError as error:
+                await self._caller.recover_stream(url, error, token)
+                attempts = 0 if self._made_progress else attempts + 1
+                if attempts:
+                    await self._caller.back_off(attempts)
 
-    def disconnect(self, error: ApiError | None) -> None:
-        """End the current stream; ``error`` is None if it is no longer needed."""
+    async def _run_stream(self, stream: ChannelStream) -> None:
+        """Use a stream until it is no longer needed; raise ApiError if it breaks."""
+        self._disconnected = asyncio.get_running_loop().create_future()
+        work = [self._read(stream), *self._on_connect(stream)]
+        tasks = [asyncio.create_task(coroutine) for coroutine in work]
+        futures: list[asyncio.Future[Any]] = [self._disconnected, *tasks]
+        try:
+            if self._is_needed():
+                await asyncio.wait(futures, return_when=asyncio.FIRST_COMPLETED)
+                if error := next(f for f in futures if f.done()).result():
+                    raise error
+        finally:
+            self._disconnected = self._current = None
+            await cancel_all(tasks)
+            await stream.cancel()
+            self._on_disconnect()
+
+    async def _read(self, stream: ChannelStream) -> None:
+        try:
+            while (message := await stream.receive()) is not None:
+                self._made_progress |= self._on_message(message)
+        except DecodeError as error:
+            raise ApiError(Code.INTERNAL, f"the server sent invalid data: {error}")
+        raise ApiError(UNAVAILABLE, "the server closed the stream")
+
+    def _disconnect(self, error: ApiError | None) -> None:
+        """Close the current stream; pass None if it is simply no longer needed."""
         if self._disconnected is not None and not self._disconnected.done():
             self._disconnected.set_result(error)
 
-    async def _use(self, opened: OpenStream) -> ApiError | None:
-        """Use a stream until it ends; return the error, or None if it is not needed."""
-        disconnected: asyncio.Future[ApiError | None]
-        disconnected = self._disconnected = asyncio.get_running_loop().create_future()
-        self._opened = opened
-        work = [self._read(opened.stream), *self.on_opened(opened.stream)]
-        tasks = [asyncio.ensure_future(coroutine) for coroutine in work]
-        try:
-            if not self.is_needed():
-                return None
-            futures = [disconnected, *tasks]
-            await asyncio.wait(futures, return_when=asyncio.FIRST_COMPLETED)
-            return next(future for future in futures if future.done()).result()
-        finally:
-            self._disconnected = self._opened = None
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
-            await opened.stream.cancel()
-            self.on_lost()
-
-    async def _read(self, stream: ChannelStream) -> ApiError | None:
-        try:
-            while (message := await stream.receive()) is not None:
-                self.on_message(message)
-        except ApiError as error:
-            return error
-        except DecodeError as error:
-            return ApiError(Code.INTERNAL, f"the server sent invalid data: {error}")
-        return ApiError(UNAVAILABLE, "the server ended the stream")
-
-    async def _handle_error(self, url: str, token: str, error: RevstoreError) -> bool:
-        """Return True to open another stream; otherwise call ``on_failed``."""
-        try:
-            handle = self._caller.handle_stream_error
-            if isinstance(error, ApiError) and await handle(url, error, token):
-                return True
-        except RevstoreError as auth_error:
-            error = auth_error
-        self.on_failed(error)
-        return False
-
     def _endpoint_down(self, url: str) -> None:
-        if self._opened is not None and self._opened.url == url:
-            self.disconnect(ApiError(UNAVAILABLE, f"{url} is down"))
+        if self._current is not None and self._current.url == url:
+            self._disconnect(ApiError(UNAVAILABLE, f"{url} is down"))

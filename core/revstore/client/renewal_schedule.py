@@ -1,66 +1,40 @@
-"""Schedule for the renewal of leases, and detection of lost ones.
+"""Decides when to renew each lease, and when to consider it lost (sans-I/O).
 
-Invariants:
-
-1. Sans-I/O: the caller passes in the time and the responses.
-2. A lease is alive for its time to live after the last acknowledged renewal was *sent*.
-   The member renewed it at that time or later, so a lease that is alive here is alive
-   at the member, if both clocks run at about the same speed.
-3. A lease is renewed after a third of its time to live. The renewal is sent again
-   periodically until there is a response.
-4. A lease is lost when a member reports it as expired, or when its time to live has
-   passed without a response.
+A lease is considered alive for one TTL after its last acknowledged renewal was *sent*.
+The server cannot have renewed it any earlier, so a lease that is alive here is also
+alive on the server, provided the two clocks run at roughly the same rate.
 """
 
 from __future__ import annotations
 
-from enum import StrEnum
+from dataclasses import dataclass, field
 
 RENEWAL_FRACTION = 1 / 3
-"""Fraction of the time to live after which a lease is renewed."""
+"""Fraction of the TTL after which a lease is renewed."""
 RESEND_INTERVAL_S = 1.0
-"""Maximum time to wait for a response before the renewal is sent again."""
+"""Maximum time to wait for a response before resending a renewal."""
 
 
-class LossReason(StrEnum):
-    """Reason why a lease is lost."""
-
-    EXPIRED = "it expired or was revoked"
-    TIMED_OUT = "no member responded in time"
-
-
+@dataclass(slots=True)
 class _LeaseState:
-    __slots__ = ("alive_until", "send_at", "sent_at", "ttl_s")
-
-    def __init__(self, ttl_s: float, alive_at: float) -> None:
-        self.ttl_s = ttl_s
-        self.alive_until = alive_at + ttl_s
-        self.send_at = alive_at + ttl_s * RENEWAL_FRACTION
-        self.sent_at: list[float] = []
-        """Times at which renewals without a response were sent, oldest first."""
+    ttl_s: float
+    alive_until: float
+    send_at: float
+    sent_at: list[float] = field(default_factory=list)
+    """Send times of the unacknowledged renewals, oldest first."""
 
 
 class RenewalSchedule:
-    """The leases that a client renews."""
-
     def __init__(self) -> None:
         self._leases: dict[int, _LeaseState] = {}
 
-    def __len__(self) -> int:
-        return len(self._leases)
-
     def add(self, lease_id: int, ttl_s: float, alive_at: float) -> None:
-        """Add a lease whose full time to live started at ``alive_at``."""
-        self._leases[lease_id] = _LeaseState(ttl_s, alive_at)
+        """Add a lease that was granted or last renewed at ``alive_at``."""
+        send_at = alive_at + ttl_s * RENEWAL_FRACTION
+        self._leases[lease_id] = _LeaseState(ttl_s, alive_at + ttl_s, send_at)
 
     def remove(self, lease_id: int) -> None:
-        """Stop renewing a lease."""
         self._leases.pop(lease_id, None)
-
-    def alive_until(self, lease_id: int) -> float:
-        """Return the time until which a lease is surely alive; 0 if it is unknown."""
-        lease = self._leases.get(lease_id)
-        return 0.0 if lease is None else lease.alive_until
 
     def take_due(self, now: float) -> list[int]:
         """Return the leases to renew now, and record the renewals as sent."""
@@ -73,41 +47,27 @@ class RenewalSchedule:
                 lease.send_at = now + interval
         return lease_ids
 
-    def handle_response(self, lease_id: int, ttl_s: int) -> LossReason | None:
-        """Update a lease after a response; return the reason if it is lost."""
+    def handle_response(self, lease_id: int, ttl_s: int) -> None:
+        """Extend a lease after a successful renewal."""
         lease = self._leases.get(lease_id)
-        if lease is None:
-            return None
-        if ttl_s <= 0:
-            del self._leases[lease_id]
-            return LossReason.EXPIRED
-        if lease.sent_at:
-            # Responses arrive in order, so this one belongs to the oldest renewal. The
-            # time to live counts from when that was sent.
+        if lease is not None and lease.sent_at:
+            # Responses arrive in order, so this one is for the oldest renewal.
             sent_at = lease.sent_at.pop(0)
             lease.ttl_s = ttl_s
             lease.alive_until = max(lease.alive_until, sent_at + ttl_s)
             if not lease.sent_at:
                 lease.send_at = sent_at + ttl_s * RENEWAL_FRACTION
-        return None
 
-    def handle_stream_lost(self, now: float) -> None:
-        """Schedule renewals without a response again: their responses are lost."""
+    def handle_disconnect(self, now: float) -> None:
+        """Reschedule the unacknowledged renewals; their responses will never arrive."""
         for lease in self._leases.values():
             if lease.sent_at:
                 lease.sent_at.clear()
                 lease.send_at = min(lease.send_at, now)
 
-    def remove_expired(self, now: float) -> list[int]:
-        """Remove and return the leases whose time to live has passed."""
-        expired = [
-            lease_id
-            for lease_id, lease in self._leases.items()
-            if lease.alive_until <= now
-        ]
-        for lease_id in expired:
-            del self._leases[lease_id]
-        return expired
+    def expired(self, now: float) -> list[int]:
+        leases = self._leases.items()
+        return [lease_id for lease_id, lease in leases if lease.alive_until <= now]
 
     def is_response_overdue(self, now: float) -> bool:
         """Return True if a response is so late that another member should be tried."""

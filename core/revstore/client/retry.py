@@ -1,15 +1,14 @@
-"""Retry decisions: which failed calls can be sent again.
+"""Rules for retrying failed calls.
 
 Invariants:
 
 1. Decisions depend only on the method's policy and the error, as in etcd's
    clientv3/retry.go.
 2. A call that was never sent can always be retried.
-3. Reads are retried on UNAVAILABLE. Writes are not, unless the error proves that no
-   member has executed them. A write that was sent but not acknowledged is never
-   retried.
-4. If the token was rejected, it is renewed and the call retried: members check the
-   token before they execute a request.
+3. Reads are retried on UNAVAILABLE. Writes are retried only if the error proves that no
+   member executed them.
+4. Any call can be retried after a token error, because members check the token before
+   executing the request.
 """
 
 from __future__ import annotations
@@ -29,74 +28,44 @@ BACKOFF_JITTER = 0.1
 
 NOT_EXECUTED = frozenset({errors.NO_LEADER, errors.PROPOSAL_DROPPED})
 """Errors that prove that a write was not executed."""
-TOKEN_REJECTED = frozenset({errors.INVALID_AUTH_TOKEN, errors.AUTH_OLD_REVISION})
+TOKEN_ERRORS = (errors.INVALID_AUTH_TOKEN, errors.AUTH_OLD_REVISION, errors.USER_EMPTY)
 OUTCOME_UNKNOWN = frozenset(
     {Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED, Code.INTERNAL}
 )
-"""Codes that do not show whether the request was executed."""
+"""Status codes that leave it unclear whether the request was executed."""
 
 
 class RetryAction(StrEnum):
-    """The reaction to a failed call."""
-
     RAISE = "raise"
     RETRY = "retry"
-    """Send it again, to another endpoint if there is one."""
     RENEW_TOKEN = "renew token"
-    """Renew the token, then send it again."""
 
 
 class OutcomeUnknown(ApiError):  # noqa: N818 - reads better than OutcomeUnknownError
     """A write was sent but not acknowledged: it may be applied, now or later.
 
-    ``code`` and ``message`` are those of the failure. Read the keys before you retry.
+    ``code`` and ``message`` describe the failure. Read the keys back before retrying.
     """
-
-    def fresh(self) -> OutcomeUnknown:
-        """Return a copy to raise."""
-        return OutcomeUnknown(self.code, self.message)
 
 
 def decide_retry(
-    policy: RetryPolicy,
-    error: ApiError,
-    *,
-    has_credentials: bool,
-    endpoint_count: int,
+    policy: RetryPolicy, error: ApiError, has_credentials: bool, endpoint_count: int
 ) -> RetryAction:
-    """Decide what to do after a call failed."""
+    """Decide how to handle a failed call or a broken stream."""
     if isinstance(error, NotSent):
         return RetryAction.RETRY
-    action = _decide_common(error, has_credentials, endpoint_count)
-    if action is not None:
-        return action
-    if policy is RetryPolicy.REPEATABLE:
+    if has_credentials and error in TOKEN_ERRORS:
+        return RetryAction.RENEW_TOKEN
+    if error.message == errors.NOT_SUPPORTED_FOR_LEARNER.message:
+        # This endpoint is a learner, but another one may be a voter.
+        can_retry = endpoint_count > 1
+    elif policy is RetryPolicy.STREAM:
+        can_retry = error.code in OUTCOME_UNKNOWN
+    elif policy is RetryPolicy.REPEATABLE:
         can_retry = error.code == Code.UNAVAILABLE or error == errors.PROPOSAL_DROPPED
     else:
         can_retry = policy is RetryPolicy.NON_REPEATABLE and error in NOT_EXECUTED
     return RetryAction.RETRY if can_retry else RetryAction.RAISE
-
-
-def decide_stream_retry(
-    error: ApiError, *, has_credentials: bool, endpoint_count: int
-) -> RetryAction:
-    """Decide what to do after a stream broke; streams can resume after most errors."""
-    action = _decide_common(error, has_credentials, endpoint_count)
-    if action is not None:
-        return action
-    return RetryAction.RETRY if error.code in OUTCOME_UNKNOWN else RetryAction.RAISE
-
-
-def _decide_common(
-    error: ApiError, has_credentials: bool, endpoint_count: int
-) -> RetryAction | None:
-    """Handle the errors that mean the same for calls and streams."""
-    if has_credentials and (error in TOKEN_REJECTED or error == errors.USER_EMPTY):
-        return RetryAction.RENEW_TOKEN
-    if error.message == errors.NOT_SUPPORTED_FOR_LEARNER.message:
-        # This endpoint is a learner, but another one may be a voter.
-        return RetryAction.RETRY if endpoint_count > 1 else RetryAction.RAISE
-    return None
 
 
 def final_error(policy: RetryPolicy, error: ApiError) -> ApiError:
@@ -111,10 +80,7 @@ def final_error(policy: RetryPolicy, error: ApiError) -> ApiError:
 
 
 def health_after_call(error: ApiError) -> Health | None:
-    """Return the health that an error indicates; None if it indicates nothing.
-
-    HEALTHY means that the endpoint should be probed.
-    """
+    """Return the health that an error implies, if any; HEALTHY calls for a probe."""
     if isinstance(error, NotSent):
         return Health.DOWN
     if _is_degraded(error):
@@ -141,13 +107,12 @@ def health_after_probe(error: ApiError) -> Health:
 
 
 def _is_degraded(error: ApiError) -> bool:
-    """Return True for errors of a member that has no leader or is a learner."""
     learner = errors.NOT_SUPPORTED_FOR_LEARNER.message
     return error == errors.NO_LEADER or error.message == learner
 
 
 def backoff_s(attempts: int, endpoint_count: int, random: Random) -> float:
-    """Return the back-off in seconds; 0 until a quorum of endpoints was tried."""
+    """Return the back-off delay, which applies only after each quorum of attempts."""
     quorum = endpoint_count // 2 + 1
     rounds, remainder = divmod(attempts, quorum)
     if remainder:

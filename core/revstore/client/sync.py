@@ -1,7 +1,7 @@
-"""The synchronous client of a cluster: ``revstore.connect`` and ``Client``.
+"""The synchronous client: ``revstore.connect`` and ``Client``.
 
-Each call runs on the event loop of a ``LoopThread`` and waits for the result. Calls are
-safe from any thread and from signal handlers. An interrupted call is cancelled.
+Each call runs on a ``LoopThread`` while the caller blocks. Calls are safe from any
+thread and from signal handlers. An interrupted call is cancelled.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, TypeVar, overload
 
@@ -29,20 +30,20 @@ from revstore.proto import rpc_pb2
 T = TypeVar("T")
 
 
+@dataclass
 class BlockingProxy:
-    """Makes the coroutine methods of an object block, such as ``client.cluster``."""
+    """Exposes an object's coroutine methods as blocking methods."""
 
-    def __init__(self, thread: LoopThread, target: Any) -> None:
-        self._thread = thread
-        self._target = target
+    _thread: LoopThread
+    _target: Any
 
     def __getattr__(self, name: str) -> Any:
         method = getattr(self._target, name)
 
-        def call(*arguments: Any, **keywords: Any) -> Any:
+        def call(*args: Any, **kwargs: Any) -> Any:
             if inspect.isasyncgenfunction(method):
-                return _iterate(self._thread, method(*arguments, **keywords))
-            return self._thread.run(method, *arguments, **keywords)
+                return _iterate(self._thread, method(*args, **kwargs))
+            return self._thread.run(method, *args, **kwargs)
 
         return call
 
@@ -50,12 +51,12 @@ class BlockingProxy:
         return [name for name in dir(self._target) if not name.startswith("_")]
 
 
+@dataclass
 class ClusterConnection(Connection):
-    """Runs the calls of an asyncio connection on its thread."""
+    """Blocking wrapper around an asyncio connection."""
 
-    def __init__(self, thread: LoopThread, inner: AsyncClusterConnection) -> None:
-        self.thread = thread
-        self.inner = inner
+    thread: LoopThread
+    inner: AsyncClusterConnection
 
     @property
     def revision(self) -> int:
@@ -96,12 +97,10 @@ class ClusterConnection(Connection):
         return repr(self.inner)
 
 
+@dataclass
 class ThreadFeed(Feed):
-    """The events of one watch, fetched from the loop's thread."""
-
-    def __init__(self, thread: LoopThread, inner: AsyncFeed) -> None:
-        self._thread = thread
-        self._inner = inner
+    _thread: LoopThread
+    _inner: AsyncFeed
 
     def started(self) -> None:
         """Do nothing, since ``ClusterConnection.watch`` has already waited."""
@@ -110,19 +109,17 @@ class ThreadFeed(Feed):
         return self._thread.run(self._inner.read, taken, timeout_s)
 
     def request_progress(self) -> None:
-        self._thread.start(partial(_call, self._inner.request_progress))
+        self._thread.call_soon(self._inner.request_progress)
 
     def close(self) -> None:
         with suppress(Unavailable):
             self._thread.run(_call, self._inner.close)
 
 
+@dataclass
 class ThreadRenewal(Renewal):
-    """A lease that the loop's thread renews."""
-
-    def __init__(self, thread: LoopThread, inner: AsyncRenewal) -> None:
-        self._thread = thread
-        self._inner = inner
+    _thread: LoopThread
+    _inner: AsyncRenewal
 
     @property
     def loss(self) -> str:
@@ -137,7 +134,7 @@ class ThreadRenewal(Renewal):
 
 
 class Client(Store):
-    """A client of a cluster; raises the same errors as ``AsyncClient``."""
+    """A cluster client; raises the same errors as ``AsyncClient``."""
 
     _connection: ClusterConnection
 
@@ -145,15 +142,13 @@ class Client(Store):
         super().__init__(connection)
         thread = connection.thread
         self._client = client = AsyncClient(connection.inner)
+        # Blocking versions of the classes in ``revstore.client.admin``.
         self.cluster: Any = BlockingProxy(thread, client.cluster)
-        """The methods of ``revstore.client.cluster.Cluster``, blocking."""
         self.maintenance: Any = BlockingProxy(thread, client.maintenance)
-        """The methods of ``revstore.client.maintenance.Maintenance``, blocking."""
         self.auth: Any = BlockingProxy(thread, client.auth)
-        """The methods of ``revstore.client.auth.AuthAdmin``, blocking."""
 
     def with_options(self, **options: Any) -> Client:
-        """Return the same client with other options; see ``AsyncClient``."""
+        """Return a client with different options; see ``AsyncClient.with_options``."""
         inner = self._client.with_options(**options)._connection
         return Client(ClusterConnection(self._connection.thread, inner))
 
@@ -163,7 +158,7 @@ class Client(Store):
         return self._client.endpoints
 
     def sync_endpoints(self) -> tuple[str, ...]:
-        """Replace the endpoints by the client URLs of the voters."""
+        """Replace the endpoints with the voting members' client URLs."""
         return self._connection.thread.run(self._client.sync_endpoints)
 
 
@@ -187,17 +182,14 @@ def connect(
 def connect(
     endpoints: str | Sequence[str], *, codec: Codec[Any] | None = None, **options: Any
 ) -> Any:
-    """Connect to a cluster, or to one server of etcd or revstore.
-
-    Arguments and errors are those of ``revstore.aio.connect``.
-    """
+    """Connect to revstore or etcd; see ``revstore.aio.connect`` for the details."""
     if codec is not None:
         check_codec(codec)
-    thread = LoopThread(f"client of {endpoints}")
+    thread = LoopThread(f"client for {endpoints}")
 
     async def open_on_loop() -> AsyncClient:
         client = await open_client(endpoints, **options)
-        thread.close_at_end(client.close)
+        thread.set_cleanup(client.close)
         return client
 
     try:
@@ -213,8 +205,6 @@ async def _call(function: Callable[[], T]) -> T:
 
 
 def _iterate(thread: LoopThread, items: AsyncIterator[T]) -> Iterator[T]:
-    """Iterate over an asynchronous iterator from a synchronous program."""
-
     async def next_item() -> T | None:
         return await anext(items, None)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from typing import Any
 
 import msgspec
 
@@ -28,7 +28,7 @@ class Status(msgspec.Struct, frozen=True):
     db_size: int
     db_size_in_use: int
     leader: int
-    """Member id of the leader; 0 if there is none."""
+    """The leader's member id, or 0 if there is no leader."""
     raft_index: int
     raft_term: int
     raft_applied_index: int
@@ -45,7 +45,7 @@ class Status(msgspec.Struct, frozen=True):
 
 
 class Alarm(msgspec.Struct, frozen=True):
-    """An active alarm of a member."""
+    """An active alarm on a member."""
 
     member_id: int
     kind: str
@@ -53,7 +53,7 @@ class Alarm(msgspec.Struct, frozen=True):
 
 
 class Permission(msgspec.Struct, frozen=True):
-    """Permission of a role for a range of keys."""
+    """A role's access to a key range."""
 
     kind: str
     """"READ", "WRITE" or "READWRITE"."""
@@ -63,30 +63,23 @@ class Permission(msgspec.Struct, frozen=True):
 
 
 class AuthStatus(msgspec.Struct, frozen=True):
-    """Authentication status of a cluster."""
+    """A cluster's authentication status."""
 
     enabled: bool
     revision: int
 
 
-def make_member(member: rpc_pb2.Member) -> Member:
-    """Convert a member from protobuf."""
-    return Member(
-        member.ID,
-        member.name,
-        tuple(member.peerURLs),
-        tuple(member.clientURLs),
-        member.isLearner,
-    )
+def decode_member(member: rpc_pb2.Member) -> Member:
+    peer_urls, client_urls = tuple(member.peerURLs), tuple(member.clientURLs)
+    return Member(member.ID, member.name, peer_urls, client_urls, member.isLearner)
 
 
-def make_members(members: Sequence[rpc_pb2.Member]) -> tuple[Member, ...]:
-    """Convert members from protobuf."""
-    return tuple(make_member(member) for member in members)
+def decode_members(response: Any) -> tuple[Member, ...]:
+    """Decode the member list that every Cluster response carries."""
+    return tuple(map(decode_member, response.members))
 
 
-def make_status(response: rpc_pb2.StatusResponse) -> Status:
-    """Convert a status response from protobuf."""
+def decode_status(response: rpc_pb2.StatusResponse) -> Status:
     return Status(
         response.header.member_id,
         response.version,
@@ -104,15 +97,13 @@ def make_status(response: rpc_pb2.StatusResponse) -> Status:
     )
 
 
-def make_alarms(response: rpc_pb2.AlarmResponse) -> tuple[Alarm, ...]:
-    """Convert an alarm response from protobuf."""
+def decode_alarms(response: rpc_pb2.AlarmResponse) -> tuple[Alarm, ...]:
     return tuple(
         Alarm(alarm.memberID, rpc_pb2.AlarmType.Name(alarm.alarm))
         for alarm in response.alarms
     )
 
 
-def make_permission(permission: auth_pb2.Permission) -> Permission:
-    """Convert a permission from protobuf."""
+def decode_permission(permission: auth_pb2.Permission) -> Permission:
     kind = auth_pb2.Permission.Type.Name(permission.permType)
     return Permission(kind, permission.key, permission.range_end)

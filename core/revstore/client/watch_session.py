@@ -1,286 +1,222 @@
-"""State machine for the watches on one stream, including resumption after a disconnect.
+"""Multiplexes watches over one stream and resumes them after a disconnect (sans-I/O).
 
-Invariants:
-
-1. Sans-I/O: the caller passes in responses and executes the returned effects.
-2. ``next_revision`` of a watch is the first revision that was not delivered yet. It
-   advances after the last event of a batch and after a progress notification. It must
-   not advance to the header revision of a response with events, because newer events
-   may still follow.
-3. After a disconnect each watch is created again from its ``next_revision``, and older
-   events are dropped. So each event is delivered exactly once.
-4. If a watch has no start revision, the revision at which it was first created becomes
-   its start revision, and is kept after a disconnect.
-5. The fragments of a split response are delivered together; a disconnect discards them.
-6. The server acknowledges creations in the order in which they were sent.
+After a disconnect, each watch is recreated from its first undelivered revision and any
+older events are dropped, so every event is delivered exactly once.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
-from enum import StrEnum
+from collections.abc import Callable
+from copy import deepcopy
+from dataclasses import dataclass, field
+from typing import Any
 
-import msgspec
-
-from revstore import errors
-from revstore.library.events import cancel_reason, decode_event
-from revstore.library.values import WatchEvent
+from revstore.client.retry import TOKEN_ERRORS
+from revstore.errors import RevstoreError
+from revstore.library.values import (
+    WatchBatch,
+    WatchCanceled,
+    cancel_reason,
+    decode_event,
+)
+from revstore.library.watch_cursor import WatchItem
 from revstore.proto import kv_pb2, rpc_pb2
 
 NO_WATCH_ID = -1
-"""Watch id in responses to failed creations, and in progress notifications for all
-watches of the stream."""
-TOKEN_ERRORS = (
-    errors.INVALID_AUTH_TOKEN.message,
-    errors.AUTH_OLD_REVISION.message,
-    errors.USER_EMPTY.message,
-)
+"""The watch id in rejected creations and in stream-wide progress notifications."""
+QUEUE_EVENTS_MAX = 10_000
+QUEUE_BYTES_MAX = 16 << 20
+"""Limits on a slow reader's queue. Beyond them, the watch is cancelled on the server,
+and recreated once the queue is half empty."""
+EVENT_OVERHEAD_BYTES = 200
 
 
-class Send(msgspec.Struct, frozen=True):
-    """Send a message to the server."""
+@dataclass(eq=False, slots=True)
+class ClientWatch:
+    """A watch, and the items queued for its reader."""
 
-    message: bytes
+    request: rpc_pb2.WatchCreateRequest
+    wake_reader: Callable[[], None]
+    next_revision: int = 0
+    """The first undelivered revision, or 0 if it is not known yet."""
+    server_id: int | None = None
+    """Set while the watch is active on the current stream."""
+    created: bool = False
+    suspended: bool = False
+    error: RevstoreError | None = None
+    fragments: list[kv_pb2.Event] = field(default_factory=list)
+    items: deque[WatchItem] = field(default_factory=deque)
+    acknowledged: int = 0
+    queued_events: int = 0
+    queued_bytes: int = 0
 
+    def update_queue_size(self, item: WatchItem, sign: int) -> None:
+        if isinstance(item, WatchBatch):
+            self.queued_events += sign * len(item.events)
+            self.queued_bytes += sign * sum(
+                len(event.kv.key) + len(event.kv.value) + EVENT_OVERHEAD_BYTES
+                for event in item.events
+            )
 
-class Created(msgspec.Struct, frozen=True):
-    """The watch was created; all later events will be delivered."""
-
-    number: int
-
-
-class Deliver(msgspec.Struct, frozen=True):
-    """Deliver events; without ``events``, a progress notification for ``revision``."""
-
-    number: int
-    revision: int
-    events: Sequence[WatchEvent]
-
-
-class Ended(msgspec.Struct, frozen=True):
-    """The watch ended with an error."""
-
-    number: int
-    reason: str
-    compact_revision: int = 0
-
-
-class TokenRejected(msgspec.Struct, frozen=True):
-    """The server rejected the stream's token: renew it and open another stream."""
-
-    reason: str
-
-
-Effect = Send | Created | Deliver | Ended | TokenRejected
-
-
-class _Stage(StrEnum):
-    PENDING = "pending"
-    """Waiting for a stream."""
-    CREATING = "creating"
-    ACTIVE = "active"
-    SUSPENDED = "suspended"
-    """Cancelled at the server until a slow reader has caught up."""
-
-
-class _Watch:
-    __slots__ = (
-        "fragments",
-        "next_revision",
-        "number",
-        "request",
-        "server_id",
-        "stage",
-    )
-
-    def __init__(self, number: int, request: rpc_pb2.WatchCreateRequest) -> None:
-        self.number = number
-        self.request = request
-        self.next_revision = max(request.start_revision, 0)
-        self.stage = _Stage.PENDING
-        self.server_id = 0
-        self.fragments: list[kv_pb2.Event] = []
+    def queue_exceeds(self, fraction: float) -> bool:
+        return (
+            self.queued_events > QUEUE_EVENTS_MAX * fraction
+            or self.queued_bytes > QUEUE_BYTES_MAX * fraction
+        )
 
 
 class WatchSession:
-    """The watches of one client.
-
-    With ``has_credentials``, a rejected token can be renewed and does not end watches.
-    """
-
     def __init__(self, has_credentials: bool = False) -> None:
         self._has_credentials = has_credentials
-        self._watches: dict[int, _Watch] = {}
-        self._by_server_id: dict[int, _Watch] = {}
-        self._creating: deque[_Watch] = deque()
-        self._last_number = 0
-        self._connected = False
+        self.watches: dict[ClientWatch, None] = {}
+        self._active: dict[int, ClientWatch] = {}
+        self._creating: deque[ClientWatch] = deque()
+        """The server responds to create requests in the order they were sent."""
+        self._sink: Callable[[rpc_pb2.WatchRequest], None] | None = None
 
-    def __len__(self) -> int:
-        return len(self._watches)
+    def add(self, watch: ClientWatch) -> None:
+        watch.next_revision = watch.request.start_revision
+        self.watches[watch] = None
+        self._create(watch)
 
-    def next_revision(self, number: int) -> int:
-        """Return the first undelivered revision; 0 before the watch is created."""
-        return self._watches[number].next_revision
+    def remove(self, watch: ClientWatch) -> None:
+        self.watches.pop(watch, None)
+        self._cancel(watch)
 
-    # ----- called for readers
+    def fail(self, watch: ClientWatch, error: RevstoreError) -> None:
+        """Terminate a watch locally; its queued items can still be read."""
+        del self.watches[watch]
+        self._deactivate(watch)
+        watch.error = error
+        if isinstance(error, WatchCanceled):
+            watch.items.append(error)
+        watch.wake_reader()
 
-    def add(self, request: rpc_pb2.WatchCreateRequest) -> tuple[int, list[Effect]]:
-        """Add a watch; return its number."""
-        self._last_number += 1
-        watch = self._watches[self._last_number] = _Watch(self._last_number, request)
-        return watch.number, self._create(watch)
+    def acknowledge(self, watch: ClientWatch, total: int) -> None:
+        """Discard the items the reader has consumed, given its running total."""
+        while watch.acknowledged < total:
+            watch.acknowledged += 1
+            watch.update_queue_size(watch.items.popleft(), -1)
+        if watch.suspended and not watch.queue_exceeds(0.5) and watch in self.watches:
+            watch.suspended = False
+            self._create(watch)
 
-    def remove(self, number: int) -> list[Effect]:
-        """Cancel a watch; no further events are delivered."""
-        watch = self._watches.pop(number, None)
-        return [] if watch is None else self._deactivate(watch)
+    def suspend(self, watch: ClientWatch) -> None:
+        """Cancel an active watch on the server until its reader catches up."""
+        if watch.server_id is not None:
+            watch.suspended = True
+            self._cancel(watch)
 
-    def suspend(self, number: int) -> list[Effect]:
-        """Suspend a watch; ``resume`` continues it at the same revision."""
-        watch = self._watches.get(number)
-        # A watch that was not created yet cannot be suspended.
-        if watch is None or watch.stage is not _Stage.ACTIVE:
-            return []
-        effects = self._deactivate(watch)
-        watch.stage = _Stage.SUSPENDED
-        return effects
+    def request_progress(self) -> None:
+        self._send(progress_request=rpc_pb2.WatchProgressRequest())
 
-    def resume(self, number: int) -> list[Effect]:
-        """Resume a suspended watch."""
-        watch = self._watches.get(number)
-        if watch is None or watch.stage is not _Stage.SUSPENDED:
-            return []
-        watch.stage = _Stage.PENDING
-        return self._create(watch)
+    def handle_connect(self, sink: Callable[[rpc_pb2.WatchRequest], None]) -> None:
+        """Recreate the watches on a new stream, whose requests go to ``sink``."""
+        self._sink = sink
+        for watch in self.watches:
+            if not watch.suspended:
+                self._create(watch)
 
-    def request_progress(self) -> list[Effect]:
-        """Request a progress notification; does nothing without a stream."""
-        if not self._connected:
-            return []
-        request = rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest())
-        return [Send(request.SerializeToString())]
-
-    # ----- called for the stream
-
-    def handle_opened(self) -> list[Effect]:
-        """Create all watches on the new stream, each from its next revision."""
-        self._connected = True
-        effects: list[Effect] = []
-        for watch in self._watches.values():
-            if watch.stage is _Stage.PENDING:
-                effects += self._create(watch)
-        return effects
-
-    def handle_lost(self) -> None:
-        """Return all watches to their last delivered revisions after a disconnect."""
-        self._connected = False
-        self._by_server_id.clear()
+    def handle_disconnect(self) -> None:
+        self._sink = None
         self._creating.clear()
-        for watch in self._watches.values():
-            watch.fragments.clear()
-            if watch.stage is not _Stage.SUSPENDED:
-                watch.stage = _Stage.PENDING
+        for watch in self.watches:
+            self._deactivate(watch)
 
-    def handle_message(self, message: bytes) -> list[Effect]:
-        """Handle a response. Raises: DecodeError: the message is invalid."""
-        response = rpc_pb2.WatchResponse.FromString(message)
+    def handle_response(self, response: rpc_pb2.WatchResponse) -> bool:
+        """Handle a response; return True if a watch was created or advanced.
+
+        Raises ApiError if the stream has to be reopened with a new token.
+        """
         if response.created:
-            return self._handle_created(response)
-        watch = self._by_server_id.get(response.watch_id)
-        if watch is None:
-            if response.watch_id == NO_WATCH_ID and not response.canceled:
-                return self._handle_progress_of_all(response.header.revision)
-            return []
+            return bool(self._creating) and self._handle_created(response)
+        revision = response.header.revision
+        if response.watch_id == NO_WATCH_ID and not response.canceled:
+            active = tuple(self._active.values())
+            return sum(self._handle_progress(watch, revision) for watch in active) > 0
+        if (watch := self._active.get(response.watch_id)) is None:
+            return False
         if response.canceled:
-            return self._handle_canceled(watch, response)
+            self._handle_canceled(watch, response)
+            return False
         if not response.events and not response.fragment:
-            return self._handle_progress(watch, response.header.revision)
-        return self._handle_events(watch, response)
+            return self._handle_progress(watch, revision)
+        watch.fragments.extend(response.events)
+        return not response.fragment and self._deliver_events(watch)
 
-    # ----- helpers
-
-    def _create(self, watch: _Watch) -> list[Effect]:
-        if not self._connected:
-            return []
-        create = rpc_pb2.WatchCreateRequest()
-        create.CopyFrom(watch.request)
-        create.start_revision = watch.next_revision or watch.request.start_revision
-        create.watch_id = 0
-        create.fragment = True
-        watch.stage = _Stage.CREATING
-        self._creating.append(watch)
-        request = rpc_pb2.WatchRequest(create_request=create)
-        return [Send(request.SerializeToString())]
-
-    def _deactivate(self, watch: _Watch) -> list[Effect]:
-        watch.fragments.clear()
-        if watch.stage is not _Stage.ACTIVE:
-            return []
-        del self._by_server_id[watch.server_id]
-        return self._send_cancel(watch.server_id)
-
-    @staticmethod
-    def _send_cancel(server_id: int) -> list[Effect]:
-        cancel = rpc_pb2.WatchCancelRequest(watch_id=server_id)
-        request = rpc_pb2.WatchRequest(cancel_request=cancel)
-        return [Send(request.SerializeToString())]
-
-    def _handle_created(self, response: rpc_pb2.WatchResponse) -> list[Effect]:
-        if not self._creating:
-            return []
+    def _handle_created(self, response: rpc_pb2.WatchResponse) -> bool:
         watch = self._creating.popleft()
-        removed = self._watches.get(watch.number) is not watch
         if response.canceled or response.watch_id == NO_WATCH_ID:
-            if removed:
-                return []
-            return self._handle_canceled(watch, response)
-        if removed:
-            return self._send_cancel(response.watch_id)
-        watch.stage = _Stage.ACTIVE
+            if watch in self.watches:
+                self._handle_canceled(watch, response)
+            return False
         watch.server_id = response.watch_id
-        self._by_server_id[response.watch_id] = watch
-        if not watch.next_revision:
-            watch.next_revision = response.header.revision + 1
-        return [Created(watch.number)]
+        self._active[response.watch_id] = watch
+        if watch not in self.watches:
+            self._cancel(watch)
+            return False
+        if not watch.created:
+            watch.created = True
+            # Pin the start revision, so that a reconnect does not skip any events.
+            watch.next_revision = watch.next_revision or response.header.revision + 1
+            self._deliver(watch, watch.next_revision - 1)
+        return True
 
     def _handle_canceled(
-        self, watch: _Watch, response: rpc_pb2.WatchResponse
-    ) -> list[Effect]:
+        self, watch: ClientWatch, response: rpc_pb2.WatchResponse
+    ) -> None:
         reason = cancel_reason(response)
-        if self._has_credentials and any(text in reason for text in TOKEN_ERRORS):
-            return [TokenRejected(reason)]
-        self._watches.pop(watch.number, None)
-        if self._by_server_id.get(watch.server_id) is watch:
-            del self._by_server_id[watch.server_id]
-        return [Ended(watch.number, reason, response.compact_revision)]
+        for error in TOKEN_ERRORS:
+            if self._has_credentials and error.message in reason:
+                raise error.fresh()
+        self.fail(watch, WatchCanceled(reason, response.compact_revision))
 
-    def _handle_events(
-        self, watch: _Watch, response: rpc_pb2.WatchResponse
-    ) -> list[Effect]:
-        watch.fragments.extend(response.events)
-        if response.fragment:
-            return []
+    def _handle_progress(self, watch: ClientWatch, revision: int) -> bool:
+        if watch.fragments:
+            return False
+        watch.next_revision = max(watch.next_revision, revision + 1)
+        self._deliver(watch, WatchBatch(revision, ()))
+        return True
+
+    def _deliver_events(self, watch: ClientWatch) -> bool:
         first = watch.next_revision
         fragments, watch.fragments = watch.fragments, []
         events = tuple(
             decode_event(event) for event in fragments if event.kv.mod_revision >= first
         )
-        if not events:
-            return []
-        revision = events[-1].revision
-        watch.next_revision = revision + 1
-        return [Deliver(watch.number, revision, events)]
+        if events:
+            # Don't advance to the header revision: older events may still be coming.
+            watch.next_revision = events[-1].revision + 1
+            self._deliver(watch, WatchBatch(events[-1].revision, events))
+        return bool(events)
 
-    def _handle_progress(self, watch: _Watch, revision: int) -> list[Effect]:
-        if watch.fragments:
-            return []
-        watch.next_revision = max(watch.next_revision, revision + 1)
-        return [Deliver(watch.number, revision, ())]
+    def _deliver(self, watch: ClientWatch, item: WatchItem) -> None:
+        watch.items.append(item)
+        watch.update_queue_size(item, 1)
+        if watch.queue_exceeds(1):
+            self.suspend(watch)
+        watch.wake_reader()
 
-    def _handle_progress_of_all(self, revision: int) -> list[Effect]:
-        effects: list[Effect] = []
-        for watch in self._by_server_id.values():
-            effects += self._handle_progress(watch, revision)
-        return effects
+    def _create(self, watch: ClientWatch) -> None:
+        if self._sink is not None:
+            request = deepcopy(watch.request)
+            request.start_revision, request.fragment = watch.next_revision, True
+            self._creating.append(watch)
+            self._send(create_request=request)
+
+    def _cancel(self, watch: ClientWatch) -> None:
+        if watch.server_id is not None:
+            request = rpc_pb2.WatchCancelRequest(watch_id=watch.server_id)
+            self._send(cancel_request=request)
+            self._deactivate(watch)
+
+    def _deactivate(self, watch: ClientWatch) -> None:
+        if watch.server_id is not None:
+            self._active.pop(watch.server_id, None)
+        watch.server_id = None
+        watch.fragments.clear()
+
+    def _send(self, **request: Any) -> None:
+        if self._sink is not None:
+            self._sink(rpc_pb2.WatchRequest(**request))

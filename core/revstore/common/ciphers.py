@@ -1,4 +1,4 @@
-"""Names of cipher suites in etcd's flags and in OpenSSL."""
+"""Maps the cipher suite names in etcd's flags to OpenSSL's."""
 
 from __future__ import annotations
 

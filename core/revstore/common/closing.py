@@ -1,4 +1,4 @@
-"""Base classes for objects with ``close``, and a warning if it was not called."""
+"""Base classes for closeable objects, and a warning for ones left unclosed."""
 
 from __future__ import annotations
 
@@ -6,15 +6,13 @@ import sys
 import warnings
 from abc import ABC, abstractmethod
 from collections.abc import Coroutine, Generator
-from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
 
 _INTERNAL_PACKAGES = frozenset({"asyncio", "contextlib", "revstore"})
-"""Packages whose frames are not part of the user's program."""
 
 
 class Closing(ABC):
-    """A context manager that calls ``close`` at the end."""
+    """A context manager that calls ``close`` on exit."""
 
     @abstractmethod
     def close(self) -> None:
@@ -23,17 +21,12 @@ class Closing(ABC):
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        tb: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.close()
 
 
 class AsyncClosing(ABC):
-    """An asynchronous context manager that calls ``close`` at the end."""
+    """An asynchronous context manager that calls ``close`` on exit."""
 
     @abstractmethod
     async def close(self) -> None:
@@ -42,12 +35,7 @@ class AsyncClosing(ABC):
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        tb: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self.close()
 
 
@@ -72,7 +60,7 @@ class AsyncOpening(Generic[S]):
 
 
 def program_line() -> str:
-    """Return ``file:line`` of the user's code that called revstore."""
+    """Return the ``file:line`` where the application called into revstore."""
     frame = sys._getframe(1)
     while frame.f_back is not None:
         package = str(frame.f_globals.get("__name__", "")).partition(".")[0]

@@ -1,8 +1,8 @@
-"""The limit on open files, and the file descriptors that are reserved for storage.
+"""The open file limit, and the file descriptors reserved for storage.
 
-If the log cannot open its next file, the server stops. So connections must not use all
-descriptors. A new socket gets the lowest free number. If it is ``ceiling`` or higher,
-all lower ones are in use, and the connection is rejected.
+The server stops if the WAL cannot open its next segment, so connections must not use up
+every descriptor. A new socket always gets the lowest free number; if that is at or
+above ``ceiling``, all lower ones are taken and the connection is rejected.
 """
 
 from __future__ import annotations
@@ -12,23 +12,18 @@ import os
 import sys
 
 RESERVED = 320
-"""Number of descriptors that clients cannot use. RocksDB opens up to 256 files, and the
-log a few."""
+"""Descriptors that clients cannot use: up to 256 for RocksDB, plus some for the WAL."""
 RESERVED_FROM_MEMBERS = RESERVED // 2
-"""Number of descriptors that peers cannot use. It is lower, so that clients cannot
-prevent peers from connecting."""
+"""Descriptors that peers cannot use; fewer, so that clients cannot lock peers out."""
 
 _LIMIT_MAX = 1 << 20
-"""Maximum limit to set. Some systems allow a billion, which is not needed."""
+"""The highest limit we set. Some systems allow a billion, far more than we need."""
 _DARWIN_LIMIT_MAX = 10_240
 """Maximum on macOS if the hard limit is "unlimited"."""
 
 
 def raise_limit() -> int:
-    """Raise the soft limit on open files to the maximum, and return it.
-
-    The result is 0 if there is no limit.
-    """
+    """Raise the soft open file limit as far as possible; return it (0 if unlimited)."""
     if sys.platform == "win32":
         return 0
     import resource
@@ -56,9 +51,7 @@ def ceiling(reserved: int = RESERVED) -> int:
 def available(reserved: int = RESERVED) -> int:
     """Return the number of connections that can still be accepted.
 
-    For libraries that accept connections themselves.
-
-    Raises: OSError: no descriptor is free.
+    For libraries with their own accept loop. Raises OSError if no descriptor is free.
     """
     lowest_free = os.open(os.devnull, os.O_RDONLY)
     os.close(lowest_free)

@@ -9,15 +9,9 @@ from revstore.errors import ConfigError
 
 
 def x509_package(purpose: str) -> Any:
-    """Return the module ``cryptography.x509``, which only some settings need.
-
-    Raises:
-        ConfigError: it is not installed.
-    """
+    """Import ``cryptography.x509``; raise ConfigError if it is not installed."""
     try:
         return importlib.import_module("cryptography.x509")
     except ImportError as exc:
-        raise ConfigError(
-            f"{purpose} needs the package cryptography; run: pip install "
-            "'revstore[tls]'"
-        ) from exc
+        hint = "run: pip install 'revstore[tls]'"
+        raise ConfigError(f"{purpose} needs the cryptography package; {hint}") from exc

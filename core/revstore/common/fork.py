@@ -1,9 +1,8 @@
 """Disables objects in a forked child.
 
-``os.fork`` copies the memory of a process, but only the calling thread. So in the
-child, locks may be held by threads that do not exist, and files and sockets are shared
-with the parent. Objects with threads, locks or files are registered here, and reject
-all calls in the child. The parent is not affected.
+``os.fork`` copies all of a process's memory but only the calling thread, so the child
+inherits locks held by threads that no longer exist, and shares files and sockets with
+its parent. Objects that own such resources register here and reject calls in the child.
 """
 
 from __future__ import annotations
@@ -17,8 +16,6 @@ from typing import Protocol
 
 
 class Forkable(Protocol):
-    """An object that can be disabled in a child."""
-
     def after_fork_in_child(self) -> None:
         """Make all later calls fail, without acquiring a lock."""
 
@@ -26,23 +23,19 @@ class Forkable(Protocol):
 _forkables: weakref.WeakSet[Forkable] = weakref.WeakSet()
 
 no_fork = threading.RLock()
-"""Prevents forks in other threads. Hold it while opening a file or socket, until the
-object can close it in a child."""
+"""Blocks forks while a newly opened descriptor is not yet recorded by its owner."""
 
 
 def guard_forks(target: Forkable) -> None:
-    """Call ``target.after_fork_in_child`` in each child that is forked while it exists.
-
-    Only a weak reference to ``target`` is kept.
-    """
+    """Call ``target.after_fork_in_child`` after each fork; holds a weak reference."""
     _forkables.add(target)
 
 
 def make_immortal(target: object) -> None:
     """Prevent an object from being destroyed.
 
-    The destructor of an inherited object could wait for threads that do not exist, or
-    change files of the parent.
+    An inherited object's destructor could wait for threads that no longer exist, or
+    modify the parent's files.
     """
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(target))
 

@@ -1,4 +1,4 @@
-"""Histograms of durations, with etcd's buckets."""
+"""Latency histograms with etcd's buckets."""
 
 from __future__ import annotations
 
@@ -18,12 +18,9 @@ class Histogram:
     def __init__(self, bounds: tuple[float, ...]) -> None:
         self.bounds = bounds
         self.counts = [0] * (len(bounds) + 1)
-        """Number of values in each bucket, not cumulative. The last bucket has no
-        bound."""
+        """Per-bucket (not cumulative) counts. The last bucket is unbounded."""
         self.total = 0.0
-        """Sum of all values."""
 
     def observe(self, value: float) -> None:
-        """Add a value."""
         self.counts[bisect_left(self.bounds, value)] += 1
         self.total += value

@@ -1,12 +1,7 @@
 """An exclusive lock on a directory.
 
-Invariants:
-
-1. The lock is released when its owner releases it or exits, even if the owner has
-   forked, because children close the inherited file.
-2. The process id in the file is only used in the error message.
-3. The owner may remove the file while it holds the lock. So after locking a file, a
-   process checks that it was not removed.
+The lock goes away when its owner exits, even if the owner has forked, because children
+close the inherited file. The pid in the file is only used for error messages.
 """
 
 from __future__ import annotations
@@ -22,19 +17,18 @@ from revstore.errors import LockedError
 _PID_BYTES_MAX = 20
 
 _own_locks: set[tuple[int, int]] = set()
-"""Device and inode of files that this process has locked. Comparing process ids is not
-enough, because containers that share a volume can have the same one."""
+"""The device and inode of each file this process has locked. Comparing pids is not
+enough, because processes in different containers can have the same pid."""
 
 
 class DirectoryLock:
     """An exclusive lock on a file, which is held until ``release``."""
 
     def __init__(self, file: Path) -> None:
-        """Acquire the lock; create the file if it does not exist.
+        """Acquire the lock, creating the file if necessary.
 
         Raises:
-            LockedError: another store holds the lock; the message contains its process
-                id.
+            LockedError: another store holds the lock; the message includes its pid.
             ConfigError: this system cannot lock files.
             OSError: the file cannot be created or locked.
         """
@@ -55,11 +49,9 @@ class DirectoryLock:
             raise
 
     def _acquire(self) -> bool:
-        """Lock the file; return False if it was removed in the meantime."""
+        """Lock the file; return False if its previous owner removed it first."""
         with no_fork:
-            self._handle = os.open(
-                self._file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600
-            )
+            self._handle = os.open(self._file, os.O_RDWR | os.O_CREAT, 0o600)
         if not try_lock(self._handle):
             raise LockedError(self._error_message())
         try:
@@ -76,8 +68,8 @@ class DirectoryLock:
         directory = self._file.parent
         if _file_id(os.fstat(self._handle)) in _own_locks:
             return (
-                f"{directory} is open already in this process (pid {os.getpid()}); "
-                "close that store first, or use it"
+                f"{directory} is already open in this process (pid {os.getpid()}); "
+                "reuse that store, or close it first"
             )
         owner = os.read(self._handle, _PID_BYTES_MAX).strip().decode("ascii", "replace")
         return (
@@ -86,7 +78,7 @@ class DirectoryLock:
         )
 
     def release(self, *, remove: bool = False) -> None:
-        """Release the lock; ``remove`` deletes the file. May be called twice."""
+        """Release the lock, optionally deleting the file. Idempotent."""
         with self._releasing:
             handle, self._handle = self._handle, -1
         if handle < 0:
@@ -95,8 +87,7 @@ class DirectoryLock:
             _own_locks.discard(_file_id(os.fstat(handle)))
             if remove:
                 self._file.unlink(missing_ok=True)
-            # Unlock explicitly: a child that was not forked by Python may have the file
-            # open.
+            # Unlock explicitly, since a child forked by C code may have the file open.
             unlock(handle)
         except OSError:
             pass  # Closing the file releases the lock, too.

@@ -1,8 +1,4 @@
-"""Converts paths from users to absolute paths.
-
-This happens when a path is read from the configuration or an argument. Otherwise,
-``os.chdir`` could change the location of the next log file or a renewed certificate.
-"""
+"""Makes user-supplied paths absolute, so a later ``os.chdir`` cannot affect them."""
 
 from __future__ import annotations
 
@@ -15,14 +11,9 @@ AnyPath = str | bytes | os.PathLike[str] | os.PathLike[bytes]
 
 
 def absolute_path(path: AnyPath) -> Path:
-    """Return an absolute path; ``~`` is the home directory.
+    """Return an absolute path with ``~`` expanded. Raises: UsageError.
 
-    Symbolic links are not resolved, because certificates are often replaced by changing
-    a link.
-
-    Raises:
-        UsageError: the path is empty or contains a zero byte, or it is relative and the
-            working directory does not exist.
+    Symlinks are not resolved, because certificates are often rotated by swapping one.
     """
     text = os.fsdecode(path)
     if not text or "\0" in text:

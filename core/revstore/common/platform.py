@@ -1,12 +1,6 @@
-"""File operations and locks on the supported operating systems.
+"""All platform-specific file operations; see docs/platforms.md.
 
-All code that depends on the operating system is in this module. Linux and macOS are
-supported; see docs/platforms.md.
-
-Invariants:
-
-1. Functions of ``os`` are looked up for each call, so that tests can remove them.
-2. After ``sync_file``, the content survives a power failure.
+Functions in ``os`` are looked up on every call, so that tests can remove them.
 """
 
 from __future__ import annotations
@@ -25,15 +19,10 @@ except ModuleNotFoundError:  # Windows
 _NOT_SUPPORTED = frozenset(
     {errno.EINVAL, errno.ENOSYS, errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY}
 )
-"""Error codes of file systems and C libraries that do not support an operation."""
 
 
 def check_platform() -> None:
-    """Check that this system supports data directories.
-
-    Raises:
-        ConfigError: the system does not have the required file locks.
-    """
+    """Raise ConfigError if this system lacks the file locks a data directory needs."""
     if fcntl is None:
         raise ConfigError(
             "data directories are not supported on this system: revstore stores data "
@@ -43,8 +32,8 @@ def check_platform() -> None:
 
 
 def sync_file(handle: int) -> None:
-    """Make the content and length of an open file durable. Raises: OSError."""
-    # On macOS, fsync does not flush the cache of the drive.
+    """Make an open file's contents and size durable. Raises: OSError."""
+    # On macOS, fsync does not flush the drive's cache.
     full_sync = getattr(fcntl, "F_FULLFSYNC", None)
     if full_sync is not None:
         try:
@@ -60,25 +49,30 @@ def sync_file(handle: int) -> None:
 
 
 def sync_directory(path: Path) -> None:
-    """Make the names in a directory durable. Raises: OSError."""
+    """Make a directory's entries durable. Raises: OSError."""
     handle = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(handle)
     except OSError as exc:
-        # Some network file systems write names synchronously, and do not support this.
+        # Some network file systems update entries synchronously and reject fsync.
         if exc.errno not in _NOT_SUPPORTED:
             raise
     finally:
         os.close(handle)
 
 
+def make_durable(path: Path) -> None:
+    """Durably create a private directory and any missing parents. Raises: OSError."""
+    if not path.is_dir():
+        make_durable(path.parent)
+        path.mkdir(mode=0o700, exist_ok=True)
+        sync_directory(path.parent)
+
+
 def reserve(handle: int, size: int) -> None:
-    """Extend a file to at least ``size`` bytes, filled with zeros.
+    """Zero-extend a file to at least ``size`` bytes. Raises: OSError.
 
-    The space is allocated, if the file system supports it. Otherwise, a later write may
-    fail because the disk is full.
-
-    Raises: OSError.
+    If the file system cannot preallocate, a later write may still find the disk full.
     """
     if hasattr(os, "posix_fallocate"):
         try:
@@ -94,9 +88,8 @@ def reserve(handle: int, size: int) -> None:
 def try_lock(handle: int, *, shared: bool = False) -> bool:
     """Lock an open file; return False if there is a conflicting lock.
 
-    ``shared`` locks conflict only with exclusive ones. The lock belongs to the open
-    file, not to the process, so it can also conflict with a lock of the same process.
-    It is released when all processes that inherited the file have closed it.
+    The lock belongs to the open file rather than the process, so two locks in the same
+    process can conflict. It lasts until every inherited copy of the file is closed.
 
     Raises:
         ConfigError: see ``check_platform``.

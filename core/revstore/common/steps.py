@@ -1,7 +1,6 @@
 """Long operations that run in short steps, so that the thread can do other work.
 
-Such an operation is a generator, which does a limited amount of work between two
-yields. Its return value is the result.
+An operation is a generator that does a bounded amount of work between yields.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ def advance(steps: Steps[None]) -> bool:
 
 
 def within(context: AbstractContextManager[object], steps: Steps[T]) -> Steps[T]:
-    """Enter a context now, and leave it when the steps end or are closed."""
+    """Enter a context now, and exit it when the steps finish or are closed."""
 
     def run() -> Steps[T]:
         with context:
@@ -37,10 +36,7 @@ def within(context: AbstractContextManager[object], steps: Steps[T]) -> Steps[T]
 
 
 def finish(steps: Steps[T]) -> T:
-    """Run all remaining steps and return the result.
-
-    Raises: as the steps.
-    """
+    """Run all remaining steps and return the result."""
     while True:
         try:
             next(steps)

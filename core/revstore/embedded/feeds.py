@@ -13,8 +13,12 @@ from typing import TYPE_CHECKING, cast
 from weakref import ref
 
 from revstore.embedded.answers import Answer
-from revstore.library.events import WatchCanceled, cancel_reason, decode_event
-from revstore.library.values import WatchBatch
+from revstore.library.values import (
+    WatchBatch,
+    WatchCanceled,
+    cancel_reason,
+    decode_event,
+)
 from revstore.library.watch_cursor import WatchItem
 from revstore.proto import rpc_pb2
 from revstore.replica.replica import Replica

@@ -13,7 +13,7 @@ from revstore.common.closing import program_line
 from revstore.common.paths import AnyPath, absolute_path
 from revstore.embedded.shell import EmbeddedShell
 from revstore.errors import UsageError
-from revstore.library.numbers import deadline_after
+from revstore.library.arguments import deadline_after
 from revstore.plugin.manager import PluginManager
 from revstore.replica.settings import MemberSettings, PluginChoice
 from revstore.replica.startup.datadir import manifest_backend

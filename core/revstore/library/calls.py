@@ -1,11 +1,10 @@
-"""The calls of the ``Store`` API, as etcd requests with a decoder for the response.
-
-A connection sends them to a server or to the thread of an embedded store.
-"""
+"""Builds the etcd request and the response decoder for each ``Store`` call."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from copy import deepcopy
+from functools import partial
 from typing import Any, Generic, SupportsIndex, TypeVar
 
 import msgspec
@@ -13,20 +12,11 @@ from google.protobuf.message import Message
 
 from revstore.errors import UsageError
 from revstore.library import methods
+from revstore.library import txn as transactions
+from revstore.library.arguments import INT64_MAX, Span, to_number
 from revstore.library.conversion import Converter
 from revstore.library.methods import Method
-from revstore.library.numbers import to_number
-from revstore.library.spans import Span
-from revstore.library.txn import (
-    Compare,
-    Get,
-    Operation,
-    Txn,
-    delete_result,
-    make_txn,
-    put_result,
-    txn_result,
-)
+from revstore.library.txn import Compare, Get, Operation, Txn
 from revstore.library.values import (
     DeleteResult,
     HashResult,
@@ -36,11 +26,16 @@ from revstore.library.values import (
     Position,
     PutResult,
     TxnResult,
+    make_pair,
     to_key,
 )
 from revstore.proto import rpc_pb2
 
 T = TypeVar("T")
+
+FIRST_PAGE_ROWS = 64
+PAGE_ROWS_MAX = 10_000
+TARGET_PAGE_BYTES = 1 << 20
 
 
 class Call(msgspec.Struct, Generic[T], frozen=True):
@@ -52,7 +47,6 @@ class Call(msgspec.Struct, Generic[T], frozen=True):
 
 
 def get(key: Key, revision: int, converter: Converter[T]) -> Call[KeyValue[T] | None]:
-    """Read a key at a revision; 0 is the current one."""
     return Call(
         methods.RANGE,
         rpc_pb2.RangeRequest(key=to_key(key), revision=to_number(revision, "revision")),
@@ -61,14 +55,41 @@ def get(key: Key, revision: int, converter: Converter[T]) -> Call[KeyValue[T] | 
 
 
 def count(span: Span, revision: int) -> Call[int]:
-    """Count the keys in a span."""
-    request = rpc_pb2.RangeRequest(
-        key=span[0],
-        range_end=span[1],
-        revision=to_number(revision, "revision"),
-        count_only=True,
-    )
+    request = rpc_pb2.RangeRequest(key=span[0], range_end=span[1], count_only=True)
+    request.revision = to_number(revision, "revision")
     return Call(methods.RANGE, request, lambda response: int(response.count))
+
+
+def paginate(request: rpc_pb2.RangeRequest) -> Iterator[Call[Sequence[KeyValue]]]:
+    """Split a range read into pages, all at the first response's revision.
+
+    Each call must complete before the next is requested. The page size adapts, so that
+    small pairs need few round trips and large ones don't produce huge responses.
+    """
+    request = deepcopy(request)
+    remaining, page_rows = request.limit or INT64_MAX, FIRST_PAGE_ROWS
+    responses: list[rpc_pb2.RangeResponse] = []
+
+    def decode(response: rpc_pb2.RangeResponse) -> list[KeyValue]:
+        responses.append(response)
+        return [make_pair(pair) for pair in response.kvs]
+
+    while remaining > 0:
+        request.limit = min(page_rows, remaining)
+        yield Call(methods.RANGE, request, decode)
+        response = responses.pop()
+        if not response.more or not response.kvs:
+            return
+        remaining -= len(response.kvs)
+        request.revision = request.revision or response.header.revision
+        if request.sort_order == request.DESCEND:
+            request.range_end = response.kvs[-1].key
+        else:
+            request.key = response.kvs[-1].key + b"\x00"
+        if (size := response.ByteSize()) > 2 * TARGET_PAGE_BYTES:
+            page_rows = max(page_rows // 2, 1)
+        elif size < TARGET_PAGE_BYTES:
+            page_rows = min(page_rows * 2, PAGE_ROWS_MAX)
 
 
 def newest_revision(span: Span) -> Call[int]:
@@ -80,30 +101,19 @@ def newest_revision(span: Span) -> Call[int]:
 def put(
     key: Key, value: Any, lease: SupportsIndex, prev_kv: bool, converter: Converter[T]
 ) -> Call[PutResult[T]]:
-    """Set the value of a key."""
     request = rpc_pb2.PutRequest(
         key=to_key(key),
         value=converter.dump(value),
         lease=to_number(lease, "lease"),
         prev_kv=prev_kv,
     )
-    return Call(
-        methods.PUT,
-        request,
-        lambda response: put_result(response, response.header.revision, converter),
-    )
+    return Call(methods.PUT, request, partial(transactions.put_result, converter))
 
 
 def delete(span: Span, prev_kv: bool, converter: Converter[T]) -> Call[DeleteResult[T]]:
-    """Delete the keys of a span."""
-    request = rpc_pb2.DeleteRangeRequest(
-        key=span[0], range_end=span[1], prev_kv=prev_kv
-    )
-    return Call(
-        methods.DELETE,
-        request,
-        lambda response: delete_result(response, response.header.revision, converter),
-    )
+    key, end = span
+    request = rpc_pb2.DeleteRangeRequest(key=key, range_end=end, prev_kv=prev_kv)
+    return Call(methods.DELETE, request, partial(transactions.delete_result, converter))
 
 
 def txn(
@@ -112,19 +122,16 @@ def txn(
     failure: Sequence[Operation[Any]],
     converter: Converter[T],
 ) -> Call[TxnResult[T]]:
-    """Run a transaction. One that only reads may be retried like any other read."""
     success, failure = tuple(success), tuple(failure)
-    request = make_txn(Txn(compare, success, failure), converter)
+    request = rpc_pb2.TxnRequest()
+    transactions.fill_request(request, Txn(compare, success, failure), converter)
+    # A read-only transaction can be retried like any other read.
     is_read = {*map(type, success), *map(type, failure)} <= {Get}
-    return Call(
-        methods.READ_TXN if is_read else methods.TXN,
-        request,
-        lambda response: txn_result(response, response.header.revision, converter),
-    )
+    method = methods.READ_TXN if is_read else methods.TXN
+    return Call(method, request, partial(transactions.txn_result, converter))
 
 
 def compact(revision: int, physical: bool) -> Call[None]:
-    """Discard the history before a revision."""
     request = rpc_pb2.CompactionRequest(
         revision=to_number(revision, "revision", 1), physical=physical
     )
@@ -132,25 +139,20 @@ def compact(revision: int, physical: bool) -> Call[None]:
 
 
 def grant(ttl_s: int, lease_id: int) -> Call[tuple[int, int]]:
-    """Grant a lease; returns its id and time to live."""
+    """Grant a lease; the result is its id and TTL."""
     request = rpc_pb2.LeaseGrantRequest(
         TTL=to_number(ttl_s, "ttl_s", 1), ID=to_number(lease_id, "lease_id")
     )
-    return Call(
-        methods.GRANT_ID if lease_id else methods.GRANT,
-        request,
-        lambda response: (response.ID, response.TTL),
-    )
+    method = methods.GRANT_ID if lease_id else methods.GRANT
+    return Call(method, request, lambda response: (response.ID, response.TTL))
 
 
 def revoke(lease: SupportsIndex) -> Call[None]:
-    """Revoke a lease and delete its keys."""
     request = rpc_pb2.LeaseRevokeRequest(ID=to_number(lease, "lease"))
     return Call(methods.REVOKE, request, lambda _: None)
 
 
 def time_to_live(lease: SupportsIndex, keys: bool) -> Call[LeaseInfo]:
-    """Read the remaining time to live of a lease, and its keys."""
     return Call(
         methods.TIME_TO_LIVE,
         rpc_pb2.LeaseTimeToLiveRequest(ID=to_number(lease, "lease"), keys=keys),
@@ -161,7 +163,6 @@ def time_to_live(lease: SupportsIndex, keys: bool) -> Call[LeaseInfo]:
 
 
 def leases() -> Call[list[int]]:
-    """List the ids of all leases."""
     return Call(
         methods.LEASES,
         rpc_pb2.LeaseLeasesRequest(),
@@ -170,8 +171,6 @@ def leases() -> Call[list[int]]:
 
 
 def hash_kv(revision: int) -> Call[HashResult]:
-    """Compute etcd's HashKV."""
-
     def decode(response: rpc_pb2.HashKVResponse) -> HashResult:
         at = response.hash_revision or revision or response.header.revision
         return HashResult(response.hash, at, response.compact_revision)
@@ -181,20 +180,9 @@ def hash_kv(revision: int) -> Call[HashResult]:
 
 
 def watch(
-    span: Span,
-    start_revision: int = 0,
-    after: Position | None = None,
-    *,
-    prev_kv: bool = False,
-    puts: bool = True,
-    deletes: bool = True,
-    progress: bool = False,
+    span: Span, start_revision: int = 0, after: Position | None = None
 ) -> rpc_pb2.WatchCreateRequest:
-    """Create a watch request.
-
-    Raises:
-        UsageError: the start is invalid, or the range is empty.
-    """
+    """Build a watch request. Raises UsageError for a bad start or an empty range."""
     if after is not None:
         if not isinstance(after, Position):
             raise UsageError(
@@ -202,17 +190,10 @@ def watch(
                 "pass after=Position.parse(saved)"
             )
         if start_revision:
-            raise UsageError("a watch begins at start_revision= or after=, not both")
+            raise UsageError("pass either start_revision= or after=, not both")
         start_revision = to_number(after.revision, "revision") + (not after.key)
-    if span[1] > b"\x00" and span[1] <= span[0]:
-        raise UsageError("the range to watch is empty: its end is not after its start")
-    filters = [] if puts else [rpc_pb2.WatchCreateRequest.NOPUT]
-    filters += [] if deletes else [rpc_pb2.WatchCreateRequest.NODELETE]
-    return rpc_pb2.WatchCreateRequest(
-        key=span[0],
-        range_end=span[1],
-        start_revision=to_number(start_revision, "start_revision"),
-        prev_kv=prev_kv,
-        filters=filters,
-        progress_notify=progress,
-    )
+    key, end = span
+    if b"\x00" < end <= key:
+        raise UsageError("the range to watch is empty: end must be greater than start")
+    start = to_number(start_revision, "start_revision")
+    return rpc_pb2.WatchCreateRequest(key=key, range_end=end, start_revision=start)

@@ -1,17 +1,14 @@
-"""Conversion between a program's values and the bytes of the API."""
+"""Converts between application values and stored bytes."""
 
 from __future__ import annotations
 
 from typing import Any, Generic, TypeVar
 
-from revstore.codecs import Codec, check_codec, decode, encode
-from revstore.library.values import (
-    EventType,
-    KeyValue,
-    WatchEvent,
-    make_pair,
-    to_bytes,
-)
+from msgspec.structs import replace
+
+from revstore.codecs import Codec, check_codec
+from revstore.errors import CodecError
+from revstore.library.values import EventType, KeyValue, WatchEvent, make_pair, to_bytes
 from revstore.proto import kv_pb2
 
 T = TypeVar("T")
@@ -27,7 +24,7 @@ class Converter(Generic[T]):
         return value if type(value) is bytes else to_bytes(value, "value")
 
     def load(self, pair: KeyValue) -> KeyValue[T]:
-        """Decode the value of a pair. Raises: CodecError."""
+        """Decode a pair's value. Raises: CodecError."""
         return pair  # type: ignore[return-value]  # T is bytes here
 
     def pair(self, pair: kv_pb2.KeyValue) -> KeyValue[T]:
@@ -35,7 +32,7 @@ class Converter(Generic[T]):
         return self.load(make_pair(pair))
 
     def event(self, event: WatchEvent) -> WatchEvent[T]:
-        """Decode the values of an event. Raises: CodecError."""
+        """Decode an event's values. Raises: CodecError."""
         return event  # type: ignore[return-value]  # T is bytes here
 
 
@@ -50,24 +47,20 @@ class CodecConverter(Converter[T]):
         self.codec: Codec[T] = codec
 
     def dump(self, value: Any) -> bytes:
-        return encode(self.codec, value)
+        try:
+            return self.codec.encode(value)
+        except Exception as exc:
+            raise CodecError(f"{self.codec!r} cannot encode this value: {exc}") from exc
 
-    def load(self, pair: KeyValue) -> KeyValue[T]:
-        return self._with_value(pair, decode(self.codec, pair.value, pair.key))
+    def load(self, pair: KeyValue[Any]) -> KeyValue[T]:
+        try:
+            return replace(pair, value=self.codec.decode(pair.value))
+        except Exception as exc:
+            problem = f"{self.codec!r} cannot decode the value of {pair.key!r}"
+            raise CodecError(f"{problem}: {exc}") from exc
 
-    def event(self, event: WatchEvent) -> WatchEvent[T]:
+    def event(self, event: WatchEvent[Any]) -> WatchEvent[T]:
         is_put = event.type is EventType.PUT
-        kv = self.load(event.kv) if is_put else self._with_value(event.kv, None)
+        kv = self.load(event.kv) if is_put else replace(event.kv, value=None)
         prev = None if event.prev is None else self.load(event.prev)
         return WatchEvent(event.type, kv, prev)
-
-    @staticmethod
-    def _with_value(pair: KeyValue, value: Any) -> KeyValue[T]:
-        return KeyValue(
-            pair.key,
-            value,
-            pair.create_revision,
-            pair.mod_revision,
-            pair.version,
-            pair.lease,
-        )

@@ -21,9 +21,8 @@ REPLACEMENTS = {
     r"\bAsyncOpening\((.*)\)$": r"\1",
     r"\basync (def|for|with)\b": r"\1",
     r"\bawait ": "",
-    r"\bAsync(?=[A-Z])": "",
-    r"\b(__|Stop)[aA](?=enter|exit|iter|next|syncIteration)": r"\1",
-    r"\bStopsyncIteration\b": "StopIteration",
+    r"(\b|(?<=Stop))Async(?=[A-Z])": "",
+    r"\b__a(?=enter|exit|iter|next)": "__",
     r"\banext\b": "next",
     r"\baio\b": "sync",
     r"\bLoopAnswer\b": "ThreadAnswer",
@@ -35,20 +34,12 @@ REPLACEMENTS = {
 
 def sources() -> list[Path]:
     """Return the asyncio modules to convert."""
-    packages = [CORE / name for name in ("embedded", "library", "recipes")]
-    return [
-        file
-        for package in packages
-        for file in (*package.glob("aio.py"), *package.glob("aio/*.py"))
-    ]
+    patterns = ("embedded/aio.py", "library/aio/*.py", "recipes/aio.py")
+    return [file for pattern in patterns for file in CORE.glob(pattern)]
 
 
-def target_of(source: Path) -> Path:
-    """Return the path of the module generated from ``source``."""
-    parts = source.relative_to(CORE).with_suffix("").parts
-    return CORE.joinpath(
-        *("sync" if part == "aio" else part for part in parts)
-    ).with_suffix(".py")
+def target_path(source: Path) -> Path:
+    return CORE / str(source.relative_to(CORE)).replace("aio", "sync")
 
 
 def make_sync(source: Path) -> str:
@@ -56,31 +47,13 @@ def make_sync(source: Path) -> str:
     text = source.read_text()
     for pattern, replacement in REPLACEMENTS.items():
         text = re.sub(pattern, replacement, text, flags=re.MULTILINE)
-    header = HEADER.format(source=source.relative_to(CORE.parent).as_posix())
-    name = str(target_of(source))
-    ruff = [sys.executable, "-m", "ruff"]
-    for command in (
-        ["check", "--select=I,F401", "--fix-only", "--quiet"],
-        ["format", "--quiet"],
-    ):
-        result = subprocess.run(
-            [*ruff, *command, f"--stdin-filename={name}", "-"],
-            input=text,
-            capture_output=True,
-            text=True,
-            check=True,
-        )
-        text = result.stdout
-    return header + text
-
-
-def main() -> None:
-    """Write all synchronous modules."""
-    for source in sources():
-        target = target_of(source)
-        target.parent.mkdir(exist_ok=True)
-        target.write_text(make_sync(source))
+    for action in (["check", "--select=I,F401", "--fix-only"], ["format"]):
+        stdin = [f"--stdin-filename={target_path(source)}", "-"]
+        command = [sys.executable, "-m", "ruff", *action, "--quiet", *stdin]
+        text = subprocess.check_output(command, input=text, text=True)
+    return HEADER.format(source=source.relative_to(CORE.parent).as_posix()) + text
 
 
 if __name__ == "__main__":
-    main()
+    for module in sources():
+        target_path(module).write_text(make_sync(module))

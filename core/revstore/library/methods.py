@@ -1,4 +1,4 @@
-"""The unary methods of the API: path, response type and retry policy.
+"""The path, response type and retry policy of each RPC.
 
 The policies follow etcd's clientv3/retry.go, except that granting a lease with a given
 id is not repeatable, since the second call would fail.
@@ -7,7 +7,7 @@ id is not repeatable, since the second call would fail.
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Generic, NamedTuple, TypeVar
 
 from google.protobuf.message import Message
 
@@ -24,10 +24,11 @@ class RetryPolicy(StrEnum):
     REPEATABLE = "repeatable"
     """For reads, and for writes that can safely be executed twice."""
     NON_REPEATABLE = "non-repeatable"
-    """For writes. The member that receives one proposes it itself, so some of its
-    errors prove that the write was not executed."""
+    """For writes proposed by the receiving member; some errors prove they never ran."""
     FORWARDED = "forwarded"
-    """For writes that a member may forward to the leader: no error is such a proof."""
+    """For writes that may be forwarded to the leader, where errors prove nothing."""
+    STREAM = "stream"
+    """For streams, which resume where they left off."""
 
 
 class Method(NamedTuple, Generic[Response]):
@@ -40,102 +41,50 @@ class Method(NamedTuple, Generic[Response]):
     """If a retry returns this error, an earlier attempt succeeded."""
 
 
-def _kv(name: str, response: Any, policy: RetryPolicy) -> Any:
-    return Method(f"/etcdserverpb.KV/{name}", response, policy)
+_KV = "/etcdserverpb.KV/"
+_LEASE = "/etcdserverpb.Lease/Lease"
+_MEMBER = "/etcdserverpb.Cluster/Member"
+_MAINTENANCE = "/etcdserverpb.Maintenance/"
+_REPEATABLE = RetryPolicy.REPEATABLE
+_NON_REPEATABLE = RetryPolicy.NON_REPEATABLE
+_FORWARDED = RetryPolicy.FORWARDED
 
+RANGE = Method(_KV + "Range", rpc_pb2.RangeResponse, _REPEATABLE)
+PUT = Method(_KV + "Put", rpc_pb2.PutResponse, _NON_REPEATABLE)
+DELETE = Method(_KV + "DeleteRange", rpc_pb2.DeleteRangeResponse, _NON_REPEATABLE)
+TXN = Method(_KV + "Txn", rpc_pb2.TxnResponse, _NON_REPEATABLE)
+READ_TXN = TXN._replace(policy=_REPEATABLE)
+COMPACT = Method(_KV + "Compact", rpc_pb2.CompactionResponse, _NON_REPEATABLE)
 
-def _lease(name: str, response: Any, policy: RetryPolicy) -> Any:
-    return Method(f"/etcdserverpb.Lease/{name}", response, policy)
+GRANT = Method(_LEASE + "Grant", rpc_pb2.LeaseGrantResponse, _REPEATABLE)
+GRANT_ID = GRANT._replace(policy=_NON_REPEATABLE)
+REVOKE = Method(
+    _LEASE + "Revoke", rpc_pb2.LeaseRevokeResponse, _REPEATABLE, errors.LEASE_NOT_FOUND
+)
+TIME_TO_LIVE = Method(
+    _LEASE + "TimeToLive", rpc_pb2.LeaseTimeToLiveResponse, _REPEATABLE
+)
+LEASES = Method(_LEASE + "Leases", rpc_pb2.LeaseLeasesResponse, _REPEATABLE)
 
+MEMBER_ADD = Method(_MEMBER + "Add", rpc_pb2.MemberAddResponse, _FORWARDED)
+MEMBER_REMOVE = Method(_MEMBER + "Remove", rpc_pb2.MemberRemoveResponse, _FORWARDED)
+MEMBER_UPDATE = Method(_MEMBER + "Update", rpc_pb2.MemberUpdateResponse, _FORWARDED)
+MEMBER_PROMOTE = Method(_MEMBER + "Promote", rpc_pb2.MemberPromoteResponse, _FORWARDED)
+MEMBER_LIST = Method(_MEMBER + "List", rpc_pb2.MemberListResponse, _REPEATABLE)
 
-def _cluster(name: str, response: Any, policy: RetryPolicy) -> Any:
-    return Method(f"/etcdserverpb.Cluster/{name}", response, policy)
-
-
-def _maintenance(name: str, response: Any, policy: RetryPolicy) -> Any:
-    return Method(f"/etcdserverpb.Maintenance/{name}", response, policy)
-
-
-RANGE: Method[rpc_pb2.RangeResponse] = _kv(
-    "Range", rpc_pb2.RangeResponse, RetryPolicy.REPEATABLE
-)
-PUT: Method[rpc_pb2.PutResponse] = _kv(
-    "Put", rpc_pb2.PutResponse, RetryPolicy.NON_REPEATABLE
-)
-DELETE: Method[rpc_pb2.DeleteRangeResponse] = _kv(
-    "DeleteRange", rpc_pb2.DeleteRangeResponse, RetryPolicy.NON_REPEATABLE
-)
-TXN: Method[rpc_pb2.TxnResponse] = _kv(
-    "Txn", rpc_pb2.TxnResponse, RetryPolicy.NON_REPEATABLE
-)
-READ_TXN: Method[rpc_pb2.TxnResponse] = _kv(
-    "Txn", rpc_pb2.TxnResponse, RetryPolicy.REPEATABLE
-)
-COMPACT: Method[rpc_pb2.CompactionResponse] = _kv(
-    "Compact", rpc_pb2.CompactionResponse, RetryPolicy.NON_REPEATABLE
-)
-
-GRANT: Method[rpc_pb2.LeaseGrantResponse] = _lease(
-    "LeaseGrant", rpc_pb2.LeaseGrantResponse, RetryPolicy.REPEATABLE
-)
-GRANT_ID: Method[rpc_pb2.LeaseGrantResponse] = _lease(
-    "LeaseGrant", rpc_pb2.LeaseGrantResponse, RetryPolicy.NON_REPEATABLE
-)
-REVOKE: Method[rpc_pb2.LeaseRevokeResponse] = Method(
-    "/etcdserverpb.Lease/LeaseRevoke",
-    rpc_pb2.LeaseRevokeResponse,
-    RetryPolicy.REPEATABLE,
-    errors.LEASE_NOT_FOUND,
-)
-TIME_TO_LIVE: Method[rpc_pb2.LeaseTimeToLiveResponse] = _lease(
-    "LeaseTimeToLive", rpc_pb2.LeaseTimeToLiveResponse, RetryPolicy.REPEATABLE
-)
-LEASES: Method[rpc_pb2.LeaseLeasesResponse] = _lease(
-    "LeaseLeases", rpc_pb2.LeaseLeasesResponse, RetryPolicy.REPEATABLE
+ALARM = Method(_MAINTENANCE + "Alarm", rpc_pb2.AlarmResponse, _REPEATABLE)
+STATUS = Method(_MAINTENANCE + "Status", rpc_pb2.StatusResponse, _REPEATABLE)
+DEFRAGMENT = Method(_MAINTENANCE + "Defragment", rpc_pb2.DefragmentResponse, _FORWARDED)
+HASH_KV = Method(_MAINTENANCE + "HashKV", rpc_pb2.HashKVResponse, _REPEATABLE)
+MOVE_LEADER = Method(
+    _MAINTENANCE + "MoveLeader", rpc_pb2.MoveLeaderResponse, _FORWARDED
 )
 
-MEMBER_ADD: Method[rpc_pb2.MemberAddResponse] = _cluster(
-    "MemberAdd", rpc_pb2.MemberAddResponse, RetryPolicy.FORWARDED
+HEALTH = Method(
+    "/grpc.health.v1.Health/Check", health_pb2.HealthCheckResponse, _REPEATABLE
 )
-MEMBER_REMOVE: Method[rpc_pb2.MemberRemoveResponse] = _cluster(
-    "MemberRemove", rpc_pb2.MemberRemoveResponse, RetryPolicy.FORWARDED
-)
-MEMBER_UPDATE: Method[rpc_pb2.MemberUpdateResponse] = _cluster(
-    "MemberUpdate", rpc_pb2.MemberUpdateResponse, RetryPolicy.FORWARDED
-)
-MEMBER_PROMOTE: Method[rpc_pb2.MemberPromoteResponse] = _cluster(
-    "MemberPromote", rpc_pb2.MemberPromoteResponse, RetryPolicy.FORWARDED
-)
-MEMBER_LIST: Method[rpc_pb2.MemberListResponse] = _cluster(
-    "MemberList", rpc_pb2.MemberListResponse, RetryPolicy.REPEATABLE
-)
-
-ALARM: Method[rpc_pb2.AlarmResponse] = _maintenance(
-    "Alarm", rpc_pb2.AlarmResponse, RetryPolicy.REPEATABLE
-)
-STATUS: Method[rpc_pb2.StatusResponse] = _maintenance(
-    "Status", rpc_pb2.StatusResponse, RetryPolicy.REPEATABLE
-)
-DEFRAGMENT: Method[rpc_pb2.DefragmentResponse] = _maintenance(
-    "Defragment", rpc_pb2.DefragmentResponse, RetryPolicy.FORWARDED
-)
-HASH_KV: Method[rpc_pb2.HashKVResponse] = _maintenance(
-    "HashKV", rpc_pb2.HashKVResponse, RetryPolicy.REPEATABLE
-)
-MOVE_LEADER: Method[rpc_pb2.MoveLeaderResponse] = _maintenance(
-    "MoveLeader", rpc_pb2.MoveLeaderResponse, RetryPolicy.FORWARDED
-)
-
-HEALTH: Method[health_pb2.HealthCheckResponse] = Method(
-    "/grpc.health.v1.Health/Check",
-    health_pb2.HealthCheckResponse,
-    RetryPolicy.REPEATABLE,
-)
-
-AUTHENTICATE: Method[rpc_pb2.AuthenticateResponse] = Method(
-    "/etcdserverpb.Auth/Authenticate",
-    rpc_pb2.AuthenticateResponse,
-    RetryPolicy.REPEATABLE,
+AUTHENTICATE = Method(
+    "/etcdserverpb.Auth/Authenticate", rpc_pb2.AuthenticateResponse, _REPEATABLE
 )
 
 WATCH = "/etcdserverpb.Watch/Watch"

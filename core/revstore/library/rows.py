@@ -17,13 +17,12 @@ REPR_ROWS = 3
 class Rows(Closing, Iterator[T]):
     """Iterator over pairs or events; a context manager.
 
-    Close it if you stop before the end, because its revision cannot be compacted while
-    it is open.
+    Close it if you stop early; its revision cannot be compacted while it is open.
     """
 
     def __init__(self, blocks: Iterator[Sequence[T]]) -> None:
         self._blocks = blocks
-        # Read the first block now: this pins the revision, and errors are raised here.
+        # Read the first block now, to pin the revision and raise errors early.
         first = next(blocks, ())
         self._head = first[: REPR_ROWS + 1]
         self._rows = chain(first, chain.from_iterable(blocks))
@@ -42,18 +41,16 @@ class Rows(Closing, Iterator[T]):
         return f"<Rows [{', '.join(rows)}]; iterate once, or list() them>"
 
     def close(self) -> None:
-        """Stop reading; can be called repeatedly."""
+        """Stop reading. Idempotent."""
         self._rows = chain()
-        close = getattr(self._blocks, "close", None)
-        if close is not None:
+        if close := getattr(self._blocks, "close", None):
             close()
 
 
 class AsyncRows(AsyncClosing, AsyncIterator[T]):
     """Iterator over pairs or events; a context manager.
 
-    Close it if you stop before the end, because its revision cannot be compacted while
-    it is open.
+    Close it if you stop early; its revision cannot be compacted while it is open.
     """
 
     def __init__(self, blocks: AsyncIterator[Sequence[T]]) -> None:
@@ -75,8 +72,7 @@ class AsyncRows(AsyncClosing, AsyncIterator[T]):
         return '<AsyncRows; iterate once with "async for">'
 
     async def close(self) -> None:
-        """Stop reading; can be called repeatedly."""
+        """Stop reading. Idempotent."""
         for iterator in (self._rows, self._blocks):
-            close = getattr(iterator, "aclose", None)
-            if close is not None:
+            if close := getattr(iterator, "aclose", None):
                 await close()

@@ -17,9 +17,8 @@ from typing import Any, Generic, Never, SupportsIndex
 import msgspec
 
 from revstore.errors import UsageError
+from revstore.library.arguments import make_explicit_span, to_number
 from revstore.library.conversion import Converter
-from revstore.library.numbers import to_number
-from revstore.library.spans import make_explicit_span
 from revstore.library.values import (
     DeleteResult,
     Key,
@@ -41,7 +40,7 @@ OPERATORS = {
 
 
 class Operation(msgspec.Struct, Generic[W_co], frozen=True):
-    """Operation of a transaction: ``Put``, ``Get``, ``Delete`` or ``Txn``."""
+    """A transaction operation: ``Put``, ``Get``, ``Delete`` or ``Txn``."""
 
 
 class Put(Operation[W_co], frozen=True):
@@ -49,7 +48,7 @@ class Put(Operation[W_co], frozen=True):
 
     key: Key
     value: W_co
-    """bytes or str, or a value of the type of the store's codec."""
+    """bytes or str, or any value that the store's codec accepts."""
     lease: SupportsIndex = 0
     prev_kv: bool = False
 
@@ -76,7 +75,7 @@ class Delete(Operation[Never], frozen=True):
 
 
 class Compare(msgspec.Struct, Generic[W_co], frozen=True):
-    """Comparison of a transaction, made by one of its class methods."""
+    """A transaction condition; create one with a class method."""
 
     key: Key
     operator: str
@@ -132,22 +131,11 @@ class Txn(Operation[W_co], frozen=True):
     failure: Sequence[Operation[W_co]] = ()
 
 
-def make_txn(txn: Txn[Any], converter: Converter[Any]) -> rpc_pb2.TxnRequest:
-    """Create the request for a transaction.
-
-    Raises:
-        UsageError: an operation is invalid or has no key.
-        CodecError: the store's codec cannot encode a value.
-    """
-    request = rpc_pb2.TxnRequest()
-    _fill_txn(request, txn, converter)
-    return request
-
-
-def _fill_txn(
+def fill_request(
     request: rpc_pb2.TxnRequest, txn: Txn[Any], converter: Converter[Any]
 ) -> None:
-    # Messages are filled in place, because protobuf copies those passed as arguments.
+    """Encode a transaction into ``request``. Raises: UsageError, CodecError."""
+    # Fill messages in place, because protobuf copies any passed as arguments.
     for compare in txn.compare:
         operand, field = compare.operand, compare.field
         operand = (
@@ -172,7 +160,7 @@ def _fill_op(
         put.lease, put.prev_kv = to_number(op.lease, "lease"), op.prev_kv
     elif isinstance(op, Txn):
         message.request_txn.SetInParent()
-        _fill_txn(message.request_txn, op, converter)
+        fill_request(message.request_txn, op, converter)
     elif isinstance(op, Delete):
         delete = message.request_delete_range
         delete.key, delete.range_end = make_explicit_span(
@@ -185,42 +173,39 @@ def _fill_op(
         get.limit = to_number(op.limit, "limit")
         get.revision = to_number(op.revision, "revision")
     else:
-        raise UsageError(
-            f"{op!r} is not an operation; use Put, Get, Delete or Txn from revstore"
-        )
+        raise UsageError(f"{op!r} is not an operation; use Put, Get, Delete or Txn")
 
 
 def put_result(
-    response: rpc_pb2.PutResponse, revision: int, converter: Converter[Any]
-) -> PutResult[Any]:
-    """Convert the response of a put."""
+    converter: Converter[T], response: rpc_pb2.PutResponse, revision: int = 0
+) -> PutResult[T]:
     prev = converter.pair(response.prev_kv) if response.HasField("prev_kv") else None
-    return PutResult(revision, prev)
+    return PutResult(revision or response.header.revision, prev)
 
 
 def delete_result(
-    response: rpc_pb2.DeleteRangeResponse, revision: int, converter: Converter[Any]
-) -> DeleteResult[Any]:
-    """Convert the response of a delete."""
+    converter: Converter[T], response: rpc_pb2.DeleteRangeResponse, revision: int = 0
+) -> DeleteResult[T]:
     prevs = tuple(map(converter.pair, response.prev_kvs))
-    return DeleteResult(revision, response.deleted, prevs)
+    return DeleteResult(revision or response.header.revision, response.deleted, prevs)
 
 
 def txn_result(
-    response: rpc_pb2.TxnResponse, revision: int, converter: Converter[Any]
+    converter: Converter[Any], response: rpc_pb2.TxnResponse, revision: int = 0
 ) -> TxnResult[Any]:
-    """Convert the response of a transaction."""
+    """Decode a response. Nested results get the outermost transaction's revision."""
+    revision = revision or response.header.revision
     results: list[PutResult | DeleteResult | RangeResult | TxnResult] = []
     for op in response.responses:
         kind = op.WhichOneof("response")
         if kind == "response_put":
-            results.append(put_result(op.response_put, revision, converter))
+            results.append(put_result(converter, op.response_put, revision))
         elif kind == "response_delete_range":
-            results.append(delete_result(op.response_delete_range, revision, converter))
+            results.append(delete_result(converter, op.response_delete_range, revision))
         elif kind == "response_range":
             selected = op.response_range
             pairs = tuple(map(converter.pair, selected.kvs))
             results.append(RangeResult(pairs, selected.count, selected.more))
         else:
-            results.append(txn_result(op.response_txn, revision, converter))
+            results.append(txn_result(converter, op.response_txn, revision))
     return TxnResult(response.succeeded, revision, tuple(results))

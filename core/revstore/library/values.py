@@ -12,13 +12,13 @@ from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 import msgspec
 
-from revstore.errors import UsageError
-from revstore.proto import kv_pb2
+from revstore.errors import RevstoreError, UsageError
+from revstore.proto import kv_pb2, rpc_pb2
 
 if TYPE_CHECKING:
     from typing_extensions import TypeVar
 
-    # With these defaults, a plain ``KeyValue`` is the pair of a store without a codec.
+    # With these defaults, a bare ``KeyValue`` describes a store without a codec.
     V = TypeVar("V", default=bytes)
     W = TypeVar("W", default=bytes | str)
     W_co = TypeVar("W_co", default=bytes | str, covariant=True)
@@ -35,11 +35,7 @@ Key = bytes | str
 
 
 def to_bytes(text: Key, name: str = "key") -> bytes:
-    """Convert a key or value to bytes.
-
-    Raises:
-        UsageError: it is neither bytes nor str.
-    """
+    """Convert a key or value to bytes. Raises: UsageError."""
     if isinstance(text, bytes):
         return text
     if isinstance(text, str):
@@ -50,12 +46,8 @@ def to_bytes(text: Key, name: str = "key") -> bytes:
 
 
 def to_key(key: Key) -> bytes:
-    """Convert a key to bytes.
-
-    Raises: UsageError: it is empty, or neither bytes nor str.
-    """
-    raw = to_bytes(key)
-    if not raw:
+    """Convert a non-empty key to bytes. Raises: UsageError."""
+    if not (raw := to_bytes(key)):
         raise UsageError("a key must not be empty")
     return raw
 
@@ -66,7 +58,7 @@ class KeyValue(msgspec.Struct, Generic[V], frozen=True, gc=False):
     key: bytes
     value: V
     create_revision: int
-    """Revision that created the key, or created it again after a delete."""
+    """Revision at which the key was last created."""
     mod_revision: int
     """Revision of the last change; pass it to ``replace`` as ``if_revision``."""
     version: int
@@ -76,7 +68,6 @@ class KeyValue(msgspec.Struct, Generic[V], frozen=True, gc=False):
 
 
 def make_pair(pair: kv_pb2.KeyValue) -> KeyValue:
-    """Convert a pair from protobuf."""
     return KeyValue(
         pair.key,
         pair.value,
@@ -88,43 +79,40 @@ def make_pair(pair: kv_pb2.KeyValue) -> KeyValue:
 
 
 class EventType(StrEnum):
-    """Type of an event."""
+    """The type of a watch event."""
 
     PUT = "put"
     DELETE = "delete"
 
 
 class Position(NamedTuple):
-    """The position after an event in the history, to resume a watch.
+    """A point in the history from which a watch can resume.
 
     Save ``str(position)`` and load it with ``Position.parse``.
     """
 
     revision: int
     key: bytes = b""
-    """The key of the event; empty for the position after the whole revision."""
+    """The last event's key; empty if the whole revision has been consumed."""
 
     def __str__(self) -> str:
         return f"{self.revision}:{quote_from_bytes(self.key)}"
 
     @classmethod
     def parse(cls, text: str) -> Position:
-        """Parse the text of a position. Raises: UsageError."""
+        """Parse the output of ``str(position)``. Raises: UsageError."""
         revision, colon, key = text.partition(":")
         if not (colon and revision.isdecimal()):
-            raise UsageError(
-                f"{text!r} is not the text of a position, such as '17:key'"
-            )
+            raise UsageError(f"invalid position {text!r}; expected REVISION:KEY")
         return cls(int(revision), unquote_to_bytes(key))
 
 
 class WatchEvent(msgspec.Struct, Generic[V], frozen=True, gc=False):
-    """One change of one key."""
+    """A change to a single key."""
 
     type: EventType
     kv: KeyValue[V]
-    """The new pair. For a delete, only its key and ``mod_revision`` are set, and
-    ``event.value`` is None."""
+    """The new pair. For a delete, only ``key`` and ``mod_revision`` are set."""
     prev: KeyValue[V] | None = None
     """The previous pair, if requested with ``prev_kv`` and not compacted."""
 
@@ -150,7 +138,7 @@ class WatchEvent(msgspec.Struct, Generic[V], frozen=True, gc=False):
 
 
 class WatchBatch(msgspec.Struct, Generic[V], frozen=True):
-    """The events of one or more complete revisions, or a progress notification."""
+    """The events from one or more complete revisions, or a progress notification."""
 
     revision: int
     """All events up to this revision have been delivered."""
@@ -208,3 +196,36 @@ class HashResult(msgspec.Struct, frozen=True):
     hash: int
     revision: int
     compact_revision: int
+
+
+class WatchCanceled(RevstoreError):  # noqa: N818 - etcd's term
+    """A watch cannot continue: history was compacted, or the store closed or failed.
+
+    To resume without a gap, start a new watch at ``next_revision`` (0 if unknown). A
+    nonzero ``compact_revision`` means that undelivered events were compacted, so you
+    need to read the keys again.
+    """
+
+    def __init__(
+        self, reason: str, compact_revision: int = 0, next_revision: int = 0
+    ) -> None:
+        super().__init__(reason)
+        self.compact_revision = compact_revision
+        self.next_revision = next_revision
+
+
+def cancel_reason(response: rpc_pb2.WatchResponse) -> str:
+    if response.cancel_reason:
+        return response.cancel_reason
+    if response.compact_revision:
+        return (
+            "the requested events were compacted; start at revision "
+            f"{response.compact_revision} or later"
+        )
+    return "the watch was canceled"
+
+
+def decode_event(event: kv_pb2.Event) -> WatchEvent:
+    prev = make_pair(event.prev_kv) if event.HasField("prev_kv") else None
+    kind = EventType.DELETE if event.type == kv_pb2.Event.DELETE else EventType.PUT
+    return WatchEvent(kind, make_pair(event.kv), prev)

@@ -1,29 +1,26 @@
-"""The events that a watcher has fetched, and the position of its reader.
+"""Tracks a reader's position in the events that its watcher has fetched.
 
-An exception such as KeyboardInterrupt, raised at any point in the reader, loses no
-event: fetched items are stored by a single assignment, and an event counts as read only
-when the call returns it.
+No event is lost if an exception such as KeyboardInterrupt hits the reader: fetched
+items are stored with a single assignment, and an event counts as read only once the
+call returns it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Generic, NamedTuple
 
 from revstore.errors import RevstoreError
 from revstore.library.conversion import Converter
-from revstore.library.events import WatchCanceled
-from revstore.library.values import Position, V, WatchBatch, WatchEvent
+from revstore.library.values import Position, V, WatchBatch, WatchCanceled, WatchEvent
 
 WatchItem = WatchBatch | WatchCanceled | int
-"""An item of a feed: events, a cancellation, or the revision of the watch's start.
-
-The last is sent only for a watch without a start revision.
-"""
+"""A feed item: events, a cancellation, or the revision the watch starts after."""
 
 
 class _Offset(NamedTuple):
-    """Read position in the items of a fetch; always replaced as a whole."""
+    """The read position within a fetch; always replaced atomically."""
 
     item: int
     """Index of the current item."""
@@ -33,29 +30,21 @@ class _Offset(NamedTuple):
     """Earlier items contained all events up to this revision."""
 
 
+@dataclass(slots=True)
 class _Fetch:
-    """The items of one fetch."""
-
-    __slots__ = ("items", "offset", "received")
-
-    def __init__(
-        self, items: Sequence[WatchItem], received: int, revision: int
-    ) -> None:
-        self.items = items
-        self.received = received
-        """Number of items in this fetch and all earlier ones."""
-        self.offset = _Offset(0, 0, revision)
+    items: Sequence[WatchItem]
+    received: int
+    """Number of items in this fetch and all earlier ones."""
+    offset: _Offset
 
 
 class WatchCursor(Generic[V]):
-    """The reader's position in one watch, and the events fetched ahead of it."""
-
     def __init__(
         self, start_revision: int, after: Position | None, converter: Converter[V]
     ) -> None:
         self._after = after
         self._converter = converter
-        self._fetch = _Fetch((), 0, max(start_revision - 1, 0))
+        self._fetch = _Fetch((), 0, _Offset(0, 0, max(start_revision - 1, 0)))
 
     @property
     def received(self) -> int:
@@ -79,22 +68,19 @@ class WatchCursor(Generic[V]):
 
     @property
     def revision(self) -> int:
-        """All events up to this revision have been read."""
+        """The revision up to which all events have been read."""
         revision, key = self.position
         return revision - 1 if key else revision
 
     def add(self, items: Sequence[WatchItem]) -> None:
-        """Add fetched items; call it only after all earlier ones were read."""
+        """Add fetched items. All earlier items must have been read."""
         if self._after is not None:
             items = [_skip_until(item, self._after) for item in items]
-        self._fetch = _Fetch(items, self.received + len(items), self.revision)
+        start = _Offset(0, 0, self.revision)
+        self._fetch = _Fetch(items, self.received + len(items), start)
 
     def has_next(self) -> bool:
-        """Return True if ``next`` can be called without another fetch.
-
-        Raises:
-            WatchCanceled: the watch has ended.
-        """
+        """Return True if an event is ready without fetching. Raises: WatchCanceled."""
         while (batch := self._current_batch()) is not None:
             if self._fetch.offset.event < len(batch.events):
                 return True
@@ -116,11 +102,7 @@ class WatchCursor(Generic[V]):
             raise
 
     def next_batch(self) -> WatchBatch[V] | None:
-        """Return the unread part of a batch, or None if more items must be fetched.
-
-        Raises:
-            WatchCanceled: the watch has ended.
-        """
+        """Return the rest of the current batch, if any. Raises: WatchCanceled."""
         fetch = self._fetch
         while (batch := self._current_batch()) is not None:
             offset = fetch.offset
@@ -152,7 +134,7 @@ class WatchCursor(Generic[V]):
         index, _, revision = self._fetch.offset
         return _Offset(index + 1, 0, max(revision, batch.revision))
 
-    def canceled_by(self, error: RevstoreError) -> WatchCanceled:
+    def cancellation(self, error: RevstoreError) -> WatchCanceled:
         """Return the error for a watch whose store was closed or failed."""
         reason, next_revision = f"{error}", 0
         if self.received or self.revision:
@@ -162,7 +144,7 @@ class WatchCursor(Generic[V]):
 
 
 def _skip_until(item: WatchItem, after: Position) -> WatchItem:
-    """Drop the events of a batch up to and including the one at ``after``."""
+    """Drop a batch's events up to and including the one at ``after``."""
     if not isinstance(item, WatchBatch) or not after.key:
         return item
     for index, event in enumerate(item.events):

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
-from revstore.common.durable import sync_directory
+from revstore.common.platform import sync_directory
 from revstore.errors import PluginError, RevstoreError, StorageError
 from revstore.hookspecs import Plugin
 from revstore.plugin.sources import IN_PROCESS, OWN_DISTRIBUTION

@@ -1,23 +1,18 @@
 """Counters, locks, elections and queues for any store; use ``Async...`` with asyncio.
 
-They use only the public methods of a store, so you can write others in the same way.
+They are built on the public ``Store`` API, so you can write your own the same way.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
-from revstore.lazy import lazy_names
-
-if TYPE_CHECKING:
-    from revstore.recipes.aio import (
-        AsyncCounter,
-        AsyncElection,
-        AsyncJob,
-        AsyncLock,
-        AsyncQueue,
-    )
-    from revstore.recipes.sync import Counter, Election, Job, Lock, Queue
+from revstore.recipes.aio import (
+    AsyncCounter,
+    AsyncElection,
+    AsyncJob,
+    AsyncLock,
+    AsyncQueue,
+)
+from revstore.recipes.sync import Counter, Election, Job, Lock, Queue
 
 __all__ = [
     "AsyncCounter",
@@ -31,11 +26,3 @@ __all__ = [
     "Lock",
     "Queue",
 ]
-
-__getattr__, __dir__ = lazy_names(
-    __name__,
-    {
-        "recipes.aio": "AsyncCounter AsyncElection AsyncJob AsyncLock AsyncQueue",
-        "recipes.sync": "Counter Election Job Lock Queue",
-    },
-)

@@ -6,53 +6,34 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 from typing import Any, Generic, Self, overload
 
-from revstore.errors import (
-    ClosedError,
-    JobLostError,
-    LeaseNotFoundError,
-    Unavailable,
-    UsageError,
-)
+from revstore import errors
+from revstore.errors import ClosedError, JobLostError, Unavailable, UsageError
 from revstore.library.aio.lease import AsyncLease
 from revstore.library.aio.store import AsyncBaseStore, AsyncStore
-from revstore.library.events import WatchCanceled
-from revstore.library.numbers import deadline_after, time_left, to_number
+from revstore.library.arguments import deadline_after, time_left, to_number
 from revstore.library.txn import Compare, Delete, Operation, Put
-from revstore.library.values import KeyValue, V, W
-
-LEASE_LOST = "the lease ended, and another program may hold the lock now"
+from revstore.library.values import KeyValue, V, W, WatchCanceled
 
 
 def _restart_revision(canceled: WatchCanceled) -> int:
-    """Return the revision to watch from after history was compacted.
-
-    Raises:
-        RevstoreError: the watch ended for another reason.
-    """
+    """Return the revision to resume from after a compaction; re-raise other errors."""
     if not canceled.compact_revision:
-        # Raise the cause, since callers of ``acquire`` or ``take`` did not start a
-        # watch.
+        # Raise the cause: the watch is an implementation detail of the recipe.
         raise canceled.__cause__ or canceled
     return canceled.compact_revision
 
 
 def _plain_store(recipe: object, store: AsyncBaseStore[Any, Any]) -> AsyncStore:
-    """Return the store without its codec.
-
-    Raises: UsageError: it is a synchronous store and the recipe is not, or vice versa.
-    """
+    """Strip the store's codec; raise UsageError on a sync/async mismatch."""
     if isinstance(store, AsyncBaseStore):
         return store.plain
     name = type(recipe).__name__
     other = name[5:] if name.startswith("Async") else f"Async{name}"
-    raise UsageError(
-        f"{name} cannot use {store!r}: asyncio stores require the Async recipes, other "
-        f"stores those without Async; use revstore.recipes.{other}"
-    )
+    raise UsageError(f"{name} cannot use {store!r}; use revstore.recipes.{other}")
 
 
 class AsyncCounter:
-    """A counter that several programs can increment."""
+    """A counter that multiple processes can safely update."""
 
     def __init__(self, store: AsyncBaseStore[Any, Any], key: str) -> None:
         self._store = _plain_store(self, store)
@@ -76,11 +57,11 @@ class AsyncCounter:
 class AsyncLock:
     """A distributed lock that is released when its holder dies; a context manager.
 
-    Compatible with the locks of etcd's clients and ``etcdctl lock``: each waiting
-    program has a key under the name, and the oldest key holds the lock.
+    Compatible with etcd's client libraries and ``etcdctl lock``: each contender creates
+    a key under the lock's name, and the oldest key holds the lock.
 
-    A holder that was paused may continue after its lease has expired. Protect writes
-    with the condition ``holds``, or pass ``fence`` to the system that you write to.
+    A paused holder may resume after its lease has expired, so guard writes with the
+    ``holds`` condition, or pass ``fence`` to the system you are writing to.
     """
 
     def __init__(
@@ -92,20 +73,20 @@ class AsyncLock:
         self._lease: AsyncLease | None = None
         self._holds: Compare | None = None
         self.fence = 0
-        """Revision at which this holder created its key; it grows with each holder."""
+        """The fencing token: a revision that increases with each new holder."""
 
     async def acquire(self, timeout_s: float | None = None) -> bool:
         """Wait for the lock; return False on timeout.
 
         Raises:
-            UsageError: this object already holds the lock or waits for it.
-            Unavailable: the lease ended while waiting.
+            UsageError: this object is already holding or waiting for the lock.
+            Unavailable: the lease expired while waiting.
         """
         return await self._acquire("", deadline_after(timeout_s))
 
     async def _acquire(self, value: str | bytes, deadline: float | None) -> bool:
         if self._lease is not None:
-            raise UsageError("this object already holds the lock or waits for it")
+            raise UsageError("this object is already holding or waiting for the lock")
         lease = self._lease = await self._store.lease(self._ttl_s, keep=True)
         try:
             key = f"{self._prefix}{lease.id:x}"
@@ -117,7 +98,7 @@ class AsyncLock:
                     return False
             holds = Compare.create(key, "=", fence)
             if not (await self._store.txn([holds])).succeeded:
-                raise Unavailable(LEASE_LOST)
+                raise Unavailable("the lease expired while waiting for the lock")
             self.fence, self._holds = fence, holds
             return True
         finally:
@@ -142,31 +123,23 @@ class AsyncLock:
 
     @property
     def holds(self) -> Compare:
-        """Transaction condition that is true while this holder has the lock.
-
-        Raises:
-            UsageError: the lock was not acquired, or has been released.
-        """
+        """A condition that is true while the lock is held. Raises: UsageError."""
         if self._holds is None:
-            raise UsageError(
-                "this object does not hold the lock; use holds between acquire and "
-                "release, or in the with block"
-            )
+            raise UsageError("this object does not hold the lock; acquire it first")
         return self._holds
 
     @property
     def lost(self) -> bool:
-        """True if this object does not hold the lock, as far as it can detect."""
-        lease = None if self._holds is None else self._lease
-        return lease is None or lease.lost
+        """True if this object is known not to hold the lock."""
+        return self._holds is None or self._lease is None or self._lease.lost
 
     async def release(self) -> None:
-        """Release the lock; can be called repeatedly."""
+        """Release the lock. Idempotent."""
         self._holds = None
         lease, self._lease = self._lease, None
         if lease is not None:
-            async with lease:
-                pass
+            with suppress(errors.LeaseNotFoundError):
+                await lease.revoke()
 
     async def __aenter__(self) -> Self:
         await self.acquire()
@@ -195,10 +168,9 @@ class AsyncElection(AsyncLock):
 class AsyncJob(Generic[V]):
     """A job that this worker has claimed. Do the work in its with block.
 
-    At the end of the block the job is removed from the queue. After an exception, other
-    workers can take it immediately; if this worker dies, they can take it after
-    ``ttl_s``. The claim is renewed only within the block. After the job has ended,
-    ``done`` and ``put_back`` raise UsageError.
+    Leaving the block normally removes the job from the queue. Other workers can claim
+    it immediately after an exception, or after ``ttl_s`` if this worker dies. The claim
+    is renewed only inside the block. Reusing a finished job raises UsageError.
     """
 
     def __init__(
@@ -207,27 +179,26 @@ class AsyncJob(Generic[V]):
         self._store = store
         self._claim = claim
         self._lease = lease
-        self._ended = False
+        self._finished = False
         self.item = item
         self.value = item.value
         self.holds = Compare.lease(claim, "=", lease.id)
-        """Transaction condition that is true while this worker has the job."""
+        """A transaction condition that is true while this worker owns the job."""
 
     async def done(self, *writes: Operation[bytes | str]) -> None:
         """Remove the job from the queue before the block ends.
 
         ``writes`` are part of the same transaction, so they take effect exactly once.
-        Their values are bytes or str, because results rarely have the type of the jobs.
+        Their values are bytes or str, since results rarely share the job's type.
 
         Raises:
-            JobLostError: the claim has expired, and another worker may do the job, too.
+            JobLostError: the claim expired, so another worker may also run the job.
         """
         self._check_running()
-        self._ended = True
+        self._finished = True
+        remove = [Delete(self.item.key), Delete(self._claim)]
         try:
-            result = await self._store.txn(
-                [self.holds], [Delete(self.item.key), Delete(self._claim), *writes]
-            )
+            result = await self._store.txn([self.holds], [*remove, *writes])
         finally:
             await self._release()
         if not result.succeeded:
@@ -236,19 +207,16 @@ class AsyncJob(Generic[V]):
     async def put_back(self) -> None:
         """Return the job to the queue, so that another worker can take it."""
         self._check_running()
-        self._ended = True
+        self._finished = True
         await self._release()
 
     def _check_running(self) -> None:
-        if self._ended:
-            raise UsageError(
-                f"the job {self.item.key!r} has ended: its with block was left, or "
-                "done() or put_back() was called"
-            )
+        if self._finished:
+            raise UsageError(f"job {self.item.key!r} was already completed or put back")
 
     async def _release(self) -> None:
         # If the connection is lost, the claim expires.
-        with suppress(LeaseNotFoundError, Unavailable):
+        with suppress(errors.LeaseNotFoundError, Unavailable):
             await self._lease.revoke()
 
     async def __aenter__(self) -> Self:
@@ -259,12 +227,8 @@ class AsyncJob(Generic[V]):
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if self._ended:
-            return
-        if kind is None:
-            await self.done()
-        else:
-            await self.put_back()
+        if not self._finished:
+            await (self.done() if kind is None else self.put_back())
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.item.key!r} {self.value!r}>"
@@ -277,9 +241,8 @@ class AsyncQueue(Generic[V, W]):
             async with job:
                 print(job.value)
 
-    Values have the type of the store, which may use a codec. If a worker dies or is
-    paused for longer than ``ttl_s``, another one can take its job. The store raises a
-    ``ttl_s`` that is too short, by default to 2 seconds.
+    Values go through the store's codec, if any. If a worker dies or pauses for longer
+    than ``ttl_s`` (at least 2 seconds by default), another worker can claim its job.
     """
 
     def __init__(
@@ -299,16 +262,12 @@ class AsyncQueue(Generic[V, W]):
             number = int(pair.value) + 1 if pair else 1
             unchanged = Compare.mod(last, "=", pair.mod_revision if pair else 0)
             item = Put(f"{self._name}/items/{number:016}", data)
-            if (
-                await self._store.txn([unchanged], [Put(last, str(number)), item])
-            ).succeeded:
+            result = await self._store.txn([unchanged], [Put(last, str(number)), item])
+            if result.succeeded:
                 return
 
     async def jobs(self, timeout_s: float | None = None) -> AsyncIterator[AsyncJob[V]]:
-        """Iterate over free jobs until the store is closed.
-
-        With ``timeout_s`` the iteration also ends if no job was free for that time.
-        """
+        """Yield jobs until the store is closed or none arrives within ``timeout_s``."""
         with suppress(ClosedError):
             while (job := await self.take(timeout_s)) is not None:
                 yield job
@@ -318,9 +277,7 @@ class AsyncQueue(Generic[V, W]):
     @overload
     async def take(self, timeout_s: float) -> AsyncJob[V] | None: ...
     async def take(self, timeout_s: float | None = None) -> AsyncJob[V] | None:
-        """Claim the first free job; wait if there is none.
-
-        The result is None only after ``timeout_s``.
+        """Wait for an unclaimed job and claim it; return None on timeout.
 
         Raises:
             CodecError: the codec cannot decode the job; it stays in the queue.
@@ -330,27 +287,25 @@ class AsyncQueue(Generic[V, W]):
             try:
                 async with self._store.watch(prefix=f"{self._name}/") as watcher:
                     while True:
-                        job = await self._take_free()
+                        job = await self._claim_next()
                         if job or await watcher.next_batch(time_left(deadline)) is None:
                             return job
             except WatchCanceled as canceled:
                 _restart_revision(canceled)
 
-    async def _take_free(self) -> AsyncJob[V] | None:
+    async def _claim_next(self) -> AsyncJob[V] | None:
         async with self._store.range(prefix=f"{self._name}/items/") as items:
             async for item in items:
-                job = await self._take(item)
-                if job is not None:
+                if (job := await self._try_claim(item)) is not None:
                     return job
         return None
 
-    async def _take(self, item: KeyValue) -> AsyncJob[V] | None:
+    async def _try_claim(self, item: KeyValue) -> AsyncJob[V] | None:
         claim = f"{self._name}/claims/{item.key.decode().rpartition('/')[2]}"
         if await self._store.get(claim) is not None:
             return None
         value = self._converter.load(item)
-        # Do not renew the lease yet: if the caller is interrupted, the claim must
-        # expire.
+        # Don't renew the lease yet: the claim must expire if the caller is interrupted.
         lease = await self._store.lease(self._ttl_s)
         job = AsyncJob(self._store, value, claim, lease)
         free = [Compare.create(claim, "=", 0), Compare.version(item.key, ">", 0)]
@@ -363,5 +318,5 @@ class AsyncQueue(Generic[V, W]):
                 await job.put_back()
 
     async def count(self) -> int:
-        """Return the number of jobs that are not done."""
+        """Return the number of unfinished jobs."""
         return await self._store.count(prefix=f"{self._name}/items/")

@@ -15,8 +15,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO, Protocol
 
-from revstore.common.durable import sync_directory
-from revstore.common.platform import sync_file
+from revstore.common.platform import sync_directory, sync_file
 from revstore.errors import StorageError
 
 SYNC_BYTES = 32 << 20

@@ -10,8 +10,8 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 
-from revstore.common.durable import make_durable
 from revstore.common.extras import x509_package
+from revstore.common.platform import make_durable
 from revstore.errors import ConfigError
 
 

@@ -1,4 +1,4 @@
-"""The connection of a store to its data: a client connection or an embedded store."""
+"""The interface that clients and embedded stores implement to back a ``Store``."""
 
 from __future__ import annotations
 
@@ -10,10 +10,8 @@ from revstore.common.paths import AnyPath
 from revstore.library import calls
 from revstore.library.calls import Call
 from revstore.library.conversion import BYTES
-from revstore.library.methods import RANGE
-from revstore.library.paging import Paginator
 from revstore.library.txn import Put
-from revstore.library.values import KeyValue, make_pair
+from revstore.library.values import KeyValue
 from revstore.library.watch_cursor import WatchItem
 from revstore.proto import rpc_pb2
 
@@ -21,7 +19,7 @@ T = TypeVar("T")
 
 
 class AsyncFeed(ABC):
-    """The items of one watch, kept until the reader acknowledges them."""
+    """A watch's items, retained until the reader acknowledges them."""
 
     @abstractmethod
     async def started(self) -> None:
@@ -31,13 +29,10 @@ class AsyncFeed(ABC):
     async def read(
         self, taken: int, timeout_s: float | None
     ) -> Sequence[WatchItem] | None:
-        """Acknowledge the first ``taken`` items; return those after them.
+        """Acknowledge the first ``taken`` items, then wait for and return the rest.
 
-        Waits until there is at least one. Returns None after a timeout, and an empty
-        sequence after ``close``.
-
-        Raises:
-            RevstoreError: the store was closed, or failed.
+        Returns None on timeout, and an empty sequence after ``close``. Raises
+        RevstoreError if the store is closed or has failed.
         """
 
     @abstractmethod
@@ -46,7 +41,7 @@ class AsyncFeed(ABC):
 
     @abstractmethod
     def close(self) -> None:
-        """End the watch; can be called repeatedly."""
+        """Cancel the watch. Idempotent."""
 
 
 class AsyncRenewal(ABC):
@@ -55,31 +50,31 @@ class AsyncRenewal(ABC):
     @property
     @abstractmethod
     def loss(self) -> str:
-        """The reason why the lease was lost; empty while it is alive."""
+        """The reason the lease was lost; empty while it is alive."""
 
     @abstractmethod
     async def wait(self, timeout_s: float | None) -> str:
-        """Wait until the lease is lost and return the reason; "" after a timeout."""
+        """Wait until the lease is lost; return the reason, or "" on timeout."""
 
     @abstractmethod
     def stop(self) -> None:
-        """Stop renewing; can be called repeatedly."""
+        """Stop renewing. Idempotent."""
 
 
 class AsyncConnection(ABC):
-    """Executes the calls of a store. Each method may raise the errors of ``call``."""
+    """Executes a store's calls. Any method may raise the same errors as ``call``."""
 
     forked = False
-    """True in a forked child, which must not close the connection of its parent."""
+    """True in a forked child, which must not close its parent's connection."""
 
     @property
     @abstractmethod
     def revision(self) -> int:
-        """The newest revision that a response has reported."""
+        """The highest revision seen in a response."""
 
     @abstractmethod
     def clock(self) -> float:
-        """Return the time in seconds, for ``keep``."""
+        """Return the current monotonic time in seconds."""
 
     @abstractmethod
     async def call(self, call: Call[T]) -> T:
@@ -94,20 +89,14 @@ class AsyncConnection(ABC):
     async def put_all(self, items: list[tuple[bytes, bytes, int]]) -> int:
         """Put (key, value, 0) tuples in one transaction; return its revision."""
         puts = [Put(key, value) for key, value, _ in items]
-        result = await self.call(calls.txn((), puts, (), BYTES))
-        return result.revision
+        return (await self.call(calls.txn((), puts, (), BYTES))).revision
 
     async def read(
         self, request: rpc_pb2.RangeRequest
     ) -> AsyncIterator[Sequence[KeyValue]]:
-        """Yield the pairs of a range in blocks, all read at one revision."""
-        pages = Paginator(request)
-        while pages.request is not None:
-            response = await self.call(
-                Call(RANGE, pages.request, lambda message: message)
-            )
-            pages.handle_response(response, response.ByteSize())
-            yield [make_pair(pair) for pair in response.kvs]
+        """Yield the pairs in a range in blocks, all read at the same revision."""
+        for page in calls.paginate(request):
+            yield await self.call(page)
 
     @abstractmethod
     def watch(self, request: rpc_pb2.WatchCreateRequest) -> AsyncFeed:
@@ -115,14 +104,11 @@ class AsyncConnection(ABC):
 
     @abstractmethod
     async def renew(self, lease_id: int) -> int:
-        """Renew a lease once; return its time to live, or 0 if it has ended."""
+        """Renew a lease once; return its TTL, or 0 if it no longer exists."""
 
     @abstractmethod
     def keep(self, lease_id: int, ttl_s: int, alive_at: float) -> AsyncRenewal:
-        """Renew a lease in the background.
-
-        Its full time to live started at ``alive_at``, a time of ``clock``.
-        """
+        """Start background renewal of a lease last renewed at ``alive_at``."""
 
     @abstractmethod
     async def backup(self, path: AnyPath) -> int:
@@ -134,4 +120,4 @@ class AsyncConnection(ABC):
 
     @abstractmethod
     async def close(self) -> None:
-        """Close the connection; can be called repeatedly."""
+        """Close the connection. Idempotent."""

@@ -1,4 +1,4 @@
-"""Watchers: iterators over the events of a store."""
+"""Watchers, which iterate over a store's events."""
 
 from __future__ import annotations
 
@@ -7,10 +7,9 @@ from typing import Generic, Self
 
 from revstore.errors import RevstoreError
 from revstore.library.aio.connection import AsyncConnection
+from revstore.library.arguments import deadline_after, time_left
 from revstore.library.conversion import Converter
-from revstore.library.events import WatchCanceled
-from revstore.library.numbers import deadline_after, time_left
-from revstore.library.values import Position, V, WatchBatch, WatchEvent
+from revstore.library.values import Position, V, WatchBatch, WatchCanceled, WatchEvent
 from revstore.library.watch_cursor import WatchCursor
 from revstore.proto import rpc_pb2
 
@@ -29,14 +28,14 @@ class AsyncWatcher(Generic[V]):
         after: Position | None,
         converter: Converter[V],
     ) -> None:
-        # Holds a reference, so that a store dropped by the program is not closed yet.
+        # Keep the store open even if the application drops its own reference.
         self._connection = connection
         self._cursor = WatchCursor(request.start_revision, after, converter)
         self._closed = False
         self._feed = connection.watch(request)
 
     async def started(self) -> Self:
-        """Wait until the watch is active, as entering the with block does.
+        """Wait until the watch is active. Entering a ``with`` block does this for you.
 
         Raises:
             WatchCanceled: the watch was rejected.
@@ -44,9 +43,7 @@ class AsyncWatcher(Generic[V]):
         """
         await self._feed.started()
         if not self._cursor.received:
-            # If no start revision was given, the first item is the revision at which
-            # the watch started. Read it, so that ``position`` is correct from the
-            # beginning.
+            # The first item is the start revision, which ``position`` needs right away.
             await self._fetch(None)
             with suppress(WatchCanceled):  # The next read raises it again.
                 self._cursor.has_next()
@@ -54,7 +51,7 @@ class AsyncWatcher(Generic[V]):
 
     @property
     def revision(self) -> int:
-        """All events up to this revision have been delivered."""
+        """The revision up to which all events have been delivered."""
         return self._cursor.revision
 
     @property
@@ -63,12 +60,9 @@ class AsyncWatcher(Generic[V]):
         return self._cursor.position
 
     async def next_event(self, timeout_s: float | None = None) -> WatchEvent[V] | None:
-        """Return the next event; None after ``timeout_s``, or if the watch is closed.
+        """Wait for the next event; return None on timeout or if the watch is closed.
 
-        Without ``timeout_s`` it waits without a limit.
-
-        Raises:
-            WatchCanceled: the watch cannot continue.
+        Raises WatchCanceled if the watch cannot continue.
         """
         deadline = deadline_after(timeout_s)
         while not self._cursor.has_next():
@@ -77,10 +71,9 @@ class AsyncWatcher(Generic[V]):
         return self._cursor.next()
 
     async def next_batch(self, timeout_s: float | None = None) -> WatchBatch[V] | None:
-        """Return the next events, those of one or more complete revisions.
+        """Like ``next_event``, but return one or more complete revisions at once.
 
-        A batch without events is a progress notification. The result is None after
-        ``timeout_s`` or if the watch is closed. Raises: as ``next_event``.
+        A batch without events is a progress notification.
         """
         deadline = deadline_after(timeout_s)
         while (batch := self._cursor.next_batch()) is None:
@@ -97,7 +90,7 @@ class AsyncWatcher(Generic[V]):
         except RevstoreError as exc:
             if self._closed:
                 return False
-            raise self._cursor.canceled_by(exc) from exc
+            raise self._cursor.cancellation(exc) from exc
         if items is not None:
             self._cursor.add(items)
         return items is not None
@@ -107,7 +100,7 @@ class AsyncWatcher(Generic[V]):
         self._feed.request_progress()
 
     def close(self) -> None:
-        """End the watch; a waiting reader gets None. Can be called repeatedly."""
+        """Cancel the watch; a waiting reader gets None. Idempotent."""
         self._closed = True
         self._feed.close()
 
@@ -115,8 +108,7 @@ class AsyncWatcher(Generic[V]):
         return self
 
     async def __anext__(self) -> WatchEvent[V]:
-        event = await self.next_event()
-        if event is None:
+        if (event := await self.next_event()) is None:
             raise StopAsyncIteration
         return event
 

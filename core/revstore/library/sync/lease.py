@@ -8,12 +8,12 @@ from typing import Self
 
 from revstore.errors import LeaseNotFoundError, UsageError
 from revstore.library import calls
-from revstore.library.numbers import deadline_after, time_left
+from revstore.library.arguments import deadline_after, time_left
 from revstore.library.sync.connection import Connection, Renewal
 
 
 class Lease:
-    """A lease, returned by ``store.lease``. A with block revokes it at the end.
+    """A lease returned by ``store.lease``; revoked on leaving a ``with`` block.
 
     Attach keys with ``store.put(key, value, lease=lease)``.
     """
@@ -26,52 +26,50 @@ class Lease:
         self._renewal: Renewal | None = None
         self.id = lease_id
         self.ttl_s = ttl_s
-        """The granted time to live; the store may have raised the requested one."""
+        """The granted TTL, which may be longer than the one requested."""
 
     def __index__(self) -> int:
         return self.id
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self.id:x} of {self.ttl_s} s {self.loss}>"
+        return f"<{type(self).__name__} {self.id:x} ttl={self.ttl_s}s {self.loss}>"
 
     def keep_alive(self) -> int:
-        """Renew once. Return the time to live in seconds, 0 if the lease has ended."""
+        """Renew once; return the TTL in seconds, or 0 if the lease no longer exists."""
         sent_at = self._connection.clock()
-        ttl_s = self._connection.renew(self.id)
-        if ttl_s:
+        if ttl_s := self._connection.renew(self.id):
             self._alive_at = sent_at
         return ttl_s
 
     def keep(self) -> Self:
-        """Renew the lease in the background; can be called repeatedly."""
+        """Start renewing the lease in the background. Idempotent."""
         if self._renewal is None:
             self._renewal = self._connection.keep(self.id, self.ttl_s, self._alive_at)
         return self
 
     def release(self) -> None:
-        """Stop renewing in the background; the lease expires after its time to live."""
+        """Stop renewing the lease and let it expire."""
         renewal, self._renewal = self._renewal, None
         if renewal is not None:
             renewal.stop()
 
     @property
     def loss(self) -> str:
-        """The reason why a lease with background renewal was lost; empty if alive."""
+        """The reason background renewal lost the lease; empty while it is alive."""
         return "" if self._renewal is None else self._renewal.loss
 
     @property
     def lost(self) -> bool:
-        """True if a lease with background renewal was lost, and its keys with it."""
+        """True if background renewal has found the lease to be lost."""
         return bool(self.loss)
 
     def wait_lost(self, timeout_s: float | None = None) -> str:
         """Wait until the lease is lost; return the reason, or "" after ``timeout_s``.
 
-        Raises:
-            UsageError: the lease has no background renewal.
+        Raises UsageError unless the lease is being renewed in the background.
         """
         if self._renewal is None:
-            raise UsageError("this lease has no background renewal; call keep() first")
+            raise UsageError("this lease is not being renewed; call keep() first")
         return self._renewal.wait(time_left(deadline_after(timeout_s)))
 
     def revoke(self) -> None:

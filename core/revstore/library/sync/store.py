@@ -14,12 +14,9 @@ from revstore.common.paths import AnyPath
 from revstore.errors import UsageError
 from revstore.library import calls
 from revstore.library.api_errors import typed_error
-from revstore.library.arrow import events_table, pairs_table
+from revstore.library.arguments import Span, make_explicit_span, make_span, to_number
 from revstore.library.conversion import BYTES, CodecConverter, Converter
-from revstore.library.events import WatchCanceled
-from revstore.library.numbers import to_number
 from revstore.library.rows import Rows
-from revstore.library.spans import Span, make_explicit_span, make_span
 from revstore.library.sync.connection import Connection
 from revstore.library.sync.lease import Lease
 from revstore.library.sync.watch import Watcher
@@ -36,6 +33,7 @@ from revstore.library.values import (
     TxnResult,
     V,
     W,
+    WatchCanceled,
     WatchEvent,
     to_bytes,
 )
@@ -48,8 +46,9 @@ PROGRESS_RETRY_S = 0.05
 class View(Generic[V]):
     """Read-only view of a store at one revision, returned by ``store.at``.
 
-    All methods select keys in the same way: one ``key``, all keys with a ``prefix``, or
-    the range ``start <= key < end``, where either end can be omitted.
+    All methods select keys the same way: a single ``key``, all keys with a ``prefix``,
+    or the range ``start <= key < end``, where either bound can be omitted. They raise
+    CompactedError or FutureRevisionError if the revision is not available.
     """
 
     def __init__(
@@ -62,14 +61,10 @@ class View(Generic[V]):
     def get(self, key: Key, *, revision: int = 0) -> KeyValue[V] | None:
         """Return the key's value and revisions, or None if the key does not exist.
 
-        ``revision`` reads an older state; 0 is the current one.
-
-        Raises:
-            CompactedError, FutureRevisionError: the revision is not available.
+        Pass ``revision`` to read the key as of an earlier revision.
         """
-        return self._connection.call(
-            calls.get(key, revision or self._revision, self._converter)
-        )
+        call = calls.get(key, revision or self._revision, self._converter)
+        return self._connection.call(call)
 
     def range(
         self,
@@ -83,14 +78,10 @@ class View(Generic[V]):
         reverse: bool = False,
         keys_only: bool = False,
     ) -> Rows[KeyValue[V]]:
-        """Iterate over the selected pairs in key order; by default over all pairs.
+        """Iterate over the selected pairs (by default, all of them) in key order.
 
-        The result is consistent: all pairs are read at the same revision, even if the
-        store changes during the iteration. ``limit`` 0 means no limit. With
-        ``keys_only`` the values are empty.
-
-        Raises:
-            CompactedError, FutureRevisionError: the revision is not available.
+        All pairs are read at the same revision, even if the store changes in the
+        meantime. A ``limit`` of 0 means no limit. ``keys_only`` omits the values.
         """
         span = make_span(key, prefix, start, end)
         request = rpc_pb2.RangeRequest(
@@ -119,9 +110,11 @@ class View(Generic[V]):
         end: Key | None = None,
         revision: int = 0,
     ) -> int:
-        """Count the selected keys, by default all. Raises: as ``range``."""
-        span = make_span(key, prefix, start, end)
-        return self._connection.call(calls.count(span, revision or self._revision))
+        """Count the selected keys (by default, all of them)."""
+        call = calls.count(
+            make_span(key, prefix, start, end), revision or self._revision
+        )
+        return self._connection.call(call)
 
     def history(
         self,
@@ -132,12 +125,9 @@ class View(Generic[V]):
         end: Key | None = None,
         since: int = 0,
     ) -> Rows[WatchEvent[V]]:
-        """Iterate over past events of the selected keys, oldest first.
+        """Iterate over past events for the selected keys, oldest first.
 
-        The first revision is ``since``; 0 is the oldest that is not compacted.
-
-        Raises:
-            CompactedError: the revision ``since`` was compacted.
+        Starts at revision ``since``, which defaults to the oldest one available.
         """
         span = make_span(key, prefix, start, end)
         return Rows(self._events(span, to_number(since, "since")))
@@ -158,12 +148,12 @@ class View(Generic[V]):
                             since = first
                             yield [e for e in batch.events if e.revision <= newest]
                 return
-            except WatchCanceled as end:
-                if not end.compact_revision:
+            except WatchCanceled as canceled:
+                if not canceled.compact_revision:
                     raise
                 if since:
-                    raise typed_error(errors.COMPACTED) from end
-                first = end.compact_revision
+                    raise typed_error(errors.COMPACTED) from canceled
+                first = canceled.compact_revision
 
     def to_arrow(
         self,
@@ -182,8 +172,9 @@ class View(Generic[V]):
         Raises:
             PluginError: pyarrow is not installed.
             CodecError: the values have no common Arrow type.
-            CompactedError, FutureRevisionError: the revision is not available.
         """
+        from revstore.library.arrow import events_table, pairs_table
+
         if since is None:
             pairs = self.range(key, prefix=prefix, start=start, end=end)
             return pairs_table(list(pairs), self._converter.codec)
@@ -196,11 +187,7 @@ class BaseStore(View[V], Closing, Generic[V, W]):
 
     @property
     def revision(self) -> int:
-        """The current revision.
-
-        For a client, this is the newest revision that a response has reported; 0 before
-        the first call.
-        """
+        """The current revision; for a client, the highest one seen (initially 0)."""
         return self._connection.revision
 
     @property
@@ -208,46 +195,37 @@ class BaseStore(View[V], Closing, Generic[V, W]):
         """The same store without its codec: values are bytes."""
         return Store(self._connection)
 
-    # ----- writing
-
     def put(
         self, key: Key, value: W, *, lease: SupportsIndex = 0, prev_kv: bool = False
     ) -> PutResult[V]:
         """Set the value of a key. The change is durable when this returns.
 
-        ``lease`` is a lease or its id; the key is deleted when the lease ends. With
-        ``prev_kv`` the result includes the previous pair.
+        If ``lease`` (a lease or its id) is given, the key is deleted when the lease
+        expires or is revoked. With ``prev_kv``, the result includes the previous pair.
 
         Raises:
             LeaseNotFoundError: the lease has expired or was revoked.
             LimitError: the pair is too large, or the store is full.
         """
-        return self._connection.call(
-            calls.put(key, value, lease, prev_kv, self._converter)
-        )
+        call = calls.put(key, value, lease, prev_kv, self._converter)
+        return self._connection.call(call)
 
     def replace(
         self, key: Key, value: W, *, if_revision: int, lease: SupportsIndex = 0
     ) -> PutResult[V] | None:
         """Set a key only if it has not changed; return None if it has.
 
-        ``if_revision`` is the ``mod_revision`` that the key must still have; 0 creates
-        a key that must not exist. Raises: as ``put``.
+        ``if_revision`` is the key's expected ``mod_revision``, or 0 if the key must not
+        exist yet. Raises the same errors as ``put``.
         """
-        result = self.txn(
-            compare=[Compare.mod(key, "=", if_revision)],
-            success=[Put(key, value, lease)],
-        )
+        unchanged = Compare.mod(key, "=", if_revision)
+        result = self.txn([unchanged], [Put(key, value, lease)])
         return PutResult(result.revision) if result.succeeded else None
 
     def put_many(
-        self,
-        pairs: Mapping[str, W] | Mapping[bytes, W] | Iterable[tuple[Key, W]],
-        /,
+        self, pairs: Mapping[str, W] | Mapping[bytes, W] | Iterable[tuple[Key, W]], /
     ) -> PutResult[V]:
-        """Set several keys in one transaction.
-
-        ``pairs`` is a dict, or an iterable of (key, value) tuples.
+        """Set several keys in one transaction, given a dict or (key, value) tuples.
 
         Raises:
             ApiError: a key occurs twice.
@@ -255,7 +233,7 @@ class BaseStore(View[V], Closing, Generic[V, W]):
         """
         tuples: list[Any] = list(pairs.items() if isinstance(pairs, Mapping) else pairs)
         if not {*map(type, tuples)} <= {tuple, list}:
-            raise UsageError("put_many takes a dict, or tuples of a key and its value")
+            raise UsageError("put_many expects a dict or (key, value) tuples")
         dump, raw = self._converter.dump, self._converter.codec is None
         items = [
             (
@@ -292,21 +270,20 @@ class BaseStore(View[V], Closing, Generic[V, W]):
         success: Sequence[Operation[W]] = (),
         failure: Sequence[Operation[W]] = (),
     ) -> TxnResult[V]:
-        """Run ``success`` if all comparisons are true, else ``failure``; atomically.
+        """Atomically run ``success`` if all comparisons hold, or else ``failure``.
 
         Raises:
             ApiError: two operations change the same key.
             LimitError: there are too many operations, or they are too large.
         """
-        return self._connection.call(
-            calls.txn(compare, success, failure, self._converter)
-        )
+        call = calls.txn(compare, success, failure, self._converter)
+        return self._connection.call(call)
 
     def compact(self, revision: int | None = None, *, physical: bool = False) -> None:
         """Discard the history before a revision; current values are kept.
 
-        Without a revision, the current one is used; that can be repeated at any time.
-        With ``physical`` this returns when the history is removed from the backend.
+        Defaults to the current revision, in which case it is always safe to repeat.
+        With ``physical``, waits until the history has been removed from the backend.
 
         Raises:
             CompactedError: the given revision was already compacted.
@@ -319,8 +296,6 @@ class BaseStore(View[V], Closing, Generic[V, W]):
         newest = call(calls.newest_revision((b"\0", b"")))
         with suppress(errors.CompactedError):
             call(calls.compact(newest, physical))
-
-    # ----- history
 
     def at(self, revision: int) -> View[V]:
         """Return a read-only view of the store as it was at a revision."""
@@ -341,36 +316,27 @@ class BaseStore(View[V], Closing, Generic[V, W]):
         deletes: bool = True,
         progress: bool = False,
     ) -> Watcher[V]:
-        """Watch the selected keys, by default all; use the result in a with block.
+        """Watch the selected keys (by default, all); use the result in a with block.
 
-        Each event is delivered once, in order. The watch starts with the next event,
-        with revision ``start_revision``, or after an event that you have already
-        processed: ``after=event.position``. ``puts=False`` and ``deletes=False`` filter
-        events, ``prev_kv`` adds the previous pair to each, and ``progress`` requests
-        regular progress notifications.
-
-        Raises:
-            WatchCanceled: from the watcher, if the start was compacted.
+        Events are delivered in order, exactly once. The watch starts now, at
+        ``start_revision``, or after an event you have already processed
+        (``after=event.position``). ``puts=False`` and ``deletes=False`` filter events,
+        ``prev_kv`` adds the previous pair, and ``progress`` requests periodic progress
+        notifications. The watcher raises WatchCanceled if its start was compacted.
         """
-        span = make_span(key, prefix, start, end)
-        request = calls.watch(
-            span,
-            start_revision,
-            after,
-            prev_kv=prev_kv,
-            puts=puts,
-            deletes=deletes,
-            progress=progress,
-        )
+        request = calls.watch(make_span(key, prefix, start, end), start_revision, after)
+        request.prev_kv, request.progress_notify = prev_kv, progress
+        if not puts:
+            request.filters.append(request.NOPUT)
+        if not deletes:
+            request.filters.append(request.NODELETE)
         return Watcher(self._connection, request, after, self._converter)
-
-    # ----- leases
 
     def lease(self, ttl_s: int, *, lease_id: int = 0, keep: bool = False) -> Lease:
         """Grant a lease. When it expires or is revoked, its keys are deleted.
 
-        The store raises a ``ttl_s`` that is too short, by default to 2 seconds. With
-        ``keep`` the lease is renewed in the background.
+        ``ttl_s`` is rounded up to the store's minimum, 2 seconds by default. With
+        ``keep``, the lease is renewed in the background.
 
         Raises:
             ApiError: the id is in use, or the time to live is too long.
@@ -386,32 +352,25 @@ class BaseStore(View[V], Closing, Generic[V, W]):
         self._connection.call(calls.revoke(lease))
 
     def keep_alive(self, lease: SupportsIndex) -> int:
-        """Renew a lease once. Return its time to live, 0 if it has ended."""
+        """Renew a lease once; return its TTL, or 0 if it no longer exists."""
         return self._connection.renew(to_number(lease, "lease"))
 
     def time_to_live(self, lease: SupportsIndex, *, keys: bool = False) -> LeaseInfo:
-        """Return the remaining time of a lease, with ``keys`` also its keys."""
+        """Return a lease's remaining TTL and, optionally, its keys."""
         return self._connection.call(calls.time_to_live(lease, keys))
 
     def leases(self) -> list[int]:
         """Return the ids of all leases."""
         return self._connection.call(calls.leases())
 
-    # ----- the store itself
-
     def hash_kv(self, revision: int = 0) -> HashResult:
-        """Return a checksum of the history (etcd's HashKV), to compare two stores.
-
-        Raises:
-            CompactedError, FutureRevisionError: the revision is not available.
-        """
+        """Return a checksum of the history (etcd's HashKV), for comparing stores."""
         return self._connection.call(calls.hash_kv(revision))
 
     def backup(self, path: AnyPath) -> int:
         """Save a backup for ``revstore.restore`` and return its size in bytes.
 
-        Writes continue during the backup. The file appears when it is complete and
-        durable.
+        Writes can continue in the meantime. The file is created atomically and durably.
 
         Raises:
             StorageError: the file cannot be written, or the disk failed.
@@ -419,14 +378,14 @@ class BaseStore(View[V], Closing, Generic[V, W]):
         return self._connection.backup(path)
 
     def sync(self) -> None:
-        """Write the log of an embedded store to its backend now.
+        """Flush an embedded store to its backend now.
 
         This is never needed for durability. It has no effect on a server.
         """
         self._connection.sync()
 
     def close(self) -> None:
-        """Close the store; can be called repeatedly.
+        """Close the store. Idempotent.
 
         Raises:
             StorageError: the last write to the backend failed. No data is lost: the

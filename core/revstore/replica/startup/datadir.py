@@ -27,9 +27,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from revstore.common.durable import make_durable, sync_directory
 from revstore.common.lock import DirectoryLock
-from revstore.common.platform import check_platform, sync_file
+from revstore.common.platform import (
+    check_platform,
+    make_durable,
+    sync_directory,
+    sync_file,
+)
 from revstore.errors import ConfigError, FormatError, StorageError
 from revstore.replica.startup.open_marker import (
     check_not_copied,
