@@ -1,1 +1,1 @@
-"""Tests with existing etcd clients, on revstore and on a real etcd."""
+"""Runs third-party etcd clients against both revstore and etcd."""

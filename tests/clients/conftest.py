@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from tests.clients.server_pair import ServerPair, start_pair
 
-TRANSPORTS = ("grpc", "grpcio")
 
-
-@pytest.fixture(scope="module", params=TRANSPORTS)
+@pytest.fixture(scope="module", params=["grpc", "grpcio"])
 def transport(request: pytest.FixtureRequest) -> str:
-    """Run the tests with each gRPC transport."""
     return str(request.param)
 
 
@@ -21,15 +19,12 @@ def transport(request: pytest.FixtureRequest) -> str:
 def pair(
     tmp_path_factory: pytest.TempPathFactory, transport: str
 ) -> Iterator[ServerPair]:
-    """Start revstore on LMDB and an etcd, both with the same history."""
+    """revstore and etcd, shared by all tests in a module."""
     with start_pair("lmdb", tmp_path_factory.mktemp("pair"), transport) as servers:
         yield servers
 
 
 @pytest.fixture
-def fresh_pair(
-    tmp_path_factory: pytest.TempPathFactory, transport: str
-) -> Iterator[ServerPair]:
-    """Start a pair of servers for a single test."""
-    with start_pair("lmdb", tmp_path_factory.mktemp("fresh"), transport) as servers:
+def fresh_pair(tmp_path: Path, transport: str) -> Iterator[ServerPair]:
+    with start_pair("lmdb", tmp_path, transport) as servers:
         yield servers

@@ -6,16 +6,14 @@ import os
 import re
 import shutil
 import signal
-import subprocess
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Callable
 from contextlib import ExitStack
-from typing import Self
+from subprocess import PIPE, Popen
 
 import msgspec
-from google.protobuf import text_format
-from google.protobuf.message import DecodeError, Message
 
+from revstore.common.closing import Closing
 from tests.support.process import wait_for
 
 ETCDCTL = shutil.which("etcdctl")
@@ -32,7 +30,7 @@ MASKS = (
     (r"remaining\(\d+s\)", "remaining(SECONDS)"),
     (r"\"ttl\":\d+,\"granted", '"ttl":SECONDS,"granted'),
 )
-"""Patterns for text that is never equal, with their replacements."""
+"""Patterns that vary from run to run, and their replacements."""
 
 STATUS_COLUMNS = frozenset(
     {"VERSION", "DB SIZE", "RAFT TERM", "RAFT INDEX", "RAFT APPLIED INDEX"}
@@ -46,8 +44,6 @@ STATUS_FIELDS = (
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """The result of a command."""
-
     status: int
     out: str
     errors: str
@@ -55,148 +51,79 @@ class Outcome(msgspec.Struct, frozen=True):
 
 
 class EtcdctlTarget:
-    """A server for etcdctl, with the values that only it has."""
+    """A server to run etcdctl against."""
 
     def __init__(self, name: str, address: str) -> None:
         self.name = name
         self.address = address
-        self.names: dict[str, str] = {address: "ADDRESS"}
-        """Names that replace these values in the output."""
+        self.variables = {"address": address}
+        """Server-specific values: ``{name}`` in arguments, and NAME in the output."""
 
-    def command(self, *args: str, **extra: str) -> list[str]:
-        """Return a command line; ``{name}`` in an argument becomes the remembered
-        value."""
+    def start(self, *args: str) -> EtcdctlProcess:
         assert ETCDCTL is not None, NO_ETCDCTL
-        values = {mask.lower(): value for value, mask in self.names.items()} | extra
-        expanded = [_expand(arg, values) for arg in args]
-        return [
-            ETCDCTL,
-            f"--endpoints={self.address}",
-            "--command-timeout=15s",
-            "--dial-timeout=10s",
-            *expanded,
-        ]
+        flags = ("--command-timeout=15s", "--dial-timeout=10s", "--endpoints={address}")
+        expanded = [arg.format_map(self.variables) for arg in (*flags, *args)]
+        return EtcdctlProcess([ETCDCTL, *expanded], self.mask)
 
-    def remember(self, mask: str, value: str) -> None:
-        """Replace a value of this server by a name in all later output."""
-        self.names[value] = mask
+    def run(self, *args: str) -> Outcome:
+        with self.start(*args) as process:
+            return process.wait()
+
+    def ok(self, *args: str) -> str:
+        outcome = self.run(*args)
+        assert outcome.status == 0, (args, outcome)
+        return outcome.out
 
     def mask(self, text: str) -> str:
-        """Replace everything that only this server has."""
-        for value in sorted(self.names, key=len, reverse=True):
-            text = re.sub(rf"(?<!\w){re.escape(value)}(?!\w)", self.names[value], text)
+        for name, value in sorted(self.variables.items(), key=lambda v: -len(v[1])):
+            text = re.sub(rf"(?<!\w){re.escape(value)}(?!\w)", name.upper(), text)
         for pattern, replacement in MASKS:
             text = re.sub(pattern, replacement, text)
         return text
 
-    def outcome(self, status: int, out: bytes, err: bytes) -> Outcome:
-        """Return the masked result of a process."""
-        stderr_lines = err.decode(errors="backslashreplace").splitlines()
-        error_lines = [
-            line for line in stderr_lines if line and not line.startswith("{")
-        ]
-        text = out.decode(errors="backslashreplace")
-        return Outcome(status, self.mask(text), self.mask("\n".join(error_lines)))
 
+class EtcdctlProcess(Closing):
+    """A running etcdctl, which is killed on close."""
 
-class BackgroundCommand:
-    """A command that runs until it is stopped; a context manager."""
-
-    def __init__(self, target: EtcdctlTarget, args: tuple[str, ...]) -> None:
-        self._target = target
+    def __init__(self, command: list[str], mask: Callable[[str], str]) -> None:
+        self._mask = mask
         with ExitStack() as stack:
             self._out = stack.enter_context(tempfile.TemporaryFile())
-            self._err = stack.enter_context(tempfile.TemporaryFile())
-            self._files = stack.pop_all()
-        self._process = subprocess.Popen(
-            target.command(*args),
-            stdin=subprocess.PIPE,
-            stdout=self._out,
-            stderr=self._err,
-            env=ENV,
-        )
+            process = Popen(command, stdin=PIPE, stdout=self._out, stderr=PIPE, env=ENV)
+            self._process = stack.enter_context(process)
+            self._cleanup = stack.pop_all()
 
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
+    def close(self) -> None:
         self._process.kill()
-        self._process.communicate(timeout=RUN_S)
-        self._files.close()
+        self._cleanup.close()
 
     def type(self, line: str) -> None:
-        """Send a line to the standard input."""
         assert self._process.stdin is not None
         self._process.stdin.write(line.encode() + b"\n")
         self._process.stdin.flush()
 
     def wait_for(self, text: str) -> None:
-        """Wait until the output contains a text. Raises: TimeoutError."""
-        wait_for(
-            lambda: text in self.output() or None, f"{text!r} of {self._target.name}"
-        )
+        wait_for(lambda: text.encode() in self.output(), f"{text!r} from etcdctl")
 
-    def output(self) -> str:
-        """Return the output so far, without masking."""
-        size = os.fstat(self._out.fileno()).st_size
-        return os.pread(self._out.fileno(), size, 0).decode(errors="backslashreplace")
+    def output(self) -> bytes:
+        """Return the raw output so far."""
+        return os.pread(self._out.fileno(), os.fstat(self._out.fileno()).st_size, 0)
 
     def stop(self) -> Outcome:
-        """Interrupt the command as Ctrl-C does.
-
-        Raises: TimeoutExpired if it does not exit.
-        """
         self._process.send_signal(signal.SIGINT)
+        self._process.wait(RUN_S)
         return self.wait()
 
-    def wait(self) -> Outcome:
-        """Wait until the command exits. Raises: TimeoutExpired."""
-        self._process.wait(RUN_S)
-        size = os.fstat(self._err.fileno()).st_size
-        err = os.pread(self._err.fileno(), size, 0)
-        return self._target.outcome(
-            self._process.returncode, self.output().encode(), err
-        )
-
-
-def start(target: EtcdctlTarget, args: tuple[str, ...]) -> subprocess.Popen[bytes]:
-    """Start a command that exits without being stopped."""
-    return subprocess.Popen(
-        target.command(*args),
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        env=ENV,
-    )
-
-
-def finish(
-    target: EtcdctlTarget, process: subprocess.Popen[bytes], stdin: bytes
-) -> Outcome:
-    """Wait for a command and return its result. Raises: TimeoutExpired."""
-    try:
-        out, err = process.communicate(stdin, RUN_S)
-    finally:
-        process.kill()
-    return target.outcome(process.returncode, out, err)
-
-
-def status_table(text: str) -> list[list[str]]:
-    """Return the rows of an endpoint table without the columns that differ between
-    servers."""
-    rows = [
-        [cell.strip() for cell in line.strip("|").split("|")]
-        for line in text.splitlines()
-        if line.startswith("|")
-    ]
-    columns = [
-        index for index, name in enumerate(rows[0]) if name not in STATUS_COLUMNS
-    ]
-    return [[row[index] for index in columns] for row in rows]
+    def wait(self, stdin: str = "") -> Outcome:
+        _, stderr = self._process.communicate(stdin.encode(), RUN_S)
+        lines = stderr.decode(errors="backslashreplace").splitlines()
+        errors = "\n".join(line for line in lines if line and not line.startswith("{"))
+        out = self.output().decode(errors="backslashreplace")
+        return Outcome(self._process.returncode, self._mask(out), self._mask(errors))
 
 
 def table(text: str) -> list[list[str]]:
-    """Return the cells of a table, regardless of the column widths."""
+    """Return a table's cells, ignoring column widths."""
     return [
         [cell.strip() for cell in line.strip("|").split("|")]
         for line in text.splitlines()
@@ -204,30 +131,12 @@ def table(text: str) -> list[list[str]]:
     ]
 
 
+def status_table(text: str) -> list[tuple[str, ...]]:
+    columns = zip(*table(text), strict=True)
+    return [column for column in columns if column[0] not in STATUS_COLUMNS]
+
+
 def status_json(text: str) -> str:
-    """Return an endpoint status without the fields that differ between servers."""
     for pattern, replacement in STATUS_FIELDS:
         text = re.sub(pattern, replacement, text)
     return text
-
-
-def decode_message(kind: type[Message], raw: bytes) -> str:
-    """Decode the output of ``-w protobuf`` and clear the fields that differ between
-    servers. Raises: AssertionError: it is not a message of this type."""
-    decoded = kind()
-    try:
-        decoded.ParseFromString(raw)
-    except DecodeError as exc:
-        raise AssertionError(f"no {kind.__name__}: {raw!r}") from exc
-    header = getattr(decoded, "header", None)
-    if header is not None:
-        header.ClearField("cluster_id")
-        header.ClearField("member_id")
-        header.ClearField("raft_term")
-    return text_format.MessageToString(decoded)
-
-
-def _expand(arg: str, values: Mapping[str, str]) -> str:
-    for name, value in values.items():
-        arg = arg.replace("{" + name + "}", value)
-    return arg

@@ -2,203 +2,140 @@
 
 from __future__ import annotations
 
-import re
+import json
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from operator import methodcaller
 from pathlib import Path
+from typing import Any
 
-import msgspec
+import grpc
+import pytest
 from google.protobuf.message import Message
 
-from tests.clients import etcdctl
-from tests.clients.etcdctl import BackgroundCommand, EtcdctlTarget, Outcome
-from tests.support.etcd import free_ports, start_etcd
-from tests.support.server import start_server
+from tests.clients.etcdctl import (
+    ETCDCTL,
+    NO_ETCDCTL,
+    EtcdctlProcess,
+    EtcdctlTarget,
+    Outcome,
+)
+from tests.support.etcd import (
+    ETCD,
+    NO_ETCD,
+    NO_TOOLS,
+    EtcdProcess,
+    free_ports,
+    start_etcd,
+    tool,
+)
+from tests.support.server import ServerProcess, start_server
 
-DEVIATIONS = {
-    "compaction needs root": "required since 3.6; 3.4.23 allows any user to compact",
-    "status needs a user": "required in current patches; 3.4.23 allows anonymous calls",
-    "members need a user": "required since the patches of 2026; not in 3.4.23",
-    "keys of a lease need permission": (
-        "required in current patches (#15814); 3.4.23 shows all keys"
-    ),
-    "hash needs root": (
-        "3.4.23 does not translate the error, so its text has another prefix"
-    ),
-}
-"""Known differences from the output with etcd 3.4.23, with their reasons."""
+View = Callable[[str], object]
+"""Extracts the part of the output that should be compared."""
 
 
+@dataclass
 class ServerPair:
-    """Runs each command on both servers and checks that the results are equal.
+    """Runs each command on both servers, which keeps their revisions in step."""
 
-    The revisions stay equal because both servers get all commands.
-    """
+    targets: Sequence[EtcdctlTarget]
+    """revstore, then etcd."""
 
-    def __init__(self, revstore: EtcdctlTarget, etcd: EtcdctlTarget) -> None:
-        self.revstore = revstore
-        self.etcd = etcd
-        self.targets = (revstore, etcd)
+    def __call__(self, *args: str, stdin: str = "", view: View = str) -> Outcome:
+        return check_equal(self.run_both(*args, stdin=stdin), view)
 
-    def __call__(
-        self,
-        *args: str,
-        stdin: str = "",
-        view: Callable[[str], object] | None = None,
-    ) -> Outcome:
-        """Run a command on both servers and return the common result.
-
-        ``view`` converts the output to what is compared. Raises: AssertionError.
-        """
-        outcomes = self.run_both(*args, stdin=stdin)
-        self.check_equal(args, outcomes, view)
-        return outcomes[0]
-
-    def run_both(self, *args: str, stdin: str = "") -> tuple[Outcome, Outcome]:
-        """Run a command on revstore and etcd and return both results."""
-        running = [etcdctl.start(target, args) for target in self.targets]
-        ours, theirs = (
-            etcdctl.finish(target, process, stdin.encode())
-            for target, process in zip(self.targets, running, strict=True)
-        )
-        return ours, theirs
-
-    def check_deviation(self, name: str, *args: str, ours: str, theirs: str) -> None:
-        """Check that a command prints ``ours`` on revstore and ``theirs`` on etcd.
-
-        Raises: AssertionError; KeyError if the difference is not in ``DEVIATIONS``.
-        """
-        reason = DEVIATIONS[name]
-        outcomes = self.run_both(*args)
-        assert outcomes[0] != outcomes[1], (args, "no longer deviates", reason)
-        for outcome, text in zip(outcomes, (ours, theirs), strict=True):
-            assert text in outcome.out + outcome.errors, (args, outcomes, reason)
-
-    def check_equal(
-        self,
-        args: tuple[str, ...],
-        outcomes: Sequence[Outcome],
-        view: Callable[[str], object] | None = None,
-    ) -> None:
-        """Check that the results are equal. Raises: AssertionError."""
-        ours, theirs = outcomes
-        compared = [
-            (each.status, each.out if view is None else view(each.out), each.errors)
-            for each in (ours, theirs)
-        ]
-        command = " ".join(args)
-        assert compared[0] == compared[1], (
-            f"etcdctl {command}\nrevstore: {ours}\netcd: {theirs}"
-        )
-
-    def ok(
-        self, *args: str, stdin: str = "", view: Callable[[str], object] | None = None
-    ) -> str:
-        """Return the output of a command, which must succeed.
-
-        Raises: AssertionError.
-        """
+    def ok(self, *args: str, stdin: str = "", view: View = str) -> str:
         outcome = self(*args, stdin=stdin, view=view)
         assert outcome.status == 0, (args, outcome)
         return outcome.out
 
-    def fails(self, *args: str, stdin: str = "", why: str) -> None:
-        """Check that a command fails with this error on both servers.
-
-        Raises: AssertionError.
-        """
+    def fails(self, *args: str, stdin: str = "", error: str) -> None:
         outcome = self(*args, stdin=stdin)
         assert outcome.status != 0, (args, outcome)
-        assert why in outcome.errors, (args, outcome)
+        assert error in outcome.errors, (args, outcome)
 
-    def protobuf(self, kind: type[Message], *args: str) -> str:
-        """Return the message of ``-w protobuf`` as text. Raises: AssertionError."""
-        texts = []
-        for target in self.targets:
-            process = etcdctl.start(target, (*args, "-w", "protobuf"))
-            out, err = process.communicate(timeout=etcdctl.RUN_S)
-            assert process.returncode == 0, err
-            texts.append(etcdctl.decode_message(kind, out))
-        assert texts[0] == texts[1], args
-        return texts[0]
-
-    def capture(self, mask: str, pattern: str, *args: str) -> None:
-        """Run a command and save a value of its output, for later commands as
-        ``{mask}``."""
-        running = [etcdctl.start(target, args) for target in self.targets]
-        outcomes = []
-        for target, process in zip(self.targets, running, strict=True):
-            raw = etcdctl.finish(target, process, b"")
-            match = re.search(pattern, raw.out)
-            assert match, (args, raw)
-            target.remember(mask.upper(), match.group(1))
-            outcomes.append(
-                Outcome(raw.status, target.mask(raw.out), target.mask(raw.errors))
-            )
-        self.check_equal(args, outcomes)
-
-    def grant(self, mask: str, ttl: int) -> None:
-        """Grant a lease, for later commands as ``{mask}``."""
-        self.capture(mask, r"lease (\w+) granted", "lease", "grant", str(ttl))
-        for target in self.targets:
-            lease_id = next(
-                v for v, name in target.names.items() if name == mask.upper()
-            )
-            target.remember(f"{mask.upper()}_NUMBER", str(int(lease_id, 16)))
+    def run_both(self, *args: str, stdin: str = "") -> list[Outcome]:
+        with self.start(*args) as processes:
+            return [process.wait(stdin) for process in processes]
 
     @contextmanager
-    def run_in_background(
-        self, *args: str
-    ) -> Iterator[tuple[BackgroundCommand, BackgroundCommand]]:
-        """Run a command on revstore and etcd until the end of the block."""
+    def start(self, *args: str) -> Iterator[list[EtcdctlProcess]]:
         with ExitStack() as stack:
-            ours, theirs = (
-                stack.enter_context(BackgroundCommand(target, args))
-                for target in self.targets
-            )
-            yield ours, theirs
+            yield [stack.enter_context(target.start(*args)) for target in self.targets]
 
-    def watch_until(self, marker: str, *args: str) -> str:
-        """Run a watch until its output contains ``marker``, and return the common
-        output."""
-        with self.run_in_background("watch", *args) as sessions:
-            outcomes = []
-            for session in sessions:
-                session.wait_for(marker)
-                outcomes.append(session.stop())
-        self.check_equal(("watch", *args), outcomes)
-        return outcomes[0].out
+    def differs(self, *args: str, ours: str, theirs: str) -> None:
+        """Check that a command prints ``ours`` on revstore and ``theirs`` on etcd."""
+        outcomes = self.run_both(*args)
+        assert outcomes[0] != outcomes[1], (args, "no longer differs")
+        for outcome, text in zip(outcomes, (ours, theirs), strict=True):
+            assert text in outcome.out + outcome.errors, (args, outcomes)
+
+    def protobuf(self, kind: type[Message], *args: str) -> Any:
+        """Run a command with ``-w protobuf``, and return the decoded response."""
+        with self.start(*args, "-w", "protobuf") as processes:
+            assert [process.wait().status for process in processes] == [0, 0]
+            ours, theirs = (strip_ids(kind.FromString(p.output())) for p in processes)
+        assert ours == theirs, (args, ours, theirs)
+        return ours
+
+    def grant(self, name: str, ttl: int, *flags: str) -> None:
+        """Grant a lease that later commands can refer to as ``{name}``."""
+        outputs = set()
+        for target in self.targets:
+            output = target.ok("lease", "grant", str(ttl), *flags)
+            lease_id = target.variables[name] = output.split()[1]
+            target.variables[f"{name}_decimal"] = str(int(lease_id, 16))
+            outputs.add(target.mask(output))
+        assert len(outputs) == 1, outputs
+
+    def run_until(self, marker: str, *args: str) -> None:
+        """Interrupt a command once it prints ``marker``, and compare the output."""
+        with self.start(*args) as processes:
+            for process in processes:
+                process.wait_for(marker)
+            check_equal([process.stop() for process in processes])
 
 
-class ServerIds(msgspec.Struct):
-    """The ids of a server."""
+def check_equal(outcomes: Sequence[Outcome], view: View = str) -> Outcome:
+    ours, theirs = ((o.status, view(o.out), o.errors) for o in outcomes)
+    assert ours == theirs, f"revstore: {outcomes[0]}\netcd: {outcomes[1]}"
+    return outcomes[0]
 
-    cluster_id: int
-    member_id: int
+
+def strip_ids(response: Any) -> Any:
+    """Clear the header fields that differ between servers."""
+    if hasattr(response, "header") and response.HasField("header"):
+        for name in ("cluster_id", "member_id", "raft_term"):
+            response.header.ClearField(name)
+    return response
 
 
-def _server_ids(target: EtcdctlTarget) -> ServerIds:
-    process = etcdctl.start(target, ("member", "list", "-w", "json"))
-    outcome = etcdctl.finish(target, process, b"")
-    assert outcome.status == 0, outcome
-    fields = msgspec.json.decode(
-        outcome.out.replace(":TERM", ":0"), type=dict[str, object]
-    )
-    return msgspec.convert(fields["header"], ServerIds)
+def rpc(
+    channel: grpc.Channel, path: str, response: type[Message], kind: str = "unary_unary"
+) -> Any:
+    """Return a grpcio stub for one method."""
+    serialize = methodcaller("SerializeToString")
+    return getattr(channel, kind)(path, serialize, response.FromString)
 
 
 @contextmanager
-def start_pair(
-    backend: str, folder: Path, transport: str = "grpc"
-) -> Iterator[ServerPair]:
-    """Start new revstore and etcd servers."""
-    client, peer = (f"http://127.0.0.1:{port}" for port in free_ports(2))
-    with (
-        start_etcd(folder / "etcd", auth_token="simple", bcrypt_cost=4) as etcd,
-        start_server(
+def start_servers(
+    folder: Path,
+    backend: str = "memory",
+    binary: str | None = tool("etcd"),
+    **flags: Any,
+) -> Iterator[tuple[ServerProcess, EtcdProcess]]:
+    """Start revstore with ``flags``, and etcd (3.7 by default)."""
+    if binary is None:
+        pytest.skip(NO_TOOLS)
+    with start_etcd(folder / "etcd", binary=binary, bcrypt_cost=4) as etcd:
+        # Advertise real ports, because some clients connect via the member list.
+        client, peer = (f"http://127.0.0.1:{port}" for port in free_ports(2))
+        with start_server(
             backend,
             folder / "revstore",
-            transport=transport,
             name="m",
             bcrypt_cost=4,
             listen_client_urls=client,
@@ -206,18 +143,28 @@ def start_pair(
             listen_peer_urls=peer,
             initial_advertise_peer_urls=peer,
             initial_cluster=f"m={peer}",
-        ) as revstore,
-    ):
-        targets = (
-            EtcdctlTarget("revstore", revstore.address),
+            **flags,
+        ) as revstore:
+            yield revstore, etcd
+
+
+@contextmanager
+def start_pair(
+    backend: str, folder: Path, transport: str = "grpc"
+) -> Iterator[ServerPair]:
+    """Start revstore, and the etcd release that matches the installed etcdctl."""
+    if ETCD is None or ETCDCTL is None:
+        pytest.skip(NO_ETCDCTL if ETCD else NO_ETCD)
+    with start_servers(folder, backend, ETCD, transport=transport) as (ours, etcd):
+        targets = [
+            EtcdctlTarget("revstore", ours.address),
             EtcdctlTarget("etcd", etcd.address),
-        )
-        peers = peer, str(next(f for f in etcd.command if "listen-peer" in f))
-        for target, peer_url in zip(targets, peers, strict=True):
-            target.remember("PEER", peer_url.rpartition("=")[2].partition("://")[2])
-            ids = _server_ids(target)
-            target.remember("CLUSTER", str(ids.cluster_id))
-            target.remember("CLUSTER_HEX", f"{ids.cluster_id:x}")
-            target.remember("MEMBER", str(ids.member_id))
-            target.remember("MEMBER_HEX", f"{ids.member_id:x}")
-        yield ServerPair(*targets)
+        ]
+        for target in targets:
+            output = target.ok("member", "list", "-w", "json")
+            listing = json.loads(output.replace(":TERM", ":0"))
+            target.variables["peer"] = listing["members"][0]["peerURLs"][0]
+            for name in ("cluster", "member"):
+                number = listing["header"][f"{name}_id"]
+                target.variables |= {name: str(number), f"{name}_hex": f"{number:x}"}
+        yield ServerPair(targets)

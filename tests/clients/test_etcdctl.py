@@ -1,62 +1,41 @@
-"""Compares the output of etcdctl with revstore and with etcd."""
+"""Checks that etcdctl prints the same output for revstore as for etcd."""
 
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from revstore.proto import rpc_pb2
 from tests.clients.etcdctl import (
-    ETCDCTL,
-    NO_ETCDCTL,
-    BackgroundCommand,
     EtcdctlTarget,
-    finish,
-    start,
+    Outcome,
     status_json,
     status_table,
     table,
 )
-from tests.clients.server_pair import ServerPair, start_pair
-from tests.support.etcd import ETCD, NO_ETCD
+from tests.clients.server_pair import ServerPair, check_equal, start_pair
 from tests.support.process import wait_for
+from tests.support.server import start_server
+from tests.transports.certificates import Authority
 
-pytestmark = [
-    pytest.mark.etcd,
-    pytest.mark.slow,
-    pytest.mark.skipif(ETCD is None, reason=NO_ETCD),
-    pytest.mark.skipif(ETCDCTL is None, reason=NO_ETCDCTL),
-]
+pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 
 FORMATS = ("simple", "json", "fields")
 
 
 def current_revision(pair: ServerPair) -> int:
-    """Return the revision of both servers."""
-    text = pair.protobuf(rpc_pb2.RangeResponse, "get", "no-such-key")
-    return int(text.partition("revision: ")[2].split()[0])
-
-
-def run_one(target: EtcdctlTarget, *args: str) -> str:
-    """Return the output of a command on one server.
-
-    Raises: AssertionError if it fails.
-    """
-    outcome = finish(target, start(target, args), b"")
-    assert outcome.status == 0, outcome
-    return outcome.out
+    return int(pair.protobuf(rpc_pb2.RangeResponse, "get", "none").header.revision)
 
 
 def test_put(pair: ServerPair) -> None:
     """``put`` has the same output and errors with all flags and formats."""
-    for output_format in FORMATS:
-        pair.ok("put", "put/a", output_format, "-w", output_format)
-        pair.ok(
-            "put", "put/a", f"{output_format} again", "--prev-kv", "-w", output_format
-        )
-        pair.ok("put", "put/a", "--ignore-value", "--prev-kv", "-w", output_format)
-    assert pair.protobuf(rpc_pb2.PutResponse, "put", "put/b", "1")
+    for fmt in FORMATS:
+        pair.ok("put", "put/a", fmt, "-w", fmt)
+        pair.ok("put", "put/a", f"{fmt} again", "--prev-kv", "-w", fmt)
+        pair.ok("put", "put/a", "--ignore-value", "--prev-kv", "-w", fmt)
+    assert pair.protobuf(rpc_pb2.PutResponse, "put", "put/b", "1").header.revision
     pair("put", "put/a", "x", "-w", "table")
     pair.ok("put", "put/stdin", stdin="two\nlines\n")
     assert pair.ok("get", "put/stdin", "--print-value-only") == "two\nlines\n\n"
@@ -64,14 +43,14 @@ def test_put(pair: ServerPair) -> None:
     pair.grant("put_lease", 600)
     pair.ok("put", "put/leased", "1", "--lease={put_lease}")
     pair.ok("put", "put/leased", "2", "--ignore-lease")
-    for output_format in FORMATS:
-        pair.ok("get", "put/leased", "-w", output_format)
-    pair.fails("put", "", "x", why="etcdserver: key is not provided")
-    pair.fails("put", "put/none", "--ignore-value", why="etcdserver: key not found")
-    pair.fails("put", "put/none", "x", "--ignore-lease", why="key not found")
-    pair.fails("put", "put/a", "x", "--lease=123abc", why="requested lease not found")
-    pair.fails("put", "put/big", stdin="x" * 1_800_000, why="request is too large")
-    pair.fails("put", "put/big", stdin="x" * 2_097_200, why="larger than max")
+    for fmt in FORMATS:
+        pair.ok("get", "put/leased", "-w", fmt)
+    pair.fails("put", "", "x", error="etcdserver: key is not provided")
+    pair.fails("put", "put/none", "--ignore-value", error="etcdserver: key not found")
+    pair.fails("put", "put/none", "x", "--ignore-lease", error="key not found")
+    pair.fails("put", "put/a", "x", "--lease=123abc", error="requested lease not found")
+    pair.fails("put", "put/big", stdin="x" * 1_800_000, error="request is too large")
+    pair.fails("put", "put/big", stdin="x" * 2_097_200, error="larger than max")
     pair.ok("put", "put/big", stdin="x" * 1_500_000)
     pair.ok("get", "put/big")
 
@@ -82,11 +61,11 @@ def test_get(pair: ServerPair) -> None:
         pair.ok("put", f"get/{key}", value)
     pair.ok("del", "get/d")
     start_revision = current_revision(pair)
-    for output_format in (*FORMATS, "table"):
-        pair("get", "get/a", "-w", output_format)
-        pair("get", "get/", "--prefix", "-w", output_format)
-        pair("get", "get/none", "-w", output_format)
-    assert "count: 3" in pair.protobuf(rpc_pb2.RangeResponse, "get", "get/", "--prefix")
+    for fmt in (*FORMATS, "table"):
+        pair("get", "get/a", "-w", fmt)
+        pair("get", "get/", "--prefix", "-w", fmt)
+        pair("get", "get/none", "-w", fmt)
+    assert pair.protobuf(rpc_pb2.RangeResponse, "get", "get/", "--prefix").count == 3
     for order in ("ASCEND", "DESCEND", ""):
         for field in ("CREATE", "KEY", "MODIFY", "VALUE", "VERSION", ""):
             pair.ok("get", "get/", "--prefix", f"--order={order}", f"--sort-by={field}")
@@ -109,11 +88,11 @@ def test_get(pair: ServerPair) -> None:
     pair.ok("get", "get/b", "--from-key", "--keys-only", "--limit=2")
     pair.ok("get", "", "--prefix", "--keys-only", "--limit=3")
     pair.ok("get", "", "--from-key", "--keys-only", "--limit=3")
-    pair.fails("get", "", why="key is not provided")
-    pair.fails("get", "get/a", f"--rev={start_revision + 100}", why="future revision")
-    pair.fails("get", "get/a", "--order=UP", why="bad sort order")
-    pair.fails("get", "get/a", "--sort-by=SIZE", why="bad sort target")
-    pair.fails("get", "get/a", "--consistency=x", why="unknown consistency flag")
+    pair.fails("get", "", error="key is not provided")
+    pair.fails("get", "get/a", f"--rev={start_revision + 100}", error="future revision")
+    pair.fails("get", "get/a", "--order=UP", error="bad sort order")
+    pair.fails("get", "get/a", "--sort-by=SIZE", error="bad sort target")
+    pair.fails("get", "get/a", "--consistency=x", error="unknown consistency flag")
 
 
 def test_del(pair: ServerPair) -> None:
@@ -125,12 +104,14 @@ def test_del(pair: ServerPair) -> None:
     pair.ok("del", "del/1", "--prev-kv")
     pair.ok("del", "del/2", "del/4", "--prev-kv", "-w", "json")
     pair.ok("del", "del/4", "-w", "fields", "--prev-kv")
-    assert pair.protobuf(rpc_pb2.DeleteRangeResponse, "del", "del/5", "--prev-kv")
+    assert pair.protobuf(
+        rpc_pb2.DeleteRangeResponse, "del", "del/5", "--prev-kv"
+    ).deleted
     pair.ok("del", "del/", "--prefix", "--prev-kv")
     pair.ok("put", "zz/1", "1")
     pair.ok("put", "zz/2", "2")
     assert pair.ok("del", "zz/", "--from-key") == "2\n"
-    pair.fails("del", "", why="key is not provided")
+    pair.fails("del", "", error="key is not provided")
 
 
 def test_txn(pair: ServerPair) -> None:
@@ -154,18 +135,18 @@ def test_txn(pair: ServerPair) -> None:
     for compare in compares:
         pair.ok("txn", stdin=f"{compare}\n\nget txn/a\n\nget txn/none\n\n")
     operations = "put txn/b new\nget txn/b\ndel txn/d\nget txn/ --prefix\n"
-    for output_format in FORMATS:
-        pair.ok("txn", "-w", output_format, stdin=f"\n{operations}\n\n")
-        pair.ok(
-            "txn", "-w", output_format, stdin=f'ver("txn/a") > "5"\n\n\n{operations}\n'
-        )
+    for fmt in FORMATS:
+        pair.ok("txn", "-w", fmt, stdin=f"\n{operations}\n\n")
+        pair.ok("txn", "-w", fmt, stdin=f'ver("txn/a") > "5"\n\n\n{operations}\n')
     pair.ok("txn", "--interactive", stdin=f'ver("txn/a") > "0"\n\n{operations}\n\n')
     several = 'ver("txn/a") = "1"\nval("txn/a") = "1"\nmod("txn/d") = "0"\n'
     assert pair.ok("txn", stdin=f"{several}\nput txn/c 1\n\n\n").startswith("SUCCESS")
     twice = "put txn/x 1\nput txn/x 2\n"
-    pair.fails("txn", stdin=f"\n{twice}\n\n", why="duplicate key given in txn request")
+    pair.fails(
+        "txn", stdin=f"\n{twice}\n\n", error="duplicate key given in txn request"
+    )
     many = "".join(f"put txn/m{number} 1\n" for number in range(129))
-    pair.fails("txn", stdin=f"\n{many}\n\n", why="too many operations in txn request")
+    pair.fails("txn", stdin=f"\n{many}\n\n", error="too many operations in txn request")
     pair("txn", stdin='size("txn/a") = "1"\n\n\n\n')
     assert current_revision(pair) == start_revision + 2 * len(FORMATS) + 2
 
@@ -176,27 +157,22 @@ def test_compaction(fresh_pair: ServerPair) -> None:
     for number in range(20):
         pair.ok("put", f"c/{number % 4}", str(number))
     assert pair.ok("compaction", "9") == "compacted revision 9\n"
-    pair.fails("compaction", "9", why="required revision has been compacted")
-    pair.fails("compaction", "99", why="is a future revision")
+    pair.fails("compaction", "9", error="required revision has been compacted")
+    pair.fails("compaction", "99", error="is a future revision")
     pair.ok("compaction", "12", "--physical")
-    pair.fails("get", "c/0", "--rev=11", why="required revision has been compacted")
+    pair.fails("get", "c/0", "--rev=11", error="required revision has been compacted")
     pair.ok("get", "c/", "--prefix", "--rev=12")
-    for output_format in ("json", "simple", "fields", "table"):
-        pair(
-            "endpoint",
-            "hashkv",
-            "-w",
-            output_format,
-            view=table if output_format == "table" else None,
-        )
+    for fmt in FORMATS:
+        pair("endpoint", "hashkv", "-w", fmt)
+    pair("endpoint", "hashkv", "-w", "table", view=table)
     pair.ok("endpoint", "hashkv", "--rev=15", "-w", "json")
-    pair.fails("endpoint", "hashkv", "--rev=5", why="Failed to get the hash")
+    pair.fails("endpoint", "hashkv", "--rev=5", error="Failed to get the hash")
     watched = pair("watch", "c/0", "--rev=3")
     assert "required revision has been compacted" in watched.errors
 
 
 def test_watch(pair: ServerPair) -> None:
-    """``watch`` prints past and new events identically, also in interactive mode."""
+    """``watch`` prints the same past and live events, including in interactive mode."""
     first = current_revision(pair) + 1
     for key, value in (("a", "1"), ("b", "2"), ("a", "3")):
         pair.ok("put", f"w/{key}", value)
@@ -205,59 +181,48 @@ def test_watch(pair: ServerPair) -> None:
     pair.ok("put", "w/a", "END")
     pair.ok("put", "w/zz", "END")
     since = f"--rev={first}"
-    pair.watch_until("END", "w/a", since)
-    pair.watch_until("END", "w/", "--prefix", since)
-    pair.watch_until("END", "w/a", since, "--prev-kv")
-    pair.watch_until("END", "w/a", since, "-w", "fields")
-    pair.watch_until("RU5E", "w/", "--prefix", since, "--prev-kv", "-w", "json")
-    pair.watch_until("END", "w/a", "w/d", since)
-    pair.watch_until("END", "w/b", "w/zzz", f"--rev={first + 3}")
-    shown = "env | grep ETCD_WATCH | sort"
-    pair.watch_until('VALUE="END"', "w/a", since, "--", "sh", "-c", shown)
-    with pair.run_in_background("watch", "w/live", "--prev-kv") as sessions:
+    pair.run_until("END", "watch", "w/a", since)
+    pair.run_until("END", "watch", "w/", "--prefix", since)
+    pair.run_until("END", "watch", "w/a", since, "--prev-kv")
+    pair.run_until("END", "watch", "w/a", since, "-w", "fields")
+    pair.run_until("RU5E", "watch", "w/", "--prefix", since, "--prev-kv", "-w", "json")
+    pair.run_until("END", "watch", "w/a", "w/d", since)
+    pair.run_until("END", "watch", "w/b", "w/zzz", f"--rev={first + 3}")
+    script = "env | grep ETCD_WATCH | sort"
+    pair.run_until('VALUE="END"', "watch", "w/a", since, "--", "sh", "-c", script)
+    with pair.start("watch", "w/live", "--prev-kv") as sessions:
         # Repeat the put until both watches have started.
         for number in range(2):
-            outputs = [""]
+            outputs = [b""]
             while not all(outputs):
                 pair.ok("put", "w/live", f"live{number}")
                 outputs = [s.output() for s in sessions]
         for session in sessions:
             session.wait_for("live1")
-    with pair.run_in_background("watch", "--interactive") as sessions:
+    with pair.start("watch", "--interactive") as sessions:
         for session in sessions:
             session.type(f"watch w/a {since}")
             session.wait_for("END")
             session.type("progress")
             session.wait_for("progress notify: ")
-        outcomes = [session.stop() for session in sessions]
-    pair.check_equal(("watch", "--interactive"), outcomes)
+        check_equal([session.stop() for session in sessions])
 
 
 def test_lease(pair: ServerPair) -> None:
-    """All ``lease`` commands have the same output, from the grant to the expiry."""
+    """All ``lease`` commands have the same output, from grant to expiry."""
     pair.grant("one", 600)
     pair.ok("put", "lease/b", "1", "--lease={one}")
     pair.ok("put", "lease/a", "2", "--lease={one}")
     pair.ok("lease", "timetolive", "{one}")
-    for output_format in FORMATS:
-        pair(
-            "lease",
-            "timetolive",
-            "{one}",
-            "-w",
-            output_format,
-        )
+    for fmt in FORMATS:
+        pair("lease", "timetolive", "{one}", "-w", fmt)
     pair.ok("lease", "timetolive", "{one}", "--keys", view=sorted)
     pair.ok("lease", "list", view=lambda text: sorted(text.split()))
-    for output_format in FORMATS:
-        pair.ok("lease", "keep-alive", "{one}", "--once", "-w", output_format)
-    with pair.run_in_background("lease", "keep-alive", "{one}") as sessions:
-        for session in sessions:
-            session.wait_for("keepalived")
-        outcomes = [session.stop() for session in sessions]
-    pair.check_equal(("lease", "keep-alive"), outcomes)
+    for fmt in FORMATS:
+        pair.ok("lease", "keep-alive", "{one}", "--once", "-w", fmt)
+    pair.run_until("keepalived", "lease", "keep-alive", "{one}")
     assert "revoked" in pair.ok("lease", "revoke", "{one}")
-    pair.fails("lease", "revoke", "{one}", why="requested lease not found")
+    pair.fails("lease", "revoke", "{one}", error="requested lease not found")
     pair.ok("lease", "timetolive", "{one}")
     pair("lease", "keep-alive", "{one}", "--once")
     assert pair.ok("get", "lease/", "--prefix") == ""
@@ -267,8 +232,8 @@ def test_lease(pair: ServerPair) -> None:
         lambda: not any(outcome.out for outcome in pair.run_both("get", "lease/short")),
         "both leases expired",
     )
-    pair.fails("lease", "grant", "9000000001", why="too large lease TTL")
-    pair.fails("lease", "grant", "x", why="bad TTL")
+    pair.fails("lease", "grant", "9000000001", error="too large lease TTL")
+    pair.fails("lease", "grant", "x", error="bad TTL")
 
 
 def test_endpoint(pair: ServerPair) -> None:
@@ -281,18 +246,16 @@ def test_endpoint(pair: ServerPair) -> None:
     pair.ok("endpoint", "health")
     pair("endpoint", "health", "-w", "json")
     pair.ok("endpoint", "health", "--cluster")
-    for output_format in FORMATS:
-        pair.ok("member", "list", "-w", output_format)
+    for fmt in FORMATS:
+        pair.ok("member", "list", "-w", fmt)
     pair.ok("member", "list", "-w", "table", view=table)
-    pair.fails("member", "remove", "1234", why="member not found")
-    pair.fails("member", "promote", "1234", why="member not found")
+    pair.fails("member", "remove", "1234", error="member not found")
+    pair.fails("member", "promote", "1234", error="member not found")
     update = ("member", "update", "1234", "--peer-urls=http://127.0.0.1:9")
-    pair.fails(*update, why="member not found")
-    pair.fails(
-        "member", "add", "n", "--peer-urls=http://{peer}", why="URLs already exist"
-    )
-    pair.fails("member", "remove", "{member_hex}", why="not enough started members")
-    pair.fails("move-leader", "1234", why="bad leader transferee")
+    pair.fails(*update, error="member not found")
+    pair.fails("member", "add", "n", "--peer-urls={peer}", error="URLs already exist")
+    pair.fails("member", "remove", "{member_hex}", error="not enough started members")
+    pair.fails("move-leader", "1234", error="bad leader transferee")
 
 
 def test_maintenance(pair: ServerPair, tmp_path: Path) -> None:
@@ -302,15 +265,12 @@ def test_maintenance(pair: ServerPair, tmp_path: Path) -> None:
     pair.ok("defrag", "--cluster")
     assert pair.ok("alarm", "list") == ""
     assert pair.ok("alarm", "disarm") == ""
-    files = [str(tmp_path / target.name) for target in pair.targets]
-    for target, path in zip(pair.targets, files, strict=True):
-        target.remember("FILE", path)
+    for target in pair.targets:
+        target.variables["file"] = str(tmp_path / target.name)
     assert pair.ok("snapshot", "save", "{file}") == "Snapshot saved at FILE\n"
     # The other columns are a checksum and sizes, which differ between servers.
-    current_revision = pair.ok(
-        "snapshot", "status", "{file}", view=lambda out: out.split(", ")[1]
-    )
-    assert len(current_revision.split(", ")) == 4
+    status = pair.ok("snapshot", "status", "{file}", view=lambda s: s.split(", ")[1])
+    assert len(status.split(", ")) == 4
 
 
 def test_auth(fresh_pair: ServerPair) -> None:
@@ -318,14 +278,14 @@ def test_auth(fresh_pair: ServerPair) -> None:
     pair = fresh_pair
     pair.ok("put", "open/a", "1")
     pair.ok("put", "secret/a", "1")
-    pair.fails("auth", "enable", why="root user does not exist")
+    pair.fails("auth", "enable", error="root user does not exist")
     pair.ok("user", "add", "root:top")
     pair.ok("user", "add", "eve", "--new-user-password=low")
     pair.ok("user", "add", "bob", "--interactive=false", stdin="builder\n")
     pair.ok("user", "add", "nopw", "--no-password")
-    pair.fails("user", "add", "eve:x", why="user name already exists")
+    pair.fails("user", "add", "eve:x", error="user name already exists")
     pair.ok("role", "add", "reader")
-    pair.fails("role", "add", "reader", why="role name already exists")
+    pair.fails("role", "add", "reader", error="role name already exists")
     pair.ok("role", "grant-permission", "reader", "read", "open/", "--prefix=true")
     pair.ok("role", "grant-permission", "reader", "readwrite", "mine")
     pair.ok("role", "grant-permission", "reader", "write", "x", "y")
@@ -333,7 +293,7 @@ def test_auth(fresh_pair: ServerPair) -> None:
     pair.ok("role", "get", "reader", "-w", "json")
     pair.ok("role", "revoke-permission", "reader", "x", "y")
     pair.ok("user", "grant-role", "eve", "reader")
-    pair.fails("user", "grant-role", "eve", "none", why="role name not found")
+    pair.fails("user", "grant-role", "eve", "none", error="role name not found")
     pair.ok("user", "get", "eve")
     pair.ok("user", "get", "eve", "--detail")
     pair.ok("user", "list")
@@ -341,28 +301,28 @@ def test_auth(fresh_pair: ServerPair) -> None:
     pair.ok("role", "list")
     assert "Authentication Enabled" in pair.ok("auth", "enable")
     root, eve = "--user=root:top", "--user=eve:low"
-    pair.fails("get", "open/a", why="user name is empty")
-    pair.fails("get", "open/a", "--user=eve:wrong", why="invalid user ID or password")
+    pair.fails("get", "open/a", error="user name is empty")
+    pair.fails("get", "open/a", "--user=eve:wrong", error="invalid user ID or password")
     assert pair.ok("get", "open/", "--prefix", eve) == "open/a\n1\n"
-    pair.fails("get", "secret/a", eve, why="permission denied")
-    pair.fails("get", "", "--prefix", eve, why="permission denied")
-    pair.fails("put", "open/a", "2", eve, why="permission denied")
+    pair.fails("get", "secret/a", eve, error="permission denied")
+    pair.fails("get", "", "--prefix", eve, error="permission denied")
+    pair.fails("put", "open/a", "2", eve, error="permission denied")
     pair.ok("put", "mine", "2", eve)
-    pair.fails("del", "open/a", eve, why="permission denied")
-    pair.fails("txn", eve, stdin="\nget secret/a\n\n\n", why="permission denied")
-    pair.fails("user", "list", eve, why="permission denied")
+    pair.fails("del", "open/a", eve, error="permission denied")
+    pair.fails("txn", eve, stdin="\nget secret/a\n\n\n", error="permission denied")
+    pair.fails("user", "list", eve, error="permission denied")
     pair.ok("user", "get", "eve", eve)
-    pair.fails("watch", "secret/a", eve, why="watch is canceled by the server")
+    pair.fails("watch", "secret/a", eve, error="watch is canceled by the server")
     pair.ok("get", "", "--prefix", root)
     check_auth_deviations(pair, root, eve)
     pair.ok("user", "passwd", "eve", "--interactive=false", root, stdin="new\n")
-    pair.fails("get", "open/a", eve, why="invalid user ID or password")
+    pair.fails("get", "open/a", eve, error="invalid user ID or password")
     pair.ok("get", "open/a", "--user=eve", "--password=new")
     pair.ok("user", "revoke-role", "eve", "reader", root)
-    pair.fails("get", "open/a", "--user=eve:new", why="permission denied")
+    pair.fails("get", "open/a", "--user=eve:new", error="permission denied")
     pair.ok("role", "delete", "reader", root)
     pair.ok("user", "delete", "eve", root)
-    pair.fails("user", "delete", "root", root, why="invalid auth management")
+    pair.fails("user", "delete", "root", root, error="invalid auth management")
     pair.ok("endpoint", "health", root)
     assert "Authentication Disabled" in pair.ok("auth", "disable", root)
     pair.ok("get", "", "--prefix")
@@ -371,36 +331,24 @@ def test_auth(fresh_pair: ServerPair) -> None:
 def check_auth_deviations(pair: ServerPair, root: str, eve: str) -> None:
     """Check the calls that require more permissions than in etcd 3.4.23."""
     denied, empty = "etcdserver: permission denied", "etcdserver: user name is empty"
-    pair.check_deviation(
-        "compaction needs root", "compaction", "2", eve, ours=denied, theirs="compacted"
-    )
+    # Compaction has required root since 3.6.
+    pair.differs("compaction", "2", eve, ours=denied, theirs="compacted")
     pair.ok("put", "secret/a", "2", root)
-    pair.fails("compaction", "2", "--user=eve:x", why="authentication failed")
-    # Only revstore has not compacted this revision yet.
+    pair.fails("compaction", "2", "--user=eve:x", error="authentication failed")
+    # etcd has already compacted this revision; let revstore catch up.
     assert pair.run_both("compaction", "2", root)[0].status == 0
-    pair.fails("compaction", "99", root, why="is a future revision")
+    pair.fails("compaction", "99", root, error="is a future revision")
     pair.ok("endpoint", "hashkv", "-w", "json", root)
-    pair.check_deviation(
-        "status needs a user", "endpoint", "status", ours=empty, theirs="3.4.23"
-    )
-    pair.check_deviation(
-        "members need a user", "member", "list", ours=empty, theirs="started"
-    )
-    pair.check_deviation(
-        "hash needs root",
-        "endpoint",
-        "hashkv",
-        ours="etcdserver: user name is empty",
-        theirs="auth: user name is empty",
-    )
-    pair.capture("auth_lease", r"lease (\w+) granted", "lease", "grant", "600", root)
+    # Current patch releases require a user for both (the member list since 2026).
+    pair.differs("endpoint", "status", ours=empty, theirs="3.4.23")
+    pair.differs("member", "list", ours=empty, theirs="started")
+    # 3.4.23 does not translate this error, so it has a different prefix.
+    pair.differs("endpoint", "hashkv", ours=empty, theirs="auth: user name is empty")
+    pair.grant("auth_lease", 600, root)
     pair.ok("put", "secret/leased", "1", "--lease={auth_lease}", root)
-    pair.check_deviation(
-        "keys of a lease need permission",
-        *("lease", "timetolive", "{auth_lease}", "--keys", eve),
-        ours=denied,
-        theirs="secret/leased",
-    )
+    # Listing a lease's keys has required permission since etcd #15814.
+    list_keys = ("lease", "timetolive", "{auth_lease}", "--keys", eve)
+    pair.differs(*list_keys, ours=denied, theirs="secret/leased")
 
 
 def test_lock_and_election(pair: ServerPair) -> None:
@@ -408,27 +356,22 @@ def test_lock_and_election(pair: ServerPair) -> None:
     script = 'echo "$ETCD_LOCK_KEY" | cut -d/ -f1'
     assert pair.ok("lock", "mutex", "--", "sh", "-c", script) == "mutex\n"
     assert pair("lock", "mutex", "--", "sh", "-c", "exit 3").status != 0
-    with pair.run_in_background("lock", "held", "--ttl=60") as holders:
+    with pair.start("lock", "held", "--ttl=60") as holders:
         for session in holders:
             session.wait_for("held/")
-        with pair.run_in_background("lock", "held", "echo", "mine") as waiting:
+        with pair.start("lock", "held", "echo", "mine") as waiting:
             listing = ("get", "held/", "--prefix", "--keys-only")
             wait_for(
-                lambda: (
-                    {outcome.out.count("held/") for outcome in pair.run_both(*listing)}
-                    == {2}
-                ),
-                "two wait for each lock",
+                lambda: all(t.ok(*listing).count("held/") == 2 for t in pair.targets),
+                "two contenders for each lock",
             )
-            assert [session.output() for session in waiting] == ["", ""]
+            assert not any(session.output() for session in waiting)
             assert {session.stop().status for session in holders} == {0}
-            outcomes = [session.wait() for session in waiting]
-        pair.check_equal(("lock", "held", "echo"), outcomes)
-        assert outcomes[0].out == "mine\n"
-    with pair.run_in_background("elect", "race", "me") as leaders:
+            assert check_equal([session.wait() for session in waiting]).out == "mine\n"
+    with pair.start("elect", "race", "me") as leaders:
         for session in leaders:
             session.wait_for("me\n")
-        with pair.run_in_background("elect", "race", "--listen") as observers:
+        with pair.start("elect", "race", "--listen") as observers:
             for session in observers:
                 session.wait_for("me\n")
         assert len({session.stop().status for session in leaders}) == 1
@@ -439,26 +382,19 @@ def test_make_mirror(pair: ServerPair, to_etcd: bool) -> None:
     """``make-mirror`` copies existing and new keys, in both directions."""
     source, target = pair.targets if to_etcd else pair.targets[::-1]
     prefix = f"mirror-{source.name}/"
-
     for number in range(5):
-        run_one(source, "put", f"{prefix}{number}", str(number))
-    args = ("make-mirror", target.address, f"--prefix={prefix}")
-    with BackgroundCommand(source, args):
+        source.ok("put", f"{prefix}{number}", str(number))
+    with source.start("make-mirror", target.address, f"--prefix={prefix}"):
         listing = ("get", prefix, "--prefix")
-        wait_for(
-            lambda: run_one(target, *listing).count(prefix) == 5,
-            "the copy of existing keys",
-        )
-        run_one(source, "put", f"{prefix}new", "1")
-        run_one(source, "del", f"{prefix}3")
-        run_one(source, "put", f"{prefix}last", "1")
-        wait_for(
-            lambda: f"{prefix}last" in run_one(target, *listing), "the copy of new keys"
-        )
-        assert run_one(target, *listing) == run_one(source, *listing)
+        wait_for(lambda: target.ok(*listing).count(prefix) == 5, "the existing keys")
+        source.ok("put", f"{prefix}new", "1")
+        source.ok("del", f"{prefix}3")
+        source.ok("put", f"{prefix}last", "1")
+        wait_for(lambda: f"{prefix}last" in target.ok(*listing), "the new keys")
+        assert target.ok(*listing) == source.ok(*listing)
     for server in pair.targets:
         for number in range(5):
-            run_one(server, "del", f"{prefix}{number}")
+            server.ok("del", f"{prefix}{number}")
 
 
 def test_rocksdb(tmp_path: Path) -> None:
@@ -470,8 +406,47 @@ def test_rocksdb(tmp_path: Path) -> None:
         pair.ok("get", "r/", "--prefix", "-w", "json")
         pair.ok("get", "r/", "--prefix", "--rev=6", "--sort-by=MODIFY")
         pair.ok("txn", stdin='ver("r/0") = "4"\n\nput r/0 END\n\nget r/0\n\n')
-        pair.watch_until("END", "r/", "--prefix", "--rev=2", "--prev-kv")
+        pair.run_until("END", "watch", "r/", "--prefix", "--rev=2", "--prev-kv")
         pair.ok("compaction", "8", "--physical")
         pair.ok("endpoint", "hashkv", "-w", "json")
         pair.ok("defrag")
         pair.ok("get", "r/", "--prefix")
+
+
+def test_certificates_identify_users(tmp_path: Path, transport: str) -> None:
+    """A certificate's common name is the user name; unknown users are denied."""
+    authority = Authority(tmp_path)
+    authority.sign("server", "server", "DNS:localhost,IP:127.0.0.1")
+    for name in ("root", "ann", "bob"):
+        authority.sign(name, name)
+    flags: Any = {
+        "cert_file": authority.path("server.crt"),
+        "key_file": authority.path("server.key"),
+        "trusted_ca_file": authority.path("ca.crt"),
+        "client_cert_auth": True,
+        "listen_client_urls": "https://127.0.0.1:0",
+        "advertise_client_urls": "https://127.0.0.1:0",
+        "transport": transport,
+    }
+    with start_server("memory", tmp_path / "data", **flags) as server:
+
+        def run_as(user: str, command: str) -> Outcome:
+            files = {"cacert": "ca.crt", "cert": f"{user}.crt", "key": f"{user}.key"}
+            tls = [f"--{flag}={authority.path(file)}" for flag, file in files.items()]
+            return EtcdctlTarget("revstore", server.url).run(*tls, *command.split())
+
+        for command in (
+            "user add root --no-password",
+            "user grant-role root root",
+            "user add ann --no-password",
+            "role add writer",
+            "role grant-permission writer readwrite a",
+            "user grant-role ann writer",
+            "auth enable",
+            "put b 1",
+        ):
+            assert run_as("root", command).status == 0, command
+        assert run_as("ann", "put a 1") == Outcome(0, "OK\n", "")
+        for outcome in (run_as("ann", "get b"), run_as("bob", "put a 2")):
+            assert outcome.status != 0
+            assert "permission denied" in outcome.errors

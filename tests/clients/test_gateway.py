@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import base64
 import json
-import subprocess
+import re
 from collections.abc import Iterator
-from contextlib import ExitStack
 from http.client import HTTPConnection, HTTPResponse
 from pathlib import Path
 from typing import Any
@@ -14,33 +13,16 @@ from typing import Any
 import pytest
 
 from revstore.api.gateway_rules import RULES
-from tests.support.etcd import NO_TOOLS, start_etcd, tool
-from tests.support.server import start_server
+from tests.clients.server_pair import start_servers
+from tests.library.programs import run_program
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 
-SERVER_FIELDS = {
-    "cluster_id",
-    "member_id",
-    "raft_term",
-    "ID",
-    "name",
-    "peerURLs",
-    "clientURLs",
-    "raftIndex",
-    "raftAppliedIndex",
-    "raftTerm",
-    "leader",
-    "dbSize",
-    "dbSizeInUse",
-    "dbSizeQuota",
-    "version",
-    "storageVersion",
-    "hash",
-    "token",
-    "lease",
-    "downgradeInfo",
-}
+SERVER_FIELDS = re.compile(
+    "cluster_id|member_id|raft_term|ID|name|(peer|client)URLs|leader|hash|token|lease"
+    "|raft(Index|AppliedIndex|Term)|dbSize(InUse|Quota)?|version|storageVersion"
+    "|downgradeInfo"
+)
 """Fields whose values differ between any two servers."""
 
 BLOCKING_PATHS = {"/v3/election/observe", "/v3/election/campaign", "/v3/lock/lock"}
@@ -54,7 +36,6 @@ PATHS = sorted(
 
 
 def b64(text: str) -> str:
-    """Encode text as a bytes field in JSON."""
     return base64.b64encode(text.encode()).decode()
 
 
@@ -65,15 +46,16 @@ PUT_A = {"key": A, "value": b64("1")}
 def masked(value: Any) -> Any:
     """Replace the values that differ between servers."""
     if isinstance(value, dict):
-        return {k: "*" if k in SERVER_FIELDS else masked(v) for k, v in value.items()}
+        return {
+            k: "*" if SERVER_FIELDS.fullmatch(k) else masked(v)
+            for k, v in value.items()
+        }
     if isinstance(value, list | tuple):
         return [masked(each) for each in value]
     return value
 
 
 class GatewayClient:
-    """A client of one server's gateway."""
-
     def __init__(self, address: str) -> None:
         self.address = address
         self.headers: dict[str, str] = {}
@@ -84,7 +66,7 @@ class GatewayClient:
     ) -> HTTPResponse:
         """Send a request on a new connection."""
         connection = HTTPConnection(self.address, timeout=20)
-        # Then the response owns the socket and closes it.
+        # With this header, the response takes ownership of the socket.
         headers = {"connection": "close", **self.headers, **headers}
         connection.request(method, path, body, headers)
         return connection.getresponse()
@@ -92,7 +74,7 @@ class GatewayClient:
     def request(
         self, path: str, body: Any, method: str = "POST"
     ) -> tuple[int, str, Any]:
-        """Return the status, the content type and the decoded body of a response."""
+        """Return the response's status, content type and decoded body."""
         text = body if isinstance(body, str) else json.dumps(body)
         with self.open(path, text.replace("LEASE", self.lease), method) as response:
             kind = response.getheader("content-type") or ""
@@ -102,22 +84,14 @@ class GatewayClient:
 
 @pytest.fixture(scope="module")
 def clients(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[GatewayClient]]:
-    """Start revstore and etcd, and return a client for each."""
-    binary = tool("etcd")
-    if binary is None:
-        pytest.skip(NO_TOOLS)
-    folder = tmp_path_factory.mktemp("gateway")
-    with ExitStack() as stack:
-        ours = stack.enter_context(start_server("memory", folder / "revstore"))
-        etcd = stack.enter_context(start_etcd(folder / "etcd", binary=binary))
-        yield [GatewayClient(ours.address), GatewayClient(etcd.address)]
+    with start_servers(tmp_path_factory.mktemp("gateway")) as servers:
+        yield [GatewayClient(server.address) for server in servers]
 
 
 def check_equal(
     clients: list[GatewayClient], path: str, body: Any, method: str = "POST"
 ) -> Any:
-    """Send a request to both servers, check that the responses are equal, and return
-    them."""
+    """Check that both servers give the same response to a request, and return it."""
     ours, theirs = (client.request(path, body, method) for client in clients)
     assert masked(ours) == masked(theirs), (path, body, ours, theirs)
     return ours
@@ -161,8 +135,8 @@ CALLS: list[tuple[str, Any]] = [
 ]
 
 
-def test_responses_equal_etcd(clients: list[GatewayClient]) -> None:
-    """Valid and invalid calls have the status and fields of etcd."""
+def test_responses_match_etcd(clients: list[GatewayClient]) -> None:
+    """Valid and invalid calls return the same status and fields as on etcd."""
     for client in clients:
         client.lease = client.request("/v3/lease/grant", {"TTL": 300})[2][0]["ID"]
     for path, body in CALLS:
@@ -171,8 +145,7 @@ def test_responses_equal_etcd(clients: list[GatewayClient]) -> None:
 
 @pytest.mark.parametrize("path", PATHS)
 def test_all_paths(clients: list[GatewayClient], path: str) -> None:
-    """Both servers accept only POST on each path, and reject invalid requests in the
-    same way."""
+    """Every path accepts only POST, and rejects malformed bodies the way etcd does."""
     check_equal(clients, path, "", "GET")
     for body in ("[]", "{", '{"key": 5, "ID": "x", "name": 5}', '{"a":1,"a":2}', "5"):
         ours, theirs = (client.request(path, body) for client in clients)
@@ -181,7 +154,7 @@ def test_all_paths(clients: list[GatewayClient], path: str) -> None:
 
 @pytest.mark.parametrize("key", ["a!", "plain text", "YQ=", "YQ", "YQ==", "\u00e9"])
 def test_invalid_base64(clients: list[GatewayClient], key: str) -> None:
-    """Text that is not base64 is rejected instead of being used as another key."""
+    """Invalid base64 is rejected rather than decoded to some other key."""
     ours, theirs = (client.request("/v3/kv/range", {"key": key}) for client in clients)
     assert ours[0] == theirs[0], (key, ours, theirs)
 
@@ -213,9 +186,7 @@ def test_lock(clients: list[GatewayClient]) -> None:
     keys = {"key": b64("job/"), "range_end": b64("job0"), "count_only": True}
 
     def wait_for_keys(client: GatewayClient, count: int) -> None:
-        while client.request("/v3/kv/range", keys)[2][0].get("count", "0") != str(
-            count
-        ):
+        while int(client.request("/v3/kv/range", keys)[2][0].get("count", 0)) != count:
             pass
 
     for client in clients:
@@ -231,7 +202,7 @@ def test_lock(clients: list[GatewayClient]) -> None:
 
 
 def test_cors(clients: list[GatewayClient]) -> None:
-    """By default, browsers may send requests from pages of any origin."""
+    """Cross-origin requests are allowed from any origin by default."""
     for method in ("OPTIONS", "POST"):
         ours, theirs = (
             client.open("/v3/kv/range", "{}", method, origin="http://x")
@@ -249,25 +220,13 @@ def test_cors(clients: list[GatewayClient]) -> None:
     "version", ["--http1.0", "--http1.1", "--http2-prior-knowledge"]
 )
 def test_curl(clients: list[GatewayClient], version: str) -> None:
-    """Large requests and responses, and streams, work with each version of HTTP."""
+    """Large messages and streams work with every HTTP version."""
     url = f"http://{clients[0].address}/v3"
     value = b64("v" * 1_000_000)
 
-    def curl(path: str, body: Any, *options: str) -> Any:
-        command = [
-            "curl",
-            "-sSN",
-            version,
-            "-m",
-            "20",
-            *options,
-            f"{url}/{path}",
-            "-d@-",
-        ]
-        result = subprocess.run(
-            command, input=json.dumps(body), capture_output=True, text=True, check=True
-        )
-        return json.loads(result.stdout)
+    def curl(path: str, body: Any) -> Any:
+        command = ["curl", "-sSN", version, "-m", "20", f"{url}/{path}", "-d@-"]
+        return json.loads(run_program(*command, input=json.dumps(body)))
 
     curl("kv/put", {"key": b64("large"), "value": value})
     pairs = curl("kv/range", {"key": b64("large")})
@@ -277,15 +236,9 @@ def test_curl(clients: list[GatewayClient], version: str) -> None:
 
 def test_authentication(tmp_path: Path) -> None:
     """A token is sent as ``authorization``; without one, calls are rejected."""
-    binary = tool("etcd")
-    if binary is None:
-        pytest.skip(NO_TOOLS)
     root = {"name": "root", "password": "r"}
-    with (
-        start_server("memory", tmp_path / "revstore", bcrypt_cost=4) as ours,
-        start_etcd(tmp_path / "etcd", binary=binary, bcrypt_cost=4) as etcd,
-    ):
-        clients = [GatewayClient(ours.address), GatewayClient(etcd.address)]
+    with start_servers(tmp_path) as servers:
+        clients = [GatewayClient(server.address) for server in servers]
         check_equal(clients, "/v3/auth/enable", {})
         check_equal(clients, "/v3/auth/user/add", root)
         check_equal(clients, "/v3/auth/role/add", {"name": "root"})

@@ -10,7 +10,10 @@ import grpc
 import pytest
 from google.protobuf.message import Message
 
+from revstore.library import methods
+from revstore.library.methods import Method
 from revstore.proto import health_pb2, rpc_pb2
+from tests.clients.server_pair import rpc
 from tests.support.server import ServerProcess, start_server
 
 pytestmark = pytest.mark.slow
@@ -21,21 +24,15 @@ CALL_S = 30.0
 def server(
     tmp_path_factory: pytest.TempPathFactory, transport: str
 ) -> Iterator[ServerProcess]:
-    """Start a member on LMDB."""
     folder = tmp_path_factory.mktemp("grpcio")
     with start_server("lmdb", folder / "data", transport=transport) as running:
         yield running
 
 
 def unary(
-    channel: grpc.Channel, path: str, request: Message, kind: type[Any], **options: Any
+    channel: grpc.Channel, method: Method[Any], request: Message, **options: Any
 ) -> Any:
-    """Make a unary call."""
-    call: Any = channel.unary_unary(
-        path,
-        request_serializer=lambda message: message.SerializeToString(),
-        response_deserializer=kind.FromString,
-    )
+    call = rpc(channel, method.path, method.response)
     return call(request, timeout=CALL_S, wait_for_ready=True, **options)
 
 
@@ -44,74 +41,49 @@ def test_compression(
     server: ServerProcess, transport: str, compression: grpc.Compression
 ) -> None:
     """Compressed requests work, except deflate with revstore's own gRPC transport."""
-    if transport == "grpc" and compression is grpc.Compression.Deflate:
-        with grpc.insecure_channel(server.address, compression=compression) as channel:
-            put = rpc_pb2.PutRequest(key=b"packed", value=bytes(1000))
-            with pytest.raises(grpc.RpcError, match="grpc-encoding"):
-                unary(channel, "/etcdserverpb.KV/Put", put, rpc_pb2.PutResponse)
-        return
-    value = compression.name.encode() * 1000
+    put = rpc_pb2.PutRequest(key=b"k", value=compression.name.encode() * 1000)
     with grpc.insecure_channel(server.address, compression=compression) as channel:
-        put = rpc_pb2.PutRequest(key=b"packed", value=value)
-        unary(channel, "/etcdserverpb.KV/Put", put, rpc_pb2.PutResponse)
-        get = rpc_pb2.RangeRequest(key=b"packed")
-        response = unary(channel, "/etcdserverpb.KV/Range", get, rpc_pb2.RangeResponse)
-        assert response.kvs[0].value == value
+        if transport == "grpc" and compression is grpc.Compression.Deflate:
+            with pytest.raises(grpc.RpcError, match="grpc-encoding"):
+                unary(channel, methods.PUT, put)
+        else:
+            unary(channel, methods.PUT, put)
+            response = unary(channel, methods.RANGE, rpc_pb2.RangeRequest(key=b"k"))
+            assert response.kvs[0].value == put.value
 
 
 def test_metadata_and_health(server: ServerProcess) -> None:
-    """The metadata of etcd's client is accepted, and the health service responds."""
+    """The server accepts the Go client's metadata, and serves health checks."""
     metadata = (("hasleader", "true"), ("client-api-version", "3.6.0"))
     with grpc.insecure_channel(server.address) as channel:
-        status = unary(
-            channel,
-            "/etcdserverpb.Maintenance/Status",
-            rpc_pb2.StatusRequest(),
-            rpc_pb2.StatusResponse,
-            metadata=metadata,
-        )
+        request = rpc_pb2.StatusRequest()
+        status = unary(channel, methods.STATUS, request, metadata=metadata)
         assert status.leader == status.header.member_id
-        health = unary(
-            channel,
-            "/grpc.health.v1.Health/Check",
-            health_pb2.HealthCheckRequest(),
-            health_pb2.HealthCheckResponse,
-        )
+        health = unary(channel, methods.HEALTH, health_pb2.HealthCheckRequest())
         assert health.status == health_pb2.HealthCheckResponse.SERVING
 
 
 def test_bidirectional_streams(server: ServerProcess) -> None:
-    """A synchronous client can watch, renew a lease and end both streams."""
+    """A synchronous client can watch, renew a lease and close both streams."""
     requests: SimpleQueue[Message | None] = SimpleQueue()
     with grpc.insecure_channel(server.address) as channel:
-        watch: Any = channel.stream_stream(
-            "/etcdserverpb.Watch/Watch",
-            request_serializer=lambda message: message.SerializeToString(),
-            response_deserializer=rpc_pb2.WatchResponse.FromString,
-        )
+        watch = rpc(channel, methods.WATCH, rpc_pb2.WatchResponse, "stream_stream")
         create = rpc_pb2.WatchCreateRequest(key=b"s", prev_kv=True)
         requests.put(rpc_pb2.WatchRequest(create_request=create))
         responses = watch(iter(requests.get, None), timeout=CALL_S)
         assert next(responses).created
         for value in (b"1", b"2"):
-            put = rpc_pb2.PutRequest(key=b"s", value=value)
-            unary(channel, "/etcdserverpb.KV/Put", put, rpc_pb2.PutResponse)
+            unary(channel, methods.PUT, rpc_pb2.PutRequest(key=b"s", value=value))
         events = [next(responses).events[0] for _ in range(2)]
         assert [event.prev_kv.value for event in events] == [b"", b"1"]
         # As with etcd, a watch continues after the client has closed its side.
         requests.put(None)
-        put = rpc_pb2.PutRequest(key=b"s", value=b"3")
-        unary(channel, "/etcdserverpb.KV/Put", put, rpc_pb2.PutResponse)
+        unary(channel, methods.PUT, rpc_pb2.PutRequest(key=b"s", value=b"3"))
         assert next(responses).events[0].kv.value == b"3"
         responses.cancel()
-        grant = rpc_pb2.LeaseGrantRequest(TTL=600, ID=9)
-        unary(
-            channel, "/etcdserverpb.Lease/LeaseGrant", grant, rpc_pb2.LeaseGrantResponse
-        )
-        renew: Any = channel.stream_stream(
-            "/etcdserverpb.Lease/LeaseKeepAlive",
-            request_serializer=lambda message: message.SerializeToString(),
-            response_deserializer=rpc_pb2.LeaseKeepAliveResponse.FromString,
+        unary(channel, methods.GRANT, rpc_pb2.LeaseGrantRequest(TTL=600, ID=9))
+        renew = rpc(
+            channel, methods.KEEP_ALIVE, rpc_pb2.LeaseKeepAliveResponse, "stream_stream"
         )
         renewals = [rpc_pb2.LeaseKeepAliveRequest(ID=number) for number in (9, 10, 9)]
         responses = renew(iter(renewals), timeout=CALL_S)

@@ -1,22 +1,21 @@
-"""Compares the health endpoints with those of etcd 3.7, in several member states."""
+"""Compares the health endpoints with etcd 3.7's, in several member states."""
 
 from __future__ import annotations
 
-import asyncio
 import json
-from collections.abc import Iterator
-from contextlib import ExitStack
+import re
+from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
-from typing import Any
 
 import pytest
-from google.protobuf.message import Message
 
+from revstore.client import AsyncClient
+from revstore.client.aio import connect
+from revstore.library import methods
 from revstore.proto import rpc_pb2
-from revstore_grpc.client import GrpcChannel
-from tests.support.etcd import NO_TOOLS, start_etcd, tool
-from tests.support.server import ANY_PORT, start_server
+from tests.clients.server_pair import start_servers
+from tests.support.server import ANY_PORT
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 
@@ -33,97 +32,45 @@ PATHS = [
 ]
 
 
-class ProbedServer:
-    """The client URL and the HTTP URL of one server."""
-
-    def __init__(self, url: str, http_url: str) -> None:
-        self.url = url
-        self.http_url = http_url
-        self.token = ""
-
-    def call(self, method: str, request: Message) -> bytes:
-        """Make a gRPC call and return the response."""
-
-        async def send() -> bytes:
-            async with GrpcChannel(self.url) as channel:
-                metadata = {"token": self.token} if self.token else {}
-                return await channel.unary(
-                    f"/etcdserverpb.{method}", request.SerializeToString(), metadata
-                )
-
-        return asyncio.run(send())
-
-    def get(self, path: str, method: str = "GET") -> tuple[int, str | None, bytes]:
-        """Return the status, type and body of a page; the lines are sorted, since
-        etcd's order varies."""
-        connection = HTTPConnection(self.http_url.partition("://")[2], timeout=20)
+def fetch(url: str, method: str, path: str) -> tuple[int, str | None, list[bytes]]:
+    with closing(HTTPConnection(url.partition("://")[2], timeout=20)) as connection:
         connection.request(method, path)
         response = connection.getresponse()
+        # Sort the lines, because etcd's order varies.
         lines = sorted(response.read().splitlines(keepends=True))
-        connection.close()
-        return response.status, response.getheader("content-type"), b"".join(lines)
+        return response.status, response.getheader("content-type"), lines
 
 
-@pytest.fixture(params=["grpc", "grpcio"])
-def servers(
-    request: pytest.FixtureRequest, tmp_path: Path
-) -> Iterator[list[ProbedServer]]:
-    """Start revstore and etcd."""
-    binary = tool("etcd")
-    if binary is None:
-        pytest.skip(NO_TOOLS)
-    with ExitStack() as stack:
-        etcd = stack.enter_context(start_etcd(tmp_path / "etcd", binary=binary))
-        options: dict[str, Any] = (
-            {"listen_metrics_urls": ANY_PORT} if request.param == "grpcio" else {}
-        )
-        ours = stack.enter_context(
-            start_server("memory", tmp_path / "rs", transport=request.param, **options)
-        )
-        http_url = ours.url
-        if options:
-            (line,) = [
-                line for line in ours.log_text.splitlines() if "plain HTTP" in line
-            ]
-            http_url = json.loads(line)["addresses"][0]
-        yield [ProbedServer(ours.url, http_url), ProbedServer(etcd.url, etcd.url)]
+async def raise_alarm(client: AsyncClient) -> None:
+    request = rpc_pb2.AlarmRequest(action="ACTIVATE", memberID=1, alarm="CORRUPT")
+    await client.maintenance._call(methods.ALARM, request)
 
 
-def check_pages(servers: list[ProbedServer]) -> None:
-    """Check that all pages are equal on both servers."""
-    ours, theirs = servers
+async def disarm_and_enable_auth(client: AsyncClient) -> None:
+    assert await client.maintenance.disarm()
+    await client.auth.add_user("root", "r")
+    await client.auth.add_role("root")
+    await client.auth.grant_role("root", "root")
+    await client.auth.enable()
+
+
+def check_pages(ours: str, theirs: str) -> None:
     for path in PATHS:
-        assert ours.get(path) == theirs.get(path), path
-    assert ours.get("/health", "HEAD") == theirs.get("/health", "HEAD")
+        assert fetch(ours, "GET", path) == fetch(theirs, "GET", path), path
+    assert fetch(ours, "HEAD", "/health") == fetch(theirs, "HEAD", "/health")
 
 
-def test_probes_equal_etcd(servers: list[ProbedServer]) -> None:
-    """The pages are equal while the member is healthy, has an alarm, or requires
-    authentication."""
-    check_pages(servers)
-    alarm = rpc_pb2.AlarmRequest(
-        action=rpc_pb2.AlarmRequest.ACTIVATE, memberID=1, alarm=rpc_pb2.CORRUPT
-    )
-    disarm = rpc_pb2.AlarmRequest(
-        action=rpc_pb2.AlarmRequest.DEACTIVATE, memberID=1, alarm=rpc_pb2.CORRUPT
-    )
-    for server in servers:
-        server.call("Maintenance/Alarm", alarm)
-    check_pages(servers)
-    for server in servers:
-        server.call("Maintenance/Alarm", disarm)
-        server.call(
-            "Auth/UserAdd", rpc_pb2.AuthUserAddRequest(name="root", password="r")
-        )
-        server.call("Auth/RoleAdd", rpc_pb2.AuthRoleAddRequest(name="root"))
-        grant = rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root")
-        server.call("Auth/UserGrantRole", grant)
-        server.call("Auth/AuthEnable", rpc_pb2.AuthEnableRequest())
-    check_pages(servers)
-    for server in servers:
-        response = server.call(
-            "Auth/Authenticate", rpc_pb2.AuthenticateRequest(name="root", password="r")
-        )
-        server.token = rpc_pb2.AuthenticateResponse.FromString(response).token
-        server.call("Maintenance/Alarm", alarm)
-    check_pages(servers)
+async def test_probes_match_etcd(tmp_path: Path, transport: str) -> None:
+    """The pages match when healthy, with an alarm, with auth enabled, and with both."""
+    flags = {"listen_metrics_urls": ANY_PORT} if transport == "grpcio" else {}
+    with start_servers(tmp_path, transport=transport, **flags) as (ours, etcd):
+        http_url = ours.url
+        if flags:
+            (line,) = re.findall(".*plain HTTP.*", ours.log_text)
+            http_url = json.loads(line)["addresses"][0]
+        check_pages(http_url, etcd.url)
+        for change in (raise_alarm, disarm_and_enable_auth, raise_alarm):
+            for url in (ours.url, etcd.url):
+                async with connect(url, user="root", password="r") as client:
+                    await change(client)
+            check_pages(http_url, etcd.url)

@@ -1,4 +1,4 @@
-// A session with the npm client etcd3 1.1. The argument is HOST:PORT, the output one line of JSON.
+// A session with the npm client etcd3 1.1. Takes HOST and PORT, and prints one line of JSON.
 'use strict';
 
 const { once } = require('node:events');
@@ -26,13 +26,7 @@ async function recordError(name, promise) {
 
 /** Returns the fields of a key-value pair without its lease id, which is random. */
 function pair(kv) {
-  return [
-    kv.key.toString(),
-    kv.value.toString(),
-    kv.create_revision,
-    kv.mod_revision,
-    kv.version,
-  ];
+  return [kv.key.toString(), kv.value.toString(), kv.create_revision, kv.mod_revision, kv.version];
 }
 
 async function keysAndValues(client) {
@@ -109,7 +103,7 @@ async function transactions(client) {
       }),
     ),
   );
-  record('memory transactions', [stepped, await client.get('t/count').number()]);
+  record('stm', [stepped, await client.get('t/count').number()]);
 }
 
 async function leases(client) {
@@ -121,14 +115,14 @@ async function leases(client) {
   record('lease', [info.grantedTTL, info.keys.map(String).sort()]);
   record('lease left', Number(info.TTL) > 590 && Number(info.TTL) <= 600);
   record('keep alive', (await lease.keepaliveOnce()).TTL);
-  record('lease of a key', (await client.get('l/a').exec()).kvs[0].lease === id);
+  record('key lease', (await client.get('l/a').exec()).kvs[0].lease === id);
   await lease.revoke();
   record('revoked', await client.getAll().prefix('l/').strings());
   await recordError('gone', client.put('l/c').lease(id).value('3').exec());
   const renewedLease = client.lease(600);
   const renewed = once(renewedLease, 'keepaliveSucceeded');
   await renewedLease.grant();
-  record('renewedLease alive', (await renewed)[0].TTL);
+  record('auto keep-alive', (await renewed)[0].TTL);
   await renewedLease.revoke();
   record('lock', await client.lock('door').ttl(60).do(async () => 'inside'));
   const held = await client.lock('gate').ttl(60).acquire();
@@ -193,7 +187,7 @@ async function elections(client) {
 async function maintenance(client) {
   const status = await client.maintenance.status();
   const members = await client.cluster.memberList({});
-  record('leader is the member', members.members.map((item) => item.ID === status.leader));
+  record('is leader', members.members.map((item) => item.ID === status.leader));
   record('member', members.members.map((item) => item.clientURLs.length));
   record('alarms', (await client.maintenance.alarm({ action: 'Get' })).alarms);
   const revision = Number((await client.put('m/a').value('1')).header.revision);
@@ -202,10 +196,10 @@ async function maintenance(client) {
 }
 
 async function users(client, host) {
-  await client.role('hers').create();
-  await client.role('hers').grant({ permission: 'Readwrite', range: client.range({ prefix: 'u/' }) });
+  await client.role('writer').create();
+  await client.role('writer').grant({ permission: 'Readwrite', range: client.range({ prefix: 'u/' }) });
   await client.user('ann').create('secret');
-  await client.user('ann').addRole('hers');
+  await client.user('ann').addRole('writer');
   await client.user('root').create('secret');
   await client.role('root').create();
   await client.user('root').addRole('root');
@@ -213,17 +207,17 @@ async function users(client, host) {
   await client.auth.authEnable();
   const root = new Etcd3({ hosts: host, auth: { username: 'root', password: 'secret' } });
   const ann = new Etcd3({ hosts: host, auth: { username: 'ann', password: 'secret' } });
-  await ann.put('u/a').value('hers');
-  record('hers', await ann.get('u/a').string());
-  await recordError('not hers', ann.put('v/a').value('x').exec());
-  await recordError('nobody', client.get('u/a').string());
+  await ann.put('u/a').value('writer');
+  record('allowed', await ann.get('u/a').string());
+  await recordError('denied', ann.put('v/a').value('x').exec());
+  await recordError('anonymous', client.get('u/a').string());
   await root.auth.authDisable();
   root.close();
   ann.close();
 }
 
 async function main() {
-  const host = process.argv[2];
+  const host = process.argv.slice(2).join(':');
   const client = new Etcd3({ hosts: host });
   await keysAndValues(client);
   await transactions(client);

@@ -1,1 +1,1 @@
-"""Client sessions that run with the Python interpreter of another environment."""
+"""Client sessions, each run in its own virtual environment."""

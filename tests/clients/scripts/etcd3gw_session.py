@@ -28,10 +28,10 @@ def session(host: str, port: str) -> dict[str, object]:
     }
     lease = client.lease(ttl=60)
     client.put("c", "1", lease=lease)
-    results["keys of a lease"] = lease.keys()
+    results["lease keys"] = lease.keys()
     results["refresh"] = lease.refresh()
     results["revoke"] = lease.revoke()
-    results["gone with it"] = client.get("c")
+    results["key deleted"] = client.get("c")
     with client.lock("job", ttl=60) as lock:
         results["acquired"] = lock.is_acquired()
     results["released"] = lock.is_acquired()

@@ -27,7 +27,7 @@ def member(host: str, port: str, name: str) -> Any:
 
 
 def wait_for_cluster(dcs: Any, expected: Callable[[Any], bool]) -> Any:
-    """Wait until the cluster state that a member sees is as expected, and return it."""
+    """Wait until a member's view of the cluster is as expected, and return it."""
     while not expected(cluster := dcs.get_cluster()):
         dcs.event.wait(0.01)
     return cluster
@@ -47,7 +47,7 @@ def session(host: str, port: str) -> dict[str, object]:
     results["config"] = one.set_config_value(json.dumps({"ttl": 30}))
     cluster = wait_for_cluster(two, lambda cluster: cluster.config is not None)
     results["leader"] = cluster.leader.name
-    results["members"] = sorted(each.name for each in cluster.members)
+    results["members"] = sorted(m.name for m in cluster.members)
     results["configured"] = cluster.config.data
     results["update"] = one.update_leader(one.get_cluster(), 7)
     cluster = wait_for_cluster(two, lambda cluster: cluster.status.last_lsn == 7)

@@ -1,51 +1,29 @@
-"""Records the results of a session; uses only the standard library."""
+"""Records a session's results, using only the standard library."""
 
 from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Iterable
-from typing import Any
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+_results: dict[str, object] = {}
 
 
-class Results:
-    """Results by name, in the order in which they were recorded."""
-
-    def __init__(self) -> None:
-        self._results: dict[str, Any] = {}
-
-    def __call__(self, name: str, value: object) -> None:
-        """Record a result."""
-        assert name not in self._results, name
-        self._results[name] = _plain(value)
-
-    def raises(self, name: str, error: BaseException) -> None:
-        """Record the type of an exception and the server's message."""
-        details = getattr(error, "details", None)
-        message = details() if callable(details) else ""
-        self(name, [type(error).__name__, message])
-
-    def write(self) -> None:
-        """Write all results to standard output as JSON."""
-        sys.stdout.write(json.dumps(self._results) + "\n")
+def record(name: str, value: object) -> None:
+    assert name not in _results, name
+    _results[name] = value
 
 
-def pair_fields(pair: Any) -> list[Any]:
-    """Return the fields of a key-value pair without its lease id, which is random."""
-    return [
-        pair.key,
-        pair.value,
-        pair.create_revision,
-        pair.mod_revision,
-        pair.version,
-    ]
+@contextmanager
+def record_error(name: str, expected: type[Exception]) -> Iterator[None]:
+    """Record the type and the message of the exception that the block raises."""
+    try:
+        yield
+    except expected as error:
+        message = error.details() if hasattr(error, "details") else str(error)
+        record(name, [type(error).__name__, message])
 
 
-def _plain(value: object) -> Any:
-    if isinstance(value, bytes):
-        return value.decode("latin-1")
-    if isinstance(value, (list, tuple)) or (
-        isinstance(value, Iterable) and not isinstance(value, str)
-    ):
-        return [_plain(item) for item in value]
-    return value
+def print_results() -> None:
+    sys.stdout.write(json.dumps(_results, default=bytes.decode) + "\n")
