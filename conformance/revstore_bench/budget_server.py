@@ -102,7 +102,7 @@ def patch_fine(meter: Meter, replica: Replica) -> None:
     meter.patch(APPLY, Applier, "_apply", "_apply_puts")
     meter.patch(APPLY, kv.KvService, "_read_key", "_read_range")
     meter.patch(APPLY, type(replica.store), "get")
-    meter.patch(ENCODE, kv.KvService, "_answer")
+    meter.patch(ENCODE, kv.KvService, "_reply")
     meter.patch(ENCODE, kv, "reply_with")
     meter.patch(ENCODE, Headers, "with_revision")
     meter.patch(FRAMES_OUT, Responder, "reply")

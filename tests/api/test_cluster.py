@@ -7,8 +7,7 @@ from typing import Any
 import pytest
 
 from revstore import errors
-from revstore.api.cluster import SINGLE_MEMBER
-from revstore.api.validation import is_peer_url
+from revstore.api.cluster import SINGLE_MEMBER, is_peer_url
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2 as r
 from revstore.requests import MemberChange, MemberChangeKind

@@ -96,7 +96,7 @@ def test_ended_streams_are_forgotten(member: FakeMember) -> None:
     done = member.stream("KV/RangeStream", request, metadata)
     rejected = member.stream("KV/RangeStream", r.RangeRequest(), metadata)
     assert rejected.error == errors.EMPTY_KEY
-    assert member.services.require_leader.streams == set()
+    assert member.services.leader_streams == set()
     member.services.leader_lost()
     assert stream.error is None
     assert done.error is None

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from revstore import errors
-from revstore.api.gateway import INLINE_BYTES_MAX, add_gateway, metadata_of
+from revstore.api.gateway import INLINE_BYTES_MAX, add_gateway, extract_metadata
 from revstore.api.gateway_rules import RULES
 from revstore.api.http import HttpRoutes
 from revstore.api.json_messages import (
@@ -148,7 +148,7 @@ def test_client_cannot_spoof_certificate_identity() -> None:
         ":client-common-name": "root",
         "cookie": "c",
     }
-    assert metadata_of(headers) == {"authorization": "a", "token": "t"}
+    assert extract_metadata(headers) == {"authorization": "a", "token": "t"}
 
 
 @given(VALUES)

@@ -85,7 +85,7 @@ def test_unread_responses_are_bounded(
     member: FakeMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A client that keeps sending requests but never reads is disconnected."""
-    monkeypatch.setattr(watch_api, "UNREAD_ANSWERS_MAX", 10)
+    monkeypatch.setattr(watch_api, "UNREAD_RESPONSES_MAX", 10)
     stream = open_watch(member, room=3)
     for _ in range(13):
         push(stream, make(b"a"))

@@ -31,7 +31,7 @@ BLOCKING_PATHS = {"/v3/election/observe", "/v3/election/campaign", "/v3/lock/loc
 PATHS = sorted(
     path
     for path, rule in RULES.items()
-    if not rule.many_requests and path not in BLOCKING_PATHS
+    if not rule.client_streaming and path not in BLOCKING_PATHS
 )
 
 

@@ -1,201 +1,146 @@
-"""etcdserverpb.Cluster: the member list and its changes.
+"""The etcdserverpb.Cluster service: listing and changing members.
 
-Invariants:
-
-1. Response headers of this service have no revision.
-2. Changes are validated against the applied membership, and then by consensus.
-3. If consensus supports a single member only, valid changes return FAILED_PRECONDITION,
-   and invalid ones etcd's error.
+Changes are validated against the applied membership here, and again by consensus.
+As in etcd, response headers carry no revision.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from functools import partial
+from urllib.parse import urlsplit
 
 from google.protobuf.message import Message
 
 from revstore import errors
-from revstore.api.messages import identify, identify_admin
-from revstore.api.validation import check_peer_urls
+from revstore.api.messages import RequestContext, unary_methods
 from revstore.errors import ApiError
-from revstore.interfaces.transport import Call, Method, MethodKind
+from revstore.interfaces.transport import Method
 from revstore.proto import rpc_pb2
 from revstore.replica.replica import Replica
-from revstore.requests import MemberChange, MemberChangeKind, parse
+from revstore.requests import MemberChange, MemberChangeKind
 from revstore.state.auth.tokens import token_of
 
 SINGLE_MEMBER = ApiError(
     errors.Code.FAILED_PRECONDITION,
-    "revstore: the consensus plugin of this member supports a single member only; to "
-    "change the membership, use a plugin for clusters, such as 'raft'",
+    "revstore: this consensus plugin supports a single member only; to change the "
+    "membership, use a replicated plugin such as 'raft'",
 )
-"""Error for membership changes if consensus supports a single member only."""
-
-_parse_add = rpc_pb2.MemberAddRequest.FromString
-_parse_remove = rpc_pb2.MemberRemoveRequest.FromString
-_parse_update = rpc_pb2.MemberUpdateRequest.FromString
-_parse_list = rpc_pb2.MemberListRequest.FromString
-_parse_promote = rpc_pb2.MemberPromoteRequest.FromString
 
 
 def methods(replica: Replica) -> list[Method]:
-    """Return the methods of the service."""
-    service = ClusterService(replica)
-    unary = {
-        "MemberAdd": service.add,
-        "MemberRemove": service.remove,
-        "MemberUpdate": service.update,
-        "MemberList": service.list,
-        "MemberPromote": service.promote,
-    }
-    return [
-        Method(
-            path=f"/etcdserverpb.Cluster/{name}",
-            kind=MethodKind.UNARY,
-            unary=function,
-        )
-        for name, function in unary.items()
-    ]
+    return unary_methods(
+        replica,
+        "etcdserverpb.Cluster",
+        MemberAdd=_add,
+        MemberRemove=_remove,
+        MemberUpdate=_update,
+        MemberList=_list,
+        MemberPromote=_promote,
+    )
 
 
-class ClusterService:
-    """The methods, as ``UnaryFunction``."""
+def _add(context: RequestContext, request: rpc_pb2.MemberAddRequest) -> None:
+    urls = _parse_urls(request.peerURLs)
+    context.require_admin()
+    _check_urls_unused(context.replica, urls, member_id=0)
 
-    def __init__(self, replica: Replica) -> None:
-        self._replica = replica
+    def response(members: Sequence[rpc_pb2.Member]) -> Message:
+        # Match on URLs, because other members may have been added concurrently.
+        added = next((m for m in members if set(m.peerURLs) == set(urls)), None)
+        return rpc_pb2.MemberAddResponse(member=added, members=members)
 
-    def add(self, call: Call, message: bytes) -> None:
-        """MemberAdd."""
-        replica = self._replica
-        try:
-            request = parse(_parse_add, message)
-            urls = check_peer_urls(request.peerURLs)
-            identify_admin(replica, call)
-            self._check_urls_free(urls, member_id=0)
-            change = MemberChange(
-                kind=MemberChangeKind.ADD,
-                peer_urls=urls,
-                is_learner=request.isLearner,
-            )
-        except ApiError as error:
-            call.fail(error)
-            return
-        self._change(call, change, partial(self._added, call, frozenset(urls)))
+    change = MemberChange(
+        kind=MemberChangeKind.ADD, peer_urls=urls, is_learner=request.isLearner
+    )
+    _propose(context, change, response)
 
-    def remove(self, call: Call, message: bytes) -> None:
-        """MemberRemove."""
-        try:
-            request = parse(_parse_remove, message)
-            identify_admin(self._replica, call)
-            member = self._member(request.ID)
-            if not member.isLearner:
-                self._check_voters_left(member.ID)
-            change = MemberChange(kind=MemberChangeKind.REMOVE, member_id=member.ID)
-        except ApiError as error:
-            call.fail(error)
-            return
-        response = partial(self._changed, call, rpc_pb2.MemberRemoveResponse)
-        self._change(call, change, response)
 
-    def update(self, call: Call, message: bytes) -> None:
-        """MemberUpdate."""
-        try:
-            request = parse(_parse_update, message)
-            identify_admin(self._replica, call)
-            member = self._member(request.ID)
-            urls = check_peer_urls(request.peerURLs)
-            self._check_urls_free(urls, member.ID)
-            change = MemberChange(
-                kind=MemberChangeKind.UPDATE, member_id=member.ID, peer_urls=urls
-            )
-        except ApiError as error:
-            call.fail(error)
-            return
-        response = partial(self._changed, call, rpc_pb2.MemberUpdateResponse)
-        self._change(call, change, response)
+def _remove(context: RequestContext, request: rpc_pb2.MemberRemoveRequest) -> None:
+    context.require_admin()
+    member = _find_member(context.replica, request.ID)
+    if [m.ID for m in context.replica.members() if not m.isLearner] == [member.ID]:
+        raise errors.MEMBER_NOT_ENOUGH_STARTED.fresh()
+    change = MemberChange(kind=MemberChangeKind.REMOVE, member_id=member.ID)
+    _propose(context, change, rpc_pb2.MemberRemoveResponse)
 
-    def promote(self, call: Call, message: bytes) -> None:
-        """MemberPromote."""
-        try:
-            request = parse(_parse_promote, message)
-            identify_admin(self._replica, call)
-            member = self._member(request.ID)
-            if not member.isLearner:
-                raise errors.MEMBER_NOT_LEARNER.fresh()
-            change = MemberChange(
-                kind=MemberChangeKind.PROMOTE,
-                member_id=member.ID,
-                token=token_of(call.metadata()) or "",
-            )
-        except ApiError as error:
-            call.fail(error)
-            return
-        response = partial(self._changed, call, rpc_pb2.MemberPromoteResponse)
-        self._change(call, change, response)
 
-    def list(self, call: Call, message: bytes) -> None:
-        """MemberList; with auth enabled, any authenticated user may call it."""
-        replica = self._replica
-        try:
-            request = parse(_parse_list, message)
-            replica.auth.check_authenticated(identify(replica, call))
-        except ApiError as error:
-            call.fail(error)
-            return
-        if request.linearizable:
-            response = partial(self._changed, call, rpc_pb2.MemberListResponse)
-            replica.read(response)
-        else:
-            self._changed(call, rpc_pb2.MemberListResponse, None)
+def _update(context: RequestContext, request: rpc_pb2.MemberUpdateRequest) -> None:
+    context.require_admin()
+    member = _find_member(context.replica, request.ID)
+    urls = _parse_urls(request.peerURLs)
+    _check_urls_unused(context.replica, urls, member.ID)
+    change = MemberChange(
+        kind=MemberChangeKind.UPDATE, member_id=member.ID, peer_urls=urls
+    )
+    _propose(context, change, rpc_pb2.MemberUpdateResponse)
 
-    def _change(self, call: Call, change: MemberChange, answer: partial[None]) -> None:
-        if not self._replica.multi_member:
-            call.fail(SINGLE_MEMBER)
-        else:
-            self._replica.change_members(change, answer)
 
-    def _changed(
-        self,
-        call: Call,
-        response: type[Message],
-        error: ApiError | None,
-    ) -> None:
-        """Respond with all members."""
-        if error is not None:
-            call.fail(error)
-            return
-        body = response(members=self._replica.members()).SerializeToString()
-        call.reply(self._replica.header_no_revision() + body)
+def _promote(context: RequestContext, request: rpc_pb2.MemberPromoteRequest) -> None:
+    context.require_admin()
+    if not _find_member(context.replica, request.ID).isLearner:
+        raise errors.MEMBER_NOT_LEARNER.fresh()
+    token = token_of(context.call.metadata()) or ""
+    change = MemberChange(
+        kind=MemberChangeKind.PROMOTE, member_id=request.ID, token=token
+    )
+    _propose(context, change, rpc_pb2.MemberPromoteResponse)
 
-    def _added(self, call: Call, urls: frozenset[str], error: ApiError | None) -> None:
-        """Respond with the new member and all members."""
-        if error is not None:
-            call.fail(error)
-            return
-        members = self._replica.members()
-        # URLs belong to one member; others may have been added meanwhile.
-        new = next((member for member in members if urls == set(member.peerURLs)), None)
-        body = rpc_pb2.MemberAddResponse(member=new, members=members)
-        header = self._replica.header_no_revision()
-        call.reply(header + body.SerializeToString())
 
-    def _member(self, member_id: int) -> rpc_pb2.Member:
-        member = self._by_id().get(member_id)
-        if member is None:
-            raise errors.MEMBER_NOT_FOUND.fresh()
-        return member
+def _list(context: RequestContext, request: rpc_pb2.MemberListRequest) -> None:
+    context.require_user()
+    reply = partial(_reply, context, rpc_pb2.MemberListResponse)
+    if request.linearizable:
+        context.replica.read(context.then(reply))
+    else:
+        reply()
 
-    def _check_urls_free(self, urls: tuple[str, ...], member_id: int) -> None:
-        others = self._by_id()
-        others.pop(member_id, None)
-        if any(not set(urls).isdisjoint(other.peerURLs) for other in others.values()):
+
+def _propose(
+    context: RequestContext, change: MemberChange, response: Callable[..., Message]
+) -> None:
+    # Checked last, so that invalid changes still get etcd's errors.
+    if not context.replica.multi_member:
+        raise SINGLE_MEMBER.fresh()
+    done = context.then(partial(_reply, context, response))
+    context.replica.change_members(change, done)
+
+
+def _reply(context: RequestContext, response: Callable[..., Message]) -> None:
+    body = response(members=context.replica.members()).SerializeToString()
+    context.call.reply(context.replica.header_no_revision() + body)
+
+
+def _find_member(replica: Replica, member_id: int) -> rpc_pb2.Member:
+    for member in replica.members():
+        if member_id == member.ID:
+            return member
+    raise errors.MEMBER_NOT_FOUND.fresh()
+
+
+def _check_urls_unused(replica: Replica, urls: Sequence[str], member_id: int) -> None:
+    for member in replica.members():
+        if member_id != member.ID and not set(urls).isdisjoint(member.peerURLs):
             raise errors.PEER_URL_EXIST.fresh()
 
-    def _check_voters_left(self, leaving: int) -> None:
-        staying = self._by_id()
-        staying.pop(leaving, None)
-        if all(member.isLearner for member in staying.values()):
-            raise errors.MEMBER_NOT_ENOUGH_STARTED.fresh()
 
-    def _by_id(self) -> dict[int, rpc_pb2.Member]:
-        return {member.ID: member for member in self._replica.members()}
+def _parse_urls(urls: Sequence[str]) -> tuple[str, ...]:
+    if not urls or not all(map(is_peer_url, urls)):
+        raise errors.MEMBER_BAD_URLS.fresh()
+    return tuple(sorted(urls))
+
+
+def is_peer_url(url: str) -> bool:
+    """Return True for ``http(s)://host:port`` with no path, or a Unix socket URL."""
+    if url != url.strip():
+        return False
+    try:
+        parts = urlsplit(url)
+        port = parts.port
+    except ValueError:
+        return False
+    if parts.scheme in ("unix", "unixs"):
+        return bool(parts.netloc or parts.path)
+    if parts.scheme not in ("http", "https"):
+        return False
+    return bool(parts.hostname) and port is not None and not parts.path

@@ -1,21 +1,13 @@
-"""Checks for all calls, before they reach a service.
+"""Checks that every call must pass before it reaches a service.
 
-The checks are made in etcd's order:
-
-1. A service that the cluster's version does not have: NOT_CAPABLE.
-2. A learner serves only ``Status`` and a serializable ``Range``, and of the streams
-   only ``Snapshot``: NOT_SUPPORTED_FOR_LEARNER.
-3. ``client-api-version`` that is not UTF-8: INVALID_CLIENT_API_VERSION. Transports pass
-   such bytes as surrogate escapes.
-4. ``hasleader: true`` while no leader is known: NO_LEADER. Streams opened with it also
-   end when the leader is lost later; see ``RequireLeader``.
-5. A stopped member: STOPPED.
-6. A call with a token whose entry is not applied here yet waits for a read barrier, so
-   that a new token is valid on all members.
+``_rejection`` applies them in the same order as etcd. In addition, a call whose token
+is newer than this member's state waits for a read barrier, so that a new token works
+on every member right away.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from functools import cache
 
@@ -40,44 +32,24 @@ STATUS = "/etcdserverpb.Maintenance/Status"
 RANGE = "/etcdserverpb.KV/Range"
 SNAPSHOT = "/etcdserverpb.Maintenance/Snapshot"
 
+_SURROGATE = re.compile(r"[\ud800-\udfff]")
+
 LATE_BYTES_MAX = 64 * 1024
 LATE_MESSAGE_COST_BYTES = 64
-"""Maximum input of a stream before its token is known, besides one message."""
-
-CLUSTER_VERSION_MIN = (3, 0)
-"""First version with all services of the table."""
-
-_parse_range = rpc_pb2.RangeRequest.FromString
+"""Limits on input buffered for a deferred stream, excluding its first message."""
 
 
-class RequireLeader:
-    """Open streams that end when the leader is lost.
+class LeaderStream(Stream, StreamHandler):
+    """A proxy that fails a ``hasleader`` stream when the leader is lost.
 
-    Invariant: ``streams`` contains each stream until it ends.
+    Invariant: it is in the registry for exactly as long as the stream is open.
     """
 
-    def __init__(self) -> None:
-        self.streams: set[LeaderStream] = set()
-
-    def leader_lost(self) -> None:
-        """End these streams with NO_LEADER.
-
-        Called when no leader was known for three election timeouts.
-        """
-        for stream in tuple(self.streams):
-            stream.leader_lost()
-
-
-class LeaderStream(Stream):
-    """A stream with ``hasleader``."""
-
-    __slots__ = ("_registry", "_stream", "handler")
-
-    def __init__(self, stream: Stream, registry: RequireLeader) -> None:
+    def __init__(self, stream: Stream, registry: set[LeaderStream]) -> None:
         self._stream = stream
         self._registry = registry
         self.handler = StreamHandler()
-        registry.streams.add(self)
+        registry.add(self)
 
     def metadata(self) -> Mapping[str, str]:
         return self._stream.metadata()
@@ -86,11 +58,11 @@ class LeaderStream(Stream):
         return self._stream.peer()
 
     def reply(self, message: bytes) -> None:
-        self.closed()
+        self._registry.discard(self)
         self._stream.reply(message)
 
     def fail(self, error: ApiError) -> None:
-        self.closed()
+        self._registry.discard(self)
         self._stream.fail(error)
 
     def cancelled(self) -> bool:
@@ -103,47 +75,34 @@ class LeaderStream(Stream):
         return self._stream.writable()
 
     def finish(self) -> None:
-        self.closed()
+        self._registry.discard(self)
         self._stream.finish()
 
-    def closed(self) -> None:
-        """Remove the ended stream."""
-        self._registry.streams.discard(self)
-
     def leader_lost(self) -> None:
-        """End the stream with NO_LEADER and let the service clean up."""
-        if self in self._registry.streams:
+        if self in self._registry:
             self.fail(errors.NO_LEADER)
             self.handler.on_cancel()
 
-
-class LeaderHandler(StreamHandler):
-    """Forwards input until the stream ends."""
-
-    def __init__(self, stream: LeaderStream, registry: RequireLeader) -> None:
-        self._stream = stream
-        self._open = registry.streams
-
     def on_message(self, message: bytes) -> None:
-        if self._stream in self._open:
-            self._stream.handler.on_message(message)
+        if self in self._registry:
+            self.handler.on_message(message)
 
     def on_half_close(self) -> None:
-        if self._stream in self._open:
-            self._stream.handler.on_half_close()
+        if self in self._registry:
+            self.handler.on_half_close()
 
     def on_cancel(self) -> None:
-        if self._stream in self._open:
-            self._stream.closed()
-            self._stream.handler.on_cancel()
+        if self in self._registry:
+            self._registry.discard(self)
+            self.handler.on_cancel()
 
     def on_writable(self) -> None:
-        if self._stream in self._open:
-            self._stream.handler.on_writable()
+        if self in self._registry:
+            self.handler.on_writable()
 
 
-class LateHandler(StreamHandler):
-    """Buffers a stream's input until its token is applied (rule 6)."""
+class DeferredHandler(StreamHandler):
+    """Buffers a stream's input until this member has caught up with its token."""
 
     def __init__(self, stream: Stream, open_stream: StreamFunction) -> None:
         self._stream = stream
@@ -151,17 +110,16 @@ class LateHandler(StreamHandler):
         self._handler: StreamHandler | None = None
         self._messages: list[bytes] = []
         self._bytes = 0
-        """Length of all messages but the first."""
         self._half_closed = False
-        self._over = False
+        self._closed = False
 
-    def current(self, error: ApiError | None) -> None:
-        """Continue, after this member has caught up or failed to."""
-        if self._over:
+    def resume(self, error: ApiError | None) -> None:
+        """Open the stream and replay its input, unless the read barrier failed."""
+        if self._closed:
             return
         messages, self._messages = self._messages, []
         if error is not None:
-            self._over = True
+            self._closed = True
             self._stream.fail(error)
             return
         self._handler = self._open(self._stream)
@@ -173,12 +131,12 @@ class LateHandler(StreamHandler):
     def on_message(self, message: bytes) -> None:
         if self._handler is not None:
             self._handler.on_message(message)
-        elif not self._over:
+        elif not self._closed:
             if self._messages:
                 self._bytes += len(message) + LATE_MESSAGE_COST_BYTES
             self._messages.append(message)
             if self._bytes > LATE_BYTES_MAX:
-                self._over = True
+                self._closed = True
                 self._messages = []
                 self._stream.fail(errors.TOO_MANY_REQUESTS)
 
@@ -188,7 +146,7 @@ class LateHandler(StreamHandler):
             self._handler.on_half_close()
 
     def on_cancel(self) -> None:
-        self._over = True
+        self._closed = True
         if self._handler is not None:
             self._handler.on_cancel()
 
@@ -197,8 +155,8 @@ class LateHandler(StreamHandler):
             self._handler.on_writable()
 
 
-def guard(method: Method, replica: Replica, registry: RequireLeader) -> Method:
-    """Return the method with the common checks."""
+def guard(method: Method, replica: Replica, registry: set[LeaderStream]) -> Method:
+    """Wrap a method in the common checks."""
     unary = stream = None
     if method.unary is not None:
         unary = _guard_unary(method.path, method.unary, replica)
@@ -214,22 +172,22 @@ def _guard_unary(path: str, serve: UnaryFunction, replica: Replica) -> UnaryFunc
             replica.leader
             and not replica.stopped
             and not replica.is_learner
-            and capable(replica.cluster_version)
+            and _supports_v3(replica.cluster_version)
             and metadata.get("client-api-version", "").isascii()
             and "token" not in metadata
             and "authorization" not in metadata
         ):
             serve(call, message)
             return
-        rejection = _rejection(replica, metadata, learner_may=_learner(path, message))
+        rejection = _rejection(replica, metadata, _learner_serves(path, message))
         if rejection is not None:
             call.fail(rejection)
-        elif not is_ahead(replica, metadata):
+        elif not _token_is_ahead(replica, metadata):
             serve(call, message)
         else:
-            replica.read(lambda error: late(call, message, error))
+            replica.read(lambda error: resume(call, message, error))
 
-    def late(call: Call, message: bytes, error: ApiError | None) -> None:
+    def resume(call: Call, message: bytes, error: ApiError | None) -> None:
         if call.cancelled():
             return
         if error is not None:
@@ -241,85 +199,69 @@ def _guard_unary(path: str, serve: UnaryFunction, replica: Replica) -> UnaryFunc
 
 
 def _guard_stream(
-    path: str, open_stream: StreamFunction, replica: Replica, registry: RequireLeader
+    path: str,
+    open_stream: StreamFunction,
+    replica: Replica,
+    registry: set[LeaderStream],
 ) -> StreamFunction:
     def guarded(stream: Stream) -> StreamHandler:
         metadata = stream.metadata()
-        rejection = _rejection(replica, metadata, learner_may=path == SNAPSHOT)
+        rejection = _rejection(replica, metadata, path == SNAPSHOT)
         if rejection is not None:
             stream.fail(rejection)
             return StreamHandler()
-        if is_ahead(replica, metadata):
-            handler = LateHandler(stream, open_now)
-            replica.read(handler.current)
+        if _token_is_ahead(replica, metadata):
+            handler = DeferredHandler(stream, open_now)
+            replica.read(handler.resume)
             return handler
         return open_now(stream)
 
     def open_now(stream: Stream) -> StreamHandler:
-        if not requires_leader(stream.metadata()):
+        if stream.metadata().get("hasleader") != "true":
             return open_stream(stream)
-        watched = LeaderStream(stream, registry)
+        proxy = LeaderStream(stream, registry)
         try:
-            watched.handler = open_stream(watched)
+            proxy.handler = open_stream(proxy)
         except BaseException:
-            watched.closed()
+            registry.discard(proxy)
             raise
-        return LeaderHandler(watched, registry)
+        return proxy
 
     return guarded
 
 
-def is_ahead(replica: Replica, metadata: Mapping[str, str]) -> bool:
-    """True if the entry of the client's token is not applied here yet."""
+def _token_is_ahead(replica: Replica, metadata: Mapping[str, str]) -> bool:
+    """Return True if this member has not yet applied the client's login entry."""
     index = token_index(metadata) if replica.multi_member else 0
     return index > replica.store.applied_index
 
 
 @cache
-def capable(cluster_version: str) -> bool:
-    """True if the cluster version supports the services, or is not known yet."""
-    if cluster_version.startswith("3."):
-        return True
-    major, _, rest = cluster_version.partition(".")
-    minor = rest.partition(".")[0]
-    if not major.isdecimal() or not minor.isdecimal():
-        return True
-    return (int(major), int(minor)) >= CLUSTER_VERSION_MIN
+def _supports_v3(cluster_version: str) -> bool:
+    """Return False if the cluster is known to predate the v3 API."""
+    return not re.match(r"[0-2]\.\d", cluster_version)
 
 
-def requires_leader(metadata: Mapping[str, str]) -> bool:
-    """True if the client requires a leader."""
-    return metadata.get("hasleader") == "true"
-
-
-def is_utf8(text: str) -> bool:
-    """True if a metadata value was valid UTF-8."""
-    try:
-        text.encode()
-    except UnicodeEncodeError:
-        return False
-    return True
-
-
-def _learner(path: str, message: bytes) -> bool:
+def _learner_serves(path: str, message: bytes) -> bool:
     if path != RANGE:
         return path == STATUS
     try:
-        return bool(_parse_range(message).serializable)
+        return bool(rpc_pb2.RangeRequest.FromString(message).serializable)
     except DecodeError:
         return False
 
 
 def _rejection(
-    replica: Replica, metadata: Mapping[str, str], learner_may: bool
+    replica: Replica, metadata: Mapping[str, str], allow_learner: bool
 ) -> ApiError | None:
-    if not capable(replica.cluster_version):
+    if not _supports_v3(replica.cluster_version):
         return errors.NOT_CAPABLE
-    if replica.is_learner and not learner_may:
+    if replica.is_learner and not allow_learner:
         return errors.NOT_SUPPORTED_FOR_LEARNER
-    if not is_utf8(metadata.get("client-api-version", "")):
+    # Transports decode invalid UTF-8 as surrogate escapes.
+    if _SURROGATE.search(metadata.get("client-api-version", "")):
         return errors.INVALID_CLIENT_API_VERSION
-    if not replica.leader and requires_leader(metadata):
+    if not replica.leader and metadata.get("hasleader") == "true":
         return errors.NO_LEADER
     if replica.stopped:
         return errors.STOPPED

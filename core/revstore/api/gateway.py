@@ -12,8 +12,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
 from functools import partial
-from http import HTTPStatus
 from typing import Any, TypeVar
 
 from google.protobuf.message import Message
@@ -37,7 +37,7 @@ from revstore.replica.replica import Replica
 
 _log = logs.get(__name__)
 
-STATUS = {
+HTTP_STATUS = {
     Code.CANCELLED: 499,
     Code.INVALID_ARGUMENT: 400,
     Code.DEADLINE_EXCEEDED: 504,
@@ -52,14 +52,14 @@ STATUS = {
     Code.UNAVAILABLE: 503,
     Code.UNAUTHENTICATED: 401,
 }
-"""HTTP status by gRPC code; 500 for others."""
+"""Maps gRPC codes to HTTP statuses. Anything else maps to 500."""
 
-METADATA = "grpc-metadata-"
-"""Prefix of headers that become metadata of the call."""
+METADATA_PREFIX = "grpc-metadata-"
+"""Headers with this prefix are forwarded as gRPC metadata."""
 _NAME = re.compile(r"[a-z0-9_.-]+")
 
 INLINE_BYTES_MAX = 16 * 1024
-"""Size from which messages are converted on another thread."""
+"""Larger messages are converted on another thread."""
 
 T = TypeVar("T")
 
@@ -67,43 +67,35 @@ T = TypeVar("T")
 def add_gateway(
     routes: HttpRoutes, replica: Replica, table: ServiceTable, request_bytes_max: int
 ) -> None:
-    """Serve all paths below ``/v3/`` and its old name."""
+    """Mount the gateway at ``/v3/`` and its legacy alias."""
     gateway = Gateway(replica, table, request_bytes_max)
     routes.register("/v3/", gateway.serve)
     routes.register("/v3beta/", gateway.serve)
     routes.on_drain = gateway.drain
 
 
+@dataclass
 class Gateway:
-    """Calls the service table for JSON clients."""
-
-    def __init__(
-        self, replica: Replica, table: ServiceTable, request_bytes_max: int
-    ) -> None:
-        self.table = table
-        self.streaming: set[Exchange] = set()
-        """Active streaming calls."""
-        self.read_scheduler = replica.read_scheduler
-        self._replica = replica
-        self._request_bytes_max = request_bytes_max
+    replica: Replica
+    table: ServiceTable
+    request_bytes_max: int
+    streaming: set[Exchange] = field(default_factory=set)
 
     def serve(self, call: HttpCall) -> GiveUp | None:
-        """Handle a request."""
         rule = RULES.get(call.path.replace("/v3beta/", "/v3/", 1))
         if rule is None:
-            refuse(call, ApiError(Code.NOT_FOUND, HTTPStatus.NOT_FOUND.phrase))
+            _send_error(call, ApiError(Code.NOT_FOUND, "Not Found"))
             return None
         if call.method != "POST":
-            phrase = HTTPStatus.METHOD_NOT_ALLOWED.phrase
-            refuse(call, ApiError(Code.UNIMPLEMENTED, phrase))
+            _send_error(call, ApiError(Code.UNIMPLEMENTED, "Method Not Allowed"))
             return None
         exchange = Exchange(self, rule, call)
-        read = partial(_read_requests, rule, call.body, self._request_bytes_max)
+        read = partial(_read_requests, rule, call.body, self.request_bytes_max)
         self.convert(len(call.body), read, exchange.begin)
-        return exchange.give_up
+        return exchange.cancel
 
     def drain(self) -> None:
-        """End all streaming calls when the server stops."""
+        """Fail all streaming calls when the server stops."""
         for exchange in tuple(self.streaming):
             exchange.stop()
 
@@ -114,195 +106,189 @@ class Gateway:
 
         def finish(result: T | Exception) -> None:
             if isinstance(result, Exception) and not isinstance(result, ApiError):
-                _log.error("a message has no JSON", error=repr(result))
+                _log.error("JSON conversion failed", error=repr(result))
                 result = INTERNAL_ERROR
             done(result)
 
         if size > INLINE_BYTES_MAX:
-            self._replica.run_in_thread(work, finish)
+            self.replica.run_in_thread(work, finish)
         else:
             done(work())
 
 
 class Exchange:
-    """A call and its response."""
+    """One HTTP request and the RPC it maps to."""
 
     def __init__(self, gateway: Gateway, rule: Rule, call: HttpCall) -> None:
         self._gateway = gateway
         self._rule = rule
         self._call = call
-        self._calling: DirectCall | DirectStream | None = None
+        self._rpc: DirectCall | DirectStream | None = None
         self._counts = CallCounts()
         """The method's counters; used for unary calls only."""
-        self._over = False
+        self._closed = False
 
-    def give_up(self) -> None:
+    def cancel(self) -> None:
         """Cancel the call when the client disconnects."""
-        self._over = True
-        self._ended()
-        if isinstance(self._calling, DirectCall) and self._calling.outcome is None:
+        self._closed = True
+        self._unregister()
+        if isinstance(self._rpc, DirectCall) and self._rpc.outcome is None:
             self._counts.fail(Code.CANCELLED)
-        if self._calling is not None:
-            self._calling.cancel()
+        if self._rpc is not None:
+            self._rpc.cancel()
 
     def stop(self) -> None:
-        """End the call when the server stops."""
-        assert isinstance(self._calling, DirectStream)
-        self._calling.fail(STOPPED)
-        self._calling.handler.on_cancel()
+        """Fail the call when the server stops."""
+        assert isinstance(self._rpc, DirectStream)
+        self._rpc.fail(STOPPED)
+        self._rpc.handler.on_cancel()
 
-    def _ended(self) -> None:
+    def _unregister(self) -> None:
         self._gateway.streaming.discard(self)
 
     def begin(self, requests: list[bytes] | ApiError) -> None:
-        """Start the call."""
-        if self._over:
+        if self._closed:
             return
         if isinstance(requests, ApiError):
-            refuse(self._call, requests)
+            _send_error(self._call, requests)
             return
         table, path = self._gateway.table, self._rule.method
         method = table.get(path)
-        metadata = metadata_of(self._call.headers)
+        metadata = extract_metadata(self._call.headers)
         if method is None or method.unary is not None:
             if method is not None:
                 self._counts = method.counts
             self._counts.started += 1
-            self._calling = invoke(table, path, requests[0], metadata, self._done)
+            self._rpc = invoke(table, path, requests[0], metadata, self._on_done)
             return
         stream = open_stream(table, path, metadata)
-        self._calling = stream
+        self._rpc = stream
         self._gateway.streaming.add(self)
         for request in requests:
             stream.push(request)
         stream.half_close()
-        stream.on_event = partial(self._started, stream)
-        self._started(stream)
+        stream.on_event = partial(self._on_stream_event, stream)
+        self._on_stream_event(stream)
 
-    def _done(self, call: DirectCall) -> None:
+    def _on_done(self, call: DirectCall) -> None:
         outcome = call.outcome
         assert outcome is not None
         if isinstance(outcome, ApiError):
             self._counts.fail(outcome.code)
         else:
             self._counts.succeeded += 1
-        self._answer(outcome)
+        self._respond(outcome)
 
-    def _started(self, stream: DirectStream) -> None:
-        """Respond after the first message or error of the stream."""
+    def _on_stream_event(self, stream: DirectStream) -> None:
+        """Start the response once the stream produces a message or an error."""
         if not stream.queue and not stream.over:
             return
         stream.on_event = None
-        if not self._rule.many_responses:
-            self._ended()
+        if not self._rule.server_streaming:
+            self._unregister()
             message = stream.take()
-            self._answer((stream.error or b"") if message is None else message)
+            self._respond((stream.error or b"") if message is None else message)
         elif not stream.queue and stream.error is not None:
             error = stream.error
-            self._ended()
-            self._call.answer(_status(error), JSON, _line("error", _fields(error)))
+            self._unregister()
+            self._call.answer(
+                _http_status(error), JSON, _line("error", _error_json(error))
+            )
         else:
-            body = StreamBody(self._gateway, stream, self._rule.response, self._ended)
+            body = StreamBody(
+                self._gateway, stream, self._rule.response, self._unregister
+            )
             self._call.answer(200, JSON, body)
 
-    def _answer(self, outcome: bytes | ApiError) -> None:
+    def _respond(self, outcome: bytes | ApiError) -> None:
         if isinstance(outcome, ApiError):
-            refuse(self._call, outcome)
+            _send_error(self._call, outcome)
             return
         write = partial(_write_response, self._rule.response, outcome)
         self._gateway.convert(len(outcome), write, self._send)
 
     def _send(self, body: bytes | ApiError) -> None:
         if isinstance(body, ApiError):
-            refuse(self._call, body)
+            _send_error(self._call, body)
         else:
             self._call.answer(200, JSON, body)
 
 
+@dataclass(eq=False)
 class StreamBody(HttpBody):
-    """Response body of a streaming call, with one JSON object per line."""
+    """A streaming response body, with one JSON object per line."""
 
-    def __init__(
-        self,
-        gateway: Gateway,
-        stream: DirectStream,
-        kind: type[Message],
-        ended: Callable[[], None],
-    ) -> None:
-        self._gateway = gateway
-        self._stream = stream
-        self._kind = kind
-        self._ended = ended
-        self._wake: Callable[[], None] | None = None
-        self._line = b""
-        """Ready to be taken."""
-        self._converting = False
-        self._taking = False
-        """True if the transport is already waiting for more data."""
-        self._over = False
+    _gateway: Gateway
+    _stream: DirectStream
+    _kind: type[Message]
+    _unregister: Callable[[], None]
+    _wake: Callable[[], None] | None = None
+    _line: bytes = b""
+    _converting: bool = False
+    _in_take: bool = False
+    """True during ``take``, when the transport does not need waking."""
+    _closed: bool = False
 
     def start(self, wake: Callable[[], None]) -> None:
         self._wake = wake
-        self._stream.on_event = self._news
+        self._stream.on_event = self._notify
 
     def take(self) -> bytes | None:
-        if not (self._line or self._converting or self._over):
-            self._taking = True
+        if not (self._line or self._converting or self._closed):
+            self._in_take = True
             self._read()
-            self._taking = False
+            self._in_take = False
         line, self._line = self._line, b""
-        return line or (None if self._over else b"")
+        return line or (None if self._closed else b"")
 
     def close(self) -> None:
-        self._ended()
+        self._unregister()
         self._wake = None
         self._stream.cancel()
 
-    def _news(self) -> None:
-        if self._wake is not None and not self._taking:
+    def _notify(self) -> None:
+        if self._wake is not None and not self._in_take:
             self._wake()
 
     def _read(self) -> None:
-        """Send the next message, or end."""
+        """Start converting the next message, or finish the body."""
         stream = self._stream
         message = stream.take()
         if message is not None:
             self._converting = True
-            # A watch can return a long history: the loop does other work in between.
-            self._gateway.read_scheduler.run(
+            # A watch can return a long history, so convert it in steps.
+            self._gateway.replica.read_scheduler.run(
                 _result_steps(self._kind, message),
-                self._converted,
+                self._on_converted,
                 lambda: self._wake is None,
             )
         elif stream.over:
-            self._over = True
-            self._ended()
+            self._closed = True
+            self._unregister()
             if stream.error is not None:
-                self._line = _line("error", _fields(stream.error))
+                self._line = _line("error", _error_json(stream.error))
 
-    def _converted(self, line: bytes | ApiError) -> None:
+    def _on_converted(self, line: bytes | ApiError) -> None:
         self._converting = False
         if isinstance(line, ApiError):
             self._stream.fail(line)
         else:
             self._line = line
-        self._news()
+        self._notify()
 
 
-def refuse(call: HttpCall, error: ApiError) -> None:
-    """Respond with an error."""
+def _send_error(call: HttpCall, error: ApiError) -> None:
     headers = JSON
     if error.code == Code.UNAUTHENTICATED:
         headers = {**JSON, "www-authenticate": error.message}
-    call.answer(_status(error), headers, write_value(_fields(error)))
+    call.answer(_http_status(error), headers, write_value(_error_json(error)))
 
 
-def metadata_of(headers: Mapping[str, str]) -> Mapping[str, str]:
-    """Return the metadata of a call."""
+def extract_metadata(headers: Mapping[str, str]) -> Mapping[str, str]:
     metadata = {
-        name.removeprefix(METADATA): value
+        name.removeprefix(METADATA_PREFIX): value
         for name, value in headers.items()
-        if name.startswith(METADATA)
+        if name.startswith(METADATA_PREFIX)
     }
     if "authorization" in headers:
         metadata["authorization"] = headers["authorization"]
@@ -318,11 +304,11 @@ def _read_requests(rule: Rule, body: bytes, bytes_max: int) -> list[bytes] | Api
             if len(message) > bytes_max:
                 return message_too_large(len(message), bytes_max)
             requests.append(message)
-            if not rule.many_requests:
+            if not rule.client_streaming:
                 break
     except ValueError as error:
         return bad_request(str(error))
-    return requests or ([] if rule.many_requests else [b""])
+    return requests or ([] if rule.client_streaming else [b""])
 
 
 def _result_steps(kind: type[Message], message: bytes) -> Steps[bytes]:
@@ -338,9 +324,9 @@ def _line(name: str, value: Any) -> bytes:
     return write_value({name: value}) + b"\n"
 
 
-def _fields(error: ApiError) -> dict[str, Any]:
+def _error_json(error: ApiError) -> dict[str, Any]:
     return {"code": int(error.code), "message": error.message}
 
 
-def _status(error: ApiError) -> int:
-    return STATUS.get(Code(error.code), 500)
+def _http_status(error: ApiError) -> int:
+    return HTTP_STATUS.get(Code(error.code), 500)

@@ -1,4 +1,4 @@
-"""HTTP paths of calls: the ``google.api.http`` rules of etcd's services."""
+"""Gateway routes, mirroring the ``google.api.http`` annotations in etcd's protos."""
 
 from __future__ import annotations
 
@@ -77,14 +77,14 @@ CALLS = {
 
 
 class Rule(msgspec.Struct, frozen=True):
-    """The call of an HTTP path."""
+    """The RPC behind an HTTP path."""
 
     method: str
     """Its path in the service table."""
     request: type[Message]
     response: type[Message]
-    many_requests: bool
-    many_responses: bool
+    client_streaming: bool
+    server_streaming: bool
 
 
 def _rules() -> Mapping[str, Rule]:
@@ -98,11 +98,10 @@ def _rules() -> Mapping[str, Rule]:
                     method=f"/{package}.{name}/{method}",
                     request=GetMessageClass(descriptor.input_type),
                     response=GetMessageClass(descriptor.output_type),
-                    many_requests=descriptor.client_streaming,
-                    many_responses=descriptor.server_streaming,
+                    client_streaming=descriptor.client_streaming,
+                    server_streaming=descriptor.server_streaming,
                 )
     return rules
 
 
 RULES = _rules()
-"""Calls by HTTP path."""

@@ -25,12 +25,10 @@ CORS = {
     "access-control-allow-methods": "POST, GET, OPTIONS, PUT, DELETE",
     "access-control-allow-headers": "accept, content-type, authorization",
 }
-"""Methods allowed for other origins."""
 
 WRONG_HOST = """\
 The Host header {host!r} is not in --host-whitelist. Add it there, or use https.
-A page in a browser could otherwise reach this server under a name of its own
-(DNS rebinding).
+This check protects against DNS rebinding attacks.
 """
 
 
@@ -42,23 +40,21 @@ class HttpCall(msgspec.Struct, frozen=True):
     """Path without the query."""
     query: Mapping[str, list[str]]
     headers: Mapping[str, str]
-    """Headers by lower-case name; the first of repeated ones."""
+    """The first value for each header, keyed by lowercase name."""
     body: bytes
     answer: HttpAnswer
 
     def is_get(self) -> bool:
-        """True for GET; other methods get 405."""
+        """Return True for GET; otherwise respond with 405 and return False."""
         if self.method == "GET":
             return True
         self.answer(405, {**TEXT, "allow": "GET"}, b"Method Not Allowed\n")
         return False
 
     def text(self, status: int, body: str) -> None:
-        """Respond with text."""
         self.answer(status, TEXT, body.encode())
 
     def json(self, status: int, value: object) -> None:
-        """Respond with JSON."""
         self.answer(status, JSON, msgspec.json.encode(value))
 
 
@@ -79,16 +75,12 @@ class HttpRoutes:
         self._hosts = frozenset(() if "*" in hosts else hosts)
         self._origins = frozenset(origins)
         self._functions: dict[str, HttpFunction] = {}
-        self._prefixes: dict[str, HttpFunction] = {}
         self.on_drain: Callable[[], None] | None = None
-        """Ends long-lived responses."""
+        """Closes long-lived responses."""
 
     def register(self, path: str, function: HttpFunction) -> None:
-        """Register a handler. A path with a trailing slash includes all below it.
-
-        The last registration of a path counts.
-        """
-        (self._prefixes if path.endswith("/") else self._functions)[path] = function
+        """Add or replace a handler. A trailing slash matches the whole subtree."""
+        self._functions[path] = function
 
     def serve(
         self,
@@ -100,21 +92,34 @@ class HttpRoutes:
         *,
         secure: bool = False,
     ) -> GiveUp | None:
-        """Handle a request; ``secure`` if it came over TLS."""
-        path, _, query = target.partition("?")
-        once = _Once(answer)
-        asked = parse_qs(query, keep_blank_values=True)
-        call = HttpCall(method, path, asked, headers, body, once)
+        """Handle a request; ``secure`` indicates that it arrived over TLS."""
         if self._hosts and not secure:
             host = _parse_host(headers.get("host", ""))
             if host not in self._hosts:
-                call.text(421, WRONG_HOST.format(host=host))
+                answer(421, TEXT, WRONG_HOST.format(host=host).encode())
                 return None
-        once.headers = self._cors_headers(headers.get("origin", ""))
+        cors = self._cors_headers(headers.get("origin", ""))
+        responded = False
+
+        def respond_once(
+            status: int, headers: Mapping[str, str], body: bytes | HttpBody
+        ) -> None:
+            nonlocal responded
+            if not responded:
+                responded = True
+                answer(status, {**headers, **cors}, body)
+
+        path, _, query = target.partition("?")
+        params = parse_qs(query, keep_blank_values=True)
+        call = HttpCall(method, path, params, headers, body, respond_once)
         if method == "OPTIONS" and self._origins:
             call.answer(200, {}, b"")
             return None
-        function = self._functions.get(path) or self._below(path)
+        function = self._functions.get(path)
+        prefix = path
+        while function is None and "/" in prefix:
+            prefix = prefix.rpartition("/")[0]
+            function = self._functions.get(prefix + "/")
         if function is None:
             call.text(404, "404 page not found\n")
             return None
@@ -126,47 +131,20 @@ class HttpRoutes:
             return None
 
     def _cors_headers(self, origin: str) -> Mapping[str, str]:
-        """Return the CORS headers for an origin."""
         allowed = "*" if "*" in self._origins else origin
         if allowed not in self._origins:
             return {}
         return {"access-control-allow-origin": allowed, **CORS}
 
     def drain(self) -> None:
-        """End the call when the server stops."""
+        """Called when the server is shutting down."""
         if self.on_drain is not None:
             self.on_drain()
 
-    def _below(self, path: str) -> HttpFunction | None:
-        while "/" in path:
-            path = path.rpartition("/")[0]
-            handler = self._prefixes.get(path + "/")
-            if handler is not None:
-                return handler
-        return None
-
 
 def _parse_host(header: str) -> str:
-    """Return the host without port, or an empty string if it is malformed."""
+    """Return the host without its port, or an empty string if it is malformed."""
     try:
         return urlsplit(f"//{header}").hostname or ""
     except ValueError:
         return ""
-
-
-class _Once:
-    """Sends only the first response."""
-
-    __slots__ = ("_answer", "headers")
-
-    def __init__(self, answer: HttpAnswer) -> None:
-        self._answer: HttpAnswer | None = answer
-        self.headers: Mapping[str, str] = {}
-        """Extra headers to add to the response."""
-
-    def __call__(
-        self, status: int, headers: Mapping[str, str], body: bytes | HttpBody
-    ) -> None:
-        response, self._answer = self._answer, None
-        if response is not None:
-            response(status, {**headers, **self.headers}, body)

@@ -1,17 +1,16 @@
-"""The probes /health, /livez, /readyz and /version, as in etcd.
+"""etcd's /health, /livez, /readyz and /version endpoints.
 
-They do not use the services, because probes have no user and must work on learners.
+They bypass the services, because probes are anonymous and must work on learners.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 
 from revstore import errors
 from revstore.api.http import HttpCall, HttpRoutes
-from revstore.errors import ApiError
 from revstore.interfaces.transport_tools import TEXT
 from revstore.proto import rpc_pb2
 from revstore.replica.replica import Replica
@@ -20,13 +19,12 @@ from revstore.version import ETCD_API_VERSION
 NO_SNIFF = {**TEXT, "x-content-type-options": "nosniff"}
 
 OnResult = Callable[[str], None]
-"""Receives the problem, or an empty string."""
+"""Receives the failure reason, or an empty string on success."""
 
 Check = Callable[[Replica, OnResult], None]
 
 
 def add_probes(routes: HttpRoutes, replica: Replica) -> None:
-    """Register the health probes."""
     routes.register("/health", partial(_health, replica))
     for path, checks in (("/livez", LIVE), ("/readyz", READY)):
         routes.register(path, partial(_run_checks, replica, checks))
@@ -69,7 +67,7 @@ def _health(replica: Replica, call: HttpCall) -> None:
         return
     serializable = call.query.get("serializable", [""])[0] == "true"
 
-    def answer(reason: str) -> None:
+    def respond(reason: str) -> None:
         healthy = "false" if reason else "true"
         body = json.dumps({"health": healthy, "reason": reason}, separators=(",", ":"))
         if reason:
@@ -77,23 +75,14 @@ def _health(replica: Replica, call: HttpCall) -> None:
         else:
             call.answer(200, TEXT, body.encode())
 
-    alarm = _alarm(replica, call.query.get("exclude", []))
-    if alarm:
-        answer(f"ALARM {alarm}")
+    alarms = [rpc_pb2.AlarmType.Name(m.alarm) for m in replica.alarms.members()]
+    if active := [name for name in alarms if name not in call.query.get("exclude", [])]:
+        respond(f"ALARM {active[0]}")
     elif not serializable and not replica.leader:
-        answer("RAFT NO LEADER")
+        respond("RAFT NO LEADER")
     else:
         check = _local_read if serializable else _linearizable_read
-        check(replica, lambda error: answer(error and f"RANGE ERROR:{error}"))
-
-
-def _alarm(replica: Replica, excluded: Sequence[str]) -> str:
-    """Return the name of an active alarm that is not excluded, or ""."""
-    for member in replica.alarms.members():
-        name = rpc_pb2.AlarmType.Name(member.alarm)
-        if name not in excluded:
-            return name
-    return ""
+        check(replica, lambda error: respond(error and f"RANGE ERROR:{error}"))
 
 
 def _local_read(replica: Replica, on_result: OnResult) -> None:
@@ -101,10 +90,7 @@ def _local_read(replica: Replica, on_result: OnResult) -> None:
 
 
 def _linearizable_read(replica: Replica, on_result: OnResult) -> None:
-    def done(error: ApiError | None) -> None:
-        on_result("" if error is None else error.message)
-
-    replica.read(done)
+    replica.read(lambda error: on_result("" if error is None else error.message))
 
 
 def _data_corruption(replica: Replica, on_result: OnResult) -> None:
@@ -130,29 +116,29 @@ def _run_checks(replica: Replica, checks: dict[str, Check], call: HttpCall) -> N
     if not call.is_get():
         return
     excluded = call.query.get("exclude", [])
-    chosen = {name: check for name, check in checks.items() if name not in excluded}
+    selected = {name: check for name, check in checks.items() if name not in excluded}
     outcomes: dict[str, str] = {}
 
-    def answer() -> None:
+    def respond() -> None:
         report = "".join(
             f"[-]{name} failed: {outcomes[name]}\n"
             if outcomes[name]
             else f"[+]{name} ok\n"
-            for name in chosen
+            for name in selected
         )
         if any(outcomes.values()):
             # Like etcd, add an extra newline after the report.
             call.answer(503, NO_SNIFF, f"{report}\n".encode())
         else:
-            shown = report if "verbose" in call.query else ""
-            call.answer(200, NO_SNIFF, f"{shown}ok\n".encode())
+            details = report if "verbose" in call.query else ""
+            call.answer(200, NO_SNIFF, f"{details}ok\n".encode())
 
     def on_result(name: str, reason: str) -> None:
         outcomes[name] = reason
-        if len(outcomes) == len(chosen):
-            answer()
+        if len(outcomes) == len(selected):
+            respond()
 
-    if not chosen:
-        answer()
-    for name, check in chosen.items():
+    if not selected:
+        respond()
+    for name, check in selected.items():
         check(replica, partial(on_result, name))

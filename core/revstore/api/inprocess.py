@@ -1,12 +1,7 @@
-"""In-process calls of a service table.
+"""Calls into a service table without a network.
 
-Invariants:
-
-1. Everything runs in the caller's thread. If a service responds immediately, the
-   response is there when ``invoke`` returns.
-2. Clauses T-01 to T-05 of the transport contract apply.
-3. ``take`` removes messages from a stream's queue, and notifies the service when there
-   is room again.
+Everything runs on the caller's thread, so an immediate response is available as soon as
+``invoke`` returns. Transport contract clauses T-01 to T-05 apply.
 """
 
 from __future__ import annotations
@@ -14,13 +9,13 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from types import MappingProxyType
 
 from revstore.errors import ApiError, message_too_large
 from revstore.interfaces.transport import (
     Call,
     ClientServer,
-    Method,
     ServeOptions,
     ServiceTable,
     Stream,
@@ -39,23 +34,13 @@ _log = logging.getLogger(__name__)
 NO_METADATA: Mapping[str, str] = MappingProxyType({})
 
 QUEUE_MESSAGES_MAX = 64
-"""Maximum number of unread messages of a stream."""
+"""A stream stops being writable once this many messages are unread."""
 
 
-class DirectCall(Call):
-    """A unary call; ``outcome`` is None until it has a response."""
-
-    __slots__ = ("_cancelled", "_metadata", "on_done", "outcome")
-
-    def __init__(
-        self,
-        metadata: Mapping[str, str] = NO_METADATA,
-        on_done: Callable[[DirectCall], None] | None = None,
-    ) -> None:
-        self._metadata = metadata
-        self._cancelled = False
-        self.on_done = on_done
-        self.outcome: bytes | ApiError | None = None
+@dataclass(eq=False, slots=True)
+class _InProcessCall(Call):
+    _metadata: Mapping[str, str] = field(default_factory=dict)
+    _cancelled: bool = field(default=False, init=False)
 
     def metadata(self) -> Mapping[str, str]:
         return self._metadata
@@ -63,33 +48,36 @@ class DirectCall(Call):
     def peer(self) -> str:
         return "inprocess"
 
-    def reply(self, message: bytes) -> None:
-        self._end(message)
-
-    def fail(self, error: ApiError) -> None:
-        self._end(error)
-
     def cancelled(self) -> bool:
         return self._cancelled
+
+
+@dataclass(eq=False, slots=True)
+class DirectCall(_InProcessCall):
+    """A unary call; ``outcome`` is None until it completes."""
+
+    on_done: Callable[[DirectCall], None] | None = None
+    outcome: bytes | ApiError | None = None
+
+    def reply(self, message: bytes) -> None:
+        self._complete(message)
+
+    def fail(self, error: ApiError) -> None:
+        self._complete(error)
 
     def cancel(self) -> None:
         """Cancel the call; a later response is dropped."""
         self._cancelled = True
 
     def result(self) -> bytes:
-        """Return the response.
-
-        Raises:
-            ApiError: the call failed.
-            LookupError: there is no response yet.
-        """
+        """Return the response, or raise the call's ``ApiError``."""
         if self.outcome is None:
             raise LookupError("the call has no response yet")
         if isinstance(self.outcome, ApiError):
             raise self.outcome.fresh()
         return self.outcome
 
-    def _end(self, outcome: bytes | ApiError) -> None:
+    def _complete(self, outcome: bytes | ApiError) -> None:
         if self.outcome is not None or self._cancelled:
             return
         self.outcome = outcome
@@ -97,65 +85,34 @@ class DirectCall(Call):
             self.on_done(self)
 
 
-class DirectStream(Stream):
-    """A streaming call, both ends of it.
+@dataclass(eq=False, slots=True)
+class DirectStream(_InProcessCall, Stream):
+    """Both ends of a streaming call."""
 
-    Client side: ``push``, ``half_close``, ``cancel``, ``take``. ``over`` turns True
-    when the service has ended the stream or the client cancelled it; what was sent
-    before can still be taken. ``error`` is why it ended, None for OK.
-    """
-
-    __slots__ = (
-        "_blocked",
-        "_cancelled",
-        "_metadata",
-        "error",
-        "handler",
-        "on_event",
-        "over",
-        "queue",
-        "queue_messages_max",
-    )
-
-    def __init__(
-        self,
-        metadata: Mapping[str, str] = NO_METADATA,
-        queue_messages_max: int = QUEUE_MESSAGES_MAX,
-    ) -> None:
-        self._metadata = metadata
-        self._cancelled = False
-        self._blocked = False
-        self.handler = StreamHandler()
-        self.queue: deque[bytes] = deque()
-        self.queue_messages_max = queue_messages_max
-        self.over = False
-        self.error: ApiError | None = None
-        self.on_event: Callable[[], None] | None = None
-        """Runs after each message that was queued and at the end of the stream."""
+    queue_messages_max: int = QUEUE_MESSAGES_MAX
+    handler: StreamHandler = field(default_factory=StreamHandler)
+    queue: deque[bytes] = field(default_factory=deque)
+    over: bool = False
+    """True once either side has closed the stream. Queued messages remain readable."""
+    error: ApiError | None = None
+    on_event: Callable[[], None] | None = None
+    """Called whenever a message is queued or the stream closes."""
+    _blocked: bool = False
 
     # The service's end.
-
-    def metadata(self) -> Mapping[str, str]:
-        return self._metadata
-
-    def peer(self) -> str:
-        return "inprocess"
 
     def reply(self, message: bytes) -> None:
         self.send(message)
         self.finish()
 
     def fail(self, error: ApiError) -> None:
-        self._end(error)
-
-    def cancelled(self) -> bool:
-        return self._cancelled
+        self._complete(error)
 
     def send(self, message: bytes) -> None:
         if self.over:
             return
         self.queue.append(message)
-        self._tell()
+        self._notify()
 
     def writable(self) -> bool:
         if len(self.queue) < self.queue_messages_max:
@@ -164,7 +121,7 @@ class DirectStream(Stream):
         return False
 
     def finish(self) -> None:
-        self._end(None)
+        self._complete(None)
 
     # The client's end.
 
@@ -174,7 +131,6 @@ class DirectStream(Stream):
             self._guard(lambda: self.handler.on_message(message))
 
     def half_close(self) -> None:
-        """End the client's side of the stream."""
         if not self.over:
             self._guard(self.handler.on_half_close)
 
@@ -185,10 +141,10 @@ class DirectStream(Stream):
         self._cancelled = True
         self.over = True
         self._guard(self.handler.on_cancel)
-        self._tell()
+        self._notify()
 
     def take(self) -> bytes | None:
-        """Return the next message of the service, or None."""
+        """Return the next response, if any, and unblock the service if possible."""
         if not self.queue:
             return None
         message = self.queue.popleft()
@@ -200,19 +156,16 @@ class DirectStream(Stream):
 
     def take_all(self) -> list[bytes]:
         """Return all messages that are available without waiting."""
-        messages = []
-        while (message := self.take()) is not None:
-            messages.append(message)
-        return messages
+        return list(iter(self.take, None))
 
-    def _end(self, error: ApiError | None) -> None:
+    def _complete(self, error: ApiError | None) -> None:
         if self.over:
             return
         self.over = True
         self.error = error
-        self._tell()
+        self._notify()
 
-    def _tell(self) -> None:
+    def _notify(self) -> None:
         if self.on_event is not None:
             self.on_event()
 
@@ -221,7 +174,7 @@ class DirectStream(Stream):
             step()
         except Exception:
             _log.exception("unhandled exception in a stream handler")
-            self._end(INTERNAL_ERROR)
+            self._complete(INTERNAL_ERROR)
 
 
 def invoke(
@@ -231,10 +184,7 @@ def invoke(
     metadata: Mapping[str, str] = NO_METADATA,
     on_done: Callable[[DirectCall], None] | None = None,
 ) -> DirectCall:
-    """Start a unary call; the returned object gets the response.
-
-    Errors, including an unknown path, are reported there instead of being raised.
-    """
+    """Start a unary call. Errors are stored in its ``outcome``, never raised."""
     call = DirectCall(metadata, on_done)
     method = table.get(path)
     if method is None or method.unary is None:
@@ -243,7 +193,7 @@ def invoke(
     try:
         method.unary(call, message)
     except Exception:
-        _log.exception("unhandled exception in the handler of %s", path)
+        _log.exception("unhandled exception in the handler for %s", path)
         call.fail(INTERNAL_ERROR)
     return call
 
@@ -254,7 +204,6 @@ def open_stream(
     metadata: Mapping[str, str] = NO_METADATA,
     queue_messages_max: int = QUEUE_MESSAGES_MAX,
 ) -> DirectStream:
-    """Open a streaming call."""
     stream = DirectStream(metadata, queue_messages_max)
     method = table.get(path)
     if method is None or method.stream is None:
@@ -263,7 +212,7 @@ def open_stream(
     try:
         stream.handler = method.stream(stream)
     except Exception:
-        _log.exception("unhandled exception while opening a stream of %s", path)
+        _log.exception("unhandled exception while opening a stream for %s", path)
         stream.fail(INTERNAL_ERROR)
     return stream
 
@@ -275,7 +224,6 @@ class InProcessServer(ClientServer):
         self.table = table
         self._request_bytes_max = request_bytes_max
         self._streams: list[DirectStream] = []
-        self._closed: dict[str, Method] = {}
 
     def addresses(self) -> Sequence[str]:
         return ("inprocess:",)
@@ -287,7 +235,6 @@ class InProcessServer(ClientServer):
         metadata: Mapping[str, str] = NO_METADATA,
         on_done: Callable[[DirectCall], None] | None = None,
     ) -> DirectCall:
-        """See the function of the same name."""
         if len(message) > self._request_bytes_max:
             call = DirectCall(metadata, on_done)
             call.fail(message_too_large(len(message), self._request_bytes_max))
@@ -297,21 +244,20 @@ class InProcessServer(ClientServer):
     def open_stream(
         self, path: str, metadata: Mapping[str, str] = NO_METADATA
     ) -> DirectStream:
-        """See the function of the same name."""
         stream = open_stream(self.table, path, metadata)
         self._streams = [other for other in self._streams if not other.over]
         self._streams.append(stream)
         return stream
 
     async def drain(self, grace_s: float) -> None:
-        self.table = self._closed
+        self.table = {}
         for stream in self._streams:
             stream.cancel()
         self._streams.clear()
 
 
 class InProcessTransport(Transport):
-    """In-process transport; of the options, only ``request_bytes_max`` applies."""
+    """An in-process transport. It ignores all options but ``request_bytes_max``."""
 
     capabilities = TransportCapabilities(clients=True)
 

@@ -1,7 +1,7 @@
-"""Conversion between messages and JSON, with protobuf's mapping.
+"""Conversion between messages and JSON, using the standard protobuf mapping.
 
-Bytes are base64, numbers of 64 bits are text, names are those of the ``.proto`` files,
-defaults are left out. Unknown fields are ignored, as in etcd.
+Bytes are base64, 64-bit integers are strings, field names match the ``.proto`` files,
+and default values are omitted. As in etcd, unknown fields are ignored.
 """
 
 from __future__ import annotations
@@ -24,14 +24,13 @@ M = TypeVar("M", bound=Message)
 ROWS_PER_STEP = 50
 
 _DUPLICATE = object()
-"""Marks a duplicate name, which is an error if it is a field."""
+"""Marks a duplicate name, which is an error unless the field is unknown."""
 
 _SPACE = re.compile(r"[ \t\r\n]*")
 _BASE64 = re.compile(r"(?:[A-Za-z0-9+/]*|[A-Za-z0-9_-]*)(={0,2})")
 
 
 def to_json(message: Message) -> Any:
-    """Convert a message to JSON objects."""
     return json_format.MessageToDict(message, preserving_proto_field_name=True)
 
 
@@ -51,11 +50,7 @@ def to_json_steps(message: Message) -> Steps[Any]:
 
 
 def from_json(kind: type[M], value: Any) -> M:
-    """Convert a JSON object to a message.
-
-    Raises:
-        ValueError: it is invalid; the error names the field.
-    """
+    """Convert a JSON object to a message, raising ``ValueError`` if it is invalid."""
     if not isinstance(value, dict):
         raise ValueError("the request must be a JSON object")
     message = kind()
@@ -68,25 +63,19 @@ def from_json(kind: type[M], value: Any) -> M:
 
 
 def read_values(body: bytes) -> Iterator[Any]:
-    """Yield the JSON values of a body.
-
-    Raises:
-        ValueError: the next value is not valid JSON.
-    """
+    """Yield each JSON value in a body, raising ``ValueError`` on a syntax error."""
     text = body.decode()
     position = _skip_space(text, 0)
     while position < len(text):
         try:
             value, position = _DECODER.raw_decode(text, position)
         except RecursionError as error:
-            raise ValueError("the JSON is nested too deep") from error
+            raise ValueError("JSON is nested too deeply") from error
         yield value
         position = _skip_space(text, position)
 
 
-def write_value(value: Any) -> bytes:
-    """Serialize a value as JSON."""
-    return msgspec.json.encode(value)
+write_value = msgspec.json.encode
 
 
 def _skip_space(text: str, position: int) -> int:
@@ -104,43 +93,36 @@ def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 def _reject_constant(name: str) -> None:
-    raise ValueError(f"{name} is no JSON")
+    raise ValueError(f"{name} is not valid JSON")
 
 
 _DECODER = json.JSONDecoder(object_pairs_hook=_object, parse_constant=_reject_constant)
 
 
-def _check(kind: Any, value: dict[str, Any]) -> None:
-    """Reject values that the library would misinterpret.
+def _check(descriptor: Any, fields: dict[str, Any]) -> None:
+    """Reject values that ``json_format`` would silently misinterpret.
 
-    It drops characters that base64 does not have, so plain text would become another
-    key or value; and it takes text for an object with unknown fields.
+    It skips characters outside the base64 alphabet, turning plain text into the wrong
+    key or value, and it treats a string as an object with unknown fields.
     """
-    for field in kind.fields:
+    for field in descriptor.fields:
+        is_bytes = field.type == FieldDescriptor.TYPE_BYTES
         for name in {field.name, field.json_name}:
-            field_value = value.get(name)
-            if field_value is _DUPLICATE:
-                raise ValueError(f"the field {name} is duplicated")
-            for part in (
-                field_value if isinstance(field_value, list) else (field_value,)
-            ):
-                if part is None:
-                    continue
-                if field.message_type is not None:
-                    if not isinstance(part, dict):
-                        raise ValueError(f"the field {name} must be an object")
-                    _check(field.message_type, part)
-                elif (
-                    field.type == FieldDescriptor.TYPE_BYTES
-                    and isinstance(part, str)
-                    and not _is_base64(part)
-                ):
+            value = fields.get(name)
+            if value is _DUPLICATE:
+                raise ValueError(f"field {name} is duplicated")
+            for item in value if isinstance(value, list) else (value,):
+                if field.message_type is not None and item is not None:
+                    if not isinstance(item, dict):
+                        raise ValueError(f"field {name} must be an object")
+                    _check(field.message_type, item)
+                elif is_bytes and isinstance(item, str) and not _is_base64(item):
                     raise ValueError(
                         f"invalid value for bytes field {name}: not base64"
                     )
 
 
 def _is_base64(text: str) -> bool:
-    """True for base64 of either alphabet, with or without padding."""
+    """Accept standard or URL-safe base64, with or without padding."""
     match = _BASE64.fullmatch(text)
     return match is not None and (not match[1] or len(text) % 4 == 0)

@@ -1,16 +1,14 @@
-"""etcdserverpb.KV: Range, Put, DeleteRange, Txn, Compact; see also ``range_stream``.
+"""The etcdserverpb.KV service; see also ``range_stream``.
 
-A call is parsed, validated and authorized, and then proposed or read after a read
-barrier. The payload of a proposal is the client's own bytes.
+Writes are proposed using the client's own bytes, and reads wait for a read barrier.
+This is the hot path, so it avoids the overhead of ``RequestContext``.
 
 Invariants:
 
-1. Requests are validated and authorized before anything waits, so that invalid ones are
-   cheap.
-2. A read checks permissions after its barrier, with the identity from before it. If
-   users or roles have changed meanwhile, it returns AUTH_OLD_REVISION.
-3. A read that may take long goes on in later turns of the loop
-   (``replica.read_scheduler``).
+1. Requests are validated and authorized up front, so rejecting them is cheap.
+2. A read identifies the caller before its barrier and checks permissions after it. If
+   users or roles change in between, it fails with AUTH_OLD_REVISION.
+3. Long reads are spread over several loop iterations (``replica.read_scheduler``).
 """
 
 from __future__ import annotations
@@ -23,12 +21,12 @@ from google.protobuf.message import DecodeError
 
 from revstore import errors
 from revstore.api.messages import (
-    answer_to,
-    identify,
-    identify_admin,
-    reply_after,
+    RequestContext,
+    on_success,
     reply_parts,
     reply_with,
+    stream_method,
+    unary_methods,
 )
 from revstore.api.quota import PUT_COST, txn_cost
 from revstore.api.range_stream import RangeStreamer
@@ -65,25 +63,19 @@ T = TypeVar("T")
 _parse_range = rpc_pb2.RangeRequest.FromString
 _parse_put = rpc_pb2.PutRequest.FromString
 _parse_delete = rpc_pb2.DeleteRangeRequest.FromString
-_parse_compact = rpc_pb2.CompactionRequest.FromString
 
-PUT, DELETE_RANGE, TXN, COMPACTION = (
-    int(Tag.PUT),
-    int(Tag.DELETE_RANGE),
-    int(Tag.TXN),
-    int(Tag.COMPACTION),
-)
+PUT, DELETE_RANGE, TXN = int(Tag.PUT), int(Tag.DELETE_RANGE), int(Tag.TXN)
 
 LARGE_TXN_BYTES = 8192
-"""Size from which a nested transaction is validated in steps."""
+"""Transactions larger than this are validated in steps."""
 PHYSICAL_POLL_S = 0.02
-"""Polling interval of a physical compaction."""
+"""How often a blocked physical compaction checks for progress."""
 
 
-def only_key(message: bytes) -> bytes:
-    """The key of a RangeRequest that has no other field, else nothing.
+def _parse_key_only(message: bytes) -> bytes:
+    """Return the key if it is a RangeRequest's only field, or else empty bytes.
 
-    Field 1 in protobuf's encoding is the byte 0x0a, the length and the key.
+    Protobuf encodes field 1 as the byte 0x0a, followed by the length and the key.
     """
     size = len(message) - 2
     if 0 < size < 128 and message[1] == size and message[0] == 0x0A:
@@ -92,39 +84,24 @@ def only_key(message: bytes) -> bytes:
 
 
 def methods(replica: Replica) -> list[Method]:
-    """Return the methods of the service."""
-    service = KvService(replica)
-    unary = {
-        "Range": service.range,
-        "Put": service.put,
-        "DeleteRange": service.delete_range,
-        "Txn": service.txn,
-        "Compact": service.compact,
-    }
-    found = [
-        Method(path=f"/etcdserverpb.KV/{name}", kind=MethodKind.UNARY, unary=function)
-        for name, function in unary.items()
+    service, prefix = KvService(replica), "/etcdserverpb.KV/"
+    return [
+        Method(prefix + "Range", MethodKind.UNARY, service.range),
+        Method(prefix + "Put", MethodKind.UNARY, service.put),
+        Method(prefix + "DeleteRange", MethodKind.UNARY, service.delete_range),
+        Method(prefix + "Txn", MethodKind.UNARY, service.txn),
+        *unary_methods(replica, "etcdserverpb.KV", Compact=_compact),
+        stream_method(prefix + "RangeStream", RangeStreamer, replica),
     ]
-    found.append(
-        Method(
-            path="/etcdserverpb.KV/RangeStream",
-            kind=MethodKind.SERVER_STREAM,
-            stream=partial(RangeStreamer, replica),
-        )
-    )
-    return found
 
 
 class KvService:
-    """The unary methods, as ``UnaryFunction``."""
-
     __slots__ = ("_replica",)
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
 
     def put(self, call: Call, message: bytes) -> None:
-        """Put."""
         plain = read_put(message)
         if plain is not None and self._propose_plain(call, PUT, message, plain):
             return
@@ -144,45 +121,44 @@ class KvService:
         except DecodeError as error:
             call.fail(errors.bad_request(str(error)))
         else:
-            done = partial(self._answer, call)
+            done = partial(self._reply, call)
             replica.propose(PUT, message, request, done, info)
 
     def _propose_plain(
         self, call: Call, tag: int, message: bytes, put: PlainPut
     ) -> bool:
-        """Propose a put without parsing it; return False if it may be refused."""
+        """Propose a put without parsing it; return False if it needs checks."""
         replica = self._replica
         if replica.auth.enabled or not replica.has_space(PUT_COST + len(message)):
             return False
-        replica.propose(tag, message, put, partial(self._answer, call))
+        replica.propose(tag, message, put, partial(self._reply, call))
         return True
 
-    def _answer(self, call: Call, result: ApplyResult | ApiError) -> None:
+    def _reply(self, call: Call, result: ApplyResult | ApiError) -> None:
         if isinstance(result, ApiError):
             call.fail(result)
         else:
             call.reply(self._replica.header(result.revision) + result.body)
 
     def delete_range(self, call: Call, message: bytes) -> None:
-        """DeleteRange."""
         replica = self._replica
         try:
             request = parse(_parse_delete, message)
             check_delete_request(request)
-            info = identify(replica, call)
-            if info is not None or replica.auth.enabled:
+            info = None
+            if replica.auth.enabled:
+                info = replica.authenticate(call.metadata())
                 replica.auth.check_delete(info, request)
         except ApiError as error:
             call.fail(error)
         else:
-            done = partial(self._answer, call)
+            done = partial(self._reply, call)
             replica.propose(DELETE_RANGE, message, request, done, info)
 
     def range(self, call: Call, message: bytes) -> None:
-        """Range."""
         replica = self._replica
         try:
-            key = only_key(message)
+            key = _parse_key_only(message)
             if key and not replica.auth.enabled:
                 # Most reads ask for one key and nothing else. Parsing and validating
                 # such a request would take a third of the time.
@@ -237,50 +213,43 @@ class KvService:
             if auth.enabled:
                 auth.check_range(info, request.key, request.range_end)
             if request.range_end:
-                self._answer_range(call, request)
+                self._reply_range(call, request)
                 return
             result = apply_range(replica.store, request)
-        except ApiError as refused:
-            call.fail(refused)
+        except ApiError as failure:
+            call.fail(failure)
         else:
             reply_with(replica, call, result)
 
-    def _answer_range(self, call: Call, request: rpc_pb2.RangeRequest) -> None:
-        """Respond to a range request, in steps if it is long. Raises: ApiError."""
+    def _reply_range(self, call: Call, request: rpc_pb2.RangeRequest) -> None:
+        """Respond to a range request, in steps if it is large."""
         replica = self._replica
         store = replica.store
         parts: list[bytes] = []
-        begun = store.begin_range(
+        scan = store.begin_range(
             query_of(request), lambda rows: parts.append(messages_field(2, rows))
         )
-        if isinstance(begun, Totals):
-            body = b"".join((*parts, totals_body(*begun)))
+        if isinstance(scan, Totals):
+            body = b"".join((*parts, totals_body(*scan)))
             reply_with(replica, call, ApplyResult(store.revision, body))
         else:
-            self._reply_after(
-                call, begun, lambda totals: [*parts, totals_body(*totals)]
-            )
+            self._reply_after(call, scan, lambda totals: [*parts, totals_body(*totals)])
 
     def _reply_after(
         self, call: Call, steps: Steps[T], body: Callable[[T], list[bytes]]
     ) -> None:
-        """Read keys at the current revision and respond.
-
-        Permissions were checked before. If users or roles change meanwhile, the answer
-        is AUTH_OLD_REVISION.
-        """
+        """Run an authorized read at the current revision, then respond."""
         replica = self._replica
-        revision, permissions = replica.store.revision, replica.auth.revision
+        revision, auth_revision = replica.store.revision, replica.auth.revision
 
-        def parts(result: T) -> list[bytes]:
-            if replica.auth.revision != permissions:
+        def reply(result: T) -> None:
+            if replica.auth.revision != auth_revision:
                 raise errors.AUTH_OLD_REVISION.fresh()
-            return [replica.header(revision), *body(result)]
+            reply_parts(call, [replica.header(revision), *body(result)])
 
-        reply_after(replica, call, steps, parts)
+        replica.read_scheduler.run(steps, on_success(call, reply), call.cancelled)
 
     def txn(self, call: Call, message: bytes) -> None:
-        """Txn."""
         plain = read_txn_put(message)
         if plain is not None and self._propose_plain(call, TXN, message, plain):
             return
@@ -311,11 +280,11 @@ class KvService:
         call: Call,
         message: bytes,
         request: rpc_pb2.TxnRequest,
-        invalid: ApiError | None,
+        validation_error: ApiError | None,
     ) -> None:
-        """Authorize a validated transaction, and propose or read it."""
-        if invalid is not None:
-            call.fail(invalid)
+        """Authorize a validated transaction, then propose it or serve it as a read."""
+        if validation_error is not None:
+            call.fail(validation_error)
             return
         replica = self._replica
         try:
@@ -343,10 +312,10 @@ class KvService:
         replica = self._replica
 
         def propose(_: object = None) -> None:
-            replica.propose(TXN, message, request, partial(self._answer, call), info)
+            replica.propose(TXN, message, request, partial(self._reply, call), info)
 
         if any(compare.range_end for compare in request.compare):
-            # The scan only saves time later, so its errors are ignored.
+            # The scan is only an optimization, so its errors are ignored.
             scan = partial(replica.machine.prescans.scan, request.compare)
             replica.read_scheduler.run(
                 replica.store.read(scan), propose, call.cancelled
@@ -373,46 +342,33 @@ class KvService:
                 reply_parts(call, [replica.header(), *body])
                 return
             steps = replica.store.read(lambda txn: read_txn(txn, request))
-        except ApiError as refused:
-            call.fail(refused)
+        except ApiError as failure:
+            call.fail(failure)
         else:
             self._reply_after(call, steps, list)
 
-    def compact(self, call: Call, message: bytes) -> None:
-        """Compact. With ``physical``, wait until the space can be reused."""
-        replica = self._replica
-        try:
-            request = parse(_parse_compact, message)
-            info = identify_admin(replica, call)
-        except ApiError as error:
-            call.fail(error)
-            return
-        done = answer_to(replica, call)
-        if request.physical:
-            done = partial(self._compacted, call)
-        replica.propose(COMPACTION, message, request, done, info)
 
-    def _compacted(self, call: Call, result: ApplyResult | ApiError) -> None:
-        if isinstance(result, ApiError):
-            call.fail(result)
-        else:
-            self._compact_step(call, result)
+def _compact(context: RequestContext, request: rpc_pb2.CompactionRequest) -> None:
+    replica, call, info = context.replica, context.call, context.require_admin()
+    step = _finish_compaction if request.physical else reply_with
+    done = on_success(call, partial(step, replica, call))
+    replica.propose(Tag.COMPACTION, context.payload, request, done, info)
 
-    def _compact_step(self, call: Call, result: ApplyResult) -> None:
-        """Run one step and schedule the next until the compaction is complete."""
-        replica = self._replica
-        if replica.stopped:
-            call.fail(errors.STOPPED)
-            return
-        try:
-            more = replica.store.compaction_step()
-        except StorageError as error:
-            text = f"revstore: compaction failed, restart the member: {error}"
-            call.fail(ApiError(errors.Code.UNAVAILABLE, text))
-            return
-        if not replica.store.compaction_pending():
-            reply_with(replica, call, result)
-        elif not call.cancelled():
-            # Without ``more`` it waits for a flush or for a reader of an old revision.
-            delay = 0.0 if more else PHYSICAL_POLL_S
-            replica.schedule(partial(self._compact_step, call, result), delay)
+
+def _finish_compaction(replica: Replica, call: Call, result: ApplyResult) -> None:
+    """Run compaction steps, and respond once the space can be reused."""
+    if replica.stopped:
+        call.fail(errors.STOPPED)
+        return
+    try:
+        more = replica.store.compaction_step()
+    except StorageError as error:
+        text = f"revstore: compaction failed, restart the member: {error}"
+        call.fail(ApiError(errors.Code.UNAVAILABLE, text))
+        return
+    if not replica.store.compaction_pending():
+        reply_with(replica, call, result)
+    elif not call.cancelled():
+        # If there is no more work, we are blocked on a flush or a pinned revision.
+        delay = 0.0 if more else PHYSICAL_POLL_S
+        replica.schedule(partial(_finish_compaction, replica, call, result), delay)

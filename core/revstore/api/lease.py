@@ -1,34 +1,34 @@
-"""The service etcdserverpb.Lease.
+"""The etcdserverpb.Lease service.
 
-Grants and revocations go through the log. Renewals and remaining times are the leader's
-own (``revstore.replica.leases``); other members forward them to it. The responses of
-one keep-alive stream come in the order of its requests.
+Grants and revocations go through the log. Only the leader tracks expiry times
+(``revstore.replica.leases``), so other members forward renewals and TTL queries to it.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from revstore import errors
-from revstore.api.messages import answer_to, identify, reply_after
+from revstore.api.messages import (
+    RequestContext,
+    on_success,
+    reply_parts,
+    stream_method,
+    unary_methods,
+)
 from revstore.api.quota import LEASE_COST
 from revstore.common.steps import Steps
 from revstore.errors import ApiError
-from revstore.interfaces.transport import (
-    Call,
-    Method,
-    MethodKind,
-    Stream,
-    StreamHandler,
-)
+from revstore.interfaces.transport import Method, Stream, StreamHandler
 from revstore.proto import rpc_pb2
 from revstore.replica.leases import DEPOSED
 from revstore.replica.replica import Replica
 from revstore.requests import OnResponse, Tag, parse
 from revstore.state.auth.info import AuthInfo
 
-PREFIX = "/etcdserverpb.Lease/"
+SERVICE = "etcdserverpb.Lease"
 
 STEP_KEYS = 512
 """Keys whose permissions are checked per step."""
@@ -36,190 +36,133 @@ STEP_LEASES = 128
 """Leases listed per step; each may have many keys to check."""
 
 PENDING_RENEWALS_MAX = 65_536
-"""Maximum renewals of a stream that are pending or unread."""
+"""Per-stream limit on pending or unread renewals."""
 
 
 def methods(replica: Replica) -> list[Method]:
-    """Return the methods of the service."""
-    service = LeaseService(replica)
-
-    def open_keep_alive(stream: Stream) -> StreamHandler:
-        return KeepAliveHandler(service, stream)
-
-    unary = {
-        "LeaseGrant": service.grant,
-        "LeaseRevoke": service.revoke,
-        "LeaseTimeToLive": service.time_to_live,
-        "LeaseLeases": service.leases,
-    }
-    return [
-        *(
-            Method(PREFIX + name, MethodKind.UNARY, unary=function)
-            for name, function in unary.items()
-        ),
-        Method(
-            PREFIX + "LeaseKeepAlive", MethodKind.BIDI_STREAM, stream=open_keep_alive
-        ),
-    ]
+    keep_alive = stream_method(f"/{SERVICE}/LeaseKeepAlive", KeepAliveHandler, replica)
+    unary = unary_methods(
+        replica,
+        SERVICE,
+        LeaseGrant=_grant,
+        LeaseRevoke=_revoke,
+        LeaseTimeToLive=_time_to_live,
+        LeaseLeases=_leases,
+    )
+    return [*unary, keep_alive]
 
 
-class LeaseService:
-    """The unary methods, and code shared with the keep-alive stream."""
+def _grant(context: RequestContext, request: rpc_pb2.LeaseGrantRequest) -> None:
+    replica, lessor = context.replica, context.replica.lessor
+    info = context.identify()
+    if not replica.has_space(LEASE_COST):
+        replica.reject_for_space(context.call.fail)
+        return
+    # Choose the ID and TTL before proposing, so that all members agree on them.
+    if request.ID == 0 or lessor.min_ttl_s > request.TTL:
+        request.ID = request.ID or lessor.make_id()
+        request.TTL = max(request.TTL, lessor.min_ttl_s)
+        context.payload = request.SerializeToString()
+    context.propose(Tag.LEASE_GRANT, request, info)
 
-    def __init__(self, replica: Replica) -> None:
-        self.replica = replica
 
-    def grant(self, call: Call, message: bytes) -> None:
-        """LeaseGrant. Chooses id and TTL before the request is proposed."""
-        replica, lessor = self.replica, self.replica.lessor
-        try:
-            request = parse(rpc_pb2.LeaseGrantRequest.FromString, message)
-            info = identify(replica, call)
-            if not replica.has_space(LEASE_COST):
-                replica.reject_for_space(call.fail)
-                return
-        except ApiError as exc:
-            call.fail(exc)
-            return
-        if request.ID == 0 or lessor.min_ttl_s > request.TTL:
-            request.ID = request.ID or lessor.make_id()
-            request.TTL = max(request.TTL, lessor.min_ttl_s)
-            message = request.SerializeToString()
-        done = answer_to(replica, call)
-        replica.propose(Tag.LEASE_GRANT, message, request, done, info)
+def _revoke(context: RequestContext, request: rpc_pb2.LeaseRevokeRequest) -> None:
+    context.propose(Tag.LEASE_REVOKE, request, context.identify())
 
-    def revoke(self, call: Call, message: bytes) -> None:
-        """LeaseRevoke."""
-        replica = self.replica
-        try:
-            request = parse(rpc_pb2.LeaseRevokeRequest.FromString, message)
-            info = identify(replica, call)
-        except ApiError as exc:
-            call.fail(exc)
-            return
-        done = answer_to(replica, call)
-        replica.propose(Tag.LEASE_REVOKE, message, request, done, info)
 
-    def time_to_live(self, call: Call, message: bytes) -> None:
-        """LeaseTimeToLive. Requires read permission on the listed keys."""
-        replica = self.replica
-        try:
-            request = parse(rpc_pb2.LeaseTimeToLiveRequest.FromString, message)
-            info = identify(replica, call)
-            replica.auth.check_authenticated(info)
-        except ApiError as exc:
-            call.fail(exc)
-            return
+def _time_to_live(
+    context: RequestContext, request: rpc_pb2.LeaseTimeToLiveRequest
+) -> None:
+    replica, call, info = context.replica, context.call, context.require_user()
 
-        def answered(response: bytes | ApiError) -> None:
-            if isinstance(response, ApiError):
-                call.fail(response)
-            elif request.keys and replica.auth.enabled:
-                # The keys in the response are what counts: a member that asked the
-                # leader may not have applied as much itself.
-                keys = rpc_pb2.LeaseTimeToLiveResponse.FromString(response).keys
-                steps = _check_keys(replica, info, keys)
-                reply_after(
-                    replica, call, steps, lambda _: [replica.header(), response]
-                )
-            else:
-                call.reply(replica.header() + response)
-
-        def elsewhere() -> None:
-            replica.forward_to_leader("LeaseTimeToLive", message, answered)
-
-        if replica.is_leader:
-            replica.leases.time_to_live(request, _unless_deposed(answered, elsewhere))
+    def reply(body: bytes) -> None:
+        if request.keys and replica.auth.enabled:
+            # Check the keys in the response, since our state may lag the leader's.
+            keys = rpc_pb2.LeaseTimeToLiveResponse.FromString(body).keys
+            steps = _check_keys(replica, info, keys)
+            context.run(steps, lambda _: reply_parts(call, [replica.header(), body]))
         else:
-            elsewhere()
+            call.reply(replica.header() + body)
 
-    def leases(self, call: Call, message: bytes) -> None:
-        """LeaseLeases. Requires read permission on all keys."""
-        replica = self.replica
-        try:
-            parse(rpc_pb2.LeaseLeasesRequest.FromString, message)
-            info = identify(replica, call)
-        except ApiError as exc:
-            call.fail(exc)
-            return
-        steps = _list_leases(replica, info)
-        reply_after(replica, call, steps, lambda parts: [replica.header(), *parts])
+    serve, done = partial(replica.leases.time_to_live, request), on_success(call, reply)
+    _run_on_leader(replica, "LeaseTimeToLive", context.payload, serve, done)
 
-    def keep_alive(self, message: bytes, lease_id: int, answered: OnResponse) -> None:
-        """Renew a lease, at the leader if necessary."""
 
-        def elsewhere() -> None:
-            self.replica.forward_to_leader("LeaseKeepAlive", message, answered)
+def _leases(context: RequestContext, request: rpc_pb2.LeaseLeasesRequest) -> None:
+    replica, call = context.replica, context.call
+    steps = _list_leases(replica, context.identify())
+    context.run(steps, lambda parts: reply_parts(call, [replica.header(), *parts]))
 
-        if self.replica.is_leader:
-            self.replica.leases.renew(lease_id, _unless_deposed(answered, elsewhere))
+
+def _run_on_leader(
+    replica: Replica,
+    method: str,
+    message: bytes,
+    serve: Callable[[OnResponse], None],
+    done: OnResponse,
+) -> None:
+    """Call ``serve`` if this member is the leader; otherwise forward the request."""
+
+    def on_response(response: bytes | ApiError) -> None:
+        # We may have lost leadership in the meantime (etcd's ErrNotPrimary).
+        if isinstance(response, ApiError) and response in DEPOSED:
+            replica.forward_to_leader(method, message, done)
         else:
-            elsewhere()
+            done(response)
+
+    if replica.is_leader:
+        serve(on_response)
+    else:
+        replica.forward_to_leader(method, message, done)
 
 
 def _check_keys(
     replica: Replica, info: AuthInfo | None, keys: Sequence[bytes]
 ) -> Steps[None]:
-    """Check read permission on each key. Raises: ApiError."""
-    for number, key in enumerate(keys, 1):
+    for count, key in enumerate(keys, 1):
         replica.auth.check_range(info, key, b"")
-        if not number % STEP_KEYS:
+        if not count % STEP_KEYS:
             yield
 
 
 def _list_leases(replica: Replica, info: AuthInfo | None) -> Steps[list[bytes]]:
-    """Yield all leases in parts of a LeaseLeasesResponse. Raises: ApiError."""
-    known = replica.lessor.leases()
+    """Build a LeaseLeasesResponse in parts, checking read access to every key."""
+    lease_ids = replica.lessor.leases()
     replica.auth.check_leases(info, ())
     parts: list[bytes] = []
-    for first in range(0, len(known), STEP_LEASES):
-        if first:
+    for start in range(0, len(lease_ids), STEP_LEASES):
+        if start:
             yield
-        batch = known[first : first + STEP_LEASES]
+        batch = lease_ids[start : start + STEP_LEASES]
         replica.auth.check_leases(info, batch)
         leases = [rpc_pb2.LeaseStatus(ID=lease_id) for lease_id in batch]
         parts.append(rpc_pb2.LeaseLeasesResponse(leases=leases).SerializeToString())
     return parts
 
 
-def _unless_deposed(answered: OnResponse, elsewhere: Callable[[], None]) -> OnResponse:
-    """Respond as leader, or call ``elsewhere`` if deposed (etcd: ``ErrNotPrimary``)."""
-
-    def judged(response: bytes | ApiError) -> None:
-        if isinstance(response, ApiError) and response in DEPOSED:
-            elsewhere()
-        else:
-            answered(response)
-
-    return judged
-
-
 class KeepAliveHandler(StreamHandler):
-    """A keep-alive stream.
+    """A keep-alive stream. Responses are sent in request order.
 
-    Invariant: ``_waiting`` holds the requests without a sent response, in their order;
-    each is a list of the header and, once it is known, the body.
+    ``_waiting`` has a slot for each outstanding request. The slot holds the response
+    header and, once available, the body.
     """
 
-    __slots__ = ("_closing", "_over", "_service", "_stream", "_unread", "_waiting")
-
-    def __init__(self, service: LeaseService, stream: Stream) -> None:
-        self._service = service
+    def __init__(self, replica: Replica, stream: Stream) -> None:
+        self._replica = replica
         self._stream = stream
         self._waiting: deque[list[bytes]] = deque()
         self._unread = 0
         self._closing = False
-        self._over = False
+        self._closed = False
 
     def on_message(self, message: bytes) -> None:
-        """Renew a lease."""
-        if self._over:
+        if self._closed:
             return
-        replica = self._service.replica
+        replica = self._replica
         try:
             request = parse(rpc_pb2.LeaseKeepAliveRequest.FromString, message)
             if replica.auth.enabled:
-                info = identify(replica, self._stream)
+                info = replica.authenticate(self._stream.metadata())
                 replica.auth.check_lease_revoke(info, request.ID)
         except ApiError as exc:
             self._fail(exc)
@@ -236,8 +179,8 @@ class KeepAliveHandler(StreamHandler):
         slot = [replica.header()]
         self._waiting.append(slot)
 
-        def answered(response: bytes | ApiError) -> None:
-            if self._over:
+        def on_response(response: bytes | ApiError) -> None:
+            if self._closed:
                 return
             if isinstance(response, ApiError):
                 self._fail(response)
@@ -245,16 +188,15 @@ class KeepAliveHandler(StreamHandler):
             slot.append(response)
             self._flush()
 
-        self._service.keep_alive(message, request.ID, answered)
+        renew = partial(replica.leases.renew, request.ID)
+        _run_on_leader(replica, "LeaseKeepAlive", message, renew, on_response)
 
     def on_half_close(self) -> None:
-        """End the stream after the last response."""
         self._closing = True
         self._flush()
 
     def on_cancel(self) -> None:
-        """Release the resources of a canceled stream."""
-        self._over = True
+        self._closed = True
         self._waiting.clear()
 
     def _flush(self) -> None:
@@ -262,11 +204,10 @@ class KeepAliveHandler(StreamHandler):
         while waiting and len(waiting[0]) == 2:
             header, body = waiting.popleft()
             self._stream.send(header + body)
-        if self._closing and not waiting and not self._over:
-            self._over = True
+        if self._closing and not waiting and not self._closed:
+            self._closed = True
             self._stream.finish()
 
     def _fail(self, error: ApiError) -> None:
-        self._over = True
-        self._waiting.clear()
+        self.on_cancel()
         self._stream.fail(error)

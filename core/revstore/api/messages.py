@@ -1,58 +1,143 @@
-"""Parsing of requests and serialization of responses.
+"""Request handling shared by all services.
 
 Invariants:
 
-1. Malformed requests return INVALID_ARGUMENT, never INTERNAL.
-2. A response is the concatenation of a serialized header and a serialized body.
+1. Malformed requests fail with INVALID_ARGUMENT, never INTERNAL.
+2. A response is a serialized header followed by a serialized body.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
+from functools import partial
+from typing import Any, TypeVar
 
+import msgspec
+from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
+from google.protobuf.message_factory import GetMessageClass
 
 from revstore import errors
 from revstore.common.steps import Steps
 from revstore.errors import ApiError
-from revstore.interfaces.transport import Call
+from revstore.interfaces.transport import Call, Method, MethodKind, StreamHandler
+from revstore.proto._pool import POOL
 from revstore.replica.replica import Replica
-from revstore.requests import OnApplied
+from revstore.requests import OnApplied, parse
 from revstore.state.auth.info import AuthInfo
 from revstore.types import ApplyResult
 
 RESPONSE_BYTES_MAX = 2**31 - 1
-"""Maximum response size of etcd."""
+"""etcd's response size limit."""
 
-M = TypeVar("M", bound=Message)
 T = TypeVar("T")
 
 
-def identify(replica: Replica, call: Call) -> AuthInfo | None:
-    """Return the caller's identity; None without authentication or token.
+class RequestContext(msgspec.Struct):
+    """A unary call in progress. Handlers fail it by raising ``ApiError``."""
 
-    Raises:
-        ApiError: INVALID_AUTH_TOKEN.
+    replica: Replica
+    call: Call
+    payload: bytes
+
+    def identify(self) -> AuthInfo | None:
+        """Return the caller's identity; None if anonymous or auth is disabled."""
+        if self.replica.auth.enabled:
+            return self.replica.authenticate(self.call.metadata())
+        return None
+
+    def require_user(self) -> AuthInfo | None:
+        info = self.identify()
+        self.replica.auth.check_authenticated(info)
+        return info
+
+    def require_admin(self) -> AuthInfo | None:
+        info = self.identify()
+        self.replica.auth.check_admin(info)
+        return info
+
+    def reply(self, response: Message) -> None:
+        self.call.reply(self.replica.header() + response.SerializeToString())
+
+    def propose(self, tag: int, request: Message, info: AuthInfo | None) -> None:
+        """Propose ``payload`` and respond once it has been applied."""
+        done = answer_to(self.replica, self.call)
+        self.replica.propose(tag, self.payload, request, done, info)
+
+    def run(self, steps: Steps[T], step: Callable[[T], None]) -> None:
+        """Run a long read cooperatively, then pass its result to ``step``."""
+        done = on_success(self.call, step)
+        self.replica.read_scheduler.run(steps, done, self.call.cancelled)
+
+    def then(self, step: Callable[[], None]) -> Callable[[object], None]:
+        """Like ``on_success``, for a step that does not need the result."""
+        return on_success(self.call, lambda _: step())
+
+
+UnaryHandler = Callable[[RequestContext, Any], None]
+
+
+def unary_methods(
+    replica: Replica, service: str, **handlers: UnaryHandler
+) -> list[Method]:
+    """Build service table entries from handlers that accept parsed requests."""
+
+    def build(name: str, handler: UnaryHandler) -> Method:
+        path = f"/{service}/{name}"
+        parser = message_types(path)[0].FromString
+
+        def serve(call: Call, message: bytes) -> None:
+            try:
+                handler(RequestContext(replica, call, message), parse(parser, message))
+            except ApiError as error:
+                call.fail(error)
+
+        return Method(path, MethodKind.UNARY, serve)
+
+    return [build(name, handler) for name, handler in handlers.items()]
+
+
+def stream_method(
+    path: str, handler: Callable[..., StreamHandler], *args: Any
+) -> Method:
+    """Build a service table entry that calls ``handler(*args, stream)``."""
+    bidi = find_method(path).client_streaming
+    kind = MethodKind.BIDI_STREAM if bidi else MethodKind.SERVER_STREAM
+    return Method(path, kind, stream=partial(handler, *args))
+
+
+def find_method(path: str) -> MethodDescriptor:
+    _, service, name = path.split("/")
+    method: MethodDescriptor = POOL.FindServiceByName(service).methods_by_name[name]
+    return method
+
+
+def message_types(path: str) -> tuple[type[Message], type[Message]]:
+    """Return a method's request and response classes."""
+    method = find_method(path)
+    return GetMessageClass(method.input_type), GetMessageClass(method.output_type)
+
+
+def on_success(call: Call, step: Callable[[Any], None]) -> Callable[[Any], None]:
+    """Return a callback that passes its result to ``step``.
+
+    The call fails if the result is an ``ApiError`` or if ``step`` raises one.
     """
-    if replica.auth.enabled:
-        return replica.authenticate(call.metadata())
-    return None
 
+    def callback(result: Any) -> None:
+        if isinstance(result, ApiError):
+            call.fail(result)
+            return
+        try:
+            step(result)
+        except ApiError as error:
+            call.fail(error)
 
-def identify_admin(replica: Replica, call: Call) -> AuthInfo | None:
-    """Return the caller's identity for a call that requires the role root.
-
-    Raises:
-        ApiError: INVALID_AUTH_TOKEN, USER_EMPTY or PERMISSION_DENIED.
-    """
-    info = identify(replica, call)
-    replica.auth.check_admin(info)
-    return info
+    return callback
 
 
 def reply_with(replica: Replica, call: Call, result: ApplyResult) -> None:
-    """Respond with a header for the result's revision, and its body."""
+    """Respond with the result's body, under a header for its revision."""
     message = replica.header(result.revision) + result.body
     if len(message) > RESPONSE_BYTES_MAX:
         call.fail(response_too_large(len(message)))
@@ -60,28 +145,7 @@ def reply_with(replica: Replica, call: Call, result: ApplyResult) -> None:
         call.reply(message)
 
 
-def reply_after(
-    replica: Replica, call: Call, steps: Steps[T], parts: Callable[[T], list[bytes]]
-) -> None:
-    """Respond to a call when a read completes.
-
-    ``parts`` builds the response from the result, or raises an ApiError to fail the
-    call.
-    """
-
-    def done(outcome: T | ApiError) -> None:
-        try:
-            if isinstance(outcome, ApiError):
-                raise outcome
-            reply_parts(call, parts(outcome))
-        except ApiError as error:
-            call.fail(error)
-
-    replica.read_scheduler.run(steps, done, call.cancelled)
-
-
 def reply_parts(call: Call, parts: list[bytes]) -> None:
-    """Respond with a message in parts."""
     size = sum(map(len, parts))
     if size > RESPONSE_BYTES_MAX:
         call.fail(response_too_large(size))
@@ -102,6 +166,6 @@ def answer_to(replica: Replica, call: Call) -> OnApplied:
 
 
 def response_too_large(size: int) -> ApiError:
-    """Return gRPC's error for a response that is too large."""
-    text = f"grpc: trying to send message larger than max ({size} vs. {RESPONSE_BYTES_MAX})"
+    sizes = f"{size} vs. {RESPONSE_BYTES_MAX}"
+    text = f"grpc: trying to send message larger than max ({sizes})"
     return ApiError(errors.Code.RESOURCE_EXHAUSTED, text)

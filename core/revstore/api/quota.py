@@ -1,6 +1,6 @@
-"""Estimated size of writes for the quota, as in etcd.
+"""Write size estimates for the quota check, matching etcd's.
 
-This is an early check; when an entry is applied, the NOSPACE alarm decides.
+This is only an early check; at apply time, the NOSPACE alarm has the final say.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from revstore.proto import rpc_pb2
 
 PUT_COST = 256
-"""Size of a put in bytes, besides key and value."""
+"""Per-put overhead in bytes, on top of the key and value."""
 
 LEASE_COST = 64
 """Size of a lease in bytes."""

@@ -1,7 +1,7 @@
-"""Limits the read views of the backend that clients keep open.
+"""Limits how many read views clients can hold open.
 
-An engine may support only a fixed number of them, and the member stops if none is left
-for a flush.
+A backend may support only a fixed number, and the member stops if a flush cannot get
+one.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ WAITING_MAX = 10_000
 
 
 class ReadViews:
-    """The read views of all Hash and Snapshot calls."""
+    """A pool of read views shared by Hash and Snapshot calls."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
@@ -40,7 +40,6 @@ class ReadViews:
         self._open_next()
 
     def close(self, view: Snapshot) -> None:
-        """Close a view."""
         view.close()
         self._release()
 

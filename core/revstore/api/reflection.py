@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 from collections.abc import Iterable
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -17,15 +18,11 @@ PATHS = tuple(
     f"/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo"
     for version in ("v1", "v1alpha")
 )
-"""The messages of both versions are the same."""
+"""Both versions use the same messages."""
 
 
 def methods(paths: Iterable[str]) -> list[Method]:
-    """Describe the services that ``paths`` belong to.
-
-    Raises:
-        ConfigError: the package with the messages is not installed.
-    """
+    """Build a reflection service that describes the methods in ``paths``."""
     try:
         package: Any = importlib.import_module("grpc_reflection.v1alpha.reflection")
         messages: Any = importlib.import_module(
@@ -33,7 +30,7 @@ def methods(paths: Iterable[str]) -> list[Method]:
         )
     except ImportError as exc:
         raise ConfigError(
-            "grpc-reflection needs the package grpcio-reflection; run: pip install "
+            "grpc-reflection requires the grpcio-reflection package; run: pip install "
             "'revstore[reflection]'"
         ) from exc
     servicer = package.ReflectionServicer(services_of([*paths, *PATHS]), POOL)
@@ -41,20 +38,20 @@ def methods(paths: Iterable[str]) -> list[Method]:
     return [Method(path, MethodKind.BIDI_STREAM, stream=stream) for path in PATHS]
 
 
+@dataclass(eq=False)
 class _Reflection(StreamHandler):
-    def __init__(self, servicer: Any, parser: Any, stream: Stream) -> None:
-        self._servicer = servicer
-        self._parser = parser
-        self._stream = stream
+    servicer: Any
+    parser: Any
+    stream: Stream
 
     def on_message(self, message: bytes) -> None:
         try:
-            request = parse(self._parser, message)
+            request = parse(self.parser, message)
         except ApiError as error:
-            self._stream.fail(error)
+            self.stream.fail(error)
             return
-        for response in self._servicer.ServerReflectionInfo([request], None):
-            self._stream.send(response.SerializeToString())
+        for response in self.servicer.ServerReflectionInfo([request], None):
+            self.stream.send(response.SerializeToString())
 
     def on_half_close(self) -> None:
-        self._stream.finish()
+        self.stream.finish()

@@ -2,74 +2,56 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
 from revstore.api import (
     auth,
     cluster,
-    elections,
+    concurrency,
     grpc_health,
     kv,
     lease,
-    locks,
     maintenance,
     reflection,
     watch,
 )
-from revstore.api.gate import RequireLeader, guard
+from revstore.api.gate import LeaderStream, guard
 from revstore.errors import PluginError
 from revstore.interfaces.transport import Method
 from revstore.replica.replica import Replica
 
-Collect = Callable[[Replica], list[Method]]
-"""Function of each service module that returns its methods."""
-
-SERVICES: tuple[Collect, ...] = (
-    kv.methods,
-    watch.methods,
-    lease.methods,
-    cluster.methods,
-    maintenance.methods,
-    auth.methods,
-    grpc_health.methods,
-)
+SERVICES = (kv, watch, lease, cluster, maintenance, auth, grpc_health)
 
 
 class Services(dict[str, Method]):
-    """Methods by path, with the checks of ``gate``.
-
-    A ``ServiceTable``; whoever runs the member calls ``leader_lost`` when no leader
-    was known for three election timeouts.
-    """
+    """A ``ServiceTable`` whose methods are wrapped in the ``gate`` checks."""
 
     def __init__(self, replica: Replica, methods: Iterable[Method]) -> None:
         super().__init__()
-        self.require_leader = RequireLeader()
+        self.leader_streams = set[LeaderStream]()
         for method in methods:
             if method.path in self:
-                raise PluginError(f"two services offer the method {method.path!r}")
-            self[method.path] = guard(method, replica, self.require_leader)
+                raise PluginError(f"method {method.path!r} is registered twice")
+            self[method.path] = guard(method, replica, self.leader_streams)
 
     def leader_lost(self) -> None:
-        """End all streams with ``hasleader``."""
-        self.require_leader.leader_lost()
+        """Fail ``hasleader`` streams. Call after three leaderless election timeouts."""
+        for stream in tuple(self.leader_streams):
+            stream.leader_lost()
 
 
 def build_table(
     replica: Replica, extra: Iterable[Method] = (), *, reflect: bool = False
 ) -> Services:
-    """Build the service table of a member; ``extra`` adds methods.
-
-    ``reflect`` adds gRPC server reflection.
+    """Build a member's service table, optionally with gRPC server reflection.
 
     Raises:
-        PluginError: a path is offered twice.
+        PluginError: a path is registered twice.
         ConfigError: reflection needs a package that is not installed.
     """
-    methods = [method for collect in SERVICES for method in collect(replica)]
-    # These call the others without the rules of ``gate``, which they have passed.
-    plain = {method.path: method for method in methods}
-    methods += [*locks.methods(plain), *elections.methods(plain)]
+    methods = [method for service in SERVICES for method in service.methods(replica)]
+    # Locks and elections pass the gate themselves, so their nested calls skip it.
+    methods += concurrency.methods({method.path: method for method in methods})
     methods += extra
     if reflect:
         methods += reflection.methods([method.path for method in methods])

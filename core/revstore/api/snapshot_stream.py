@@ -1,11 +1,11 @@
-"""The method Maintenance.Snapshot.
+"""The Maintenance.Snapshot method.
 
 Invariants:
 
-1. All data is from one read view of the backend, opened at the start of the stream.
-2. The file is created on the worker thread in steps, so that flushes can run in
+1. All data comes from a single read view, opened when the stream starts.
+2. The file is generated on the worker thread in steps, so that flushes can run in
    between.
-3. Memory is limited to one step and the transport's queue.
+3. Memory use is bounded by one step's output plus the transport's queue.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from revstore import errors
-from revstore.api.messages import identify_admin
+from revstore.api.messages import RequestContext
 from revstore.api.read_views import ReadViews
 from revstore.backup.source import Backup
 from revstore.errors import ApiError
@@ -26,12 +26,8 @@ from revstore.requests import parse
 BLOB_BYTES = 32 * 1024
 """Bytes per message, as in etcd."""
 
-_parse = rpc_pb2.SnapshotRequest.FromString
-
 
 class SnapshotStreamer(StreamHandler):
-    """A Snapshot stream."""
-
     def __init__(self, replica: Replica, views: ReadViews, stream: Stream) -> None:
         self._views = views
         self._requested = False
@@ -41,7 +37,7 @@ class SnapshotStreamer(StreamHandler):
         self._steps: Iterator[bytes] = iter(())
         self._working = False
         """True while the worker thread is running a step."""
-        self._over = False
+        self._closed = False
         self._sent = 0
         self._version = ""
 
@@ -51,63 +47,63 @@ class SnapshotStreamer(StreamHandler):
             return
         self._requested = True
         try:
-            parse(_parse, message)
-            identify_admin(self._replica, self._stream)
+            parse(rpc_pb2.SnapshotRequest.FromString, message)
+            RequestContext(self._replica, self._stream, message).require_admin()
         except ApiError as error:
             self._fail(error)
             return
-        self._views.open(self._stream, self._opened)
+        self._views.open(self._stream, self._on_opened)
 
     def on_cancel(self) -> None:
-        """Release the resources of a canceled stream."""
         self._close()
 
     def on_writable(self) -> None:
-        """Continue when the client reads again."""
-        self._continue()
+        self._next_step()
 
-    def _opened(self, snapshot: Snapshot | ApiError) -> None:
+    def _on_opened(self, snapshot: Snapshot | ApiError) -> None:
         if isinstance(snapshot, ApiError):
             self._fail(snapshot)
             return
         self._snapshot = snapshot
-        if self._over:
+        if self._closed:
             self._close()
             return
         self._version = self._replica.status().storage_version
         self._backup = Backup(snapshot)
         self._steps = self._backup.steps()
-        self._continue()
+        self._next_step()
 
-    def _continue(self) -> None:
-        if self._snapshot is None or self._working or self._over:
+    def _next_step(self) -> None:
+        if self._snapshot is None or self._working or self._closed:
             return
         if self._stream.writable():
             self._working = True
-            self._replica.run_in_thread(lambda: next(self._steps, None), self._done)
+            self._replica.run_in_thread(
+                lambda: next(self._steps, None), self._on_step_done
+            )
 
-    def _done(self, result: bytes | Exception | None) -> None:
+    def _on_step_done(self, result: bytes | Exception | None) -> None:
         self._working = False
-        if self._over:
+        if self._closed:
             self._close()
         elif isinstance(result, Exception):
-            text = f"revstore: the snapshot cannot be read: {result}"
+            text = f"revstore: failed to read the snapshot: {result}"
             self._fail(ApiError(errors.Code.UNAVAILABLE, text))
         elif result is None:
             self._close()
             self._stream.finish()
         else:
             self._send(result)
-            self._continue()
+            self._next_step()
 
     def _send(self, data: bytes) -> None:
         for start in range(0, len(data), BLOB_BYTES):
             blob = data[start : start + BLOB_BYTES]
             self._sent += len(blob)
             # The checksum comes last and is not counted.
-            left = max(self._backup.size_bytes - self._sent, 0)
+            remaining = max(self._backup.size_bytes - self._sent, 0)
             response = rpc_pb2.SnapshotResponse(
-                remaining_bytes=left, blob=blob, version=self._version
+                remaining_bytes=remaining, blob=blob, version=self._version
             )
             self._stream.send(response.SerializeToString())
 
@@ -116,8 +112,8 @@ class SnapshotStreamer(StreamHandler):
         self._stream.fail(error)
 
     def _close(self) -> None:
-        """End the stream; the read view is closed once the worker is done with it."""
-        self._over = True
+        """Stop streaming. The read view is closed once the worker is done with it."""
+        self._closed = True
         if not self._working and self._snapshot is not None:
             self._steps = iter(())
             self._views.close(self._snapshot)

@@ -1,41 +1,35 @@
-"""The service etcdserverpb.Watch.
+"""The etcdserverpb.Watch service.
 
 Invariants:
 
-1. Permissions are checked when a watcher is created. It continues when the token
-   expires, as in etcd.
-2. A rejected create request gets a response on the stream. Only malformed messages end
-   the stream.
-3. The number of unread responses to requests is limited.
+1. As in etcd, permissions are checked only when a watcher is created, so it keeps
+   running after its token expires.
+2. A rejected create request gets a response on the stream. Only malformed messages
+   close the stream.
 """
 
 from __future__ import annotations
 
 from revstore import errors
-from revstore.api.messages import identify
+from revstore.api.messages import stream_method
 from revstore.errors import ApiError
-from revstore.interfaces.transport import Method, MethodKind, Stream, StreamHandler
+from revstore.interfaces.transport import Method, Stream, StreamHandler
 from revstore.proto import rpc_pb2
 from revstore.replica.replica import Replica
 from revstore.requests import parse
 
 WATCH = "/etcdserverpb.Watch/Watch"
 
-UNREAD_ANSWERS_MAX = 65_536
-"""Maximum responses to requests while the client does not read."""
+UNREAD_RESPONSES_MAX = 65_536
+"""The number of requests a client may send without reading the responses."""
 
 
 def methods(replica: Replica) -> list[Method]:
-    """Return the methods of the service."""
-
-    def open_watch(stream: Stream) -> StreamHandler:
-        return WatchHandler(replica, stream)
-
-    return [Method(WATCH, MethodKind.BIDI_STREAM, stream=open_watch)]
+    return [stream_method(WATCH, WatchHandler, replica)]
 
 
 def status_text(error: ApiError) -> str:
-    """Format an error for ``cancel_reason``, as Go formats a gRPC status."""
+    """Format an error for ``cancel_reason``, the way Go formats a gRPC status."""
     name = errors.Code(error.code).name.title().replace("_", "")
     # Go spells these two differently.
     name = {"Ok": "OK", "Cancelled": "Canceled"}.get(name, name)
@@ -54,18 +48,13 @@ class StreamSink:
         self.writable = stream.writable
 
     def send(self, header_revision: int, body: bytes) -> None:
-        """See WatchSink."""
-        header = (
-            self._header(header_revision)
-            if header_revision
-            else self._header_no_revision()
-        )
-        self._send(header + body)
+        if header_revision:
+            self._send(self._header(header_revision) + body)
+        else:
+            self._send(self._header_no_revision() + body)
 
 
 class WatchHandler(StreamHandler):
-    """A Watch stream."""
-
     __slots__ = ("_replica", "_stream", "_unread", "_watch")
 
     def __init__(self, replica: Replica, stream: Stream) -> None:
@@ -75,19 +64,16 @@ class WatchHandler(StreamHandler):
         self._watch = replica.hub.open_stream(StreamSink(replica, stream))
 
     def on_message(self, message: bytes) -> None:
-        """Handle a request; one without a variant is ignored, as in etcd."""
+        """Handle a request. Like etcd, ignore empty ones."""
         try:
             request = parse(rpc_pb2.WatchRequest.FromString, message)
         except ApiError as exc:
             self._fail(exc)
             return
-        if self._stream.writable():
-            self._unread = 0
-        else:
-            self._unread += 1
-            if self._unread > UNREAD_ANSWERS_MAX:
-                self._fail(errors.TOO_MANY_REQUESTS)
-                return
+        self._unread = 0 if self._stream.writable() else self._unread + 1
+        if self._unread > UNREAD_RESPONSES_MAX:
+            self._fail(errors.TOO_MANY_REQUESTS)
+            return
         kind = request.WhichOneof("request_union")
         if kind == "create_request":
             self._create(request.create_request)
@@ -100,7 +86,7 @@ class WatchHandler(StreamHandler):
         replica = self._replica
         try:
             if replica.auth.enabled:
-                info = identify(replica, self._stream)
+                info = replica.authenticate(self._stream.metadata())
                 key = request.key or b"\0"
                 replica.auth.check_range(info, key, request.range_end)
         except ApiError as exc:
@@ -109,11 +95,9 @@ class WatchHandler(StreamHandler):
         self._watch.create(request)
 
     def on_cancel(self) -> None:
-        """Release the resources of a canceled stream."""
         self._watch.close()
 
     def on_writable(self) -> None:
-        """Continue when the client reads again."""
         self._unread = 0
         self._watch.on_writable()
 
