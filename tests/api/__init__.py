@@ -1,1 +1,1 @@
-"""Tests of the services."""
+"""Tests for the API services."""

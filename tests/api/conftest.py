@@ -1,4 +1,4 @@
-"""A member for the tests of the services."""
+"""Shared API fixtures."""
 
 from __future__ import annotations
 
@@ -11,6 +11,5 @@ from tests.api.member import FakeMember
 
 @pytest.fixture
 def member() -> Iterator[FakeMember]:
-    """A fresh member with auth off."""
     with FakeMember() as member:
         yield member

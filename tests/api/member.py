@@ -14,6 +14,7 @@ from google.protobuf.message import Message
 
 from revstore import errors
 from revstore.api.inprocess import DirectCall, DirectStream, invoke, open_stream
+from revstore.api.messages import message_types
 from revstore.api.service import Services, build_table
 from revstore.common.closing import Closing
 from revstore.errors import ApiError
@@ -55,8 +56,6 @@ M = TypeVar("M", bound=Message)
 
 
 class Proposal(NamedTuple):
-    """A recorded proposal."""
-
     tag: int
     payload: bytes
     info: AuthInfo | None
@@ -158,7 +157,6 @@ class FakeMember(Closing):
     can_serve_now = can_read_now
 
     def release_reads(self) -> None:
-        """Resume the held reads."""
         held, self.held_reads = self.held_reads or [], None
         for done in held:
             done(None)
@@ -175,8 +173,8 @@ class FakeMember(Closing):
     def has_space(self, cost: int) -> bool:
         return self.quota_bytes <= 0 or cost <= self.quota_bytes
 
-    def reject_for_space(self, rejected: Callable[[ApiError], None]) -> None:
-        rejected(errors.NO_SPACE)
+    def reject_for_space(self, done: Callable[[ApiError], None]) -> None:
+        done(errors.NO_SPACE)
 
     def status(self) -> ReplicaStatus:
         return ReplicaStatus(
@@ -196,13 +194,11 @@ class FakeMember(Closing):
     def members(self) -> Sequence[rpc_pb2.Member]:
         return self.member_list
 
-    def forward_to_leader(
-        self, name: str, message: bytes, answered: OnResponse
-    ) -> None:
+    def forward_to_leader(self, name: str, message: bytes, done: OnResponse) -> None:
         if self.to_leader is None:
-            answered(errors.NO_LEADER)
+            done(errors.NO_LEADER)
         else:
-            self.to_leader(name, message, answered)
+            self.to_leader(name, message, done)
 
     def change_members(self, change: MemberChange, done: OnFinished) -> None:
         self.changes.append(change)
@@ -239,24 +235,24 @@ class FakeMember(Closing):
     # Test helpers.
 
     def turn(self) -> bool:
-        """Run the oldest scheduled work; False if there is none."""
+        """Run the next scheduled callback; return False if there is none."""
         if not self.waiting:
             return False
         self.waiting.popleft()()
         return True
 
     def run(self) -> int:
-        """Run all scheduled work; return the number of functions that were run."""
+        """Run all scheduled callbacks and return how many there were."""
         count = 0
         while self.turn():
             count += 1
-            assert count < 100_000, "scheduled work goes on for ever"
+            assert count < 100_000, "scheduled work never finishes"
         return count
 
     def begin(
         self, path: str, request: Message | bytes, metadata: Mapping[str, str] = {}
     ) -> DirectCall:
-        """Make a unary call without running what it schedules."""
+        """Start a unary call without running any scheduled work."""
         message = request if isinstance(request, bytes) else request.SerializeToString()
         return invoke(self.services, f"/etcdserverpb.{path}", message, metadata)
 
@@ -267,7 +263,7 @@ class FakeMember(Closing):
         response: type[M],
         metadata: Mapping[str, str] = {},
     ) -> M:
-        """Make a unary call and everything it schedules. Raises: ApiError."""
+        """Run a unary call to completion, raising ``ApiError`` if it fails."""
         call = self.begin(path, request, metadata)
         self.run()
         return response.FromString(call.result())
@@ -278,27 +274,45 @@ class FakeMember(Closing):
         """Return the error from a unary call."""
         call = self.begin(path, request, metadata)
         self.run()
-        assert isinstance(call.outcome, ApiError), f"{path} gave {call.outcome!r}"
+        assert isinstance(call.outcome, ApiError), f"{path} returned {call.outcome!r}"
         return call.outcome
+
+    def rpc(self, path: str, metadata: Mapping[str, str] = {}, /, **fields: Any) -> Any:
+        """Like ``call``, but infer the message types from the path."""
+        request, response = message_types(f"/etcdserverpb.{path}")
+        return self.call(path, request(**fields), response, metadata)
+
+    def rpc_error(
+        self, path: str, metadata: Mapping[str, str] = {}, /, **fields: Any
+    ) -> ApiError:
+        request, _ = message_types(f"/etcdserverpb.{path}")
+        return self.error(path, request(**fields), metadata)
 
     def stream(
         self,
         path: str,
         request: Message,
         metadata: Mapping[str, str] = {},
-        queue_messages_max: int = 64,
+        capacity: int = 64,
     ) -> DirectStream:
-        """Open a server stream and hand it its request."""
-        stream = open_stream(
-            self.services, f"/etcdserverpb.{path}", metadata, queue_messages_max
-        )
+        """Open a stream and send its first request."""
+        path = path if path.startswith("/") else f"/etcdserverpb.{path}"
+        stream = open_stream(self.services, path, metadata, capacity)
         stream.push(request.SerializeToString())
         return stream
+
+    def drain(self, stream: DirectStream, response: type[M]) -> list[M]:
+        """Read a stream to its end and assert that it succeeded."""
+        messages = []
+        while not stream.over or stream.queue:
+            self.run()
+            messages += stream.take_all()
+        assert stream.error is None
+        return [response.FromString(message) for message in messages]
 
     def apply(
         self, tag: int, request: Message, info: AuthInfo | None
     ) -> ApplyResult | ApiError:
-        """Apply an entry."""
         result = self.machine.apply(tag, request, info)
         self.index += 1
         self.store.set_applied(self.index, TERM)
@@ -314,13 +328,12 @@ class FakeMember(Closing):
         return call.outcome if isinstance(call.outcome, ApiError) else None
 
     def do(self, path: str, request: Message, token: str | None = None) -> None:
-        """Make a user's call that must succeed."""
+        """Call as a user and assert that it succeeds."""
         assert self.rejection(path, request, token) is None
 
     def add_user(
         self, name: str, password: str, *roles: str, token: str | None = None
     ) -> None:
-        """Add a user with roles."""
         request = rpc_pb2.AuthUserAddRequest(name=name, password=password)
         self.do("Auth/UserAdd", request, token)
         for role in roles:
@@ -341,23 +354,21 @@ class FakeMember(Closing):
             self.do("Auth/RoleGrantPermission", grant, token)
 
     def enable_auth(self) -> str:
-        """Add root with password ``rp``, turn auth on; returns root's token."""
+        """Add root with password ``rp``, enable auth and return root's token."""
         self.add_user("root", "rp", "root")
         self.do("Auth/AuthEnable", rpc_pb2.AuthEnableRequest())
         return self.log_in("root", "rp")
 
     def log_in(self, name: str, password: str) -> str:
         """Return a token."""
-        request = rpc_pb2.AuthenticateRequest(name=name, password=password)
-        kind = rpc_pb2.AuthenticateResponse
-        return self.call("Auth/Authenticate", request, kind).token
+        return str(self.rpc("Auth/Authenticate", name=name, password=password).token)
 
     def info(self, name: str) -> AuthInfo:
-        """The identity of a user whose token is fresh."""
+        """Return a user's identity at the current auth revision."""
         return AuthInfo(name, self.auth.revision)
 
     def put(self, key: bytes, value: bytes = b"", lease: int = 0) -> int:
-        """Put a key; returns the revision."""
+        """Put a key and return the revision."""
         request = rpc_pb2.PutRequest(key=key, value=value, lease=lease)
         return self.call("KV/Put", request, rpc_pb2.PutResponse).header.revision
 

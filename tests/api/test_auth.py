@@ -1,4 +1,4 @@
-"""Authorisation over the real store and the whole service table."""
+"""Authorization across the whole service table."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ def test_auth_state_survives_reopen(member: FakeMember, tokens: dict[str, str]) 
     """Users, roles and the enabled flag survive a flush and reopen."""
     member.store.flush()
     revision = member.auth.revision
-    again = Store(member.backend)
-    auth = AuthStore(again, clock=member.clock, random=Random(1))
+    reopened = Store(member.backend)
+    auth = AuthStore(reopened, clock=member.clock, random=Random(1))
     assert (auth.enabled, auth.revision) == (True, revision)
     assert auth.users == ["root", "u"]
     assert auth.roles == ["a"]
@@ -38,20 +38,17 @@ def test_auth_state_survives_reopen(member: FakeMember, tokens: dict[str, str]) 
     with pytest.raises(ApiError) as caught:
         auth.check_range(info, b"a", b"c")
     assert caught.value == errors.PERMISSION_DENIED
-    again.close()
+    reopened.close()
 
 
-NEED_ROOT: list[tuple[str, Message]] = [
+ROOT_ONLY: list[tuple[str, Message]] = [
     ("KV/Compact", rpc.CompactionRequest(revision=1)),
     ("Maintenance/Defragment", rpc.DefragmentRequest()),
     ("Maintenance/Hash", rpc.HashRequest()),
     ("Maintenance/HashKV", rpc.HashKVRequest()),
     ("Maintenance/MoveLeader", rpc.MoveLeaderRequest(targetID=1)),
     ("Maintenance/Downgrade", rpc.DowngradeRequest(version="3.5")),
-    (
-        "Maintenance/Alarm",
-        rpc.AlarmRequest(action=rpc.AlarmRequest.ACTIVATE, alarm=rpc.NOSPACE),
-    ),
+    ("Maintenance/Alarm", rpc.AlarmRequest(action="ACTIVATE", alarm="NOSPACE")),
     ("Cluster/MemberAdd", rpc.MemberAddRequest(peerURLs=["http://b:1"])),
     ("Cluster/MemberRemove", rpc.MemberRemoveRequest(ID=1)),
     ("Cluster/MemberUpdate", rpc.MemberUpdateRequest(ID=1, peerURLs=["http://b:1"])),
@@ -60,7 +57,7 @@ NEED_ROOT: list[tuple[str, Message]] = [
     ("Auth/RoleList", rpc.AuthRoleListRequest()),
 ]
 
-NEED_A_USER: list[tuple[str, Message]] = [
+ANY_USER: list[tuple[str, Message]] = [
     ("Maintenance/Status", rpc.StatusRequest()),
     ("Maintenance/Alarm", rpc.AlarmRequest()),
     ("Cluster/MemberList", rpc.MemberListRequest()),
@@ -69,7 +66,7 @@ NEED_A_USER: list[tuple[str, Message]] = [
 ]
 
 
-@pytest.mark.parametrize(("path", "request_"), NEED_ROOT)
+@pytest.mark.parametrize(("path", "request_"), ROOT_ONLY)
 def test_root_only_calls(
     member: FakeMember, tokens: dict[str, str], path: str, request_: Message
 ) -> None:
@@ -84,7 +81,7 @@ def test_root_only_calls(
     assert member.rejection(path, request_, tokens["root"]) not in denied
 
 
-@pytest.mark.parametrize(("path", "request_"), NEED_A_USER)
+@pytest.mark.parametrize(("path", "request_"), ANY_USER)
 def test_calls_for_any_user(
     member: FakeMember, tokens: dict[str, str], path: str, request_: Message
 ) -> None:
@@ -94,19 +91,11 @@ def test_calls_for_any_user(
     assert member.rejection(path, request_, tokens["u"]) is None
 
 
-@pytest.mark.parametrize("path", ["UserGet", "RoleGet"])
-def test_user_sees_only_own_account(
-    member: FakeMember, tokens: dict[str, str], path: str
-) -> None:
-    """A user sees itself and its role, and neither root nor other roles."""
-    if path == "UserGet":
-        own: Message = rpc.AuthUserGetRequest(name="u")
-        foreign: Message = rpc.AuthUserGetRequest(name="root")
-    else:
-        own, foreign = (
-            rpc.AuthRoleGetRequest(role="a"),
-            rpc.AuthRoleGetRequest(role="b"),
-        )
-    assert member.rejection(f"Auth/{path}", own, tokens["u"]) is None
-    denied = member.rejection(f"Auth/{path}", foreign, tokens["u"])
-    assert denied == errors.PERMISSION_DENIED
+def test_user_sees_only_own_account(member: FakeMember, tokens: dict[str, str]) -> None:
+    """Users can look up their own account and roles, but no others."""
+    user = {"token": tokens["u"]}
+    member.rpc("Auth/UserGet", user, name="u")
+    member.rpc("Auth/RoleGet", user, role="a")
+    denied = errors.PERMISSION_DENIED
+    assert member.rpc_error("Auth/UserGet", user, name="root") == denied
+    assert member.rpc_error("Auth/RoleGet", user, role="b") == denied

@@ -13,22 +13,13 @@ from revstore.proto import rpc_pb2 as r
 from revstore.requests import MemberChange, MemberChangeKind
 from tests.api.member import MEMBER, FakeMember
 
-NEW = "http://127.0.0.1:12380"
-OWN = "http://127.0.0.1:2380"
-
-REQUESTS: dict[str, Any] = {
-    "MemberAdd": r.MemberAddRequest,
-    "MemberRemove": r.MemberRemoveRequest,
-    "MemberUpdate": r.MemberUpdateRequest,
-    "MemberPromote": r.MemberPromoteRequest,
-}
+NEW_URL = "http://127.0.0.1:12380"
+EXISTING_URL = "http://127.0.0.1:2380"
 
 
 def test_list(member: FakeMember) -> None:
-    """The list has all members, and its header no revision."""
-    response = member.call(
-        "Cluster/MemberList", r.MemberListRequest(), r.MemberListResponse
-    )
+    """MemberList returns every member, with no header revision."""
+    response = member.rpc("Cluster/MemberList")
     assert list(response.members) == member.member_list
     header = response.header
     assert (header.cluster_id, header.member_id, header.raft_term) == (0xC1, 0xA1, 2)
@@ -47,9 +38,9 @@ def test_linearizable_list_waits(member: FakeMember) -> None:
 REJECTIONS: list[tuple[str, dict[str, Any], ApiError]] = [
     ("MemberAdd", {"peerURLs": ["foo"]}, errors.MEMBER_BAD_URLS),
     ("MemberAdd", {}, errors.MEMBER_BAD_URLS),
-    ("MemberAdd", {"peerURLs": [OWN]}, errors.PEER_URL_EXIST),
+    ("MemberAdd", {"peerURLs": [EXISTING_URL]}, errors.PEER_URL_EXIST),
     ("MemberRemove", {"ID": 3}, errors.MEMBER_NOT_FOUND),
-    ("MemberUpdate", {"ID": 3, "peerURLs": [NEW]}, errors.MEMBER_NOT_FOUND),
+    ("MemberUpdate", {"ID": 3, "peerURLs": [NEW_URL]}, errors.MEMBER_NOT_FOUND),
     ("MemberUpdate", {"ID": MEMBER, "peerURLs": []}, errors.MEMBER_BAD_URLS),
     ("MemberPromote", {"ID": 3}, errors.MEMBER_NOT_FOUND),
     ("MemberPromote", {"ID": MEMBER}, errors.MEMBER_NOT_LEARNER),
@@ -68,15 +59,13 @@ def test_rejections(
 ) -> None:
     """Invalid changes get etcd's errors, regardless of the consensus plugin."""
     member.multi_member = multi_member
-    request = REQUESTS[method](**fields)
-    assert member.error(f"Cluster/{method}", request) == expected
+    assert member.rpc_error(f"Cluster/{method}", **fields) == expected
     assert member.changes == []
 
 
 def test_single_member_error_has_advice(member: FakeMember) -> None:
     """If membership is fixed, a valid change fails with the reason and a remedy."""
-    request = r.MemberAddRequest(peerURLs=[NEW])
-    error = member.error("Cluster/MemberAdd", request)
+    error = member.rpc_error("Cluster/MemberAdd", peerURLs=[NEW_URL])
     assert error == SINGLE_MEMBER
     assert error.code == errors.Code.FAILED_PRECONDITION
     assert "a single member only" in error.message
@@ -86,10 +75,9 @@ def test_single_member_error_has_advice(member: FakeMember) -> None:
 def test_add(member: FakeMember) -> None:
     """MemberAdd returns the new member and the full list, with no header revision."""
     member.multi_member = True
-    request = r.MemberAddRequest(peerURLs=[NEW], isLearner=True)
-    response = member.call("Cluster/MemberAdd", request, r.MemberAddResponse)
+    response = member.rpc("Cluster/MemberAdd", peerURLs=[NEW_URL], isLearner=True)
     assert member.changes == [
-        MemberChange(kind=MemberChangeKind.ADD, peer_urls=(NEW,), is_learner=True)
+        MemberChange(kind=MemberChangeKind.ADD, peer_urls=(NEW_URL,), is_learner=True)
     ]
     assert response.member.ID == 0xB1
     assert [listed.ID for listed in response.members] == [MEMBER, 0xB1]
@@ -97,16 +85,13 @@ def test_add(member: FakeMember) -> None:
 
 
 def test_changes_reach_the_replica(member: FakeMember) -> None:
-    """Update, promote and remove hand a validated change on."""
+    """Update, promote and remove pass a validated change to the replica."""
     member.multi_member = True
-    learner = r.Member(ID=0xB1, peerURLs=[NEW], isLearner=True)
+    learner = r.Member(ID=0xB1, peerURLs=[NEW_URL], isLearner=True)
     member.member_list.append(learner)
-    update = r.MemberUpdateRequest(ID=MEMBER, peerURLs=["http://h:1"])
-    member.call("Cluster/MemberUpdate", update, r.MemberUpdateResponse)
-    promote = r.MemberPromoteRequest(ID=0xB1)
-    member.call("Cluster/MemberPromote", promote, r.MemberPromoteResponse)
-    remove = r.MemberRemoveRequest(ID=0xB1)
-    member.call("Cluster/MemberRemove", remove, r.MemberRemoveResponse)
+    member.rpc("Cluster/MemberUpdate", ID=MEMBER, peerURLs=["http://h:1"])
+    member.rpc("Cluster/MemberPromote", ID=0xB1)
+    member.rpc("Cluster/MemberRemove", ID=0xB1)
     assert [(int(change.kind), change.member_id) for change in member.changes] == [
         (MemberChangeKind.UPDATE, MEMBER),
         (MemberChangeKind.PROMOTE, 0xB1),
@@ -115,7 +100,7 @@ def test_changes_reach_the_replica(member: FakeMember) -> None:
 
 
 @pytest.mark.parametrize(
-    ("url", "good"),
+    ("url", "valid"),
     [
         ("http://127.0.0.1:2380", True),
         ("https://host:2380", True),
@@ -132,6 +117,6 @@ def test_changes_reach_the_replica(member: FakeMember) -> None:
         (" http://host:1", False),
     ],
 )
-def test_peer_urls(url: str, good: bool) -> None:
-    """A peer URL is scheme, host and port, or a unix socket."""
-    assert is_peer_url(url) is good
+def test_peer_urls(url: str, valid: bool) -> None:
+    """A peer URL needs a scheme, host and port, unless it names a Unix socket."""
+    assert is_peer_url(url) is valid

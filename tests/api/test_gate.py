@@ -1,4 +1,4 @@
-"""The rules that hold for every call."""
+"""Checks that apply to every call."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ BAD_UTF8 = "3.6\udcff"
 WATCH = "/etcdserverpb.Watch/Watch"
 
 
-def put_error(member: FakeMember, **metadata: str) -> object:
-    """Return the error from a put, if any."""
+def try_put(member: FakeMember, **metadata: str) -> object:
+    """Return a put's response or error."""
     names = {name.replace("_", "-"): value for name, value in metadata.items()}
     call = member.begin("KV/Put", r.PutRequest(key=b"a"), names)
     return call.outcome
@@ -23,16 +23,15 @@ def put_error(member: FakeMember, **metadata: str) -> object:
 def test_learner_restrictions(member: FakeMember) -> None:
     """A learner serves Status, a serializable Range and the Snapshot stream only."""
     member.is_learner = True
-    member.call("Maintenance/Status", r.StatusRequest(), r.StatusResponse)
+    member.rpc("Maintenance/Status")
     local = r.RangeRequest(key=b"a", serializable=True)
     member.call("KV/Range", local, r.RangeResponse)
     rejected = errors.NOT_SUPPORTED_FOR_LEARNER
-    assert member.error("KV/Range", r.RangeRequest(key=b"a")) == rejected
+    assert member.rpc_error("KV/Range", key=b"a") == rejected
     assert member.error("KV/Range", b"\x0a\xff") == rejected
-    assert put_error(member) == rejected
-    assert (
-        invoke(member.services, "/grpc.health.v1.Health/Check", b"").outcome == rejected
-    )
+    assert try_put(member) == rejected
+    health = invoke(member.services, "/grpc.health.v1.Health/Check", b"")
+    assert health.outcome == rejected
     assert open_stream(member.services, WATCH).error == rejected
     stream = member.stream("KV/RangeStream", local)
     assert stream.error == rejected
@@ -43,30 +42,30 @@ def test_learner_restrictions(member: FakeMember) -> None:
 
 
 def test_old_cluster_is_not_capable(member: FakeMember) -> None:
-    """A cluster older than the services rejects them; an undecided version does not."""
+    """Calls fail on a pre-v3 cluster, but not while the version is still unknown."""
     member.cluster_version = "2.3.0"
-    assert put_error(member) == errors.NOT_CAPABLE
+    assert try_put(member) == errors.NOT_CAPABLE
     assert open_stream(member.services, WATCH).error == errors.NOT_CAPABLE
     for version in ("", "not_decided", "3.0.0", "10.1.0"):
         member.cluster_version = version
-        assert isinstance(put_error(member), bytes)
+        assert isinstance(try_put(member), bytes)
 
 
 def test_client_version_must_be_utf8(member: FakeMember) -> None:
     """A client version that was not UTF-8 on the wire is rejected."""
     rejected = errors.INVALID_CLIENT_API_VERSION
-    assert put_error(member, client_api_version=BAD_UTF8) == rejected
+    assert try_put(member, client_api_version=BAD_UTF8) == rejected
     stream = open_stream(member.services, WATCH, {"client-api-version": BAD_UTF8})
     assert stream.error == rejected
-    assert isinstance(put_error(member, client_api_version="3.6 \u00e9"), bytes)
+    assert isinstance(try_put(member, client_api_version="3.6 \u00e9"), bytes)
 
 
 def test_clients_that_require_a_leader(member: FakeMember) -> None:
     """Without a leader, only clients that do not require one are served."""
-    assert isinstance(put_error(member, hasleader="true"), bytes)
+    assert isinstance(try_put(member, hasleader="true"), bytes)
     member.leader = 0
-    assert put_error(member, hasleader="true") == errors.NO_LEADER
-    assert isinstance(put_error(member), bytes)
+    assert try_put(member, hasleader="true") == errors.NO_LEADER
+    assert isinstance(try_put(member), bytes)
     stream = open_stream(member.services, WATCH, {"hasleader": "true"})
     assert stream.error == errors.NO_LEADER
 
@@ -74,21 +73,18 @@ def test_clients_that_require_a_leader(member: FakeMember) -> None:
 def test_lost_leader_ends_streams_that_require_one(member: FakeMember) -> None:
     """When the leader is lost, streams with hasleader end and others continue."""
     create = r.WatchRequest(create_request=r.WatchCreateRequest(key=b"a"))
-    streams = []
-    for metadata in ({"hasleader": "true"}, {}):
-        stream = open_stream(member.services, WATCH, metadata)
-        stream.push(create.SerializeToString())
-        assert len(stream.take_all()) == 1
-        streams.append(stream)
+    strict = member.stream(WATCH, create, {"hasleader": "true"})
+    lenient = member.stream(WATCH, create)
+    assert len(strict.take_all()) == len(lenient.take_all()) == 1
     member.services.leader_lost()
-    assert streams[0].error == errors.NO_LEADER
-    assert not streams[1].over
+    assert strict.error == errors.NO_LEADER
+    assert not lenient.over
     member.services.leader_lost()
-    streams[1].cancel()
+    lenient.cancel()
 
 
-def test_ended_streams_are_forgotten(member: FakeMember) -> None:
-    """A stream that ended, from either side, is not ended again."""
+def test_closed_streams_are_unregistered(member: FakeMember) -> None:
+    """Losing the leader does not affect streams that have already closed."""
     metadata = {"hasleader": "true"}
     stream = open_stream(member.services, WATCH, metadata)
     stream.cancel()
@@ -109,14 +105,14 @@ def test_check_order(member: FakeMember) -> None:
     member.leader = 0
     member.stopped = True
     metadata = {"client_api_version": BAD_UTF8, "hasleader": "true"}
-    assert put_error(member, **metadata) == errors.NOT_CAPABLE
+    assert try_put(member, **metadata) == errors.NOT_CAPABLE
     member.cluster_version = "3.6.0"
-    assert put_error(member, **metadata) == errors.NOT_SUPPORTED_FOR_LEARNER
+    assert try_put(member, **metadata) == errors.NOT_SUPPORTED_FOR_LEARNER
     member.is_learner = False
-    assert put_error(member, **metadata) == errors.INVALID_CLIENT_API_VERSION
+    assert try_put(member, **metadata) == errors.INVALID_CLIENT_API_VERSION
     del metadata["client_api_version"]
-    assert put_error(member, **metadata) == errors.NO_LEADER
-    assert put_error(member) == errors.STOPPED
+    assert try_put(member, **metadata) == errors.NO_LEADER
+    assert try_put(member) == errors.STOPPED
 
 
 @pytest.mark.parametrize("path", ["Maintenance/Snapshot", "KV/RangeStream"])

@@ -1,4 +1,4 @@
-"""The JSON gateway over a member without a network."""
+"""The JSON gateway, tested without a network."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from revstore.api.json_messages import (
     to_json,
     write_value,
 )
-from revstore.interfaces.transport import GiveUp, HttpBody
+from revstore.interfaces.transport import HttpBody
 from revstore.proto import rpc_pb2
 from tests.api.member import FakeMember
 
@@ -37,30 +37,29 @@ VALUES = st.recursive(
 
 
 class Client:
-    """Sends requests to the gateway of a member."""
+    """Sends requests to a member's gateway."""
 
     def __init__(self, member: FakeMember) -> None:
         self.member = member
-        self.answers: list[tuple[int, Any]] = []
+        self.responses: list[tuple[int, Any]] = []
         self.routes = HttpRoutes()
         add_gateway(self.routes, member.replica, member.services, REQUEST_BYTES_MAX)
 
-    def begin(self, path: str, body: str, **headers: str) -> GiveUp | None:
-        """Send a request."""
+    def begin(self, path: str, body: str) -> None:
 
         def respond(
             status: int, headers: Mapping[str, str], body: bytes | HttpBody
         ) -> None:
             parsed = json.loads(body) if isinstance(body, bytes) else body
-            self.answers.append((status, parsed))
+            self.responses.append((status, parsed))
 
-        return self.routes.serve("POST", path, headers, body.encode(), respond)
+        self.routes.serve("POST", path, {}, body.encode(), respond)
 
-    def ask(self, path: str, body: str) -> tuple[int, Any]:
+    def post(self, path: str, body: str) -> tuple[int, Any]:
         """Send a request and return the response."""
         self.begin(path, body)
         self.member.run()
-        return self.answers.pop()
+        return self.responses.pop()
 
 
 def test_large_messages(member: FakeMember) -> None:
@@ -68,19 +67,19 @@ def test_large_messages(member: FakeMember) -> None:
     client = Client(member)
     value = "QUFB" * (INLINE_BYTES_MAX // 4 + 1)
     client.begin("/v3/kv/put", json.dumps({"key": "YQ==", "value": value}))
-    assert not client.answers
+    assert not client.responses
     member.run()
-    assert client.answers.pop()[0] == 200
-    assert client.ask("/v3/kv/range", '{"key": "YQ=="}')[1]["kvs"][0]["value"] == value
+    assert client.responses.pop()[0] == 200
+    assert client.post("/v3/kv/range", '{"key": "YQ=="}')[1]["kvs"][0]["value"] == value
     value = "QUFB" * (REQUEST_BYTES_MAX // 3 + 1)
-    status, result = client.ask("/v3/kv/put", json.dumps({"value": value}))
+    status, result = client.post("/v3/kv/put", json.dumps({"value": value}))
     assert (status, result["code"]) == (429, errors.Code.RESOURCE_EXHAUSTED)
 
 
 def test_watch_ends_with_its_client(member: FakeMember) -> None:
     """A client disconnect removes its watcher."""
     client = Client(member)
-    status, body = client.ask("/v3/watch", '{"create_request": {"key": "YQ=="}}')
+    status, body = client.post("/v3/watch", '{"create_request": {"key": "YQ=="}}')
     assert status == 200
     woken: list[bool] = []
     body.start(lambda: woken.append(True))
@@ -99,12 +98,12 @@ def test_watch_ends_with_its_client(member: FakeMember) -> None:
 
 
 def test_long_history(member: FakeMember) -> None:
-    """The events of a long history are converted in many short steps."""
+    """A long event history is converted in many short steps."""
     for number in range(20 * ROWS_PER_STEP):
         member.put(b"%d" % number)
     member.run()
     request = {"key": "AA==", "range_end": "AA==", "start_revision": 2}
-    _, body = Client(member).ask("/v3/watch", json.dumps({"create_request": request}))
+    _, body = Client(member).post("/v3/watch", json.dumps({"create_request": request}))
     body.start(lambda: None)
     events: list[Any] = []
     steps = 0
@@ -125,15 +124,15 @@ def test_long_history(member: FakeMember) -> None:
 def test_shutdown(member: FakeMember) -> None:
     """Streams and pending calls end with the shutdown error."""
     client = Client(member)
-    _, body = client.ask("/v3/watch", '{"create_request": {"key": "YQ=="}}')
+    _, body = client.post("/v3/watch", '{"create_request": {"key": "YQ=="}}')
     body.start(lambda: None)
     assert json.loads(body.take())["result"]["created"]
-    assert client.ask("/v3/lock/lock", '{"name": "YQ=="}')[0] == 200
+    assert client.post("/v3/lock/lock", '{"name": "YQ=="}')[0] == 200
     client.begin("/v3/lock/lock", '{"name": "YQ=="}')
     member.run()
-    assert not client.answers
+    assert not client.responses
     client.routes.drain()
-    assert client.answers.pop()[0] == 503
+    assert client.responses.pop()[0] == 503
     assert json.loads(body.take())["error"]["message"] == errors.STOPPED.message
     assert body.take() is None
 
@@ -159,8 +158,8 @@ def test_arbitrary_json_parses_or_is_rejected(value: Any) -> None:
             message = from_json(rule.request, value)
         except ValueError:
             continue
-        (shown,) = read_values(write_value(to_json(message)))
-        assert from_json(rule.request, shown) == message
+        (encoded,) = read_values(write_value(to_json(message)))
+        assert from_json(rule.request, encoded) == message
 
 
 @pytest.mark.parametrize("body", ["{", "[" * 100_000, "NaN", "{} x", '{"a": Infinity}'])
@@ -172,7 +171,7 @@ def test_malformed_json(body: str) -> None:
 
 def test_duplicate_names() -> None:
     """Duplicate fields are rejected; unknown names are ignored."""
-    (twice, unknown) = read_values(b'{"key": "", "key": ""} {"x": 1, "x": 2}')
+    (duplicate, unknown) = read_values(b'{"key": "", "key": ""} {"x": 1, "x": 2}')
     with pytest.raises(ValueError, match="field key is duplicated"):
-        from_json(rpc_pb2.PutRequest, twice)
+        from_json(rpc_pb2.PutRequest, duplicate)
     assert from_json(rpc_pb2.PutRequest, unknown) == rpc_pb2.PutRequest()

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from revstore.api.inprocess import invoke, open_stream
+import pytest
+
+from revstore.api.inprocess import invoke
 from revstore.errors import ApiError, Code
 from revstore.proto import health_pb2
 from tests.api.member import FakeMember
@@ -13,7 +15,7 @@ Response = health_pb2.HealthCheckResponse
 
 
 def test_check(member: FakeMember) -> None:
-    """The member as a whole serves; no other service name is known."""
+    """The empty service name reports SERVING, and any other is NOT_FOUND."""
     call = invoke(member.services, CHECK, b"")
     assert Response.FromString(call.result()).status == Response.SERVING
     request = health_pb2.HealthCheckRequest(service="other").SerializeToString()
@@ -22,20 +24,11 @@ def test_check(member: FakeMember) -> None:
     assert error.code == Code.NOT_FOUND
 
 
-def test_watch(member: FakeMember) -> None:
-    """A watch sends the status immediately and stays open."""
-    stream = open_stream(member.services, WATCH)
-    stream.push(b"")
-    (message,) = stream.take_all()
-    assert Response.FromString(message).status == Response.SERVING
+@pytest.mark.parametrize(
+    ("service", "status"), [("", "SERVING"), ("other", "SERVICE_UNKNOWN")]
+)
+def test_watch(member: FakeMember, service: str, status: str) -> None:
+    """A watch sends the status and stays open, even for an unknown service."""
+    stream = member.stream(WATCH, health_pb2.HealthCheckRequest(service=service))
+    assert stream.take_all() == [Response(status=status).SerializeToString()]
     assert not stream.over
-    stream.cancel()
-
-
-def test_watch_of_an_unknown_service(member: FakeMember) -> None:
-    """An unknown service is a status, not an error, so that it may appear later."""
-    stream = open_stream(member.services, WATCH)
-    request = health_pb2.HealthCheckRequest(service="other")
-    stream.push(request.SerializeToString())
-    (message,) = stream.take_all()
-    assert Response.FromString(message).status == Response.SERVICE_UNKNOWN

@@ -19,7 +19,7 @@ EVERYTHING: dict[str, Any] = {"key": b"\0", "range_end": b"\0"}
 
 
 def fill(member: FakeMember, count: int, size: int = 0) -> None:
-    """Put ``count`` keys that sort by their number."""
+    """Put ``count`` keys with zero-padded sequence numbers."""
     store = member.store
     for number in range(count):
         txn = store.begin()
@@ -27,8 +27,8 @@ def fill(member: FakeMember, count: int, size: int = 0) -> None:
         txn.commit()
 
 
-def allow(member: FakeMember) -> tuple[dict[str, str], dict[str, str]]:
-    """Enable auth; return metadata for a user with access to [a, c), and for root."""
+def set_up_auth(member: FakeMember) -> tuple[dict[str, str], dict[str, str]]:
+    """Enable auth; return metadata for a user with access to [a, d), and for root."""
     member.add_role("ann", (Permission.READWRITE, b"a", b"d"))
     member.add_user("ann", "pw", "ann")
     root = member.enable_auth()
@@ -79,11 +79,9 @@ def test_read_waits_for_its_barrier(member: FakeMember) -> None:
 def test_failed_barrier_fails_the_read(member: FakeMember) -> None:
     """Ranges and read-only transactions return the barrier's error."""
     member.read_error = errors.TIMEOUT
-    assert member.error("KV/Range", r.RangeRequest(key=b"a")) == errors.TIMEOUT
-    reading = r.TxnRequest(
-        success=[r.RequestOp(request_range=r.RangeRequest(key=b"a"))]
-    )
-    assert member.error("KV/Txn", reading) == errors.TIMEOUT
+    assert member.rpc_error("KV/Range", key=b"a") == errors.TIMEOUT
+    get = {"request_range": {"key": b"a"}}
+    assert member.rpc_error("KV/Txn", success=[get]) == errors.TIMEOUT
     stream = member.stream("KV/RangeStream", r.RangeRequest(key=b"a"))
     assert stream.error == errors.TIMEOUT
 
@@ -96,13 +94,12 @@ def test_read_only_txn_is_not_proposed(member: FakeMember) -> None:
     member.put(b"a", b"1")
     del member.proposals[:]
     get = r.RangeRequest(key=b"a", serializable=True)
-    reading = r.TxnRequest(success=[r.RequestOp(request_range=get)])
+    read_only = r.TxnRequest(success=[r.RequestOp(request_range=get)])
     member.held_reads = []
-    response = r.TxnResponse.FromString(member.begin("KV/Txn", reading).result())
+    response = r.TxnResponse.FromString(member.begin("KV/Txn", read_only).result())
     assert response.responses[0].response_range.kvs[0].value == b"1"
     assert member.proposals == []
-    nested = r.TxnRequest(success=[r.RequestOp(request_txn=reading)])
-    member.call("KV/Txn", nested, r.TxnResponse)
+    member.rpc("KV/Txn", success=[{"request_txn": read_only}])
     assert [proposal.tag for proposal in member.proposals] == [Tag.TXN]
 
 
@@ -110,18 +107,15 @@ def test_quota_rejects_before_validation(member: FakeMember) -> None:
     """Puts beyond the quota get NO_SPACE; deletes and reads pass."""
     member.put(b"a", b"1")
     member.quota_bytes = 300
-    big = r.PutRequest(key=b"", value=bytes(100))
-    assert member.error("KV/Put", big) == errors.NO_SPACE
+    assert member.rpc_error("KV/Put", key=b"", value=bytes(100)) == errors.NO_SPACE
     put = r.RequestOp(request_put=r.PutRequest(key=b"a", value=bytes(100)))
-    nested = r.TxnRequest(
-        failure=[r.RequestOp(request_txn=r.TxnRequest(success=[put]))]
-    )
-    assert member.error("KV/Txn", nested) == errors.NO_SPACE
+    nested = {"request_txn": {"success": [put]}}
+    assert member.rpc_error("KV/Txn", failure=[nested]) == errors.NO_SPACE
     member.put(b"b")
     delete = r.DeleteRangeRequest(key=b"a")
     assert member.call("KV/DeleteRange", delete, r.DeleteRangeResponse).deleted == 1
     drop = r.RequestOp(request_delete_range=delete)
-    member.call("KV/Txn", r.TxnRequest(success=[drop] * 3), r.TxnResponse)
+    member.rpc("KV/Txn", success=[drop] * 3)
 
 
 @pytest.mark.parametrize(
@@ -144,9 +138,8 @@ def test_quota_rejects_before_validation(member: FakeMember) -> None:
 def test_permissions(
     member: FakeMember, path: str, allowed: Message, denied: Message
 ) -> None:
-    """With auth on a request needs a user, a valid token and the permission; a rejected
-    one is not proposed."""
-    ann, root = allow(member)
+    """A request without a valid token and permission is rejected, not proposed."""
+    ann, root = set_up_auth(member)
     member.begin(path, allowed, ann).result()
     del member.proposals[:]
     assert member.error(path, allowed) == errors.USER_EMPTY
@@ -159,13 +152,11 @@ def test_permissions(
 
 def test_auth_change_during_read(member: FakeMember) -> None:
     """A read must be retried if users changed after the caller was identified."""
-    ann, root = allow(member)
+    ann, root = set_up_auth(member)
     member.held_reads = []
     call = member.begin("KV/Range", r.RangeRequest(key=b"a"), ann)
     held, member.held_reads = member.held_reads, None
-    member.call(
-        "Auth/RoleAdd", r.AuthRoleAddRequest(name="new"), r.AuthRoleAddResponse, root
-    )
+    member.rpc("Auth/RoleAdd", root, name="new")
     held[0](None)
     assert call.outcome == errors.AUTH_OLD_REVISION
 
@@ -179,8 +170,8 @@ def test_large_range_is_read_in_steps(
     fill(member, count, 10)
     request = r.RangeRequest(**EVERYTHING, keys_only=keys_only)
     call = member.begin("KV/Range", request)
-    turns = member.run()
-    assert turns >= (count - 1) // PAGE_ROWS
+    steps = member.run()
+    assert steps >= (count - 1) // PAGE_ROWS
     response = r.RangeResponse.FromString(call.result())
     assert response.count == len(response.kvs) == count
     assert [kv.key for kv in response.kvs] == [b"key%06d" % n for n in range(count)]
@@ -192,8 +183,7 @@ def test_large_range_is_read_in_steps(
 def test_large_range_with_a_limit(member: FakeMember) -> None:
     """A large limit truncates the rows but not the count."""
     fill(member, 2500)
-    request = r.RangeRequest(**EVERYTHING, limit=1500)
-    response = member.call("KV/Range", request, r.RangeResponse)
+    response = member.rpc("KV/Range", **EVERYTHING, limit=1500)
     assert (len(response.kvs), response.more, response.count) == (1500, True, 2500)
 
 
@@ -222,11 +212,10 @@ def test_abandoned_large_range_stops(member: FakeMember) -> None:
     assert call.outcome is None
 
 
-def test_large_range_of_an_unreadable_revision(member: FakeMember) -> None:
+def test_large_range_at_unavailable_revision(member: FakeMember) -> None:
     """An error in the first chunk fails the call."""
     fill(member, 5)
-    request = r.RangeRequest(**EVERYTHING, revision=99)
-    assert member.error("KV/Range", request) == errors.FUTURE_REV
+    assert member.rpc_error("KV/Range", **EVERYTHING, revision=99) == errors.FUTURE_REV
 
 
 def test_physical_compaction_waits(member: FakeMember) -> None:
@@ -248,25 +237,16 @@ def test_physical_compaction_waits(member: FakeMember) -> None:
     assert response.header.revision == 3001
 
 
-def messages(member: FakeMember, request: r.RangeRequest) -> list[r.RangeResponse]:
-    """All messages of a RangeStream."""
-    stream = member.stream("KV/RangeStream", request)
-    responses = []
-    while not stream.over or stream.queue:
-        member.run()
-        responses += stream.take_all()
-    assert stream.error is None
-    return [
-        r.RangeStreamResponse.FromString(message).range_response
-        for message in responses
-    ]
+def read_stream(member: FakeMember, **fields: Any) -> list[r.RangeResponse]:
+    stream = member.stream("KV/RangeStream", r.RangeRequest(**fields))
+    return [m.range_response for m in member.drain(stream, r.RangeStreamResponse)]
 
 
 @pytest.mark.parametrize("count", [0, 1, 10, 11, 500])
 def test_stream_matches_unary_range(member: FakeMember, count: int) -> None:
     """The messages add up to the range; only the last has the header and totals."""
     fill(member, count)
-    responses = messages(member, r.RangeRequest(**EVERYTHING))
+    responses = read_stream(member, **EVERYTHING)
     keys = [kv.key for message in responses for kv in message.kvs]
     assert keys == [b"key%06d" % number for number in range(count)]
     for message in responses[:-1]:
@@ -282,7 +262,7 @@ def test_stream_messages_stay_near_the_limit(member: FakeMember) -> None:
     """A message is sent when it reaches the request limit, regardless of row count."""
     member.max_request_bytes = 10_000
     fill(member, 200, 900)
-    responses = messages(member, r.RangeRequest(**EVERYTHING))
+    responses = read_stream(member, **EVERYTHING)
     assert sum(len(message.kvs) for message in responses) == 200
     assert max(message.ByteSize() for message in responses) < 11_000
 
@@ -290,12 +270,12 @@ def test_stream_messages_stay_near_the_limit(member: FakeMember) -> None:
 def test_stream_with_limit_and_count(member: FakeMember) -> None:
     """``limit`` and ``count_only`` work as in a unary range."""
     fill(member, 100)
-    responses = messages(member, r.RangeRequest(**EVERYTHING, limit=25))
+    responses = read_stream(member, **EVERYTHING, limit=25)
     assert sum(len(message.kvs) for message in responses) == 25
     assert (responses[-1].more, responses[-1].count) == (True, 100)
-    (only,) = messages(member, r.RangeRequest(**EVERYTHING, count_only=True))
+    (only,) = read_stream(member, **EVERYTHING, count_only=True)
     assert (len(only.kvs), only.count) == (0, 100)
-    (point,) = messages(member, r.RangeRequest(key=b"key000007", keys_only=True))
+    (point,) = read_stream(member, key=b"key000007", keys_only=True)
     assert (len(point.kvs), point.count) == (1, 1)
 
 
@@ -303,29 +283,18 @@ def test_stream_waits_for_a_slow_client(member: FakeMember) -> None:
     """The stream pauses for a stalled client and does not see later writes."""
     fill(member, 2000)
     member.max_request_bytes = 500
-    stream = member.stream(
-        "KV/RangeStream", r.RangeRequest(**EVERYTHING), queue_messages_max=4
-    )
+    stream = member.stream("KV/RangeStream", r.RangeRequest(**EVERYTHING), capacity=4)
     member.run()
     assert len(stream.queue) == 4
     member.put(b"key001999", b"new")
-    values = set()
-    count = 0
-    while not stream.over or stream.queue:
-        for message in stream.take_all():
-            response = r.RangeStreamResponse.FromString(message).range_response
-            count += len(response.kvs)
-            values |= {kv.value for kv in response.kvs}
-        member.run()
-    assert (count, values) == (2000, {b""})
+    responses = member.drain(stream, r.RangeStreamResponse)
+    assert [kv.value for m in responses for kv in m.range_response.kvs] == [b""] * 2000
 
 
 def test_canceled_stream_releases_resources(member: FakeMember) -> None:
     """A client disconnect frees the stream's resources."""
     fill(member, 2000)
-    stream = member.stream(
-        "KV/RangeStream", r.RangeRequest(**EVERYTHING), queue_messages_max=2
-    )
+    stream = member.stream("KV/RangeStream", r.RangeRequest(**EVERYTHING), capacity=2)
     member.run()
     stream.cancel()
     assert member.run() == 0
@@ -336,7 +305,7 @@ def test_canceled_stream_releases_resources(member: FakeMember) -> None:
     [
         (r.RangeRequest(), errors.EMPTY_KEY),
         (r.RangeRequest(key=b"a", sort_order=99), errors.INVALID_SORT_OPTION),  # type: ignore[arg-type] # open enum
-        (r.RangeRequest(key=b"a", sort_order=2), ranges.CUSTOM_SORT),  # type: ignore[arg-type] # open enum
+        (r.RangeRequest(key=b"a", sort_order="DESCEND"), ranges.CUSTOM_SORT),
         (r.RangeRequest(key=b"a", min_mod_revision=1), ranges.REVISION_FILTER),
         (r.RangeRequest(key=b"a", revision=99), errors.FUTURE_REV),
     ],
@@ -349,8 +318,8 @@ def test_stream_rejections(
 
 
 def test_stream_needs_permission(member: FakeMember) -> None:
-    """With auth on a stream needs read permission over its range."""
-    ann, _ = allow(member)
+    """With auth enabled, a stream needs read permission over its range."""
+    ann, _ = set_up_auth(member)
     wide = r.RangeRequest(**EVERYTHING)
     assert member.stream("KV/RangeStream", wide).error == errors.USER_EMPTY
     stream = member.stream("KV/RangeStream", wide, ann)

@@ -22,19 +22,13 @@ KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
 
 
 def grant(member: FakeMember, ttl: int, lease_id: int) -> None:
-    request = r.LeaseGrantRequest(TTL=ttl, ID=lease_id)
-    member.call("Lease/LeaseGrant", request, r.LeaseGrantResponse)
-
-
-def revoke(member: FakeMember, lease_id: int) -> None:
-    request = r.LeaseRevokeRequest(ID=lease_id)
-    member.call("Lease/LeaseRevoke", request, r.LeaseRevokeResponse)
+    member.rpc("Lease/LeaseGrant", TTL=ttl, ID=lease_id)
 
 
 def open_keep_alive(
-    member: FakeMember, metadata: Mapping[str, str] = {}, room: int = 64
+    member: FakeMember, metadata: Mapping[str, str] = {}, capacity: int = 64
 ) -> DirectStream:
-    return open_stream(member.services, KEEP_ALIVE, metadata, room)
+    return open_stream(member.services, KEEP_ALIVE, metadata, capacity)
 
 
 def renew(stream: DirectStream, *lease_ids: int) -> None:
@@ -42,19 +36,16 @@ def renew(stream: DirectStream, *lease_ids: int) -> None:
         stream.push(r.LeaseKeepAliveRequest(ID=lease_id).SerializeToString())
 
 
-def take(stream: DirectStream) -> list[tuple[int, int, int]]:
+def receive(stream: DirectStream) -> list[tuple[int, int, int]]:
     """Return the header revision, ID and TTL of each response."""
-    responses = [
-        r.LeaseKeepAliveResponse.FromString(message) for message in stream.take_all()
-    ]
+    responses = map(r.LeaseKeepAliveResponse.FromString, stream.take_all())
     return [(message.header.revision, message.ID, message.TTL) for message in responses]
 
 
-@pytest.mark.parametrize("asked", [0, -5])
-def test_id_and_ttl_are_chosen_before_proposing(member: FakeMember, asked: int) -> None:
+@pytest.mark.parametrize("ttl", [0, -5])
+def test_id_and_ttl_are_chosen_before_proposing(member: FakeMember, ttl: int) -> None:
     """The entry holds the generated positive ID and clamped TTL, so members agree."""
-    request = r.LeaseGrantRequest(TTL=asked)
-    response = member.call("Lease/LeaseGrant", request, r.LeaseGrantResponse)
+    response = member.rpc("Lease/LeaseGrant", TTL=ttl)
     assert response.TTL == 2
     assert 0 < response.ID < 2**63
     entry = r.LeaseGrantRequest.FromString(member.proposals[0].payload)
@@ -64,8 +55,7 @@ def test_id_and_ttl_are_chosen_before_proposing(member: FakeMember, asked: int) 
 def test_grant_fails_over_quota(member: FakeMember) -> None:
     """Grants count against the quota."""
     member.quota_bytes = 1
-    request = r.LeaseGrantRequest(TTL=10)
-    assert member.error("Lease/LeaseGrant", request) == errors.NO_SPACE
+    assert member.rpc_error("Lease/LeaseGrant", TTL=10) == errors.NO_SPACE
     assert member.proposals == []
 
 
@@ -80,10 +70,10 @@ def test_renewal_responses_are_ordered(member: FakeMember) -> None:
     member.held_reads = []
     renew(stream, 2, 7, 1)
     stream.half_close()
-    assert take(stream) == []
+    assert receive(stream) == []
     assert not stream.over
     member.release_reads()
-    assert take(stream) == [(1, 2, 20), (1, 7, 0), (1, 1, 10)]
+    assert receive(stream) == [(1, 2, 20), (1, 7, 0), (1, 1, 10)]
     assert stream.over
 
 
@@ -98,7 +88,7 @@ def test_renewal_waits_for_pending_grants(member: FakeMember) -> None:
     grant(member, 10, 1)
     member.put(b"a")
     member.release_reads()
-    assert take(stream) == [(1, 1, 10)]
+    assert receive(stream) == [(1, 1, 10)]
 
 
 def test_revoked_lease_is_not_renewed(member: FakeMember) -> None:
@@ -108,9 +98,9 @@ def test_revoked_lease_is_not_renewed(member: FakeMember) -> None:
     stream = open_keep_alive(member)
     member.held_reads = []
     renew(stream, 1)
-    revoke(member, 1)
+    member.rpc("Lease/LeaseRevoke", ID=1)
     member.release_reads()
-    assert take(stream) == [(2, 1, 0)]
+    assert receive(stream) == [(2, 1, 0)]
 
 
 def test_expired_lease_is_not_renewed(member: FakeMember) -> None:
@@ -119,7 +109,7 @@ def test_expired_lease_is_not_renewed(member: FakeMember) -> None:
     member.clock.time += 10
     stream = open_keep_alive(member)
     renew(stream, 1)
-    assert take(stream) == [(1, 1, 0)]
+    assert receive(stream) == [(1, 1, 0)]
 
 
 def test_no_renewal_without_leadership(member: FakeMember) -> None:
@@ -130,7 +120,7 @@ def test_no_renewal_without_leadership(member: FakeMember) -> None:
     grant(member, 10, 1)
     stream = open_keep_alive(member)
     member.read_error = errors.LEADER_CHANGED
-    member.to_leader = lambda name, message, answered: answered(errors.LEADER_CHANGED)
+    member.to_leader = lambda name, message, done: done(errors.LEADER_CHANGED)
     renew(stream, 1)
     assert stream.error == errors.LEADER_CHANGED
     member.read_error = None
@@ -140,7 +130,7 @@ def test_no_renewal_without_leadership(member: FakeMember) -> None:
     member.lessor.demote()
     member.release_reads()
     assert stream.error == errors.LEADER_CHANGED
-    assert take(stream) == []
+    assert receive(stream) == []
     ttl = r.LeaseTimeToLiveRequest(ID=1)
     assert member.error("Lease/LeaseTimeToLive", ttl) == errors.LEADER_CHANGED
     member.read_error = errors.TIMEOUT
@@ -171,9 +161,9 @@ def test_renewal_clears_checkpoint_first(
 
     monkeypatch.setattr(member, "propose", hold)
     renew(stream, 1, 2)
-    assert take(stream) == []
+    assert receive(stream) == []
     held.pop()(ApplyResult(0))
-    assert take(stream) == [(1, 1, 1000), (1, 2, 10)]
+    assert receive(stream) == [(1, 1, 1000), (1, 2, 10)]
     member.lessor.checkpointed([(1, 5)])
     renew(stream, 1)
     held.pop()(errors.TIMEOUT)
@@ -188,7 +178,7 @@ def test_cancelled_stream_gets_nothing_more(member: FakeMember) -> None:
     renew(stream, 1)
     stream.cancel()
     member.release_reads()
-    assert take(stream) == []
+    assert receive(stream) == []
 
 
 def test_unread_renewals_are_bounded(
@@ -196,7 +186,7 @@ def test_unread_renewals_are_bounded(
 ) -> None:
     """A client that never reads, or outpaces the leader, is disconnected."""
     monkeypatch.setattr(lease_api, "PENDING_RENEWALS_MAX", 10)
-    stream = open_keep_alive(member, room=3)
+    stream = open_keep_alive(member, capacity=3)
     renew(stream, *range(13))
     assert not stream.over
     renew(stream, 1, 1)
@@ -210,51 +200,32 @@ def test_unread_renewals_are_bounded(
 # Followers.
 
 
-class Pair:
-    """A leader and a follower that forwards to it."""
-
-    def __init__(self, leader: FakeMember, follower: FakeMember) -> None:
-        self.leader = leader
-        self.follower = follower
-        self.asked: list[str] = []
-        follower.is_leader = False
-        follower.lessor.demote()
-        follower.to_leader = self.forward
-
-    def forward(self, name: str, request: bytes, answered: OnResponse) -> None:
-        self.asked.append(name)
-        self.leader.leases.serve_forwarded(name, request, answered)
-
-
-@pytest.fixture
-def follower() -> Any:
-    """A second member."""
-    with FakeMember() as follower:
-        yield follower
-
-
-def test_followers_forward_to_leader(member: FakeMember, follower: FakeMember) -> None:
+def test_followers_forward_to_leader(
+    member: FakeMember, request: pytest.FixtureRequest
+) -> None:
     """Renewals and TTLs come from the leader, headers from the serving member."""
-    pair = Pair(member, follower)
+    follower, forwarded = FakeMember(), []
+    request.addfinalizer(follower.close)
+
+    def forward(name: str, message: bytes, done: OnResponse) -> None:
+        forwarded.append(name)
+        member.leases.serve_forwarded(name, message, done)
+
+    follower.is_leader, follower.to_leader = False, forward
+    follower.lessor.demote()
     for replica in (member, follower):
-        request = r.LeaseGrantRequest(ID=1, TTL=10)
-        replica.propose(Tag.LEASE_GRANT, request.SerializeToString(), request, ignore)
+        grant(replica, 10, 1)
     member.clock.time += 4
-    ttl = r.LeaseTimeToLiveRequest(ID=1)
-    response = follower.call("Lease/LeaseTimeToLive", ttl, r.LeaseTimeToLiveResponse)
+    response = follower.rpc("Lease/LeaseTimeToLive", ID=1)
     assert (response.TTL, response.grantedTTL) == (6, 10)
     stream = open_keep_alive(follower)
     renew(stream, 1, 9)
-    assert take(stream) == [(1, 1, 10), (1, 9, 0)]
+    assert receive(stream) == [(1, 1, 10), (1, 9, 0)]
     assert member.lessor.time_to_live(1) == (10, 10)
-    assert pair.asked == ["LeaseTimeToLive", "LeaseKeepAlive", "LeaseKeepAlive"]
+    assert forwarded == ["LeaseTimeToLive", "LeaseKeepAlive", "LeaseKeepAlive"]
     member.is_leader = False
     renew(stream, 1)
     assert stream.error == errors.LEADER_CHANGED
-
-
-def ignore(outcome: object) -> None:
-    """Discard a proposal's result."""
 
 
 def test_follower_with_unreachable_leader(member: FakeMember) -> None:
@@ -273,7 +244,7 @@ def test_follower_with_unreachable_leader(member: FakeMember) -> None:
 def test_rejects_invalid_forwarded_requests(
     member: FakeMember, name: str, message: bytes
 ) -> None:
-    """Only two methods are forwarded, and their bytes are checked."""
+    """Only two methods are forwarded, and their requests are validated."""
     responses: list[bytes | ApiError] = []
     member.leases.serve_forwarded(name, message, responses.append)
     (response,) = responses
@@ -307,18 +278,15 @@ def test_lease_access_requires_key_permissions(member: FakeMember) -> None:
         stream = open_keep_alive(member, user)
         renew(stream, lease_id)
         assert (stream.error == errors.PERMISSION_DENIED) is not allowed
-        assert bool(take(stream)) is allowed
-    nameless = r.LeaseTimeToLiveRequest(ID=1)
-    assert member.begin("Lease/LeaseTimeToLive", nameless, user).result()
-    listing = r.LeaseLeasesRequest()
-    error = member.error("Lease/LeaseLeases", listing, user)
-    assert error == errors.PERMISSION_DENIED
-    listed = member.call("Lease/LeaseLeases", listing, r.LeaseLeasesResponse, root)
+        assert bool(receive(stream)) is allowed
+    member.rpc("Lease/LeaseTimeToLive", user, ID=1)
+    assert member.rpc_error("Lease/LeaseLeases", user) == errors.PERMISSION_DENIED
+    listed = member.rpc("Lease/LeaseLeases", root)
     assert [lease.ID for lease in listed.leases] == [1, 2]
-    for metadata, wanted in (
+    for metadata, expected in (
         ({}, errors.USER_EMPTY),
         ({"token": "x.1"}, errors.INVALID_AUTH_TOKEN),
     ):
         stream = open_keep_alive(member, metadata)
         renew(stream, 2)
-        assert stream.error == wanted
+        assert stream.error == expected

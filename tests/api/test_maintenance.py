@@ -16,10 +16,11 @@ GET, ACTIVATE, DEACTIVATE = 0, 1, 2
 NO_SPACE, CORRUPT = 1, 2
 
 
-def alarm(member: FakeMember, action: int, kind: int, who: int = 1) -> list[int]:
+def alarm(member: FakeMember, action: int, kind: int, member_id: int = 1) -> list[int]:
     """Send an alarm request and return the alarm types in the response."""
-    request: Any = r.AlarmRequest(action=action, memberID=who, alarm=kind)  # type: ignore[arg-type] # open enum
-    response = member.call("Maintenance/Alarm", request, r.AlarmResponse)
+    response = member.rpc(
+        "Maintenance/Alarm", action=action, memberID=member_id, alarm=kind
+    )
     assert response.header.revision == member.store.revision
     return [int(active.alarm) for active in response.alarms]
 
@@ -29,20 +30,20 @@ def test_alarms_are_idempotent(member: FakeMember) -> None:
     assert alarm(member, GET, 0) == []
     assert alarm(member, ACTIVATE, NO_SPACE) == [NO_SPACE]
     assert alarm(member, ACTIVATE, NO_SPACE) == [NO_SPACE]
-    assert alarm(member, ACTIVATE, CORRUPT, who=2) == [CORRUPT]
+    assert alarm(member, ACTIVATE, CORRUPT, member_id=2) == [CORRUPT]
     assert alarm(member, GET, 0) == [NO_SPACE, CORRUPT]
     assert alarm(member, GET, CORRUPT) == [CORRUPT]
-    assert alarm(member, DEACTIVATE, CORRUPT, who=2) == [CORRUPT]
-    assert alarm(member, DEACTIVATE, CORRUPT, who=2) == []
+    assert alarm(member, DEACTIVATE, CORRUPT, member_id=2) == [CORRUPT]
+    assert alarm(member, DEACTIVATE, CORRUPT, member_id=2) == []
     assert alarm(member, GET, 0) == [NO_SPACE]
 
 
 def test_no_space_alarm_rejects_growth(member: FakeMember) -> None:
-    """While NOSPACE is raised puts are rejected after validation, deletes are not."""
+    """Under a NOSPACE alarm, valid puts are rejected but deletes succeed."""
     member.put(b"a")
     alarm(member, ACTIVATE, NO_SPACE)
-    assert member.error("KV/Put", r.PutRequest(key=b"a")) == errors.NO_SPACE
-    assert member.error("KV/Put", r.PutRequest()) == errors.EMPTY_KEY
+    assert member.rpc_error("KV/Put", key=b"a") == errors.NO_SPACE
+    assert member.rpc_error("KV/Put") == errors.EMPTY_KEY
     delete = r.DeleteRangeRequest(key=b"a")
     assert member.call("KV/DeleteRange", delete, r.DeleteRangeResponse).deleted == 1
     alarm(member, DEACTIVATE, NO_SPACE)
@@ -52,8 +53,7 @@ def test_no_space_alarm_rejects_growth(member: FakeMember) -> None:
 @pytest.mark.parametrize(("action", "kind"), [(7, 1), (ACTIVATE, 9), (DEACTIVATE, 9)])
 def test_unknown_alarm_numbers(member: FakeMember, action: int, kind: int) -> None:
     """Unknown enum values are rejected and change nothing."""
-    request: Any = r.AlarmRequest(action=action, memberID=1, alarm=kind)  # type: ignore[arg-type] # open enum
-    error = member.error("Maintenance/Alarm", request)
+    error = member.rpc_error("Maintenance/Alarm", action=action, memberID=1, alarm=kind)
     assert error.code == errors.Code.INVALID_ARGUMENT
     assert "unknown alarm" in error.message
     assert member.proposals == []
@@ -64,7 +64,7 @@ def test_status(member: FakeMember) -> None:
     member.put(b"a")
     member.held_reads = []
     member.quota_bytes = 12345
-    response = member.call("Maintenance/Status", r.StatusRequest(), r.StatusResponse)
+    response = member.rpc("Maintenance/Status")
     assert response.version == "3.6.14"
     assert response.storageVersion == "3.6.0"
     assert (response.leader, response.raftTerm) == (MEMBER, 2)
@@ -74,7 +74,7 @@ def test_status(member: FakeMember) -> None:
     assert not response.downgradeInfo.enabled
     assert response.header.revision == 2
     member.downgrade_target = "3.5.0"
-    response = member.call("Maintenance/Status", r.StatusRequest(), r.StatusResponse)
+    response = member.rpc("Maintenance/Status")
     assert response.downgradeInfo.enabled
     assert response.downgradeInfo.targetVersion == "3.5.0"
 
@@ -110,14 +110,12 @@ def test_hash_kv_yields_to_event_loop(member: FakeMember) -> None:
     assert member.run() >= 4
 
 
-def test_hash_kv_of_an_unreadable_revision(member: FakeMember) -> None:
+def test_hash_kv_at_unavailable_revision(member: FakeMember) -> None:
     """Future and compacted revisions are rejected."""
     fill(member, 5)
-    member.call("KV/Compact", r.CompactionRequest(revision=4), r.CompactionResponse)
-    request = r.HashKVRequest(revision=99)
-    assert member.error("Maintenance/HashKV", request) == errors.FUTURE_REV
-    request = r.HashKVRequest(revision=2)
-    assert member.error("Maintenance/HashKV", request) == errors.COMPACTED
+    member.rpc("KV/Compact", revision=4)
+    assert member.rpc_error("Maintenance/HashKV", revision=99) == errors.FUTURE_REV
+    assert member.rpc_error("Maintenance/HashKV", revision=2) == errors.COMPACTED
 
 
 def test_abandoned_hash_stops(member: FakeMember) -> None:
@@ -132,42 +130,38 @@ def test_abandoned_hash_stops(member: FakeMember) -> None:
 def test_hash_covers_everything(member: FakeMember) -> None:
     """Equal contents have equal hashes; a key, a lease and an alarm each change it."""
 
-    def hash_of(replica: FakeMember) -> int:
-        return replica.call("Maintenance/Hash", r.HashRequest(), r.HashResponse).hash
+    def get_hash(replica: FakeMember) -> Any:
+        return replica.rpc("Maintenance/Hash").hash
 
     with FakeMember() as other:
-        seen = [hash_of(member)]
-        assert hash_of(other) == seen[0]
+        seen = [get_hash(member)]
+        assert get_hash(other) == seen[0]
         for replica in (member, other):
             replica.put(b"a", b"1")
         # One more entry that changed nothing: only the applied index differs.
-        other.call(
-            "KV/DeleteRange", r.DeleteRangeRequest(key=b"x"), r.DeleteRangeResponse
-        )
-        seen.append(hash_of(member))
-        assert hash_of(other) == seen[1]
-        grant = r.LeaseGrantRequest(ID=7, TTL=60)
-        member.call("Lease/LeaseGrant", grant, r.LeaseGrantResponse)
-        seen.append(hash_of(member))
+        other.rpc("KV/DeleteRange", key=b"x")
+        seen.append(get_hash(member))
+        assert get_hash(other) == seen[1]
+        member.rpc("Lease/LeaseGrant", ID=7, TTL=60)
+        seen.append(get_hash(member))
         alarm(member, ACTIVATE, NO_SPACE)
-        seen.append(hash_of(member))
+        seen.append(get_hash(member))
         assert len(set(seen)) == 4
 
 
 def test_move_leader(member: FakeMember) -> None:
-    """Only the leader moves leadership, and only to a voter of the cluster."""
+    """Only the leader can transfer leadership, and only to a voting member."""
     member.member_list += [r.Member(ID=2), r.Member(ID=3, isLearner=True)]
     bad = errors.BAD_LEADER_TRANSFEREE
     path = "Maintenance/MoveLeader"
     for target in (0, 5, 3):
-        assert member.error(path, r.MoveLeaderRequest(targetID=target)) == bad
+        assert member.rpc_error(path, targetID=target) == bad
     for target in (MEMBER, 2):
         call = member.begin(path, r.MoveLeaderRequest(targetID=target))
         assert call.result() == b""
     assert member.transfers == [2]
     member.is_leader = False
-    request = r.MoveLeaderRequest(targetID=2)
-    assert member.error(path, request) == errors.NOT_LEADER
+    assert member.rpc_error(path, targetID=2) == errors.NOT_LEADER
 
 
 VALIDATE, ENABLE, CANCEL = 0, 1, 2
@@ -188,41 +182,39 @@ DOWNGRADES: list[tuple[int, str, str, str, ApiError]] = [
 @pytest.mark.parametrize("action", [-1, 3, 9])
 def test_unknown_downgrade_actions(member: FakeMember, action: int) -> None:
     """An unknown action is a client error; etcd returns UNKNOWN."""
-    request: Any = r.DowngradeRequest(action=action, version="3.5")  # type: ignore[arg-type] # open enum
-    rejected = member.error("Maintenance/Downgrade", request)
+    rejected = member.rpc_error("Maintenance/Downgrade", action=action, version="3.5")
     assert rejected.code == errors.Code.INVALID_ARGUMENT
     assert f"action {action}; use VALIDATE (0)" in rejected.message
 
 
 @pytest.mark.parametrize(
-    ("action", "version", "cluster", "running", "expected"), DOWNGRADES
+    ("action", "version", "cluster", "target", "expected"), DOWNGRADES
 )
 def test_downgrade_rejections(
     member: FakeMember,
     action: int,
     version: str,
     cluster: str,
-    running: str,
+    target: str,
     expected: ApiError,
 ) -> None:
     """Invalid downgrades get etcd's error messages."""
     member.cluster_version = cluster
-    member.downgrade_target = running
-    request: Any = r.DowngradeRequest(action=action, version=version)  # type: ignore[arg-type] # open enum
-    assert member.error("Maintenance/Downgrade", request) == expected
+    member.downgrade_target = target
+    assert (
+        member.rpc_error("Maintenance/Downgrade", action=action, version=version)
+        == expected
+    )
     assert member.proposals == []
 
 
 @pytest.mark.parametrize(
-    ("action", "running", "proposed"),
+    ("action", "target", "proposed"),
     [(VALIDATE, "", 0), (ENABLE, "", 1), (CANCEL, "3.5.0", 1), (CANCEL, "", 0)],
 )
-def test_downgrade(
-    member: FakeMember, action: int, running: str, proposed: int
-) -> None:
+def test_downgrade(member: FakeMember, action: int, target: str, proposed: int) -> None:
     """Valid requests return the cluster version; changes are proposed."""
-    member.downgrade_target = running
-    request: Any = r.DowngradeRequest(action=action, version="3.5.1")  # type: ignore[arg-type] # open enum
-    response = member.call("Maintenance/Downgrade", request, r.DowngradeResponse)
+    member.downgrade_target = target
+    response = member.rpc("Maintenance/Downgrade", action=action, version="3.5.1")
     assert response.version == "3.6.0"
     assert len(member.proposals) == proposed

@@ -8,26 +8,15 @@ from pathlib import Path
 import pytest
 
 from revstore import errors
-from revstore.api.inprocess import DirectStream
 from revstore.api.read_views import READ_VIEWS_MAX
 from revstore.api.snapshot_stream import BLOB_BYTES
 from revstore.backup.bolt.reader import BoltFile
 from revstore.proto import kv_pb2
 from revstore.proto import rpc_pb2 as r
 from tests.api.member import FakeMember
-from tests.api.test_kv import allow, fill
+from tests.api.test_kv import fill, set_up_auth
 
-
-def drain(member: FakeMember, stream: DirectStream) -> list[r.SnapshotResponse]:
-    """All messages of a snapshot."""
-    responses = []
-    while not stream.over or stream.queue:
-        member.run()
-        responses += [
-            r.SnapshotResponse.FromString(message) for message in stream.take_all()
-        ]
-    assert stream.error is None
-    return responses
+PATH, REQUEST = "Maintenance/Snapshot", r.SnapshotRequest()
 
 
 @pytest.mark.parametrize("count", [0, 3, 3000])
@@ -37,34 +26,33 @@ def test_stream_framing(member: FakeMember, count: int) -> None:
     There are no headers, and etcd's client accepts the total length.
     """
     fill(member, count, 50)
-    responses = drain(
-        member, member.stream("Maintenance/Snapshot", r.SnapshotRequest())
-    )
+    responses = member.drain(member.stream(PATH, REQUEST), r.SnapshotResponse)
     data = b"".join(message.blob for message in responses[:-1])
     assert responses[-1].blob == hashlib.sha256(data).digest()
     assert (len(data) + 32) % 512 == 32
-    left = len(data)
+    remaining = len(data)
     for message in responses:
         assert not message.HasField("header")
         assert message.version == "3.6.0"
         assert len(message.blob) <= BLOB_BYTES
-        left -= len(message.blob) if message is not responses[-1] else 0
-        assert message.remaining_bytes == left
-    assert left == 0
+        remaining -= len(message.blob) if message is not responses[-1] else 0
+        assert message.remaining_bytes == remaining
+    assert remaining == 0
 
 
 def test_snapshot_is_point_in_time(member: FakeMember, tmp_path: Path) -> None:
-    """Writes, flushes and compactions while the file is sent do not show in it."""
+    """Writes, flushes and compactions during the transfer do not affect the file."""
     fill(member, 5000, 100)
-    stream = member.stream("Maintenance/Snapshot", r.SnapshotRequest())
+    stream = member.stream(PATH, REQUEST)
     for _ in range(20):
         member.turn()
     for number in range(200):
         member.put(b"key%06d" % number, b"new")
-    member.call("KV/Compact", r.CompactionRequest(revision=5100), r.CompactionResponse)
+    member.rpc("KV/Compact", revision=5100)
     member.store.flush()
     path = tmp_path / "db"
-    path.write_bytes(b"".join(message.blob for message in drain(member, stream)))
+    responses = member.drain(stream, r.SnapshotResponse)
+    path.write_bytes(b"".join(message.blob for message in responses))
     with BoltFile(path) as file:
         pairs = [pair for part in file.rows(b"key") for pair in part]
     rows = [kv_pb2.KeyValue.FromString(row) for _, row in pairs]
@@ -75,9 +63,7 @@ def test_snapshot_is_point_in_time(member: FakeMember, tmp_path: Path) -> None:
 def test_slow_client_uses_bounded_memory(member: FakeMember) -> None:
     """Only a few blobs are queued for a stalled client; a disconnect frees the rest."""
     fill(member, 5000, 1000)
-    stream = member.stream(
-        "Maintenance/Snapshot", r.SnapshotRequest(), queue_messages_max=4
-    )
+    stream = member.stream(PATH, REQUEST, capacity=4)
     member.run()
     assert 4 <= len(stream.queue) < 30
     stream.cancel()
@@ -86,25 +72,23 @@ def test_slow_client_uses_bounded_memory(member: FakeMember) -> None:
 
 def test_snapshot_needs_root(member: FakeMember) -> None:
     """With auth enabled, only root can take a snapshot."""
-    ann, root = allow(member)
-    path, request = "Maintenance/Snapshot", r.SnapshotRequest()
-    assert member.stream(path, request).error == errors.USER_EMPTY
-    assert member.stream(path, request, ann).error == errors.PERMISSION_DENIED
-    assert drain(member, member.stream(path, request, root))
+    ann, root = set_up_auth(member)
+    assert member.stream(PATH, REQUEST).error == errors.USER_EMPTY
+    assert member.stream(PATH, REQUEST, ann).error == errors.PERMISSION_DENIED
+    assert member.drain(member.stream(PATH, REQUEST, root), r.SnapshotResponse)
 
 
-def test_clients_cannot_use_up_the_read_views(member: FakeMember) -> None:
-    """Calls beyond the limit wait until others have ended or were canceled.
+def test_read_views_are_limited(member: FakeMember) -> None:
+    """Calls beyond the limit wait until others finish or are canceled.
 
     Regression: 2,100 concurrent Hash calls left LMDB no reader for a flush, which
     stopped the member.
     """
     fill(member, 2000, 100)
-    path, request = "Maintenance/Snapshot", r.SnapshotRequest()
-    many = range(READ_VIEWS_MAX)
-    for call in [member.begin("Maintenance/Hash", r.HashRequest()) for _ in many]:
+    slots = range(READ_VIEWS_MAX)
+    for call in [member.begin("Maintenance/Hash", r.HashRequest()) for _ in slots]:
         call.cancel()
-    streams = [member.stream(path, request, queue_messages_max=1) for _ in many]
+    streams = [member.stream(PATH, REQUEST, capacity=1) for _ in slots]
     waiting = member.begin("Maintenance/Hash", r.HashRequest())
     member.run()
     assert all(stream.queue for stream in streams)

@@ -15,7 +15,7 @@ from revstore.proto import rpc_pb2
 from tests.api.member import FakeMember
 
 
-class Pages:
+class Endpoints:
     """A member's HTTP endpoints."""
 
     def __init__(self, *hosts: str) -> None:
@@ -27,7 +27,7 @@ class Pages:
     def get(
         self, target: str, method: str = "GET", host: str = "a", *, secure: bool = False
     ) -> tuple[int, str]:
-        """Status and body."""
+        """Return the response status and body."""
         responses: list[tuple[int, str]] = []
 
         def respond(
@@ -44,7 +44,7 @@ class Pages:
 
 
 def health(reason: str) -> tuple[int, str]:
-    """Return the /health response."""
+    """Return the expected /health response."""
     if reason:
         return 503, f'{{"health":"false","reason":"{reason}"}}\n'
     return 200, '{"health":"true","reason":""}'
@@ -52,61 +52,55 @@ def health(reason: str) -> tuple[int, str]:
 
 def test_health() -> None:
     """A member is healthy if it has a leader, no alarm, and serves reads."""
-    pages = Pages()
-    assert pages.get("/health") == health("")
-    pages.member.read_error = errors.TIMEOUT
-    assert pages.get("/health") == health(f"RANGE ERROR:{errors.TIMEOUT.message}")
-    assert pages.get("/health?serializable=true") == health("")
-    pages.member.leader = 0
-    assert pages.get("/health") == health("RAFT NO LEADER")
-    assert pages.get("/health?serializable=true") == health("")
-    pages.member.stopped = True
-    assert pages.get("/health?serializable=true")[0] == 503
-    assert pages.get("/health", method="POST") == (405, "Method Not Allowed\n")
+    http = Endpoints()
+    assert http.get("/health") == health("")
+    http.member.read_error = errors.TIMEOUT
+    assert http.get("/health") == health(f"RANGE ERROR:{errors.TIMEOUT.message}")
+    assert http.get("/health?serializable=true") == health("")
+    http.member.leader = 0
+    assert http.get("/health") == health("RAFT NO LEADER")
+    assert http.get("/health?serializable=true") == health("")
+    http.member.stopped = True
+    assert http.get("/health?serializable=true")[0] == 503
+    assert http.get("/health", method="POST") == (405, "Method Not Allowed\n")
 
 
 def test_alarms() -> None:
     """An alarm makes a member unhealthy, unless it is excluded."""
-    pages = Pages()
+    http = Endpoints()
     for alarm in (rpc_pb2.NOSPACE, rpc_pb2.CORRUPT):
-        request = rpc_pb2.AlarmRequest(
-            action=rpc_pb2.AlarmRequest.ACTIVATE, memberID=1, alarm=alarm
-        )
-        pages.member.alarms.apply(request)
-    assert pages.get("/health") == health("ALARM NOSPACE")
-    assert pages.get("/health?exclude=NOSPACE") == health("ALARM CORRUPT")
-    assert pages.get("/health?exclude=NOSPACE&exclude=CORRUPT") == health("")
-    status, text = pages.get("/readyz")
+        http.member.rpc("Maintenance/Alarm", action="ACTIVATE", memberID=1, alarm=alarm)
+    assert http.get("/health") == health("ALARM NOSPACE")
+    assert http.get("/health?exclude=NOSPACE") == health("ALARM CORRUPT")
+    assert http.get("/health?exclude=NOSPACE&exclude=CORRUPT") == health("")
+    status, text = http.get("/readyz")
     assert status == 503
     assert "[-]data_corruption failed: alarm activated: CORRUPT\n" in text
-    assert pages.get("/readyz?exclude=data_corruption") == (200, "ok\n")
-    assert pages.get("/livez") == (200, "ok\n")
+    assert http.get("/readyz?exclude=data_corruption") == (200, "ok\n")
+    assert http.get("/livez") == (200, "ok\n")
 
 
 def test_learner_is_alive_and_healthy_but_not_ready() -> None:
     """Only /readyz takes a learner out of service."""
-    pages = Pages()
-    pages.member.is_learner = True
-    assert pages.get("/health") == health("")
-    assert pages.get("/livez?verbose") == (200, "[+]serializable_read ok\nok\n")
-    assert "[-]non_learner failed: not supported for learner" in pages.get("/readyz")[1]
-    assert pages.get("/readyz/linearizable_read") == (200, "ok\n")
+    http = Endpoints()
+    http.member.is_learner = True
+    assert http.get("/health") == health("")
+    assert http.get("/livez?verbose") == (200, "[+]serializable_read ok\nok\n")
+    assert "[-]non_learner failed: not supported for learner" in http.get("/readyz")[1]
+    assert http.get("/readyz/linearizable_read") == (200, "ok\n")
 
 
 def test_debug_vars() -> None:
-    """/debug/vars has the state of consensus, as in etcd."""
-    status, text = Pages().get("/debug/vars")
+    """/debug/vars reports the consensus state, as in etcd."""
+    status, text = Endpoints().get("/debug/vars")
     state = json.loads(text)["raft.status"]
-    assert (status, state["raftState"], state["id"]) == (
-        200,
-        "StateLeader",
-        state["lead"],
-    )
+    assert (status, state["raftState"]) == (200, "StateLeader")
+    assert state["id"] == state["lead"]
 
 
 def test_version() -> None:
-    """/version names the versions of server, cluster and storage."""
-    status, text = Pages().get("/version")
+    """/version reports the server, cluster and storage versions."""
+    status, text = Endpoints().get("/version")
     assert status == 200
     assert set(json.loads(text)) == {"etcdserver", "etcdcluster", "storage"}
 
@@ -124,5 +118,5 @@ def test_version() -> None:
 )
 def test_host_whitelist(host: str, secure: bool, status: int) -> None:
     """Without TLS, the host must be whitelisted to prevent DNS rebinding."""
-    pages = Pages("db.example", "127.0.0.1")
-    assert pages.get("/version", host=host, secure=secure)[0] == status
+    http = Endpoints("db.example", "127.0.0.1")
+    assert http.get("/version", host=host, secure=secure)[0] == status

@@ -1,4 +1,4 @@
-"""The table of all services."""
+"""The service table."""
 
 from __future__ import annotations
 
@@ -12,34 +12,21 @@ from revstore.proto import rpc_pb2
 from tests.api.member import FakeMember
 
 
-def test_table_has_every_method_of_the_api(member: FakeMember) -> None:
-    """Each method of etcd's rpc.proto is there, with the right kind."""
-    for service in rpc_pb2.DESCRIPTOR.services_by_name.values():
+def test_every_method_is_registered(member: FakeMember) -> None:
+    """Every method in etcd's rpc.proto is registered with the right kind."""
+    services = rpc_pb2.DESCRIPTOR.services_by_name
+    assert {"KV", "Watch", "Lease", "Cluster", "Maintenance", "Auth"} <= set(services)
+    for service in services.values():
         for method in service.methods:
-            path = f"/{service.full_name}/{method.name}"
-            assert path in member.services, path
-            registered = member.services[path]
-            assert (registered.kind is MethodKind.UNARY) == (
-                not method.server_streaming and not method.client_streaming
-            )
-            assert (
-                registered.kind is MethodKind.BIDI_STREAM
-            ) == method.client_streaming
-
-
-def test_rpc_proto_has_services() -> None:
-    """Guard against the previous test passing vacuously."""
-    names = set(rpc_pb2.DESCRIPTOR.services_by_name)
-    assert {"KV", "Watch", "Lease", "Cluster", "Maintenance", "Auth"} <= names
+            kind = member.services[f"/{service.full_name}/{method.name}"].kind
+            assert (kind is not MethodKind.UNARY) == method.server_streaming
+            assert (kind is MethodKind.BIDI_STREAM) == method.client_streaming
 
 
 def test_extra_methods(member: FakeMember) -> None:
     """An added service gets the same checks; a duplicate path is an error."""
 
-    def echo(call: object, message: bytes) -> None:
-        call.reply(message)  # type: ignore[attr-defined] # a Call
-
-    extra = Method(path="/x.Y/Echo", kind=MethodKind.UNARY, unary=echo)
+    extra = Method("/x.Y/Echo", MethodKind.UNARY, lambda call, raw: call.reply(raw))
     table = build_table(member.replica, [extra])
     assert invoke(table, "/x.Y/Echo", b"hi").result() == b"hi"
     member.stopped = True

@@ -25,7 +25,7 @@ SESSIONS = sorted((Path(__file__).parent / "sessions").glob("*.txt"))
 REQUEST = re.compile(r"(?:(\S+)> )?([A-Z]\w+)/(\w+) ?(.*)")
 
 
-def ask(
+def replay(
     member: FakeMember, requests: list[re.Match[str]], tokens: dict[str, str]
 ) -> list[str]:
     """Send a block's requests and return the responses in session format."""
@@ -69,7 +69,7 @@ def test_responses_match_etcd(member: FakeMember, session: Path, flush: bool) ->
     tokens: dict[str, str] = {}
     for block in session.read_text().split("\n\n"):
         lines = [line for line in block.splitlines() if line[:1] != "#"]
-        requests = [messages for line in lines if (messages := REQUEST.match(line))]
-        assert ask(member, requests, tokens) == lines[len(requests) :], block
+        requests = [match for line in lines if (match := REQUEST.match(line))]
+        assert replay(member, requests, tokens) == lines[len(requests) :], block
         if flush:
             member.store.flush()

@@ -15,17 +15,17 @@ from revstore.proto.auth_pb2 import Permission
 from tests.api.member import FakeMember
 
 
-def make(key: bytes, end: bytes = b"") -> r.WatchRequest:
-    """A create request."""
-    return r.WatchRequest(create_request=r.WatchCreateRequest(key=key, range_end=end))
+def watch(stream: DirectStream, key: bytes, end: bytes = b"") -> None:
+    create = r.WatchCreateRequest(key=key, range_end=end)
+    stream.push(r.WatchRequest(create_request=create).SerializeToString())
 
 
 def open_watch(
-    member: FakeMember, metadata: Mapping[str, str] = {}, room: int = 64
+    member: FakeMember, metadata: Mapping[str, str] = {}, capacity: int = 64
 ) -> DirectStream:
-    """A stream of the service; the hub's work is scheduled on the member."""
+    """Open a Watch stream, scheduling the hub's work on the member."""
     member.hub.on_work = lambda: member.schedule(lambda: step(member))
-    return open_stream(member.services, watch_api.WATCH, metadata, room)
+    return open_stream(member.services, watch_api.WATCH, metadata, capacity)
 
 
 def step(member: FakeMember) -> None:
@@ -33,13 +33,7 @@ def step(member: FakeMember) -> None:
         member.schedule(lambda: step(member))
 
 
-def push(stream: DirectStream, *requests: r.WatchRequest) -> None:
-    for request in requests:
-        stream.push(request.SerializeToString())
-
-
-def take(member: FakeMember, stream: DirectStream) -> list[r.WatchResponse]:
-    """All responses so far."""
+def receive(member: FakeMember, stream: DirectStream) -> list[r.WatchResponse]:
     member.run()
     return [r.WatchResponse.FromString(message) for message in stream.take_all()]
 
@@ -47,7 +41,7 @@ def take(member: FakeMember, stream: DirectStream) -> list[r.WatchResponse]:
 def test_malformed_request_ends_stream(member: FakeMember) -> None:
     """Malformed bytes fail the stream with INVALID_ARGUMENT and end its watchers."""
     stream = open_watch(member)
-    push(stream, make(b"a"))
+    watch(stream, b"a")
     stream.push(b"\xff\xff")
     assert stream.over
     assert stream.error is not None
@@ -58,27 +52,24 @@ def test_malformed_request_ends_stream(member: FakeMember) -> None:
 def test_half_close_keeps_the_watchers(member: FakeMember) -> None:
     """A half-closed stream still receives events, as in etcd."""
     stream = open_watch(member)
-    push(stream, make(b"a"))
+    watch(stream, b"a")
     stream.half_close()
     member.put(b"a")
-    assert len(take(member, stream)) == 2
+    assert len(receive(member, stream)) == 2
     stream.cancel()
     assert not member.hub.active
 
 
 def test_slow_client_catches_up(member: FakeMember) -> None:
     """Delivery to a full stream pauses without losing events."""
-    stream = open_watch(member, room=4)
-    push(stream, make(b"a"))
+    stream = open_watch(member, capacity=4)
+    watch(stream, b"a")
     for _ in range(50):
         member.put(b"a")
     assert len(stream.queue) == 4
-    got = [
-        event.kv.mod_revision
-        for response in take(member, stream) + take(member, stream)
-        for event in response.events
-    ]
-    assert got == list(range(2, 52))
+    responses = receive(member, stream) + receive(member, stream)
+    revisions = [event.kv.mod_revision for m in responses for event in m.events]
+    assert revisions == list(range(2, 52))
 
 
 def test_unread_responses_are_bounded(
@@ -86,15 +77,16 @@ def test_unread_responses_are_bounded(
 ) -> None:
     """A client that keeps sending requests but never reads is disconnected."""
     monkeypatch.setattr(watch_api, "UNREAD_RESPONSES_MAX", 10)
-    stream = open_watch(member, room=3)
+    stream = open_watch(member, capacity=3)
     for _ in range(13):
-        push(stream, make(b"a"))
+        watch(stream, b"a")
     assert not stream.over
     stream.take_all()
     for _ in range(13):
-        push(stream, make(b"a"))
+        watch(stream, b"a")
     assert not stream.over
-    push(stream, make(b"a"), make(b"a"))
+    watch(stream, b"a")
+    watch(stream, b"a")
     assert stream.error == errors.TOO_MANY_REQUESTS
     assert not member.hub.active
 
@@ -104,7 +96,7 @@ def test_unread_responses_are_bounded(
 
 @pytest.fixture
 def token(member: FakeMember) -> str:
-    """Auth on; the token of a user who may read [k, l)."""
+    """Enable auth and return a token for a user who may read [k, l)."""
     member.add_role("some", (Permission.READ, b"k", b"l"))
     member.add_user("u", "p", "some")
     member.enable_auth()
@@ -127,32 +119,32 @@ def test_watch_needs_read_permission(
 ) -> None:
     """A denied watch is created and canceled, with Go's error message."""
     stream = open_watch(member, {"token": token})
-    push(stream, make(key, range_end))
-    (response,) = take(member, stream)
+    watch(stream, key, range_end)
+    (response,) = receive(member, stream)
     assert response.cancel_reason.startswith("rpc error: code = PermissionDenied")
     assert not stream.over
     assert not member.hub.active
-    push(stream, make(b"k", b"l"))
-    assert [message.created for message in take(member, stream)] == [True]
+    watch(stream, b"k", b"l")
+    assert [message.created for message in receive(member, stream)] == [True]
     assert member.hub.active
 
 
 def test_permission_is_checked_only_on_create(member: FakeMember, token: str) -> None:
     """Revoking a permission blocks new watchers but not existing ones, as in etcd."""
     stream = open_watch(member, {"token": token})
-    push(stream, make(b"k", b"l"))
+    watch(stream, b"k", b"l")
     root = member.log_in("root", "rp")
     revoke = r.AuthRoleRevokePermissionRequest(role="some", key=b"k", range_end=b"l")
     member.do("Auth/RoleRevokePermission", revoke, root)
-    push(stream, make(b"k"))
+    watch(stream, b"k")
     member.do("KV/Put", r.PutRequest(key=b"k"), root)
-    created, rejection, event = take(member, stream)
+    created, rejection, event = receive(member, stream)
     assert created.created
     assert rejection.cancel_reason.startswith("rpc error: code = PermissionDenied")
     assert event.events[0].kv.key == b"k"
 
 
-def test_go_spelling_of_codes() -> None:
+def test_go_code_names() -> None:
     """Status codes use Go's spelling."""
     names = [
         watch_api.status_text(ApiError(code, "x")).split()[4] for code in errors.Code

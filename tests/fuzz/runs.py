@@ -1,53 +1,42 @@
-"""Run Hypothesis with a reproducible seed."""
+"""Runs a fuzzer with a reproducible seed."""
 
 from __future__ import annotations
 
 import os
-import warnings
+import sys
 from collections.abc import Callable
-from typing import TypeVar
+from random import Random
 
-from hypothesis import HealthCheck, Phase, given, note, seed, settings
+from hypothesis import HealthCheck, Phase, given, seed, settings
 from hypothesis import strategies as st
-from hypothesis.errors import HypothesisWarning
 
 SEED_VARIABLE = "REVSTORE_SEED"
 LONG_FACTOR = 20
 
-Drawn = TypeVar("Drawn")
 
-
-def run(
-    name: str,
-    default_seed: int,
-    examples: int,
-    strategy: st.SearchStrategy[Drawn],
-    body: Callable[[Drawn], None],
-    long_run: bool,
-) -> None:
-    """Run ``body`` on each example; a failure prints the command to replay it.
+def run(body: Callable[[Random], None], examples: int, long_run: bool) -> None:
+    """Call ``body`` repeatedly. Long runs use Hypothesis, so failures are shrunk.
 
     The server keeps its state between examples, so a failing example may pass on its
     own. The seed reproduces the whole run.
     """
-    chosen = int(os.environ.get(SEED_VARIABLE, default_seed))
-    option = " --long" if long_run else ""
-    command = f"{SEED_VARIABLE}={chosen} pytest -n 0 tests/fuzz -k {name}{option}"
+    value = int(os.environ.get(SEED_VARIABLE, 1))
+    sys.stdout.write(f"replay with {SEED_VARIABLE}={value}\n")
+    if not long_run:
+        random = Random(value)
+        for _ in range(examples):
+            body(random)
+        return
 
-    @seed(chosen)
+    @seed(value)
     @settings(
-        max_examples=examples * (LONG_FACTOR if long_run else 1),
-        deadline=None,
+        max_examples=examples * LONG_FACTOR,
         database=None,
-        phases=(Phase.generate,) if not long_run else (Phase.generate, Phase.shrink),
+        phases=(Phase.generate, Phase.shrink),
         suppress_health_check=list(HealthCheck),
     )
-    @given(strategy)
-    def attempt(drawn: Drawn) -> None:
-        note(f"replay: {command}")
-        body(drawn)
+    @given(st.randoms(use_true_random=False))
+    def attempt(random: Random) -> None:
+        body(random)
 
-    with warnings.catch_warnings():
-        # Failing examples can be a megabyte long; the seed reproduces them.
-        warnings.simplefilter("ignore", HypothesisWarning)
-        attempt()
+    attempt()

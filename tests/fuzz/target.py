@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
+from queue import SimpleQueue
+from typing import Any, NamedTuple
 
 import grpc
 import msgspec
-from google.protobuf.descriptor import Descriptor, MethodDescriptor
 from google.protobuf.message import DecodeError, Message
-from google.protobuf.message_factory import GetMessageClass
 
 from revstore import errors
+from revstore.api.messages import message_types
 from revstore.errors import ApiError
 from revstore.proto import health_pb2
 from revstore.proto import rpc_pb2 as rpc
@@ -21,7 +22,7 @@ from revstore.state.apply.requests import parse_txn
 from tests.fuzz.wire import number_field
 from tests.support.server import ServerProcess, start_server
 
-CALL_S = 60.0
+CALL_TIMEOUT_S = 60.0
 """A call that takes this long has hung; nothing here is inherently slow."""
 
 ELECTION_TIMEOUT_MS = 50_000
@@ -40,7 +41,7 @@ OPTIONS = (
     ("grpc.use_local_subchannel_pool", 1),
 )
 
-KNOWN = {
+KNOWN_ERRORS = {
     (int(error.code), error.message)
     for error in vars(errors).values()
     if isinstance(error, ApiError)
@@ -72,187 +73,164 @@ class Outcome(msgspec.Struct, frozen=True):
 
     @property
     def ok(self) -> bool:
-        """Whether it succeeded."""
         return self.code is grpc.StatusCode.OK
 
 
-class PendingCall(msgspec.Struct, frozen=True):
-    """A call in flight."""
-
-    call: Any
-    stream: bool
-
-
-class Rpc(msgspec.Struct, frozen=True):
-    """One method of the API."""
-
+class Rpc(NamedTuple):
     path: str
-    descriptor: Descriptor
-    """The request's descriptor."""
-    request: type[Message]
-    response: type[Message]
+    request: Any
+    response: Any
     server_stream: bool
-
-    def parses(self, raw: bytes) -> bool:
-        """Return whether ``raw`` is a well-formed request for this method."""
-        return parses(self.request, raw)
-
-
-def parses(kind: type[Message], raw: bytes) -> bool:
-    """Return whether ``raw`` parses as ``kind``, at any nesting depth."""
-    try:
-        (parse_txn if kind is rpc.TxnRequest else kind.FromString)(raw)
-    except DecodeError:
-        return False
-    except ApiError:
-        return True
-    return True
-
-
-def _is_shallow(method: Rpc, raw: bytes) -> bool:
-    """Return whether protobuf can parse the request, and therefore its response."""
-    try:
-        method.request.FromString(raw)
-    except DecodeError:
-        return False
-    return True
-
-
-def _rpc(method: MethodDescriptor) -> Rpc:
-    return Rpc(
-        path="/" + "/".join(method.full_name.rsplit(".", 1)),
-        descriptor=method.input_type,
-        request=GetMessageClass(method.input_type),
-        response=GetMessageClass(method.output_type),
-        server_stream=method.server_streaming,
-    )
 
 
 def methods(*services: str) -> list[Rpc]:
-    """Return the single-request methods of the given services (default: all)."""
-    files = (rpc.DESCRIPTOR, health_pb2.DESCRIPTOR)
+    """Return the single-request methods in the given services (default: all)."""
     return [
-        _rpc(method)
-        for file in files
+        Rpc(path, *message_types(path), method.server_streaming)
+        for file in (rpc.DESCRIPTOR, health_pb2.DESCRIPTOR)
         for service in file.services_by_name.values()
         if not services or service.name in services
         for method in service.methods
-        if not method.client_streaming and method.full_name != HEALTH_WATCH
+        # Health.Watch never finishes.
+        if not method.client_streaming and method.name != "Watch"
+        for path in [f"/{service.full_name}/{method.name}"]
     ]
 
 
-HEALTH_WATCH = "grpc.health.v1.Health.Watch"
-"""Excluded because it never ends."""
+METHODS = {method.path.rpartition("/")[2]: method for method in methods()}
+
+
+def parses(kind: type[Message], raw: bytes, deep: bool = True) -> bool:
+    """Return True if ``raw`` is well formed. ``deep`` lifts protobuf's depth limit."""
+    try:
+        (parse_txn if deep and kind is rpc.TxnRequest else kind.FromString)(raw)
+    except DecodeError:
+        return False
+    except ApiError:
+        pass
+    return True
 
 
 class Target:
     """A channel to a server, with checks that apply to every response."""
 
-    def __init__(self, server: ServerProcess, data_dir: Path) -> None:
+    def __init__(self, server: ServerProcess) -> None:
         self.server = server
-        self.data_dir = data_dir
         self.calls = 0
         self.failures = 0
         self.token = ""
         """The auth token for calls that read the state."""
-        self._cached_facts: dict[str, bytes] | None = None
-        """The result of ``facts``, valid until the next request."""
+        self._cached_state: dict[str, Any] | None = None
+        """The result of ``state``, valid until the next request."""
         self._connect()
 
     def _connect(self) -> None:
         self.channel = grpc.insecure_channel(self.server.address, options=OPTIONS)
 
     def close(self) -> None:
-        """Close the connection."""
         self.channel.close()
 
-    def start_call(self, path: str, raw: bytes, token: str = "") -> PendingCall:
+    def start_call(self, method: Rpc, raw: bytes, token: str = "") -> Any:
         """Start a call; pass the result to ``wait``."""
-        options: Any = {
-            "timeout": CALL_S,
-            "metadata": (("token", token),) if token else (),
-            "wait_for_ready": True,
-        }
-        channel: Any = self.channel
-        raw = bytes(raw)
-        if path in SERVER_STREAMS:
-            return PendingCall(channel.unary_stream(path)(raw, **options), stream=True)
-        return PendingCall(
-            channel.unary_unary(path).future(raw, **options), stream=False
+        start: Any = self.channel.unary_unary(method.path).future
+        if method.server_stream:
+            start = self.channel.unary_stream(method.path)
+        metadata = [("token", token)] if token else []
+        call = start(
+            raw, timeout=CALL_TIMEOUT_S, metadata=metadata, wait_for_ready=True
         )
+        return call, method.server_stream
 
-    def wait(self, pending: PendingCall) -> Outcome:
-        """Wait for a call to finish."""
-        messages = []
-        call = pending.call
+    def wait(self, pending: Any) -> Outcome:
+        call, streaming = pending
         try:
-            if pending.stream:
-                messages.extend(call)
-            else:
-                messages.append(call.result())
+            messages = list(call) if streaming else [call.result()]
         except grpc.RpcError:
-            return Outcome(call.code(), call.details() or "", messages)
+            return Outcome(call.code(), call.details() or "")
         return Outcome(grpc.StatusCode.OK, "", messages)
 
-    def call(self, path: str, raw: bytes, token: str = "") -> Outcome:
-        """Make one call."""
-        return self.wait(self.start_call(path, raw, token))
+    def call(self, method: Rpc, raw: bytes, token: str = "") -> Outcome:
+        return self.wait(self.start_call(method, raw, token))
 
-    def must_call(self, path: str, request: Message, kind: type[Any]) -> Any:
-        """A call that must succeed. Raises: AssertionError."""
-        self._cached_facts = None
-        outcome = self.call(path, request.SerializeToString(), self.token)
-        assert outcome.ok, (path, request, outcome)
-        return kind.FromString(outcome.messages[0])
+    def try_call(self, name: str, /, **fields: Any) -> Outcome:
+        self._cached_state = None
+        raw = METHODS[name].request(**fields).SerializeToString()
+        return self.call(METHODS[name], raw, self.token)
 
-    def facts(self) -> dict[str, bytes]:
+    def must_call(self, name: str, /, **fields: Any) -> Any:
+        outcome = self.try_call(name, **fields)
+        assert outcome.ok, (name, fields, outcome)
+        return METHODS[name].response.FromString(outcome.messages[0])
+
+    @contextmanager
+    def stream(
+        self,
+        path: str,
+        *requests: bytes | None,
+        timeout_s: float | None = CALL_TIMEOUT_S,
+    ) -> Iterator[Any]:
+        """Open a bidirectional stream and send the requests; None half-closes it."""
+        queue: SimpleQueue[bytes | None] = SimpleQueue()
+        for request in requests:
+            queue.put(request)
+        start: Any = self.channel.stream_stream(path)
+        call = start(iter(queue.get, None), timeout=timeout_s, wait_for_ready=True)
+        try:
+            yield call
+        finally:
+            queue.put(None)
+            call.cancel()
+
+    def state(self) -> dict[str, Any]:
         """Return the state that a rejected request must not change."""
-        calls = {
-            path: self.start_call(path, request.SerializeToString(), self.token)
-            for path, request in FACTS.items()
-        }
-        facts = {}
-        for path, call in calls.items():
-            outcome = self.wait(call)
-            assert outcome.ok, (path, outcome)
-            facts[path] = _comparable(path, outcome.messages[0])
-        return facts
+        names = ["HashKV", "LeaseLeases", "Alarm", "Status", "MemberList"]
+        names += ["AuthStatus", "UserList", "RoleList"]
+        calls = [self.start_call(METHODS[name], b"", self.token) for name in names]
+        state = {}
+        for name, outcome in zip(names, map(self.wait, calls), strict=True):
+            assert outcome.ok, (name, outcome)
+            state[name] = METHODS[name].response.FromString(outcome.messages[0])
+            state[name].header.raft_term = 0
+        # Strip the volatile parts.
+        state["Status"] = state["Status"].downgradeInfo
+        state["LeaseLeases"] = sorted(lease.ID for lease in state["LeaseLeases"].leases)
+        return state
 
     def check(self, method: Rpc, raw: bytes, outcome: Outcome) -> None:
         """Assert that the outcome is a valid response or a meaningful error."""
         self.calls += 1
         self.failures += not outcome.ok
         context = (method.path, raw[:200], outcome)
-        assert self.server.returncode is None, (
-            context,
-            self.server.run_log_text[-4000:],
-        )
+        if self.server.returncode is not None:
+            raise AssertionError(context, self.server.run_log_text[-4000:])
+        well_formed = parses(method.request, raw)
         if outcome.ok:
-            for message in outcome.messages if _is_shallow(method, raw) else ():
-                method.response.FromString(message)
+            if parses(method.request, raw, deep=False):
+                for message in outcome.messages:
+                    method.response.FromString(message)
             assert outcome.messages or method.server_stream, context
-            assert method.parses(raw), context
+            assert well_formed, context
             return
-        known = (outcome.code.value[0], outcome.text) in KNOWN
+        known = (outcome.code.value[0], outcome.text) in KNOWN_ERRORS
         assert known or outcome.code not in FORBIDDEN_CODES, context
         assert known or outcome.text.startswith(PREFIXES), context
         if len(raw) > MESSAGE_BYTES_MAX:
             assert outcome.code is grpc.StatusCode.RESOURCE_EXHAUSTED, context
         else:
-            assert method.parses(raw) != outcome.text.startswith(MALFORMED), context
+            assert well_formed != outcome.text.startswith(MALFORMED), context
 
     def fuzz(self, method: Rpc, raw: bytes, token: str = "") -> Outcome:
-        """One request with all checks. Raises: AssertionError."""
-        if method.path == GRANT and method.parses(raw):
+        """Send one request and run every check on the outcome."""
+        if method == METHODS["LeaseGrant"] and parses(method.request, raw):
             # For a duplicated field, the last value wins.
             ttl = rpc.LeaseGrantRequest.FromString(raw).TTL
             raw += number_field(1, max(ttl, TTL_MIN_S))
-        before = self._cached_facts or self.facts()
-        outcome = self.call(method.path, raw, token)
-        self._cached_facts = None
+        before = self._cached_state or self.state()
+        outcome = self.call(method, raw, token)
+        self._cached_state = None
         self.check(method, raw, outcome)
         if not outcome.ok:
-            self._cached_facts = after = self.facts()
+            self._cached_state = after = self.state()
             assert before == after, (method.path, raw[:200], outcome, before, after)
         return outcome
 
@@ -261,36 +239,25 @@ class Target:
         if self.calls % CLEAN_EVERY:
             return
         self.disarm()
-        response = self.must_call(
-            LEASES, rpc.LeaseLeasesRequest(), rpc.LeaseLeasesResponse
-        )
-        for lease in response.leases:
-            request = rpc.LeaseRevokeRequest(ID=lease.ID)
-            self.must_call(REVOKE, request, rpc.LeaseRevokeResponse)
-        everything = rpc.DeleteRangeRequest(key=b"\0", range_end=b"\0")
-        self.must_call(
-            "/etcdserverpb.KV/DeleteRange", everything, rpc.DeleteRangeResponse
-        )
+        for lease in self.must_call("LeaseLeases").leases:
+            self.must_call("LeaseRevoke", ID=lease.ID)
+        self.must_call("DeleteRange", key=b"\0", range_end=b"\0")
 
     def disarm(self) -> None:
-        """Clear all alarms."""
-        response = self.must_call(ALARM, rpc.AlarmRequest(), rpc.AlarmResponse)
-        for alarm in response.alarms:
-            self.alarm(rpc.AlarmRequest.DEACTIVATE, alarm.alarm, alarm.memberID)
-
-    def alarm(self, action: int, kind: int, member_id: int = 0) -> None:
-        """Raise or clear an alarm."""
-        request = rpc.AlarmRequest(memberID=member_id)
-        request.action = action  # type: ignore[assignment]  # stubs want the enum's type
-        request.alarm = kind  # type: ignore[assignment]  # stubs want the enum's type
-        self.must_call(ALARM, request, rpc.AlarmResponse)
+        for active in self.must_call("Alarm").alarms:
+            self.must_call(
+                "Alarm",
+                action="DEACTIVATE",
+                alarm=active.alarm,
+                memberID=active.memberID,
+            )
 
     def check_recovery(self) -> None:
         """Kill the server and assert that it restarts with the same state."""
         self.check_log()
-        before = self.facts()
+        before = self.state()
         self.restart()
-        assert self.facts() == before
+        assert self.state() == before
         self.check_log()
 
     def restart(self, *flags: str) -> None:
@@ -306,73 +273,27 @@ class Target:
         """Assert that the server is running and has logged no errors."""
         text = self.server.run_log_text
         assert self.server.returncode is None, text[-4000:]
-        bad = [
-            line
-            for line in text.splitlines()
-            if "Traceback" in line or '"level":"error"' in line
-        ]
-        assert not bad, bad[:5]
+        problems = re.findall(r'(?:Traceback|"level":"error").*', text)
+        assert not problems, problems[:5]
 
     def memory_bytes(self) -> int:
-        """The server's anonymous memory."""
+        """Return the server's anonymous memory usage."""
         status = Path(f"/proc/{self.server.pid}/status").read_text()
         line = next(line for line in status.splitlines() if line.startswith("RssAnon"))
         return int(line.split()[1]) * 1024
 
 
-ALARM = "/etcdserverpb.Maintenance/Alarm"
-LEASES = "/etcdserverpb.Lease/LeaseLeases"
-GRANT = "/etcdserverpb.Lease/LeaseGrant"
-REVOKE = "/etcdserverpb.Lease/LeaseRevoke"
-STATUS = "/etcdserverpb.Maintenance/Status"
-HASH_KV = "/etcdserverpb.Maintenance/HashKV"
-
-FACTS: dict[str, Message] = {
-    HASH_KV: rpc.HashKVRequest(),
-    LEASES: rpc.LeaseLeasesRequest(),
-    ALARM: rpc.AlarmRequest(),
-    STATUS: rpc.StatusRequest(),
-    "/etcdserverpb.Cluster/MemberList": rpc.MemberListRequest(),
-    "/etcdserverpb.Auth/AuthStatus": rpc.AuthStatusRequest(),
-    "/etcdserverpb.Auth/UserList": rpc.AuthUserListRequest(),
-    "/etcdserverpb.Auth/RoleList": rpc.AuthRoleListRequest(),
-}
-
-
-def _comparable(path: str, raw: bytes) -> bytes:
-    """Strip the volatile fields from a response."""
-    if path == STATUS:
-        status = rpc.StatusResponse.FromString(raw)
-        return status.downgradeInfo.SerializeToString()
-    if path == LEASES:
-        leases = rpc.LeaseLeasesResponse.FromString(raw)
-        return repr(sorted(lease.ID for lease in leases.leases)).encode()
-    if path == HASH_KV:
-        response = rpc.HashKVResponse.FromString(raw)
-        response.header.raft_term = 0
-        return response.SerializeToString()
-    kind: Any = RESPONSES[path]
-    message = kind.FromString(raw)
-    message.header.raft_term = 0
-    return bytes(message.SerializeToString(deterministic=True))
-
-
-RESPONSES = {method.path: method.response for method in methods()}
-SERVER_STREAMS = {method.path for method in methods() if method.server_stream}
-
-
 @contextmanager
-def start_target(folder: Path, **flags: object) -> Iterator[Target]:
+def start_target(folder: Path) -> Iterator[Target]:
     """Start a fresh LMDB server and yield its target."""
-    data_dir = folder / "data"
-    options: dict[str, Any] = {
-        "election_timeout": ELECTION_TIMEOUT_MS,
-        "heartbeat_interval": 1000,
-        "bcrypt_cost": 4,
-        **flags,
-    }
-    with start_server("lmdb", data_dir, **options) as server:
-        target = Target(server, data_dir)
+    with start_server(
+        "lmdb",
+        folder / "data",
+        election_timeout=ELECTION_TIMEOUT_MS,
+        heartbeat_interval=1000,
+        bcrypt_cost=4,
+    ) as server:
+        target = Target(server)
         try:
             yield target
         finally:

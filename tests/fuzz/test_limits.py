@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import socket
 from collections import Counter
+from contextlib import ExitStack, suppress
 from pathlib import Path
-from queue import SimpleQueue
 from typing import Any
 
 import grpc
 import pytest
 
 from revstore import errors
+from revstore.api.watch import WATCH
 from revstore.proto import rpc_pb2 as rpc
-from tests.fuzz.target import FORBIDDEN_CODES, MESSAGE_BYTES_MAX, Target
-from tests.fuzz.test_streams import WATCH, open_stream
-from tests.fuzz.wire import length_field
+from tests.fuzz.target import FORBIDDEN_CODES, MESSAGE_BYTES_MAX, METHODS, Target
+from tests.fuzz.wire import length_field, number_field, put_txn
 from tests.support.process import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
@@ -28,14 +28,14 @@ def target(shared_target: Target) -> Target:
 
 
 REQUEST_BYTES = 1_572_864
-PUT, RANGE, TXN = (f"/etcdserverpb.KV/{name}" for name in ("Put", "Range", "Txn"))
+KEY = length_field(1, b"k")
 WRITES = {
-    PUT: length_field(1, b"k"),
-    TXN: length_field(2, length_field(2, length_field(1, b"k"))),
-    "/etcdserverpb.KV/DeleteRange": length_field(1, b"k"),
-    "/etcdserverpb.KV/Compact": b"",
-    "/etcdserverpb.Lease/LeaseGrant": b"",
-    "/etcdserverpb.Lease/LeaseRevoke": b"",
+    "Put": KEY,
+    "Txn": put_txn(b"k"),
+    "DeleteRange": KEY,
+    "Compact": b"",
+    "LeaseGrant": b"",
+    "LeaseRevoke": b"",
 }
 
 
@@ -45,48 +45,40 @@ def padded(raw: bytes, size: int) -> bytes:
         request = raw + length_field(500, bytes(size - len(raw) - overhead))
         if len(request) == size:
             return request
-    raise AssertionError("no such size")
+    raise AssertionError("cannot pad to this size")
 
 
-@pytest.mark.parametrize("path", WRITES)
-def test_write_over_the_request_limit(target: Target, path: str) -> None:
+@pytest.mark.parametrize("name", WRITES)
+def test_write_over_the_request_limit(target: Target, name: str) -> None:
     """A write that fits in a message but not in the log is rejected as too large."""
-    before = target.facts()
+    before = target.state()
     for size in (REQUEST_BYTES + 100, MESSAGE_BYTES_MAX):
-        outcome = target.call(path, padded(WRITES[path], size))
+        outcome = target.call(METHODS[name], padded(WRITES[name], size))
         assert outcome.code is grpc.StatusCode.INVALID_ARGUMENT, (size, outcome)
         assert outcome.text == errors.REQUEST_TOO_LARGE.message
-    assert target.facts() == before
+    assert target.state() == before
 
 
 def test_message_over_the_transport_limit(target: Target) -> None:
-    """Calls and streams reject it; either gRPC server's wording is accepted."""
-    before = target.facts()
-    for size in (
-        MESSAGE_BYTES_MAX + 1,
-        4 * MESSAGE_BYTES_MAX,
-        5 * MESSAGE_BYTES_MAX,
-        40_000_000,
-    ):
-        for path in (PUT, RANGE, "/etcdserverpb.Maintenance/Status"):
-            outcome = target.call(path, padded(b"", size))
-            assert outcome.code is grpc.StatusCode.RESOURCE_EXHAUSTED, (path, outcome)
+    """Both unary calls and streams reject an oversized message."""
+    before = target.state()
+    limit = MESSAGE_BYTES_MAX
+    for size in (limit + 1, 4 * limit, 5 * limit, 40_000_000):
+        raw = padded(b"", size)
+        for name in ("Put", "Range", "Status"):
+            outcome = target.call(METHODS[name], raw)
+            assert outcome.code is grpc.StatusCode.RESOURCE_EXHAUSTED, (name, outcome)
             assert "larger than max" in outcome.text, outcome
-        queue: SimpleQueue[bytes | None] = SimpleQueue()
-        queue.put(padded(b"", size))
-        call = open_stream(target, WATCH, queue)
-        with pytest.raises(grpc.RpcError):
+        with target.stream(WATCH, raw) as call, pytest.raises(grpc.RpcError):
             next(call)
-        queue.put(None)
         assert call.code() is grpc.StatusCode.RESOURCE_EXHAUSTED, size
-    assert target.call(RANGE, padded(length_field(1, b"k"), MESSAGE_BYTES_MAX)).ok
-    assert target.facts() == before
+    assert target.call(METHODS["Range"], padded(KEY, limit)).ok
+    assert target.state() == before
 
 
 def test_header_bombs(target: Target) -> None:
     """Excessive metadata is rejected or ignored without affecting other calls."""
-    channel: Any = target.channel
-    status = rpc.StatusRequest().SerializeToString()
+    status: Any = target.channel.unary_unary(METHODS["Status"].path)
     bombs: list[Any] = [
         [("x", "y" * 7000)],
         [("x", "y" * 70_000)],
@@ -98,74 +90,54 @@ def test_header_bombs(target: Target) -> None:
         [("token-bin", b"\xff"), ("grpc-timeout-x", "1"), ("te-x", "x")],
     ]
     for metadata in bombs:
-        call = channel.unary_unary("/etcdserverpb.Maintenance/Status").future(
-            status, timeout=30, metadata=metadata
-        )
+        call = status.future(b"", timeout=30, metadata=metadata)
         error = call.exception()
         if error is not None:
             assert call.code() not in FORBIDDEN_CODES, (str(metadata)[:100], error)
-        assert target.facts()
+        assert target.state()
 
 
-def test_a_thousand_calls_at_once(target: Target) -> None:
+def test_concurrent_calls(target: Target) -> None:
     """1000 concurrent calls all complete without affecting each other."""
-    head = rpc.RangeRequest(key=b"k")
-    first = target.must_call(RANGE, head, rpc.RangeResponse).header.revision
-    lease = rpc.LeaseGrantRequest(TTL=3600)
-    kinds = [
-        (PUT, rpc.PutRequest(key=b"k", value=b"v" * 1000)),
-        (RANGE, rpc.RangeRequest(key=b"\0", range_end=b"\0")),
-        (TXN, rpc.TxnRequest(success=[{"request_put": {"key": b"t", "value": b"1"}}])),
-        ("/etcdserverpb.Lease/LeaseGrant", lease),
-        ("/etcdserverpb.Maintenance/HashKV", rpc.HashKVRequest()),
-        (PUT, rpc.PutRequest()),
-        ("/etcdserverpb.Maintenance/Snapshot", rpc.SnapshotRequest()),
-        ("/etcdserverpb.KV/NoSuchMethod", rpc.RangeRequest()),
+    first = target.must_call("Status").header.revision
+    unknown = METHODS["Range"]._replace(path="/etcdserverpb.KV/NoSuchMethod")
+    calls = [
+        (METHODS["Put"], KEY + length_field(2, b"v" * 1000)),
+        (METHODS["Range"], length_field(1, b"\0") + length_field(2, b"\0")),
+        (METHODS["Txn"], put_txn(b"t")),
+        (METHODS["LeaseGrant"], number_field(1, 3600)),
+        (METHODS["HashKV"], b""),
+        (METHODS["Put"], b""),
+        (METHODS["Snapshot"], b""),
+        (unknown, b""),
     ]
-    pending = [
-        target.start_call(path, request.SerializeToString())
-        for _ in range(125)
-        for path, request in kinds
-    ]
+    pending = [target.start_call(*call) for call in calls * 125]
     codes = Counter(target.wait(call).code for call in pending)
     assert codes == {
         grpc.StatusCode.OK: 750,
         grpc.StatusCode.INVALID_ARGUMENT: 125,
         grpc.StatusCode.UNIMPLEMENTED: 125,
     }
-    response = target.must_call(RANGE, head, rpc.RangeResponse)
-    assert response.header.revision == first + 2 * 125
+    assert target.must_call("Status").header.revision == first + 2 * 125
 
 
 def test_watchers_that_never_read(target: Target) -> None:
     """200 unread streams use bounded memory, block no one, and lose no events."""
-    head = target.must_call(RANGE, rpc.RangeRequest(key=b"w"), rpc.RangeResponse)
-    first = head.header.revision + 1
-    queues = []
-    calls = []
-    for _ in range(200):
-        queue: SimpleQueue[bytes | None] = SimpleQueue()
-        create = rpc.WatchCreateRequest(key=b"w", start_revision=first, prev_kv=True)
-        queue.put(rpc.WatchRequest(create_request=create).SerializeToString())
-        queues.append(queue)
-        calls.append(open_stream(target, WATCH, queue, timeout_s=None))
-    put = rpc.PutRequest(key=b"w", value=b"x" * 40_000).SerializeToString()
-    for _ in range(100):
-        assert target.call(PUT, put).ok
-    slowest = calls[-1]
-    seen: list[int] = []
-    for raw in slowest:
-        seen += [e.kv.mod_revision for e in rpc.WatchResponse.FromString(raw).events]
-        if len(seen) == 100:
-            break
-    assert seen == list(range(first, first + 100))
-    assert target.facts()
-    for queue, call in zip(queues, calls, strict=True):
-        queue.put(None)
-        call.cancel()
+    first = target.must_call("Status").header.revision + 1
+    create = rpc.WatchCreateRequest(key=b"w", start_revision=first, prev_kv=True)
+    request = rpc.WatchRequest(create_request=create).SerializeToString()
+    with ExitStack() as stack:
+        for _ in range(200):
+            call = stack.enter_context(target.stream(WATCH, request, timeout_s=None))
+        for _ in range(100):
+            target.must_call("Put", key=b"w", value=b"x" * 40_000)
+        events = (e for raw in call for e in rpc.WatchResponse.FromString(raw).events)
+        for revision in range(first, first + 100):
+            assert next(events).kv.mod_revision == revision
+        assert target.state()
 
 
-def test_noise_on_the_port(target: Target) -> None:
+def test_garbage_connections(target: Target) -> None:
     """Silent, non-HTTP/2 and malformed connections do not affect other clients."""
     host, _, port = target.server.address.rpartition(":")
     preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
@@ -182,22 +154,15 @@ def test_noise_on_the_port(target: Target) -> None:
         preface + settings + b"\0\0\x08\x06\0\0\0\0\0abcdefgh" * 500,
         preface + settings + b"\0\0\x04\x03\0\0\0\0\x07\0\0\0\x08" * 500,
     ]
-    before = target.facts()
-    sockets = []
-    for number in range(150):
-        connection = socket.create_connection((host, int(port)), timeout=20)
-        sockets.append(connection)
-        try:
-            connection.sendall(payloads[number % len(payloads)])
-        except OSError:
-            assert number >= len(payloads) or payloads[number % len(payloads)]
-    try:
-        assert target.facts() == before
-    finally:
-        for connection in sockets:
-            connection.close()
-    assert target.facts() == before
-    wait_for(lambda: open_files(target) < 60, "the server closed them")
+    before = target.state()
+    with ExitStack() as stack:
+        for payload in payloads * 15:
+            connection = socket.create_connection((host, int(port)), timeout=20)
+            with suppress(ConnectionError):
+                stack.enter_context(connection).sendall(payload)
+        assert target.state() == before
+    assert target.state() == before
+    wait_for(lambda: open_files(target) < 60, "the connections are closed")
 
 
 def open_files(target: Target) -> int:

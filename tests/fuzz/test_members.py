@@ -26,9 +26,9 @@ from revstore.state.apply.puts import PlainPut
 from revstore.state.apply.requests import PARSERS
 from revstore.state.mvcc import tables
 from revstore.state.mvcc.store import Store
-from tests.fuzz.odd import OddRequests
 from tests.fuzz.runs import SEED_VARIABLE
-from tests.fuzz.target import SERVER_STREAMS, Rpc, methods
+from tests.fuzz.target import Rpc, methods
+from tests.fuzz.wire import RequestGenerator
 from tests.replica.cluster import VirtualCluster, VirtualMember
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(3000)]
@@ -36,7 +36,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(3000)]
 BACKENDS = {"a": "lmdb", "b": "rocksdb", "c": "memory"}
 ROUNDS, ROUNDS_LONG = 2, 100
 BATCHES, BATCH = 70, 15
-"""About a thousand requests a round."""
+"""About a thousand requests per round."""
 RESTART_EVERY = 10
 REQUEST_BYTES_MAX = 3 << 20
 """Larger than the longest accepted key."""
@@ -48,12 +48,12 @@ STREAMS = (
 )
 
 
-class Members:
+class ClusterFuzzer:
     """The cluster being fuzzed."""
 
     def __init__(self, path: Path, seed: int) -> None:
         self.random = Random(seed)
-        self.requests = OddRequests(self.random)
+        self.requests = RequestGenerator(self.random, valid_share=0.75)
         self.cluster = VirtualCluster(
             path,
             backends=BACKENDS,
@@ -65,15 +65,15 @@ class Members:
         )
         self.cluster.elect("a")
         for member in self.cluster.members.values():
-            self._watch_proposals(member.replica)
+            self._verify_proposals(member.replica)
         self.outcomes: Counter[str] = Counter()
-        self._kinds = [
+        self._methods = [
             method
             for service, weight in WEIGHTS.items()
             for method in methods(service) * weight
         ]
 
-    def _watch_proposals(self, replica: Replica) -> None:
+    def _verify_proposals(self, replica: Replica) -> None:
         """Assert that each proposal equals what peers will parse from its payload."""
         propose: Any = replica.propose
 
@@ -116,9 +116,9 @@ class Members:
             for _ in range(3):
                 stream.push(self.requests.request(kind))
             return stream
-        method: Rpc = random.choice(self._kinds)
-        raw = self.requests.request(method.descriptor)
-        if method.path in SERVER_STREAMS:
+        method: Rpc = random.choice(self._methods)
+        raw = self.requests.request(method.request.DESCRIPTOR)
+        if method.server_stream:
             stream = member.stream(method.path, metadata)
             stream.push(raw)
             stream.half_close()
@@ -133,7 +133,7 @@ class Members:
         if self.random.random() < 0.5:
             self.fuzz()
         member.start()
-        self._watch_proposals(member.replica)
+        self._verify_proposals(member.replica)
 
     def recover(self) -> None:
         """Undo changes that make most requests fail: alarms, auth, extra members."""
@@ -146,16 +146,18 @@ class Members:
                 memberID=alarm.memberID,
                 alarm=alarm.alarm,
             )
-            self._internal(leader, Tag.ALARM, request)
-        self._internal(leader, Tag.AUTH_DISABLE, rpc.AuthDisableRequest())
-        own = {member.replica.member_id for member in self.cluster.members.values()}
+            self._propose(leader, Tag.ALARM, request)
+        self._propose(leader, Tag.AUTH_DISABLE, rpc.AuthDisableRequest())
+        original_ids = {
+            member.replica.member_id for member in self.cluster.members.values()
+        }
         for listed in replica.cluster.members():
-            if listed.ID not in own:
+            if listed.ID not in original_ids:
                 remove = rpc.MemberRemoveRequest(ID=listed.ID)
                 call = leader.call("Cluster/MemberRemove", remove)
                 self.cluster.until(lambda call=call: call.outcome is not None)  # type: ignore[misc]
 
-    def _internal(self, leader: VirtualMember, tag: Tag, request: Message) -> None:
+    def _propose(self, leader: VirtualMember, tag: Tag, request: Message) -> None:
         results: list[object] = []
         leader.replica.proposer.propose_internal(tag, request, results.append)
         self.cluster.until(lambda: results)
@@ -175,32 +177,28 @@ class Members:
 
 
 def _system_rows(store: Store) -> dict[str, list[Pair]]:
-    """Leases, alarms, users and members."""
+    """Return the stored leases, alarms, users and members."""
     names = (*tables.SYSTEM_KEYSPACES, tables.LEASE_KEY)
     return {name: store.system_scan(name) for name in names}
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """Parametrize over all seeds, or the one set in the environment."""
-    chosen = os.environ.get(SEED_VARIABLE)
+    override = os.environ.get(SEED_VARIABLE)
     count = ROUNDS_LONG if metafunc.config.getoption("--long") else ROUNDS
-    metafunc.parametrize("seed", [int(chosen)] if chosen else range(count))
+    metafunc.parametrize("seed", [int(override)] if override else range(count))
 
 
 def test_members_stay_consistent(tmp_path: Path, seed: int) -> None:
     """After any requests, all members have the same data and can restart."""
-    sys.stdout.write(
-        f"replay: {SEED_VARIABLE}={seed} pytest tests/fuzz -k stay_consistent\n"
-    )
-    members = Members(tmp_path, seed)
+    sys.stdout.write(f"replay with {SEED_VARIABLE}={seed}\n")
+    fuzzer = ClusterFuzzer(tmp_path, seed)
     for number in range(1, BATCHES + 1):
-        members.fuzz()
+        fuzzer.fuzz()
         if number % RESTART_EVERY == 0:
-            members.restart()
-            members.recover()
-            members.check()
-    members.cluster.close()
-    outcomes = members.outcomes
-    assert min(outcomes["done"], outcomes["rejected"]) > outcomes.total() // 10, (
-        outcomes
-    )
+            fuzzer.restart()
+            fuzzer.recover()
+            fuzzer.check()
+    fuzzer.cluster.close()
+    outcomes = fuzzer.outcomes
+    assert min(outcomes["done"], outcomes["rejected"]) > outcomes.total() // 10

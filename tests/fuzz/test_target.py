@@ -4,38 +4,44 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-import grpc
 import pytest
+from grpc import StatusCode
 
 from revstore.proto import rpc_pb2 as rpc
-from tests.fuzz.target import Outcome, Rpc, Target, methods, start_target
+from tests.fuzz.target import (
+    MALFORMED,
+    METHODS,
+    Outcome,
+    Rpc,
+    Target,
+    methods,
+    start_target,
+)
 
 pytestmark = pytest.mark.slow
 
-PUT = next(method for method in methods("KV") if method.path.endswith("/Put"))
+PUT = METHODS["Put"]
 VALID = rpc.PutRequest(key=b"k").SerializeToString()
-REJECTED = Outcome(grpc.StatusCode.INVALID_ARGUMENT, "etcdserver: key not found")
+REJECTED = Outcome(StatusCode.INVALID_ARGUMENT, "etcdserver: key not found")
 
 
-class Liar(Target):
+class LyingTarget(Target):
     """Applies every put but reports it as rejected."""
 
-    def call(self, path: str, raw: bytes, token: str = "") -> Outcome:
-        """Make one call."""
-        outcome = super().call(path, raw, token)
-        return REJECTED if path == PUT.path else outcome
+    def call(self, method: Rpc, raw: bytes, token: str = "") -> Outcome:
+        outcome = super().call(method, raw, token)
+        return REJECTED if method == PUT else outcome
 
 
 @pytest.fixture(scope="module")
 def target(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Target]:
-    """A server for the tests of this module."""
     with start_target(tmp_path_factory.mktemp("checks")) as target:
         yield target
 
 
 def test_side_effect_of_a_rejected_request_is_detected(target: Target) -> None:
     """A request that fails but changes the state fails the check."""
-    liar = Liar(target.server, target.data_dir)
+    liar = LyingTarget(target.server)
     with pytest.raises(AssertionError, match="key not found"):
         liar.fuzz(PUT, VALID)
     liar.close()
@@ -44,20 +50,14 @@ def test_side_effect_of_a_rejected_request_is_detected(target: Target) -> None:
 @pytest.mark.parametrize(
     ("raw", "outcome"),
     [
-        (VALID, Outcome(grpc.StatusCode.INTERNAL, "revstore: internal error")),
-        (VALID, Outcome(grpc.StatusCode.UNKNOWN, "etcdserver: what")),
-        (VALID, Outcome(grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded")),
-        (VALID, Outcome(grpc.StatusCode.INVALID_ARGUMENT, "no idea")),
-        (
-            VALID,
-            Outcome(grpc.StatusCode.INVALID_ARGUMENT, "revstore: malformed request: x"),
-        ),
-        (
-            b"\xff",
-            Outcome(grpc.StatusCode.INVALID_ARGUMENT, "etcdserver: key not found"),
-        ),
-        (b"\xff", Outcome(grpc.StatusCode.OK, "", [b""])),
-        (VALID, Outcome(grpc.StatusCode.OK, "", [])),
+        (VALID, Outcome(StatusCode.INTERNAL, "revstore: internal error")),
+        (VALID, Outcome(StatusCode.UNKNOWN, "etcdserver: what")),
+        (VALID, Outcome(StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded")),
+        (VALID, Outcome(StatusCode.INVALID_ARGUMENT, "no idea")),
+        (VALID, Outcome(StatusCode.INVALID_ARGUMENT, MALFORMED + "x")),
+        (b"\xff", REJECTED),
+        (b"\xff", Outcome(StatusCode.OK, "", [b""])),
+        (VALID, Outcome(StatusCode.OK, "", [])),
     ],
 )
 def test_bad_outcomes_are_detected(
@@ -70,5 +70,4 @@ def test_bad_outcomes_are_detected(
 
 def test_all_methods_are_known() -> None:
     """Every single-request method is fuzzed."""
-    rpcs: list[Rpc] = methods()
-    assert len(rpcs) == len({method.path for method in rpcs}) == 42
+    assert len(methods()) == len(METHODS) == 42
