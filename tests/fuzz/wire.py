@@ -125,7 +125,7 @@ class RequestGenerator:
             return random.randint(1, 200)
         if not valid and self._chance(0.3):
             return random.getrandbits(64)
-        return random.choice(VALID_NUMBERS if valid else NUMBERS)
+        return int(random.choice(VALID_NUMBERS if valid else NUMBERS))
 
     def _large_txn(self) -> bytes:
         """Return a transaction close to the width or depth limit."""
