@@ -1,11 +1,11 @@
-"""A configuration service that caches the newest settings in each instance.
+"""A configuration service in which every instance caches the latest settings.
 
     pip install fastapi uvicorn
     STORE=http://127.0.0.1:2379 uvicorn config_service:app
 
-Without STORE the settings are stored in the directory "config". If you add responses
-that stream events, start uvicorn with ``--timeout-graceful-shutdown 5``, because it
-closes the store only after all responses have ended.
+Without STORE, the settings are kept in the "config" directory. If you add streaming
+responses, start uvicorn with ``--timeout-graceful-shutdown 5``, because it
+closes the store only after all responses have finished.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ Settings = dict[str, str | int | bool]
 PREFIX = "config/"
 
 cache: dict[str, KeyValue[Settings]] = {}
-"""The newest settings by service."""
+"""The latest settings for each service."""
 
 
 def open_store() -> revstore.aio.AsyncOpening[AsyncTypedStore[Settings]]:
@@ -38,9 +38,9 @@ def open_store() -> revstore.aio.AsyncOpening[AsyncTypedStore[Settings]]:
 
 
 async def mirror(store: AsyncTypedStore[Settings], ready: asyncio.Event) -> None:
-    """Keep ``cache`` equal to the store."""
+    """Keep ``cache`` in sync with the store."""
     while True:
-        # The watch starts before the read, so that no event is missed in between.
+        # Start the watch before reading, so that no event is missed in between.
         async with store.watch(prefix=PREFIX) as watcher:
             pairs = {
                 pair.key.decode().removeprefix(PREFIX): pair
@@ -52,8 +52,7 @@ async def mirror(store: AsyncTypedStore[Settings], ready: asyncio.Event) -> None
             try:
                 await apply_events(watcher)
             except WatchCanceled:
-                # The connection was lost for so long that the missed events are
-                # compacted: read everything again.
+                # The events we missed while disconnected were compacted; start over.
                 continue
 
 
@@ -84,7 +83,7 @@ app = FastAPI(lifespan=lifespan)
 
 @app.get("/{service}")
 async def read(service: str, response: Response) -> Settings:
-    """Return the settings of a service; the ETag is their revision."""
+    """Return a service's settings; the ETag is their revision."""
     if service not in cache:
         raise HTTPException(404, f"no settings for {service}")
     response.headers["ETag"] = str(cache[service].mod_revision)
@@ -93,7 +92,7 @@ async def read(service: str, response: Response) -> Settings:
 
 @app.put("/{service}")
 async def write(service: str, settings: Settings, if_revision: int = 0) -> int:
-    """Replace the settings of a service if they are still at ``if_revision``."""
+    """Replace a service's settings if they are still at ``if_revision``."""
     store: AsyncTypedStore[Settings] = app.state.store
     result = await store.replace(PREFIX + service, settings, if_revision=if_revision)
     if result is None:

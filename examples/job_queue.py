@@ -1,9 +1,9 @@
-"""A job queue. If a worker dies, another one gets its job.
+"""A job queue. If a worker dies, another one picks up its job.
 
     python examples/job_queue.py data add "resize cat.png" "resize dog.png"
     python examples/job_queue.py data work
 
-For workers on several machines, use the URL of a server instead of the directory.
+For workers on several machines, use a server URL instead of the directory.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from revstore.recipes import Queue
 
 @dataclass
 class Task:
-    """The content of a job."""
+    """A job's payload."""
 
     command: str
     attempts: int = 3
@@ -32,7 +32,7 @@ def open_store(location: str) -> revstore.TypedStore[Task]:
 
 
 def work(queue: Queue[Task, Task], idle_s: float) -> int:
-    """Process jobs until the queue is empty for ``idle_s``; return their number."""
+    """Process jobs until the queue is empty for ``idle_s``; return the count."""
     count = 0
     for job in queue.jobs(timeout_s=idle_s):
         # After an exception, or if this process dies, another worker gets the job.

@@ -1,7 +1,7 @@
-"""A notebook session that stores the results of experiments with their history.
+"""A notebook session that stores experiment results along with their history.
 
 Each ``# %%`` line starts a cell. The first cell opens the store, so run it only once.
-You can repeat the others.
+The other cells can be rerun.
 """
 
 # %%
@@ -11,7 +11,7 @@ from revstore.codecs import Json
 store = revstore.open("experiments", codec=Json(dict[str, float]))
 print(store)
 
-# %% Store results, with one key for each experiment.
+# %% Store results, one key per experiment.
 for step in range(1, 6):
     store.put("run/a", {"step": step, "loss": 1 / step})
     store.put("run/b", {"step": step, "loss": 2 / step**2})
@@ -31,7 +31,7 @@ for row in table.select(["revision", "key", "value"]).slice(7).to_pylist():
 
 # %% Plot the history.
 def plot(key: str, width: int = 40) -> None:
-    """Print the loss of a run at each revision."""
+    """Print a run's loss at each revision."""
     for event in store.history(key):
         if event.value is not None:
             loss = event.value["loss"]

@@ -1,5 +1,5 @@
-"""The conformance suite: tests that a plugin fulfills the contract of its kind.
+"""The conformance suite, which tests a plugin against its contract.
 
-``revstore conformance run NAME`` runs it; ``revstore_conformance.testing`` does the
-same in pytest.
+Run it with ``revstore conformance run NAME``, or from pytest through
+``revstore_conformance.testing``.
 """

@@ -1,36 +1,33 @@
-"""``revstore conformance``: runs the checks of a plugin and writes reports."""
+"""The ``revstore conformance`` command."""
 
 from __future__ import annotations
 
 import sys
 import time
 from pathlib import Path
-from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING
 
 import click
 
-if TYPE_CHECKING:
-    from revstore_conformance.report import Report
-    from revstore_conformance.verdict import Outcome
+from revstore_conformance.harness import find
+from revstore_conformance.html_report import to_html
+from revstore_conformance.report import make_report
+from revstore_conformance.runner import Runner
 
 
 @click.group()
 def conformance() -> None:
-    """Check that a plugin satisfies the contract of its kind."""
+    """Check that a plugin satisfies its contract."""
 
 
 @conformance.command()
 @click.argument("name")
-@click.option(
-    "--quick", is_flag=True, help="Test every clause with fewer cases, within seconds."
-)
+@click.option("--quick", is_flag=True, help="Test every clause with fewer cases.")
 @click.option(
     "--option",
     "options",
     multiple=True,
     metavar="KEY=VALUE",
-    help="Option of the plugin.",
+    help="Set a plugin option.",
 )
 @click.option(
     "--report",
@@ -40,11 +37,9 @@ def conformance() -> None:
     help="Write report.html, .json, .xml and badge.svg.",
 )
 @click.option(
-    "--check", "only", multiple=True, metavar="CHECK", help="Run this check only."
+    "--check", "only", multiple=True, metavar="CHECK", help="Run only this check."
 )
-@click.option(
-    "--seed", default=0, help="Seed of all random choices.", show_default=True
-)
+@click.option("--seed", default=0, help="Random seed.", show_default=True)
 @click.option("--jobs", default=2, help="Number of processes.", show_default=True)
 @click.option(
     "--timeout",
@@ -65,56 +60,37 @@ def run(
     timeout_s: float,
     as_json: bool,
 ) -> int:
-    """Run all checks on the installed plugin NAME.
+    """Run the conformance checks on the installed plugin NAME.
 
-    The verdict is PASS if every clause of the contract has passed or is declared as
-    unsupported; otherwise the exit code is 1. If plugins of several kinds have the same
-    name, use KIND:NAME.
+    The verdict is PASS if every clause passes or is declared unsupported; otherwise the
+    exit code is 1. Use KIND:NAME if plugins of different kinds share a name.
     """
-    from revstore_conformance import report
-    from revstore_conformance.formats import text, write_all
-    from revstore_conformance.runner import Runner
-    from revstore_conformance.subject import find
-
-    subject = find(name, options=_parse_options(options), seed=seed, quick=quick)
-    with TemporaryDirectory() as directory:
-        # An invalid option is a mistake of the caller, not of the plugin.
-        subject.harness(Path(directory)).plugin_options()
+    if malformed := [option for option in options if "=" not in option]:
+        raise click.BadParameter(f"{malformed[0]!r} is not KEY=VALUE")
+    values = dict(option.split("=", 1) for option in options)
+    subject = find(name, options=values, seed=seed, quick=quick)
+    # Validate the options now, so that a typo is not blamed on the plugin.
+    subject.harness(Path()).plugin_options()
     checks = list(subject.checks())
     if unknown := sorted(set(only) - set(checks)):
-        text_of_error = f"unknown check {unknown[0]!r}; valid: {', '.join(checks)}"
-        raise click.UsageError(text_of_error)
-    chosen = list(only) or checks
-    start = time.monotonic()
+        valid = ", ".join(checks)
+        raise click.UsageError(f"unknown check {unknown[0]!r}; valid checks: {valid}")
+    runner = Runner(subject, only or checks, timeout_s)
+    start, label = time.monotonic(), f"{subject.kind} {subject.name}"
     with click.progressbar(
-        length=len(chosen),
-        label=f"{subject.kind} {subject.name}",
-        file=sys.stderr,
-        item_show_func=lambda outcome: outcome and outcome.check,
+        only or checks, label=label, file=sys.stderr, item_show_func=lambda name: name
     ) as bar:
-
-        def show(outcome: Outcome) -> None:
-            bar.update(1, outcome)
-
-        outcomes = Runner(subject, chosen, show, jobs=jobs, timeout_s=timeout_s).run()
-    result = report.make_report(subject, outcomes, time.monotonic() - start)
-    click.echo(report.as_json(result).decode() if as_json else text(result))
+        runner.on_outcome = lambda outcome: bar.update(1, outcome.check)
+        outcomes = runner.run(jobs)
+    report = make_report(subject, outcomes, time.monotonic() - start)
+    click.echo(report.to_json().decode() if as_json else report.to_text())
     if folder is not None:
-        write_all(result, folder)
-        click.echo(f"reports written to {folder}: open report.html", err=True)
-    return _exit_code(result, bool(only))
-
-
-def _parse_options(options: tuple[str, ...]) -> dict[str, str]:
-    for option in options:
-        if "=" not in option:
-            raise click.BadParameter(f"{option!r} is not KEY=VALUE")
-    return dict(option.split("=", 1) for option in options)
-
-
-def _exit_code(report: Report, partial: bool) -> int:
-    if partial:
-        return int(
-            any(outcome.verdict in ("fail", "not run") for outcome in report.outcomes)
-        )
+        folder.mkdir(parents=True, exist_ok=True)
+        (folder / "report.json").write_bytes(report.to_json())
+        (folder / "report.xml").write_bytes(report.to_junit())
+        (folder / "report.html").write_text(to_html(report), "utf-8")
+        (folder / "badge.svg").write_text(report.to_badge(), "utf-8")
+        click.echo(f"reports written to {folder}; open report.html", err=True)
+    if only:
+        return int(any(outcome.verdict in ("fail", "not run") for outcome in outcomes))
     return int(report.verdict != "PASS")

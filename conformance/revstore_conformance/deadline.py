@@ -1,7 +1,7 @@
-"""A timeout for each call of a plugin, so that a call that hangs fails its check.
+"""Per-call timeouts, so that a plugin that hangs fails the check.
 
-Each check runs on its own thread, and its position is observed from another one. Python
-cannot stop a thread, so a hanging one continues until the process exits.
+The check runs on its own thread while the caller samples its stack. Python cannot kill
+a thread, so a hung one lives on until the process exits.
 """
 
 from __future__ import annotations
@@ -11,130 +11,113 @@ import linecache
 import sys
 import threading
 import traceback
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Iterable
+from itertools import takewhile
+from types import FrameType
+from typing import Any, Generic, TypeVar
 
-from revstore_conformance.resources import is_working
+from revstore_conformance.failures import in_suite
+from revstore_conformance.resources import is_busy
 
-CALL_TIMEOUT_S = 60.0
-"""Maximum time for one call of a plugin, or for a child process that makes some. Only
-calls that hang take this long.
-"""
+T = TypeVar("T")
 
-TIMED_OUT = "within its time limit of"
-"""Part of the message of each ``CallTimeoutError``."""
-
-WORKING_FACTOR = 3
-"""Factor for calls that use the processor or wait for a disk."""
-
-_SUITE = "revstore_conformance"
-_OBSERVATIONS = 20
-"""Number of times that a call is observed before its timeout."""
+TIMED_OUT = "within the time limit of"
+"""Appears in every ``CallTimeoutError`` message."""
+BUSY_FACTOR = 3
+"""Timeouts stretch by this factor while a call uses the CPU or waits for the disk."""
+_SAMPLES = 20
 
 
 class CallTimeoutError(AssertionError):
-    """A call did not return before its timeout."""
+    def __init__(self, stack: list[FrameType], timeout_s: float) -> None:
+        awaits = _pending_awaits(stack)
+        what = "an awaited event did not occur" if awaits else "a call did not return"
+        super().__init__(f"{what} {TIMED_OUT} {timeout_s:g} s")
+        self.statement = awaits or _first_suite_line(stack)
+        self.is_idle = bool(awaits)
+        """True if the event loop was idle rather than blocked in a call."""
 
-    statement = ""
-    """The line of the check that made the call."""
-    is_idle = False
-    """True if the event loop was idle, and the check awaited something in vain."""
 
+class CallThread(threading.Thread, Generic[T]):
+    """Runs one call. Unlike an executor's threads, it cannot block process exit."""
 
-def run_with_deadline(check: Callable[[], None], timeout_s: float) -> None:
-    """Run a check in which each call of the plugin may take ``timeout_s``.
+    def __init__(self, call: Callable[[], T]) -> None:
+        super().__init__(daemon=True)
+        self._call = call
+        self._error: BaseException | None = None
+        self.start()
 
-    Raises:
-        CallTimeoutError: a call did not return; the message contains the stacks.
-        BaseException: the exception of the check.
-    """
-    raised: list[BaseException] = []
-
-    def body() -> None:
+    def run(self) -> None:
         try:
-            check()
+            self._result = self._call()
         except BaseException as exc:
-            raised.append(exc)
+            self._error = exc
 
-    others = set(sys._current_frames())
-    thread = threading.Thread(target=body, name="conformance check", daemon=True)
-    thread.start()
-    position, observations = _position_of(thread), 0.0
-    while thread.is_alive():
-        thread.join(timeout_s / _OBSERVATIONS)
-        position_now = _position_of(thread)
-        # Count observations instead of seconds: this process may have been suspended.
-        observations += 1 / WORKING_FACTOR if is_working() else 1
-        if position_now != position:
-            position, observations = position_now, 0.0
-        elif thread.is_alive() and observations > _OBSERVATIONS:
-            awaited_lines = _awaited_lines(thread)
-            text = (
-                "an awaited event did not occur"
-                if awaited_lines
-                else "a call did not return"
-            )
-            error = CallTimeoutError(f"{text} {TIMED_OUT} {timeout_s:g} s")
-            error.add_note(_stacks(others))
-            error.statement = awaited_lines or _statement(thread)
-            error.is_idle = bool(awaited_lines)
+    def exception(self) -> BaseException | None:
+        self.join()
+        return self._error
+
+    def result(self) -> T:
+        if (error := self.exception()) is not None:
             raise error
-    if raised:
-        raise raised[0]
+        return self._result
 
 
-def _position_of(thread: threading.Thread) -> list[tuple[int, int]]:
-    """Return the current position in the check, including the call in progress.
+def run_with_deadline(
+    check: Callable[[], None], timeout_s: float
+) -> BaseException | None:
+    """Run a check, allowing ``timeout_s`` per plugin call; return any exception."""
+    unrelated_threads = set(sys._current_frames())
+    thread = CallThread(check)
+    previous, samples = _position(thread), 0.0
+    while thread.is_alive():
+        thread.join(timeout_s / _SAMPLES)
+        # Count samples rather than seconds, in case this process gets suspended.
+        samples += 1 / BUSY_FACTOR if is_busy() else 1
+        if (position := _position(thread)) != previous:
+            previous, samples = position, 0.0
+        elif thread.is_alive() and samples > _SAMPLES:
+            error = CallTimeoutError(_stack(thread), timeout_s)
+            for ident, frame in sys._current_frames().items():
+                if ident not in unrelated_threads:
+                    error.add_note("".join(traceback.format_stack(frame)))
+            return error
+    return thread.exception()
 
-    The position inside that call is ignored: a plugin that retries forever hangs, too.
+
+def _stack(thread: threading.Thread) -> list[FrameType]:
+    """Return a thread's frames, innermost first."""
+    top = sys._current_frames().get(thread.ident or 0)
+    return [frame for frame, _ in traceback.walk_stack(top)] if top else []
+
+
+def _position(thread: threading.Thread) -> object:
+    """Identify the call that the check is currently making.
+
+    Movement inside that call is ignored, since retrying forever is a hang too.
     """
-    frames: list[tuple[int, int]] = []
-    frame = sys._current_frames().get(thread.ident or 0)
-    called = 0
-    while frame is not None:
-        if str(frame.f_globals.get("__name__")).startswith(_SUITE):
-            frames.append((id(frame), frame.f_lasti))
-        elif not frames:
-            called = id(frame)
-        frame = frame.f_back
-    return [(called, 0), *frames]
+    stack = _stack(thread)
+    callees = [id(frame) for frame in takewhile(lambda f: not in_suite(f), stack)]
+    return callees[-1:], [(id(f), f.f_lasti) for f in stack if in_suite(f)]
 
 
-def _statement(thread: threading.Thread) -> str:
-    """Return the innermost line of the suite on the thread of a check."""
-    frame = sys._current_frames().get(thread.ident or 0)
-    while frame is not None:
-        if str(frame.f_globals.get("__name__")).startswith(_SUITE):
-            return linecache.getline(frame.f_code.co_filename, frame.f_lineno).strip()
-        frame = frame.f_back
+def _first_suite_line(frames: Iterable[FrameType]) -> str:
+    for frame in filter(in_suite, frames):
+        return linecache.getline(frame.f_code.co_filename, frame.f_lineno).strip()
     return ""
 
 
-def _awaited_lines(thread: threading.Thread) -> str:
-    """Return the lines of the suite that await something, if the event loop is idle."""
-    frame = sys._current_frames().get(thread.ident or 0)
-    if frame is None or frame.f_globals.get("__name__") != "selectors":
+def _pending_awaits(stack: list[FrameType]) -> str:
+    """If the event loop is idle, return the suite lines where tasks are suspended."""
+    loops = [f.f_locals["self"] for f in stack if f.f_code.co_name == "run_forever"]
+    if not loops or stack[0].f_globals.get("__name__") != "selectors":
         return ""
-    while frame is not None and frame.f_code.co_name != "run_forever":
-        frame = frame.f_back
     lines = []
-    for task in asyncio.all_tasks(frame.f_locals["self"]) if frame else ():
+    for task in asyncio.all_tasks(loops[0]):
         coroutine: Any = task.get_coro()
-        line = ""
-        while inner := getattr(coroutine, "cr_frame", None):
-            if str(inner.f_globals.get("__name__")).startswith(_SUITE):
-                line = linecache.getline(inner.f_code.co_filename, inner.f_lineno)
+        frames = []
+        while frame := getattr(coroutine, "cr_frame", None):
+            frames.append(frame)
             coroutine = coroutine.cr_await
-        lines += [line.strip()] if line else []
-    return "\n".join(lines)
-
-
-def _stacks(other_threads: set[int]) -> str:
-    """Return the stacks of a check's thread and of the threads it has started."""
-    frames = sys._current_frames().items()
-    stacks = [
-        traceback.format_stack(frame)
-        for thread, frame in frames
-        if thread not in other_threads
-    ]
-    return "\n".join("".join(stack) for stack in stacks)
+        lines.append(_first_suite_line(reversed(frames)))
+    return "\n".join(filter(None, lines))

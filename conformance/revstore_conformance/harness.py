@@ -1,182 +1,198 @@
-"""The plugin under test, and the functions that run checks of all kinds.
-
-The plugin is loaded from the module that its entry point names, as the server does.
-"""
+"""Finds and loads the plugin under test, and provides what its checks need."""
 
 from __future__ import annotations
 
-import importlib
 import json
+import os
+import re
+import signal
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Mapping
+from importlib import import_module
 from itertools import count
 from pathlib import Path
-from typing import Any, ClassVar, Self
+from types import ModuleType
+from typing import Any, ClassVar
 
 import msgspec
 
-from revstore.interfaces import backend, channel, consensus, peers, transport, wal
+from revstore.common.closing import Closing
+from revstore.errors import PluginError, UsageError
+from revstore.interfaces import channel, peers
 from revstore.plugin.document import clauses
+from revstore.plugin.manager import PluginManager
 from revstore.plugin.options import OptionText, convert_options
-from revstore_conformance.causes import CAUSES
-from revstore_conformance.deadline import (
-    CALL_TIMEOUT_S,
-    CallTimeoutError,
-    run_with_deadline,
-)
-from revstore_conformance.explain import clauses_of, explain, requirement_of, text_of
-from revstore_conformance.recorder import recorded
-from revstore_conformance.system_calls import child_environment
-from revstore_conformance.tracebacks import child_failed
-from revstore_conformance.verdict import (
-    ClauseError,
-    Explanation,
-    NotRun,
-    Outcome,
-    Unsupported,
-    Verdict,
-)
+from revstore_conformance.failures import Unsupported, child_error, summarize
+from revstore_conformance.recorder import recordable
+from revstore_conformance.system_calls import CHILD_TIMEOUT_S, child_environment
 
-CONTRACTS = {"backend": backend, "wal": wal, "consensus": consensus}
+Check = Callable[..., Any]
+ChildTask = tuple[Callable[..., None], *tuple[int, ...]]
+"""A function to run in a child process, and its extra arguments; see ``child_main``."""
+
 QUICK_DIVISOR = 10
-REPEATED_S = 3.0
-"""A failed check is repeated to record its calls, unless it took longer than this."""
-
-CHILD_TIMEOUT_S = 240.0
-"""Timeout of a child process; only reached by checks that fail."""
-HANGING_TIMEOUT_S = 5.0
-"""Timeout of a call after another call of the plugin has hung."""
-_hanging: set[tuple[str, str]] = set()
+TIMEOUT_AFTER_HANG_S = 5.0
+"""Call timeout once a plugin has hung, so that the rest of its run fails quickly."""
+_hung_plugins: set[tuple[str, str]] = set()
 
 
-def load_plugin(kind: str, module: str, name: str = "") -> Any:
-    """Return the plugin that a module registers; ``name`` selects one of several.
+class Subject(msgspec.Struct, frozen=True, kw_only=True):
+    """The plugin under test and the settings for the run."""
+
+    kind: str
+    module: str
+    name: str
+    distribution: str = ""
+    version: str = ""
+    display_name: str = ""
+    """NAME or KIND:NAME, as given on the command line."""
+    options: Mapping[str, Any] = {}
+    seed: int = 0
+    quick: bool = False
+    """Run every check, but with fewer kills, power failures, examples and rows."""
+
+    def checks(self) -> dict[str, Check]:
+        return {short_name(check): check for check in load_suite(self.kind).CHECKS}
+
+    def harness(self, root: Path, call_timeout_s: float = 60.0) -> PluginUnderTest:
+        """Load the plugin; its files go under ``root``."""
+        cls: type[PluginUnderTest] = load_suite(self.kind).HARNESS
+        return cls(self, root, call_timeout_s)
+
+    def replay_command(self, check: Check) -> str:
+        name = self.display_name or self.name
+        parts = [f"revstore conformance run {name} --check {short_name(check)}"]
+        parts += [f"--option {key}={self.options[key]}" for key in sorted(self.options)]
+        parts += [f"--seed {self.seed}"] if self.seed else []
+        return " ".join([*parts, "--quick"] if self.quick else parts)
+
+
+def find(display_name: str, **settings: Any) -> Subject:
+    """Look up an installed plugin by NAME or KIND:NAME.
 
     Raises:
-        ImportError: the module does not exist.
-        LookupError: the module registers no plugin of that kind and name.
+        PluginError: the plugin does not exist or cannot be loaded.
+        UsageError: the name is ambiguous.
     """
-    plugins: list[Any] = []
-    getattr(importlib.import_module(module), f"revstore_register_{kind}")(
-        plugins.append
-    )
-    for plugin in plugins:
-        if name in ("", plugin.name):
-            return plugin
-    raise LookupError(f"{module} does not register a {kind} named {name!r}")
+    kind, _, name = display_name.rpartition(":")
+    installed = PluginManager().all()
+    matches = [p for p in installed if p.name == name and kind in ("", p.kind)]
+    if not matches:
+        names = ", ".join(sorted({plugin.name for plugin in installed}))
+        raise PluginError(f"unknown plugin {display_name!r}; installed: {names}")
+    report = matches[0]
+    if report.status not in ("ok", "driver missing"):
+        raise PluginError(f"{display_name}: {report.detail}")
+    if len(matches) > 1:
+        choices = " or ".join(f"{match.kind}:{name}" for match in matches)
+        raise UsageError(f"{display_name!r} is ambiguous; use {choices}")
+    subject = msgspec.convert(report, Subject, from_attributes=True)
+    return msgspec.structs.replace(subject, display_name=display_name, **settings)
 
 
-class PluginUnderTest:
-    """Loads the plugin, and creates directories and child processes for its checks."""
+class PluginUnderTest(Closing):
+    """Base class of the harnesses, one per plugin kind."""
 
-    kind: ClassVar[str]
-    child_module: ClassVar[str]
-    """Module for child processes; its arguments are a command, the plugin and a
-    directory.
-    """
-    return_clause: ClassVar[str]
-    """The clause that requires every call to return."""
+    hang_clause: ClassVar[str]
+    """The clause that a hanging call violates."""
     call_timeout_s_min: ClassVar[float] = 0.0
-    """Minimum timeout for calls of this kind of plugin, even in a quick run."""
 
-    def __init__(
-        self,
-        module: str,
-        root: Path,
-        options: Mapping[str, Any] | None = None,
-        *,
-        name: str = "",
-        seed: int = 0,
-        call_timeout_s: float = CALL_TIMEOUT_S,
-        quick: bool = False,
-        display_name: str = "",
-    ) -> None:
-        self.module = module
-        self.root = root
-        self.plugin = load_plugin(self.kind, module, name)
-        self.options = {**getattr(self.plugin, "small_options", {}), **(options or {})}
-        self.seed = seed
-        """Seed of all random numbers in the checks; printed after a failure."""
-        self.quick = quick
-        """Run all checks with fewer kills, power failures, examples and rows."""
-        self.display_name = display_name or self.plugin.name
-        """Name of the plugin on the command line."""
-        if (module, self.plugin.name) in _hanging:
-            call_timeout_s = min(call_timeout_s, HANGING_TIMEOUT_S)
-        self.call_timeout_s = max(call_timeout_s, self.call_timeout_s_min)
-        """Timeout of each call of the plugin."""
-        self._numbers = count(1)
+    def __init__(self, subject: Subject, root: Path, timeout_s: float = 60.0) -> None:
+        self.subject = subject
+        self.seed = subject.seed
+        plugins: list[Any] = []
+        module = import_module(subject.module)
+        getattr(module, f"revstore_register_{subject.kind}")(plugins.append)
+        self.plugin = {plugin.name: plugin for plugin in plugins}[subject.name]
+        self.capabilities = self.plugin.capabilities
+        if (subject.module, subject.name) in _hung_plugins:
+            timeout_s = min(timeout_s, TIMEOUT_AFTER_HANG_S)
+        self.call_timeout_s = max(timeout_s, self.call_timeout_s_min)
+        self._directories = (root / f"store-{number}" for number in count(1))
         self._children: list[subprocess.Popen[str]] = []
+        self._cleanups: list[Callable[[], None]] = []
 
     def plugin_options(self) -> Any:
-        """Return the options converted for the plugin's factory."""
-        values = {
-            name: OptionText(value) if isinstance(value, str) else value
-            for name, value in self.options.items()
-        }
-        owner = f"{self.kind} {self.plugin.name!r}"
-        return convert_options(self.plugin.options, values, owner)
+        options = {**getattr(self.plugin, "small_options", {}), **self.subject.options}
+        options |= {k: OptionText(v) for k, v in options.items() if isinstance(v, str)}
+        owner = f"{self.subject.kind} {self.subject.name!r}"
+        return convert_options(self.plugin.options, options, owner)
 
-    def perform(self, check: Callable[..., Any]) -> None:
-        """Call a check with the arguments of its kind. Raises: as the check."""
+    def instantiate(self, *args: object) -> Any:
+        return recordable(self.plugin.factory(*args, self.plugin_options()))
+
+    def perform(self, check: Check) -> None:
+        """Call a check. Subclasses override this to pass other arguments."""
         check(self)
 
-    def amount(self, full: int) -> int:
-        """Return ``full``, or a smaller number in a quick run."""
-        return -(-full // QUICK_DIVISOR) if self.quick else full
-
-    def replay(self, check: Callable[..., Any]) -> str:
-        """Return the command that repeats a check."""
-        parts = [
-            "revstore conformance run",
-            self.display_name,
-            f"--check {short_name(check)}",
-        ]
-        small = getattr(self.plugin, "small_options", {})
-        custom_options = self.options.items() - small.items()
-        parts += [f"--option {name}={value}" for name, value in sorted(custom_options)]
-        parts += [f"--seed {self.seed}"] * bool(self.seed)
-        return " ".join([*parts, *["--quick"] * self.quick])
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *exc: object) -> None:
-        """Close everything that the checks left open."""
+    def scaled(self, full: int) -> int:
+        """Return ``full``, or a fraction of it in a quick run."""
+        return -(-full // QUICK_DIVISOR) if self.subject.quick else full
 
     def require(self, is_supported: bool, declaration: str) -> None:
-        """Skip the check if the plugin does not declare the capability that it tests.
-
-        Raises:
-            Unsupported: ``holds`` is False.
-        """
+        """Skip the check unless the plugin has the capability it needs."""
         if not is_supported:
             raise Unsupported(f"{self.plugin.name} declares: {declaration}")
 
-    def directory(self) -> Path:
-        path = self.root / f"store-{next(self._numbers)}"
+    def new_directory(self) -> Path:
+        path = next(self._directories)
         path.mkdir(parents=True)
         return path
 
-    def child_command(self, command: str, directory: Path, *rest: str) -> list[str]:
-        """Return the ``python -m`` arguments for a command of the child module."""
-        return [
-            self.child_module,
-            command,
-            self.module,
-            self.plugin.name,
-            json.dumps(self.options),
-            str(directory),
-            *rest,
-        ]
+    def child_command(self, task: ChildTask, directory: Path) -> list[str]:
+        """Return the ``python -m`` arguments that run ``task``."""
+        subject = msgspec.json.encode(self.subject).decode()
+        function, args = task[0], json.dumps(task[1:])
+        return [function.__module__, function.__name__, subject, str(directory), args]
 
-    def spawn(self, command: str, directory: Path, *rest: str) -> subprocess.Popen[str]:
-        """Start a child process on a directory, with its output in a pipe."""
-        arguments = self.child_command(command, directory, *rest)
+    def run_child(self, task: ChildTask, directory: Path) -> None:
+        """Run ``task`` to completion; a nonzero exit code fails the check."""
+        with self._spawn(task, directory) as child:
+            output, _ = child.communicate(timeout=CHILD_TIMEOUT_S)
+        if child.returncode != 0:
+            raise child_error(output)
+
+    def kill_child(self, task: ChildTask, directory: Path, after: int) -> bytes:
+        """Run ``task``, kill it once step ``after`` is acked, and return its output."""
+        output = b""
+        with self._spawn(task, directory) as child:
+            assert child.stdout is not None
+            for line in child.stdout:
+                if not line.startswith(("started ", "acked ")):
+                    raise child_error(line + child.stdout.read())
+                output += line.encode()
+                if last_step(line.encode(), "acked") >= after:
+                    child.kill()
+        assert last_step(output, "acked") >= after, "the child died unexpectedly"
+        return output
+
+    @classmethod
+    def child_main(cls) -> None:
+        """In a child process, call ``function(harness, directory, *args)``."""
+        signal.alarm(CHILD_TIMEOUT_S)  # Never hang forever, even if orphaned.
+        name, subject, root, args = sys.argv[1:]
+        function = getattr(sys.modules["__main__"], name)
+        try:
+            harness = cls(msgspec.json.decode(subject, type=Subject), Path(root))
+            function(harness, Path(root), *json.loads(args))
+        except Exception as exc:
+            sys.exit(summarize(exc))
+
+    def abandon(self) -> None:
+        """Give up on a hung plugin without closing it, which could hang as well."""
+        _hung_plugins.add((self.subject.module, self.subject.name))
+        self._cleanups.clear()
+        for child in self._children:
+            child.kill()
+
+    def close(self) -> None:
+        for cleanup in self._cleanups:
+            cleanup()
+
+    def _spawn(self, task: ChildTask, directory: Path) -> subprocess.Popen[str]:
         child = subprocess.Popen(
-            [sys.executable, "-m", *arguments],
+            [sys.executable, "-m", *self.child_command(task, directory)],
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
@@ -185,137 +201,32 @@ class PluginUnderTest:
         self._children.append(child)
         return child
 
-    def run_child(self, command: str, directory: Path, *rest: str) -> None:
-        """Run a child process until it ends; a nonzero exit code fails the check."""
-        with self.spawn(command, directory, *rest) as child:
-            output, _ = child.communicate(timeout=CHILD_TIMEOUT_S)
-        if child.returncode != 0:
-            raise child_failed(output)
 
-    def abandon(self) -> None:
-        """Use a short timeout for all later calls, because the plugin has hung.
-
-        This way a plugin that always hangs fails within minutes.
-        """
-        _hanging.add((self.module, self.plugin.name))
-        for child in self._children:
-            child.kill()
+def print_step(event: str, number: int) -> None:
+    """Report a child's progress in a single system call, so the line is never torn."""
+    os.write(1, f"{event} {number}\n".encode())
 
 
-def short_name(check: Callable[..., Any]) -> str:
-    """Return a short name for a check."""
+def last_step(output: bytes, event: str) -> int:
+    """Return the highest step that a child reported for ``event``, or 0."""
+    return max(map(int, re.findall(rf"{event} (\d+)\n", output.decode())), default=0)
+
+
+def load_suite(kind: str) -> ModuleType:
+    return import_module(f"revstore_conformance.{kind}.suite")
+
+
+def collect_checks(*modules: ModuleType) -> list[Check]:
+    """Return the modules' ``check_`` functions in definition order."""
+    members = (member for module in modules for member in vars(module).items())
+    return [function for name, function in members if name.startswith("check_")]
+
+
+def short_name(check: Check) -> str:
     return check.__name__.removeprefix("check_")
 
 
-def run_check(check: Callable[..., Any], harness: PluginUnderTest) -> Outcome:
-    """Run a check and return its outcome, with an explanation of a failure."""
-    start = time.monotonic()
-
-    def outcome(verdict: Verdict, reason: str = "", **fields: Any) -> Outcome:
-        return Outcome(
-            short_name(check),
-            clauses_of(check),
-            requirement_of(check),
-            verdict,
-            round(time.monotonic() - start, 3),
-            reason,
-            **fields,
-        )
-
-    try:
-        _attempt(check, harness)
-    except CallTimeoutError as exc:
-        failed_outcome = outcome(
-            Verdict.FAIL, explanation=_explain(check, harness, exc, start)
-        )
-        if exc.is_idle:
-            return failed_outcome
-        return msgspec.structs.replace(failed_outcome, clauses=(harness.return_clause,))
-    except Unsupported as exc:
-        return outcome(Verdict.UNSUPPORTED, str(exc))
-    except NotRun as exc:
-        return outcome(Verdict.NOT_RUN, str(exc))
-    except KeyboardInterrupt:
-        raise
-    except BaseException as exc:
-        explanation = _explain(check, harness, exc, start)
-        failed_clauses: tuple[str, ...] = ()
-        if explanation.location:
-            failed_clauses = clauses_of(check)[:1]
-        elif isinstance(exc, ClauseError) and exc.clause:
-            failed_clauses = (exc.clause,)
-        return outcome(
-            Verdict.FAIL, explanation=explanation, failed_clauses=failed_clauses
-        )
-    passed = outcome(Verdict.PASS)
-    clauses = (*passed.clauses, harness.return_clause)
-    return msgspec.structs.replace(passed, clauses=clauses)
-
-
-def run_in_pytest(check: Callable[..., Any], harness: PluginUnderTest) -> None:
-    """Run a check in a pytest test.
-
-    Unsupported capabilities skip the test; a check that cannot run on this system fails
-    it. Raises: the check's exception, with an explanation as a note.
-    """
-    import pytest
-
-    start = time.monotonic()
-    try:
-        _attempt(check, harness)
-    except Unsupported as exc:
-        pytest.skip(str(exc))
-    except NotRun as exc:
-        description = f"{', '.join(clauses_of(check))}: {requirement_of(check)}"
-        pytest.fail(f"INCOMPLETE, not run: {exc}\n{description}", pytrace=False)
-    except KeyboardInterrupt:
-        raise
-    except BaseException as exc:
-        explanation = _explain(check, harness, exc, start)
-        texts = clause_texts(harness.kind)
-        tested = {number: texts[number] for number in clauses_of(check)}
-        exc.add_note(text_of(explanation, tested))
-        raise
-
-
-def _attempt(check: Callable[..., Any], harness: PluginUnderTest) -> None:
-    try:
-        run_with_deadline(lambda: harness.perform(check), harness.call_timeout_s)
-    except CallTimeoutError:
-        harness.abandon()
-        raise
-
-
-def _explain(
-    check: Callable[..., Any],
-    harness: PluginUnderTest,
-    error: BaseException,
-    start: float,
-) -> Explanation:
-    """Explain a failure; a short check is repeated to record its calls."""
-    steps: tuple[str, ...] = ()
-    explanation = explain(check, error, steps, harness.replay(check))
-    if isinstance(error, CallTimeoutError):
-        if error.is_idle:
-            return explanation
-        return msgspec.structs.replace(explanation, cause=CAUSES[harness.return_clause])
-    if explanation.steps or time.monotonic() - start > REPEATED_S:
-        return explanation
-    with recorded() as calls:
-        try:
-            _attempt(check, harness)
-        except KeyboardInterrupt:
-            raise
-        except BaseException:
-            steps = tuple(calls)
-            while steps and steps[-1].endswith(".close()"):
-                steps = steps[:-1]  # Calls made while the exception was handled.
-    return msgspec.structs.replace(explanation, steps=steps)
-
-
 def clause_texts(kind: str) -> dict[str, str]:
-    """Return the text of all clauses for a kind of plugin, by number."""
-    modules = [transport, channel, peers] if kind == "transport" else [CONTRACTS[kind]]
-    return {
-        number: text for module in modules for number, text in clauses(module).items()
-    }
+    """Return the clauses that apply to a plugin kind, keyed by number."""
+    texts = clauses(import_module(f"revstore.interfaces.{kind}"))
+    return texts | clauses(channel) | clauses(peers) if kind == "transport" else texts

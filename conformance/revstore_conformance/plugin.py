@@ -1,4 +1,4 @@
-"""Registers the commands of the conformance suite."""
+"""Registers the ``conformance`` and ``sim`` commands."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ def revstore_register_command(register: Callable[[CommandPlugin], None]) -> None
     register(
         CommandPlugin(
             name="conformance",
-            summary="Check that a plugin satisfies the contract of its kind.",
+            summary="Check that a plugin satisfies its contract.",
             target="revstore_conformance.cli:conformance",
             extra="conformance",
         )

@@ -1,34 +1,20 @@
-"""Records the calls of a check to a plugin, to show the steps that led to a failure."""
+"""Records the calls that a check makes, to show the steps leading up to a failure."""
 
 from __future__ import annotations
 
+from abc import ABCMeta
 from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from enum import Enum
 from functools import wraps
 from reprlib import Repr
 from typing import Any, TypeVar
 
-from revstore.interfaces.backend import Backend, Snapshot, WriteBatch
-from revstore.interfaces.channel import Channel
-from revstore.interfaces.consensus import Consensus
-from revstore.interfaces.peers import Peers
-from revstore.interfaces.transport import ClientServer, Transport
-from revstore.interfaces.wal import Wal
+from revstore.interfaces.backend import WriteBatch
 
 T = TypeVar("T")
 
-INTERFACES: tuple[type, ...] = (
-    Backend,
-    Snapshot,
-    Wal,
-    Consensus,
-    Transport,
-    ClientServer,
-    Channel,
-    Peers,
-)
 STEPS_MAX = 12
 
 _repr = Repr()
@@ -36,86 +22,69 @@ _repr.maxstring = _repr.maxother = 60
 _repr.maxlist = _repr.maxtuple = 4
 
 
-class Recorder:
-    """Records the last calls to all objects that a plugin has created."""
+class _Recorder(ExitStack):
+    """Patches plugin classes to log their calls, and restores them on exit."""
 
     def __init__(self) -> None:
+        super().__init__()
         self.steps: deque[str] = deque(maxlen=STEPS_MAX)
-        self._replaced: list[tuple[type, str, object]] = []
-        self._inside = False
+        self._patched: set[type] = set()
+        self._in_call = False
 
-    def watch(self, target: object) -> None:
-        """Record calls to the public methods of an object's class."""
-        cls = type(target)
-        interface = next((t for t in INTERFACES if isinstance(target, t)), None)
-        if interface is None or any(
-            cls is replaced for replaced, _, _ in self._replaced
-        ):
+    def watch(self, cls: type) -> None:
+        """Patch the methods that ``cls`` inherits from the plugin interfaces."""
+        from unittest.mock import patch  # Slow to import, and rarely needed.
+
+        if cls in self._patched or not isinstance(cls, ABCMeta):
             return
-        for name, function in vars(interface).items():
-            if name.startswith("_") or not callable(function):
-                continue
-            self._replaced.append((cls, name, vars(cls).get(name)))
-            setattr(cls, name, self._recorded(interface.__name__, getattr(cls, name)))
+        self._patched.add(cls)
+        for base in cls.__mro__:
+            is_interface = base.__module__.startswith("revstore.interfaces.")
+            for name, member in vars(base).items():
+                if is_interface and callable(member) and not name.startswith("_"):
+                    method = self._wrap(base.__name__.lower(), getattr(cls, name))
+                    self.enter_context(patch.object(cls, name, method))
 
-    def _recorded(self, owner: str, method: Callable[..., Any]) -> Callable[..., Any]:
+    def _wrap(self, owner: str, method: Callable[..., Any]) -> Callable[..., Any]:
         @wraps(method)
-        def call(target: object, *values: object, **named: object) -> Any:
-            if self._inside:
-                return method(target, *values, **named)
-            arguments = [format_value(value) for value in values]
-            arguments += [
-                f"{name}={format_value(value)}" for name, value in named.items()
-            ]
-            self.steps.append(
-                f"{owner.lower()}.{method.__name__}({', '.join(arguments)})"
-            )
-            self._inside = True
+        def call(target: object, *args: object, **kwargs: object) -> Any:
+            if self._in_call:
+                return method(target, *args, **kwargs)
+            parts = [format_value(value) for value in args]
+            parts += [f"{name}={format_value(value)}" for name, value in kwargs.items()]
+            self.steps.append(f"{owner}.{method.__name__}({', '.join(parts)})")
+            self._in_call = True
             try:
-                result = method(target, *values, **named)
+                return recordable(method(target, *args, **kwargs))
             except Exception as exc:
                 self.steps[-1] += f" raised {type(exc).__name__}"
                 raise
             finally:
-                self._inside = False
-            self.watch(result)
-            return result
+                self._in_call = False
 
         return call
 
-    def stop(self) -> None:
-        """Restore the plugin's classes."""
-        for cls, name, original in reversed(self._replaced):
-            if original is None:
-                delattr(cls, name)
-            else:
-                setattr(cls, name, original)
 
-
-_recorders: list[Recorder] = []
+_recorders: list[_Recorder] = []
 
 
 @contextmanager
-def recorded() -> Iterator[deque[str]]:
-    """Record calls within the ``with`` block; yield the last ones."""
-    recorder = Recorder()
-    _recorders.append(recorder)
-    try:
+def recording() -> Iterator[deque[str]]:
+    """Yield a live list of the most recent calls to ``recordable`` objects."""
+    with _Recorder() as recorder:
+        _recorders.append(recorder)
+        recorder.callback(_recorders.remove, recorder)
         yield recorder.steps
-    finally:
-        _recorders.remove(recorder)
-        recorder.stop()
 
 
 def recordable(target: T) -> T:
-    """Return an object that the plugin has created, and record its calls if enabled."""
+    """Add a plugin object to the current recording, if any, and return it."""
     for recorder in _recorders:
-        recorder.watch(target)
+        recorder.watch(type(target))
     return target
 
 
 def format_value(value: object) -> str:
-    """Format a value briefly."""
     if isinstance(value, WriteBatch):
         parts = [
             f"{name}: {action} {_repr.repr(changes)}"

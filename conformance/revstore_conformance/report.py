@@ -1,35 +1,35 @@
-"""The report on a plugin: all outcomes, and the environment of the run."""
+"""The conformance report and its text, JSON, JUnit and badge formats."""
 
 from __future__ import annotations
 
 import os
 import platform
-import sys
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
-from importlib import metadata
-from typing import Any
+from importlib.metadata import version
+from textwrap import shorten
+from xml.etree import ElementTree
 
 import msgspec
+from msgspec.structs import replace
 
 from revstore.hookspecs import API_VERSION
-from revstore_conformance.harness import clause_texts
-from revstore_conformance.subject import Subject
+from revstore_conformance.harness import Subject, clause_texts
 from revstore_conformance.verdict import (
-    Explanation,
     Outcome,
     Verdict,
     clause_verdicts,
     overall_verdict,
 )
 
-SCHEMA = 1
+COLORS = {"PASS": "#1a7f37", "FAIL": "#cf222e", "INCOMPLETE": "#9a6700"}
 
 
 class Report(msgspec.Struct, frozen=True, kw_only=True):
-    """The data of all output formats; the JSON output has these fields."""
+    """The results of a run. The JSON output has exactly these fields."""
 
-    schema: int = SCHEMA
+    schema: int = 1
     verdict: str
     """PASS, FAIL or INCOMPLETE."""
     subject: Subject
@@ -41,56 +41,84 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     versions: Mapping[str, str]
     machine: str
 
-    def tested_verdicts(self) -> dict[str, Verdict]:
-        """Return the verdicts on the clauses that were tested in this run."""
-        tested = {number for outcome in self.outcomes for number in outcome.clauses}
-        is_complete = len(self.outcomes) == len(self.subject.checks())
-        return {n: v for n, v in self.clauses.items() if is_complete or n in tested}
-
-    def texts(self) -> dict[str, str]:
-        """Return the text of the clauses, by number."""
-        return clause_texts(self.subject.kind)
-
-    def failures(self) -> list[tuple[Outcome, Explanation]]:
-        """Return the failed checks; merge those with the same plugin exception."""
-        failures: dict[str, tuple[Outcome, Explanation]] = {}
+    def failures(self) -> list[Outcome]:
+        """Return the failed checks, merging those caused by the same plugin bug."""
+        groups: dict[str, list[Outcome]] = {}
         for outcome in self.outcomes:
-            explanation = outcome.explanation
-            if explanation is None:
-                continue
-            key = explanation.location or outcome.check
-            if key in failures:
-                first, merged = failures[key]
-                also = (*merged.also, outcome.check)
-                failures[key] = first, msgspec.structs.replace(merged, also=also)
-            else:
-                failures[key] = outcome, explanation
-        return list(failures.values())
-
-    def counts(self) -> dict[Verdict, int]:
-        """Return the number of clauses by verdict."""
-        verdicts = list(self.clauses.values())
-        return {verdict: verdicts.count(verdict) for verdict in Verdict}
+            if outcome.explanation is not None:
+                key = outcome.explanation.location or outcome.check
+                groups.setdefault(key, []).append(outcome)
+        return [_merge(*group) for group in groups.values()]
 
     def headline(self) -> str:
-        """Return the verdict in one line."""
-        counts = self.counts()
-        parts = [f"{number} {verdict}" for verdict, number in counts.items() if number]
+        counts = Counter(self.clauses.values())
+        totals = ", ".join(f"{counts[v]} {v}" for v in Verdict if counts[v])
         quick = ", quick run" if self.subject.quick else ""
+        return f"{self.verdict}: {totals} of {len(self.clauses)} clauses{quick}"
+
+    def to_json(self) -> bytes:
+        return msgspec.json.format(msgspec.json.encode(self))
+
+    def to_text(self) -> str:
+        """Return one line per clause, followed by the failures."""
+        texts = clause_texts(self.subject.kind)
+        tested = {number for outcome in self.outcomes for number in outcome.clauses}
+        is_complete = len(self.outcomes) == len(self.subject.checks())
+        lines = [
+            f"{verdict.upper():<12}{number}  {shorten(texts[number], 78)}"
+            for number, verdict in self.clauses.items()
+            if is_complete or number in tested
+        ]
+        reasons = Counter(f"{o.verdict}: {o.reason}" for o in self.outcomes if o.reason)
+        lines += [f"{count} checks {reason}" for reason, count in reasons.items()]
+        for outcome in self.failures():
+            lines += ["", f"FAILED {outcome.check}", outcome.failure_text(texts)]
+        return "\n".join(["", *lines, "", f"{self.headline()} in {self.seconds} s"])
+
+    def to_junit(self) -> bytes:
+        kind, name = self.subject.kind, self.subject.name
+        counts = Counter(outcome.verdict for outcome in self.outcomes)
+        suite = ElementTree.Element(
+            "testsuite",
+            name=f"revstore {kind} {name}",
+            tests=str(counts.total()),
+            time=str(self.seconds),
+            timestamp=self.time,
+            failures=str(counts[Verdict.FAIL]),
+            errors=str(counts[Verdict.NOT_RUN]),
+        )
+        for outcome in self.outcomes:
+            case = ElementTree.SubElement(suite, "testcase", classname=f"{kind}.{name}")
+            case.attrib.update(name=outcome.check, time=str(outcome.seconds))
+            if outcome.explanation is not None:
+                message = _xml_safe(outcome.explanation.found[:200])
+                failure = ElementTree.SubElement(case, "failure", message=message)
+                failure.text = _xml_safe(outcome.failure_text(clause_texts(kind)))
+            elif outcome.verdict is not Verdict.PASS:
+                tag = "error" if outcome.verdict is Verdict.NOT_RUN else "skipped"
+                ElementTree.SubElement(case, tag, message=_xml_safe(outcome.reason))
+        return bytes(ElementTree.tostring(suite, "utf-8", xml_declaration=True))
+
+    def to_badge(self) -> str:
+        passed = Counter(self.clauses.values())[Verdict.PASS]
+        texts = {"PASS": f"{passed} clauses passed", "FAIL": "failing"}
+        text = texts.get(self.verdict, "incomplete")
+        label, color = f"revstore {self.subject.kind}", COLORS[self.verdict]
+        left, right = 12 + 7 * len(label), 12 + 7 * len(text)
         return (
-            f"{self.verdict}: {', '.join(parts)} of {len(self.clauses)} clauses{quick}"
+            f'<svg xmlns="http://www.w3.org/2000/svg" width="{left + right}" '
+            f'height="20" role="img" aria-label="{label}: {text}">'
+            f'<rect width="{left}" height="20" fill="#444"/>'
+            f'<rect x="{left}" width="{right}" height="20" fill="{color}"/>'
+            '<g fill="#fff" font-family="Verdana,sans-serif" font-size="11">'
+            f'<text x="6" y="14">{label}</text>'
+            f'<text x="{left + 6}" y="14">{text}</text></g></svg>\n'
         )
 
 
-def make_report(
-    subject: Subject, outcomes: Sequence[Outcome], seconds: float
-) -> Report:
-    """Create the report of a run."""
+def make_report(subject: Subject, outcomes: list[Outcome], seconds: float) -> Report:
     verdicts = clause_verdicts(clause_texts(subject.kind), outcomes)
-    versions = {
-        "revstore": metadata.version("revstore"),
-        "Python": sys.version.split()[0],
-    }
+    versions = {"revstore": version("revstore"), "Python": platform.python_version()}
     if subject.distribution not in ("", "revstore"):
         versions = {subject.distribution: subject.version, **versions}
     return Report(
@@ -105,14 +133,11 @@ def make_report(
     )
 
 
-def as_json(report: Report) -> bytes:
-    return msgspec.json.format(msgspec.json.encode(report))
+def _merge(first: Outcome, *others: Outcome) -> Outcome:
+    assert first.explanation is not None
+    also = tuple(other.check for other in others)
+    return replace(first, explanation=replace(first.explanation, also=also))
 
 
-def from_json(content: bytes) -> Report:
-    """Decode a report from JSON. Raises: msgspec.ValidationError."""
-    return msgspec.json.decode(content, type=Report)
-
-
-def option_text(options: Mapping[str, Any]) -> str:
-    return ", ".join(f"{name}={value}" for name, value in options.items()) or "none"
+def _xml_safe(text: str) -> str:
+    return "".join(char if char.isprintable() or char == "\n" else "?" for char in text)

@@ -1,63 +1,51 @@
-"""Finds resources that a plugin does not release."""
+"""Process resources: leaks, limits and CPU activity."""
 
 from __future__ import annotations
 
 import os
+import resource
+import signal
 import threading
 import time
 from collections import Counter
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
-TIMEOUT_S = 5.0
-"""Time for resources to be released; only reached by checks that fail."""
+RELEASE_TIMEOUT_S = 5.0
 
 
-class Resources:
-    """Resources of this process: file descriptors, threads, files in a directory."""
-
-    def __init__(self, directory: Path | None = None) -> None:
-        self._directory = directory
-        self._before = self._current()
-
-    def _current(self) -> dict[str, list[str]]:
-        resources = {
-            "threads": os.listdir("/proc/self/task")
-            if os.path.isdir("/proc/self/task")
-            else [str(thread.ident) for thread in threading.enumerate()],
-            "descriptors": [_describe(name) for name in os.listdir("/dev/fd")],
-        }
-        if self._directory is not None:
-            resources["files"] = [str(path) for path in self._directory.rglob("*")]
-        return resources
-
-    def check_released(self, when: str, limit: int) -> None:
-        """Wait until fewer than ``limit`` additional resources of each kind are in use.
-
-        Raises: AssertionError, which lists them.
-        """
-        deadline = time.monotonic() + TIMEOUT_S
-        while additional := self._additional(limit):
-            assert time.monotonic() < deadline, (
-                f"{when}, the process still holds additional {additional}"
+@contextmanager
+def no_leaks(what: str, limit: int, directory: Path | None = None) -> Iterator[None]:
+    """Fail if the block leaks ``limit`` or more threads, descriptors or files."""
+    before = _in_use(directory)
+    yield
+    deadline = time.monotonic() + RELEASE_TIMEOUT_S
+    for kind in before:
+        # Comparing totals would hide a leak if something else was released meanwhile.
+        while (leaked := _in_use(directory)[kind] - before[kind]).total() >= limit:
+            text = (
+                f"{what} leaked {leaked.total()} {kind}, such as {sorted(leaked)[:5]}"
             )
+            assert time.monotonic() < deadline, text
             time.sleep(0.01)
 
-    def _additional(self, limit: int) -> str:
-        for kind, current in self._current().items():
-            # Do not compare totals: other resources may have been released.
-            new = Counter(current) - Counter(self._before[kind])
-            if new.total() >= limit:
-                return f"{kind}: {new.total()}, among them {sorted(new)[:5]}"
-        return ""
+
+@contextmanager
+def file_size_limit(size_bytes: int) -> Iterator[None]:
+    """Simulate a full disk. This affects the whole process."""
+    signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
+    _, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (size_bytes, hard))
+    yield
+    resource.setrlimit(resource.RLIMIT_FSIZE, (hard, hard))
 
 
-def is_working(process: int | str = "self") -> bool:
-    """Return True if a process or its children use the processor or wait for a disk.
+def is_busy(process: int | str = "self") -> bool:
+    """Return True if a process or any descendant is running or waiting for the disk.
 
-    On a busy machine, a correct call can take a long time. A call that hangs does
-    neither, or continues forever. The calling thread is ignored. Always False except on
-    Linux.
+    This tells a slow call on a loaded machine from a blocked one. The calling thread is
+    ignored. Always False outside Linux.
     """
     this_thread = threading.get_native_id()
     for task in Path(f"/proc/{process}/task").glob("*"):
@@ -65,9 +53,18 @@ def is_working(process: int | str = "self") -> bool:
             state = (task / "stat").read_text().rpartition(")")[2].split()[0]
             if state in "DR" and task.name != str(this_thread):
                 return True
-            if any(map(is_working, (task / "children").read_text().split())):
+            if any(map(is_busy, (task / "children").read_text().split())):
                 return True
     return False
+
+
+def _in_use(directory: Path | None) -> dict[str, Counter[str]]:
+    threads = [task.name for task in Path("/proc/self/task").glob("*")]
+    return {
+        "threads": Counter(threads or [str(t.ident) for t in threading.enumerate()]),
+        "descriptors": Counter(map(_describe, os.listdir("/dev/fd"))),
+        "files": Counter(map(str, directory.rglob("*") if directory else ())),
+    }
 
 
 def _describe(descriptor: str) -> str:

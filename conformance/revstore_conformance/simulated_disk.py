@@ -1,32 +1,24 @@
-"""A simulated disk: deterministic, with power failures and I/O errors on demand.
+"""A deterministic simulated disk with power failures and I/O errors on demand.
 
-``SimulatedFiles`` has the methods that a WAL needs (``revstore_wal.files``). It keeps
-two versions of all data: the *live* one, which calls see, and the *durable* one, which
-survives a power failure.
+The disk keeps two versions of everything: the *live* one, which callers see, and the
+*durable* one, which survives a power failure. The durability rules are:
 
-When data becomes durable:
+1. ``fdatasync`` makes a file's contents and length durable. Until then, any subset of
+   the written sectors may reach the disk, with or without the new length. A sector is
+   never partially written.
+2. ``fsync_dir`` makes a directory's entries durable. Until then, a power failure keeps
+   some prefix of the changes; a rename counts as one change. A file whose entry is
+   lost is gone even if its contents were synced.
+3. As on Linux, a failed ``fdatasync`` drops the dirty sectors for good, and the next
+   call succeeds.
 
-1. Content and length of a file: with ``fdatasync``. Before that, each written sector of
-   512 bytes may or may not be on the disk, in any order, but a sector is never written
-   partially. The same holds for a new length.
-2. Names (create, rename, remove, make_dir): with ``fsync_dir`` of the directory. Before
-   that, a power failure keeps a prefix of the directory's changes and loses the rest. A
-   rename is one change. The content of a file is lost with its name, even if it was
-   synced.
-3. After a failed ``fdatasync``, the affected sectors are never written, and the next
-   call succeeds, as on Linux.
-
-``crash(random)`` simulates a power failure: the live version becomes what the disk may
-contain, and all handles and locks are gone. ``crashed(random)`` returns that as a new
-disk and leaves this one unchanged. ``before`` is called before each operation that
-changes the disk, so a test can inspect it, raise an exception or cut the power between
-any two operations::
+The ``before`` hook lets a test step in between any two operations::
 
     files = SimulatedFiles()
     files.before = lambda operation: check(files.crashed(random))
-    files.fail("fdatasync", count=2, code=errno.EIO)      # fails the second call
+    files.fail("fdatasync", count=2, code=errno.EIO)  # The second call fails.
 
-It is thread-safe. Hooks run on the calling thread, without holding the disk's lock.
+The disk is thread-safe. The hook runs on the calling thread with no lock held.
 """
 
 from __future__ import annotations
@@ -50,7 +42,7 @@ class Operation(msgspec.Struct, frozen=True):
 
     number: int
     kind: str
-    """Name of the method."""
+    """The method name."""
     path: str
     offset: int = 0
     size: int = 0
@@ -71,29 +63,27 @@ ONLY_NAMES = Survival("new names, but no unsynced data", end=0)
 SURVIVALS = (
     Survival("no unsynced data or names", names=False, end=0),
     ONLY_NAMES,
-    Survival("everything, except for the first unsynced sector of each file", first=1),
-    Survival("everything, except for the last unsynced sector of each file", end=-1),
+    Survival("everything but the first unsynced sector of each file", first=1),
+    Survival("everything but the last unsynced sector of each file", end=-1),
     EVERYTHING,
 )
-"""The outcomes of a power failure that ``cut_power_everywhere`` tests."""
+"""The outcomes that exhaustive power failure tests try."""
 
 
 class PowerCut(Exception):  # noqa: N818 - an event, not an error
-    """For hooks: interrupts the process that uses the disk."""
+    """Raised by a hook to interrupt the code that is using the disk."""
 
 
 class _Inode:
     """A file: live content, durable content, and the sectors that differ."""
 
-    def __init__(self) -> None:
-        self.live = bytearray()
-        self.durable = bytearray()
+    def __init__(self, content: bytes | bytearray = b"") -> None:
+        self.live = bytearray(content)
+        self.durable = bytearray(content)
         self.dirty: set[int] = set()
 
     def write(self, data: bytes, offset: int) -> None:
-        if len(self.live) < offset:
-            self.live.extend(bytes(offset - len(self.live)))
-        self.live[offset : offset + len(data)] = data
+        _write_at(self.live, data, offset)
         first = offset // SECTOR_BYTES
         last = (offset + len(data) - 1) // SECTOR_BYTES
         self.dirty.update(range(first, last + 1))
@@ -110,35 +100,21 @@ class _Inode:
         if size < len(self.live):
             last = len(self.live) // SECTOR_BYTES
             self.dirty.update(range(size // SECTOR_BYTES, last + 1))
-            del self.live[size:]
-        else:
-            self.live.extend(bytes(size - len(self.live)))
+        _resize(self.live, size)
 
     def sync(self) -> None:
         for sector in self.dirty:
             self._copy(sector, self.durable)
-        size = len(self.live)
-        del self.durable[size:]
-        self.durable.extend(bytes(size - len(self.durable)))
-        self.dirty.clear()
-
-    def drop_unsynced(self) -> None:
-        """Drop the changes of a failed sync: they will never be durable."""
+        _resize(self.durable, len(self.live))
         self.dirty.clear()
 
     def _copy(self, sector: int, target: bytearray) -> None:
         start = sector * SECTOR_BYTES
-        part = self.live[start : start + SECTOR_BYTES]
-        if part and len(target) < start + len(part):
-            target.extend(bytes(start + len(part) - len(target)))
-        target[start : start + len(part)] = part
+        if data := self.live[start : start + SECTOR_BYTES]:
+            _write_at(target, data, start)
 
     def crashed(self, random: Random, keep: float, in_order: bool) -> _Inode:
-        """Return the file after a power failure.
-
-        Each unsynced sector is kept with probability ``keep``.
-        """
-        after = _Inode()
+        """Return a copy that kept each dirty sector with probability ``keep``."""
         content = bytearray(self.durable)
         synced = len(content)
         if len(self.live) < synced and random.random() < keep:
@@ -154,115 +130,79 @@ class _Inode:
             content += self.live[len(content) : len(content) + kept]
         elif missing > 0 and random.random() < keep:
             content.extend(bytes(missing))
-        after.live = content
-        after.durable = bytearray(content)
-        return after
+        return _Inode(content)
 
     def after_cut(self, survival: Survival) -> _Inode:
-        """Return the file after a power failure."""
-        after = _Inode()
-        kept = sorted(self.dirty)[survival.first : survival.end]
-        after.durable = bytearray(self.durable)
-        if kept:
-            del after.durable[len(self.live) :]
-            after.durable.extend(bytes(len(self.live) - len(after.durable)))
+        content = bytearray(self.durable)
+        if kept := sorted(self.dirty)[survival.first : survival.end]:
+            _resize(content, len(self.live))
         for sector in kept:
-            self._copy(sector, after.durable)
-        after.live = bytearray(after.durable)
-        return after
-
-    def copy(self) -> _Inode:
-        copy = _Inode()
-        copy.live = bytearray(self.live)
-        copy.durable = bytearray(self.durable)
-        copy.dirty = set(self.dirty)
-        return copy
-
-
-_Names = dict[str, "_Inode | _Directory"]
+            self._copy(sector, content)
+        return _Inode(content)
 
 
 class _Directory:
-    """A directory: live names, durable names, and the changes between them.
+    """A directory, stored as every version of its entries since the last sync."""
 
-    A change maps names to their new content; None means that the name was removed.
-    """
+    def __init__(self, entries: dict[str, _Node]) -> None:
+        self.live = entries
+        self.versions = [entries]
 
-    def __init__(self) -> None:
-        self.live: _Names = {}
-        self.durable: _Names = {}
-        self.changes: list[dict[str, _Inode | _Directory | None]] = []
-
-    def change(self, change: dict[str, _Inode | _Directory | None]) -> None:
-        _apply(self.live, change)
-        self.changes.append(change)
+    def change(self, change: Mapping[str, _Node | None]) -> None:
+        """Atomically update some entries; None removes an entry."""
+        merged = {**self.live, **change}
+        self.live = {name: node for name, node in merged.items() if node is not None}
+        self.versions.append(self.live)
 
     def sync(self) -> None:
-        self.durable = dict(self.live)
-        self.changes.clear()
+        self.versions = [self.live]
 
     def crashed(self, random: Random, keep: float, in_order: bool) -> _Directory:
-        names = dict(self.durable)
-        kept = 0
-        while kept < len(self.changes) and random.random() < keep:
-            kept += 1
-        for change in self.changes[:kept]:
-            _apply(names, change)
-        after = _Directory()
-        after.live = {
-            name: node.crashed(random, keep, in_order)
-            for name, node in sorted(names.items())
-        }
-        after.durable = dict(after.live)
-        return after
+        version = 0
+        while version + 1 < len(self.versions) and random.random() < keep:
+            version += 1
+        entries = sorted(self.versions[version].items())
+        return _Directory(
+            {name: node.crashed(random, keep, in_order) for name, node in entries}
+        )
 
     def after_cut(self, survival: Survival) -> _Directory:
-        after = _Directory()
-        names = self.live if survival.names else self.durable
-        after.live = {name: names[name].after_cut(survival) for name in sorted(names)}
-        after.durable = dict(after.live)
-        return after
+        entries = sorted((self.live if survival.names else self.versions[0]).items())
+        return _Directory({name: node.after_cut(survival) for name, node in entries})
 
 
-def _apply(names: _Names, change: dict[str, _Inode | _Directory | None]) -> None:
-    for name, node in change.items():
-        if node is None:
-            names.pop(name, None)
-        else:
-            names[name] = node
+_Node = _Inode | _Directory
 
 
-class _Lock:
-    """A lock that is held until it is released or the process ends."""
-
-    def __init__(self, node: _Inode, unlock: Callable[[_Lock], None]) -> None:
-        self.node = node
-        self._unlock = unlock
+class _Lock(msgspec.Struct):
+    is_held: bool = True
 
     def release(self) -> None:
-        self._unlock(self)
+        self.is_held = False
+
+
+class _Handle(msgspec.Struct):
+    path: Path
+    inode: _Inode
 
 
 class _Fault(msgspec.Struct):
-    """An error that is scheduled for the ``count``-th next operation of a kind."""
-
     kind: str
     count: int
     code: int
-    path_part: str
     persistent: bool
 
 
 class SimulatedFiles:
-    """The file operations of a log, on a simulated disk; see the module's docstring."""
+    """Implements ``revstore_wal.files.Files`` on a simulated disk."""
 
     def __init__(self) -> None:
-        self._root = _Directory()
-        self._handles: dict[int, tuple[Path, _Inode]] = {}
+        self._root = _Directory({})
+        self._handles: dict[int, _Handle] = {}
         self._next_handle = 3
-        self._locks: list[_Lock] = []
+        self._locks: dict[_Node, _Lock] = {}
         self._faults: list[_Fault] = []
-        self._mutex = threading.Lock()
+        self._mutex = threading.RLock()
         self._operations = 0
         self.before: Callable[[Operation], None] | None = None
         """Called before each operation that changes the disk; may raise."""
@@ -272,60 +212,47 @@ class SimulatedFiles:
     # Faults and crashes.
 
     def fail(
-        self,
-        kind: str,
-        count: int = 1,
-        code: int = errno.EIO,
-        path_part: str = "",
-        persistent: bool = False,
+        self, kind: str, count: int = 1, code: int = errno.EIO, persistent: bool = False
     ) -> None:
-        """Make the ``count``-th next operation of a kind fail with an errno.
-
-        Only operations on paths that contain ``path_part`` count. If ``persistent`` is
-        True, all later ones fail, too.
-        """
+        """Make the ``count``-th next call fail, and keep failing if ``persistent``."""
         with self._mutex:
-            self._faults.append(_Fault(kind, count, code, path_part, persistent))
+            self._faults.append(_Fault(kind, count, code, persistent))
 
     def heal(self) -> None:
         with self._mutex:
             self._faults.clear()
 
     def crash(self, random: Random, keep: float | None = None) -> None:
-        """Cut the power: keep durable data, and a random part of the rest.
-
-        ``keep`` is the probability for each unsynced sector and name; None draws a
-        random probability. All handles and locks are gone.
-        """
+        """Cut the power to this disk, dropping all handles and locks."""
         with self._mutex:
-            chance = _chance(random, keep)
-            self._root = self._root.crashed(random, chance, in_order=False)
-            self._handles.clear()
-            self._locks.clear()
+            self._root = self.crashed(random, keep)._root
+            self.kill()
 
     def crashed(
         self, random: Random, keep: float | None = None, in_order: bool = False
     ) -> SimulatedFiles:
-        """Return a new disk with the content that a power failure may leave.
+        """Return a copy of the disk as a power failure might leave it.
 
-        ``in_order``: data appended after the durable end of a file is kept up to a
-        random byte, as by file systems that write the data before the new length.
+        Each unsynced sector and directory change survives with probability ``keep``,
+        which is random by default. With ``in_order``, appended data survives up to a
+        random byte, as on file systems that write the data before the new length.
         """
+        if keep is None:
+            keep = random.choice((0.0, 1.0, 0.5, 0.9, random.random()))
         after = SimulatedFiles()
         with self._mutex:
-            chance = _chance(random, keep)
-            after._root = self._root.crashed(random, chance, in_order)
+            after._root = self._root.crashed(random, keep, in_order)
         return after
 
     def after_cut(self, survival: Survival) -> SimulatedFiles:
-        """Return a new disk with the data that survives a power failure."""
+        """Like ``crashed``, but ``survival`` determines what is kept."""
         after = SimulatedFiles()
         with self._mutex:
             after._root = self._root.after_cut(survival)
         return after
 
     def kill(self) -> None:
-        """Simulate the end of the process: handles and locks are gone, data is kept."""
+        """Simulate process death: drop all handles and locks but keep the data."""
         with self._mutex:
             self._handles.clear()
             self._locks.clear()
@@ -333,7 +260,6 @@ class SimulatedFiles:
     # Direct access for tests.
 
     def content(self, path: Path) -> bytes:
-        """Return the live content of a file. Raises: OSError."""
         with self._mutex:
             return bytes(self._file(path).live)
 
@@ -342,7 +268,7 @@ class SimulatedFiles:
             return isinstance(self._find(path), _Directory)
 
     def replace(self, path: Path, content: bytes) -> None:
-        """Replace the content of a file, to simulate damage. Raises: OSError."""
+        """Durably overwrite a file, to simulate corruption."""
         with self._mutex:
             node = self._file(path)
             node.live = bytearray(content)
@@ -350,30 +276,28 @@ class SimulatedFiles:
             node.dirty.clear()
 
     def contents(self, directory: Path) -> dict[str, bytes | None]:
-        """Return everything in a directory by relative path; None for directories."""
+        """Map each relative path in a tree to its data, or None for a directory."""
         with self._mutex:
             return dict(_contents(self._dir(directory), ""))
 
     def dump(self, directory: Path, target: Path) -> None:
-        """Copy everything in a directory to a new real one. Raises: OSError."""
+        """Copy a directory tree to the real disk."""
         write_contents(self.contents(directory), target)
 
     def operation_count(self) -> int:
-        """Return the number of operations that have changed the disk."""
         return self._operations
 
-    # The file operations of a log.
+    # The ``Files`` interface.
 
     def make_dir(self, directory: Path) -> None:
-        with self._mutex:
-            if isinstance(self._find(directory), _Directory):
-                return
+        if self.is_dir(directory):
+            return
         self._begin("make_dir", directory)
         with self._mutex:
             parent = self._dir(directory.parent)
             if directory.name in parent.live:
                 raise _os_error(errno.ENOTDIR, directory)
-            parent.change({directory.name: _Directory()})
+            parent.change({directory.name: _Directory({})})
 
     def listdir(self, directory: Path) -> list[str]:
         with self._mutex:
@@ -383,63 +307,60 @@ class SimulatedFiles:
         if create:
             self._begin("open", path)
         with self._mutex:
-            parent = self._dir(path.parent)
-            node = parent.live.get(path.name)
             if create:
-                if node is not None:
+                if self._find(path) is not None:
                     raise _os_error(errno.EEXIST, path)
-                node = _Inode()
-                parent.change({path.name: node})
-            if not isinstance(node, _Inode):
-                raise _os_error(errno.ENOENT, path)
-            return self._make_handle(path, node)
+                self._dir(path.parent).change({path.name: _Inode()})
+            self._next_handle += 1
+            self._handles[self._next_handle] = _Handle(path, self._file(path))
+            return self._next_handle
 
     def close(self, handle: int) -> None:
         with self._mutex:
-            if self._handles.pop(handle, None) is None:
-                raise OSError(errno.EBADF, os.strerror(errno.EBADF))
+            self._lookup(handle)
+            del self._handles[handle]
 
     def size(self, handle: int) -> int:
         with self._mutex:
-            return len(self._inode(handle).live)
+            return len(self._lookup(handle).inode.live)
 
     def read(self, handle: int, size: int, offset: int) -> bytes:
         with self._mutex:
-            return bytes(self._inode(handle).live[offset : offset + size])
+            return bytes(self._lookup(handle).inode.live[offset : offset + size])
 
     def pwrite(self, handle: int, data: bytes, offset: int) -> None:
-        self._begin("pwrite", self._path(handle), offset, len(data))
+        self._begin("pwrite", self._lookup(handle).path, offset, len(data))
         with self._mutex:
-            self._inode(handle).write(data, offset)
+            self._lookup(handle).inode.write(data, offset)
 
     def pwrite_through(self, handle: int, data: bytes, offset: int) -> None:
-        """Write to a file that was opened with O_DSYNC. Raises: OSError."""
-        self._begin("pwrite", self._path(handle), offset, len(data))
+        """Write to a file that was opened with O_DSYNC."""
+        self._begin("pwrite", self._lookup(handle).path, offset, len(data))
         with self._mutex:
-            self._inode(handle).write_through(data, offset)
+            self._lookup(handle).inode.write_through(data, offset)
 
     def fdatasync(self, handle: int) -> None:
         try:
-            self._begin("fdatasync", self._path(handle))
+            self._begin("fdatasync", self._lookup(handle).path)
         except OSError:
             with self._mutex:
                 if handle in self._handles:
-                    self._inode(handle).drop_unsynced()
+                    self._lookup(handle).inode.dirty.clear()
             raise
         with self._mutex:
-            self._inode(handle).sync()
+            self._lookup(handle).inode.sync()
 
     def fallocate(self, handle: int, size: int) -> None:
-        self._begin("fallocate", self._path(handle), 0, size)
+        self._begin("fallocate", self._lookup(handle).path, 0, size)
         with self._mutex:
-            node = self._inode(handle)
+            node = self._lookup(handle).inode
             if len(node.live) < size:
                 node.resize(size)
 
     def truncate(self, handle: int, size: int) -> None:
-        self._begin("truncate", self._path(handle), 0, size)
+        self._begin("truncate", self._lookup(handle).path, 0, size)
         with self._mutex:
-            self._inode(handle).resize(size)
+            self._lookup(handle).inode.resize(size)
 
     def rename(self, source: Path, target: Path) -> None:
         self._begin("rename", target)
@@ -462,27 +383,16 @@ class SimulatedFiles:
 
     def lock(self, path: Path) -> _Lock:
         with self._mutex:
-            parent = self._dir(path.parent)
-            node = parent.live.get(path.name)
-            if node is None:
-                node = _Inode()
-                parent.change({path.name: node})
-            if not isinstance(node, _Inode):
-                raise _os_error(errno.EISDIR, path)
-            if any(held.node is node for held in self._locks):
-                raise LockedError(f"{path.parent} is open elsewhere")
-            self._locks.append(_Lock(node, self._unlock))
-            return self._locks[-1]
-
-    def _unlock(self, lock: _Lock) -> None:
-        with self._mutex:
-            if lock in self._locks:
-                self._locks.remove(lock)
-
-    # Helpers; except for ``_begin``, their callers hold the mutex.
+            if self._find(path) is None:
+                self._dir(path.parent).change({path.name: _Inode()})
+            node = self._file(path)
+            if node in self._locks and self._locks[node].is_held:
+                raise LockedError(f"{path.parent} is already in use")
+            self._locks[node] = _Lock()
+            return self._locks[node]
 
     def _begin(self, kind: str, path: Path, offset: int = 0, size: int = 0) -> None:
-        """Count an operation, call the hook, and raise a scheduled error."""
+        """Count an operation, call the hook, and raise any injected error."""
         with self._mutex:
             self._operations += 1
             operation = Operation(self._operations, kind, str(path), offset, size)
@@ -492,31 +402,20 @@ class SimulatedFiles:
             self.before(operation)
         with self._mutex:
             for fault in self._faults:
-                if fault.kind != kind or fault.path_part not in str(path):
+                if fault.kind != kind:
                     continue
                 fault.count -= 1
                 if fault.count == 0 or (fault.persistent and fault.count < 0):
                     raise _os_error(fault.code, path)
 
-    def _path(self, handle: int) -> Path:
-        with self._mutex:
-            if handle not in self._handles:
-                raise OSError(errno.EBADF, os.strerror(errno.EBADF))
-            return self._handles[handle][0]
-
-    def _make_handle(self, path: Path, node: _Inode) -> int:
-        self._next_handle += 1
-        self._handles[self._next_handle] = (path, node)
-        return self._next_handle
-
-    def _inode(self, handle: int) -> _Inode:
-        if handle not in self._handles:
+    def _lookup(self, handle: int) -> _Handle:
+        if (entry := self._handles.get(handle)) is None:
             raise OSError(errno.EBADF, os.strerror(errno.EBADF))
-        return self._handles[handle][1]
+        return entry
 
-    def _find(self, path: Path) -> _Inode | _Directory | None:
-        node: _Inode | _Directory | None = self._root
-        for name in _parts(path):
+    def _find(self, path: Path) -> _Node | None:
+        node: _Node | None = self._root
+        for name in path.parts[1:] if path.anchor else path.parts:
             if not isinstance(node, _Directory):
                 return None
             node = node.live.get(name)
@@ -536,7 +435,7 @@ class SimulatedFiles:
 
 
 def write_contents(contents: Mapping[str, bytes | None], target: Path) -> None:
-    """Create a real directory from the result of ``contents``. Raises: OSError."""
+    """Create a real directory from the result of ``contents``."""
     target.mkdir()
     for name, content in contents.items():
         if content is None:
@@ -554,14 +453,14 @@ def _contents(node: _Directory, prefix: str) -> Iterator[tuple[str, bytes | None
             yield prefix + name, bytes(child.live)
 
 
-def _parts(path: Path) -> tuple[str, ...]:
-    return tuple(part for part in path.parts if part != path.anchor)
+def _resize(buffer: bytearray, size: int) -> None:
+    del buffer[size:]
+    buffer.extend(bytes(size - len(buffer)))
 
 
-def _chance(random: Random, keep: float | None) -> float:
-    if keep is not None:
-        return keep
-    return random.choice((0.0, 1.0, 0.5, 0.9, random.random()))
+def _write_at(buffer: bytearray, data: bytes | bytearray, offset: int) -> None:
+    buffer.extend(bytes(max(offset - len(buffer), 0)))
+    buffer[offset : offset + len(data)] = data
 
 
 def _os_error(code: int, path: Path) -> OSError:

@@ -1,4 +1,4 @@
-"""System calls of a process, recorded by strace and replayed on a simulated disk.
+"""Records a process's system calls with strace and replays them on a simulated disk.
 
 All of a process's disk I/O is visible in its system calls, whatever library it uses.
 This lets us reconstruct its files at any point, including after a power failure,
@@ -25,9 +25,8 @@ from shutil import which
 
 import msgspec
 
+from revstore_conformance.failures import NotRun, child_error
 from revstore_conformance.simulated_disk import SimulatedFiles
-from revstore_conformance.tracebacks import child_failed
-from revstore_conformance.verdict import NotRun
 
 STRACE = which("strace")
 TRACED = (
@@ -38,7 +37,8 @@ TRACED = (
 STRING_MAX = 1 << 24
 SYNCS = ("fsync", "fdatasync")
 HISTORY_MAX = 12
-_LINE = re.compile(r"(\d+) +(.*)")
+CHILD_TIMEOUT_S = 240
+_WRITES = ("write", "writev", "pwrite64", "pwritev")
 _UNFINISHED = " <unfinished ...>"
 _RESUMED = re.compile(r"<\.\.\. \w+ resumed>(.*)")
 _CALL = re.compile(r"(\w+)\((.*)\) += (-?\d+)")
@@ -59,9 +59,12 @@ class Call(msgspec.Struct, frozen=True):
         """Return the string arguments, in order."""
         strings = []
         for text, is_truncated in _STRING.findall(self.args):
-            assert not is_truncated, "strace has truncated a string"
+            assert not is_truncated, "strace truncated a string"
             strings.append(bytes.fromhex(text.replace("\\x", "")))
         return strings
+
+    def paths(self) -> list[Path]:
+        return [Path(text.decode(errors="replace")) for text in self.strings()]
 
     def numbers(self) -> list[int]:
         """Return the numeric arguments, ignoring strings and structs."""
@@ -79,16 +82,13 @@ def unavailable_reason() -> str:
     if STRACE is None:
         return "strace is not installed (Debian package strace)"
     process = subprocess.run([STRACE, "-o", "/dev/null", "true"], capture_output=True)
-    return (
-        ""
-        if process.returncode == 0
-        else "strace is not allowed to trace processes on this system"
-    )
+    return "this system does not allow strace" if process.returncode else ""
 
 
 def child_environment() -> dict[str, str]:
     """Return an environment in which a child process finds the same modules."""
-    return {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))}
+    path = os.pathsep.join(filter(None, sys.path))
+    return {**os.environ, "PYTHONPATH": path, "PYTHONOPTIMIZE": ""}  # Keep assertions.
 
 
 def record(arguments: list[str], trace: Path, fault: str = "") -> None:
@@ -113,10 +113,10 @@ def record(arguments: list[str], trace: Path, fault: str = "") -> None:
         stderr=subprocess.PIPE,
         text=True,
         env=child_environment(),
-        timeout=240,
+        timeout=CHILD_TIMEOUT_S,
     )
     if process.returncode != 0 and "signal=KILL" not in fault:
-        raise child_failed(process.stderr)
+        raise child_error(process.stderr)
 
 
 def parse_trace(trace: Path) -> Iterator[Call]:
@@ -124,20 +124,14 @@ def parse_trace(trace: Path) -> Iterator[Call]:
     unfinished: dict[str, str] = {}
     with trace.open() as lines:
         for line in lines:
-            match = _LINE.match(line)
-            assert match is not None, line[:200]
-            process, text = match.groups()
+            process, text = line.rstrip().split(maxsplit=1)
             if text.endswith(_UNFINISHED):
                 unfinished[process] = text.removesuffix(_UNFINISHED)
                 continue
-            resumed = _RESUMED.match(text)
-            if resumed is not None:
-                text = unfinished.pop(process) + resumed.group(1)
-            call = _CALL.match(text)
-            if call is None:
-                continue
-            if int(call.group(3)) >= 0 or call.group(1) in SYNCS:
-                yield Call(call.group(1), call.group(2), int(call.group(3)))
+            if resumed := _RESUMED.match(text):
+                text = unfinished.pop(process) + resumed[1]
+            if (call := _CALL.match(text)) and (int(call[3]) >= 0 or call[1] in SYNCS):
+                yield Call(call[1], call[2], int(call[3]))
 
 
 def sync_boundaries(calls: Sequence[Call]) -> list[int]:
@@ -166,177 +160,113 @@ def syncs_after_output(calls: Sequence[Call]) -> list[tuple[str, int]]:
     return syncs
 
 
-class _OpenFile:
-    """An open file or directory under the root."""
-
-    def __init__(
-        self, path: Path, handle: int, end: int, through: bool = False
-    ) -> None:
-        self.path = path
-        self.handle = handle
-        """-1 for a directory."""
-        self.position = end
-        self.through = through
-        """True if each write is durable when it returns."""
+class _OpenFile(msgspec.Struct):
+    path: Path
+    handle: int = -1
+    """-1 for a directory."""
+    position: int = 0
+    write_through: bool = False
 
 
 class Replay:
-    """Replays calls on files under ``root`` on a simulated disk."""
+    """Applies the calls that touch files under ``root`` to a simulated disk."""
 
     def __init__(self, root: Path) -> None:
         self.files = SimulatedFiles()
+        self.output = bytearray()
+        self.history: deque[str] = deque(maxlen=HISTORY_MAX)
+        """The most recent calls that changed the disk, for failure reports."""
         self._root = root
         self._open: dict[int, _OpenFile] = {}
-        self.output = bytearray()
-        """Output written so far."""
-        self.history: deque[str] = deque(maxlen=HISTORY_MAX)
-        """The last calls that changed files under the root, for reports."""
-        current = Path("/")
-        for part in root.parts[1:]:
-            self.files.make_dir(current / part)
-            self.files.fsync_dir(current)
-            current = current / part
+        for directory in reversed([root, *root.parents]):
+            self.files.make_dir(directory)
+            self.files.fsync_dir(directory.parent)
 
     def apply(self, call: Call) -> None:
-        """Replay one call. Raises: AssertionError for an unsupported call."""
-        method = getattr(self, "_" + call.name, None)
-        if method is not None:
-            text = self._describe(call)
-            if text and [text] != [*self.history][-1:]:
-                self.history.append(text)
-            method(call)
-            return
-        paths = [Path(text.decode(errors="replace")) for text in call.strings()]
-        is_inside = any(self._inside(path) for path in paths)
-        is_open = call.numbers()[:1] and call.numbers()[0] in self._open
-        assert not is_inside, f"{call.name} under {self._root} is not supported"
-        assert not is_open, f"{call.name} of an open file is not supported"
+        """Replay one call. Raises AssertionError if it is not supported."""
+        first = call.args.partition(",")[0]
+        if call == END_OF_PROCESS:
+            self._open.clear()
+        elif call.is_output():
+            self.output += call.strings()[0][: call.result]
+        elif first.isdigit() and int(first) in self._open and call.name != "openat":
+            self._apply_to_file(call, int(first))
+        elif call.name not in _WRITES:
+            if call.name == "openat":
+                self._open.pop(call.result, None)
+            paths = call.paths()
+            if any(path.is_relative_to(self._root) for path in paths):
+                self._apply_to_paths(call, paths)
 
-    def _describe(self, call: Call) -> str:
-        """Describe a call that changes files under the root; empty for others."""
-        if call.name in ("close", "lseek", "exit") or call.is_output():
-            return ""
-        if call.name in ("openat", "mkdir", "rename", "unlink"):
-            paths = [Path(text.decode(errors="replace")) for text in call.strings()]
-            if not self._inside(paths[0]) or not re.search(
-                "CREAT|TRUNC|^[^O]*$", call.args
-            ):
-                return ""
-            return f"{call.name}({', '.join(map(self._relative, paths))})"
-        file = self._file(call)
-        if file is None:
-            return ""
-        detail = {
-            "write": f", {call.result} bytes",
-            "pwrite64": f", {call.result} bytes",
-        }
-        failed = " failed" * (call.result < 0)
-        return f"{call.name}({self._relative(file.path)}{detail.get(call.name, '')}){failed}"
+    def _apply_to_paths(self, call: Call, paths: list[Path]) -> None:
+        if call.name != "openat" or "O_CREAT" in call.args or "O_TRUNC" in call.args:
+            names = ", ".join(os.path.relpath(path, self._root) for path in paths)
+            self._log(f"{call.name}({names})")
+        match call.name:
+            case "openat":
+                if "O_TMPFILE" not in call.args:  # Unnamed files never survive a crash.
+                    self._open[call.result] = self._open_file(paths[0], call.args)
+            case "mkdir":
+                self.files.make_dir(*paths)
+            case "rename":
+                self.files.rename(*paths)
+            case "unlink":
+                self.files.remove(*paths)
+            case _:
+                raise AssertionError(f"{call.name} under {self._root} is not supported")
 
-    def _relative(self, path: Path) -> str:
-        return str(path.relative_to(self._root)) if self._inside(path) else str(path)
-
-    def _exit(self, call: Call) -> None:
-        self._open.clear()
-
-    def _inside(self, path: Path) -> bool:
-        return path.is_relative_to(self._root)
-
-    def _path(self, call: Call) -> Path | None:
-        path = Path(call.strings()[0].decode())
-        return path if self._inside(path) else None
-
-    def _file(self, call: Call) -> _OpenFile | None:
-        return self._open.get(call.numbers()[0])
-
-    def _openat(self, call: Call) -> None:
-        self._open.pop(call.result, None)
-        path = self._path(call)
-        if path is None or "O_TMPFILE" in call.args:
-            # A file without a name does not survive a crash.
-            return
+    def _open_file(self, path: Path, flags: str) -> _OpenFile:
         if self.files.is_dir(path):
-            self._open[call.result] = _OpenFile(path, -1, 0)
-            return
+            return _OpenFile(path)
         exists = path.name in self.files.listdir(path.parent)
         handle = self.files.open(path, create=not exists)
-        if "O_TRUNC" in call.args and exists:
+        if "O_TRUNC" in flags and exists:
             self.files.truncate(handle, 0)
-        end = self.files.size(handle) if "O_APPEND" in call.args else 0
-        through = "O_DSYNC" in call.args or "O_SYNC" in call.args
-        self._open[call.result] = _OpenFile(path, handle, end, through)
+        position = self.files.size(handle) if "O_APPEND" in flags else 0
+        return _OpenFile(
+            path, handle, position, "O_DSYNC" in flags or "O_SYNC" in flags
+        )
 
-    def _close(self, call: Call) -> None:
-        file = self._open.pop(call.numbers()[0], None)
-        if file is not None and file.handle >= 0:
-            self.files.close(file.handle)
+    def _apply_to_file(self, call: Call, descriptor: int) -> None:
+        file = self._open[descriptor]
+        if call.name not in ("close", "lseek"):
+            size = f", {call.result} bytes" if call.name in _WRITES else ""
+            status = " failed" if call.result < 0 else ""
+            self._log(f"{call.name}({file.path.relative_to(self._root)}{size}){status}")
+        match call.name:
+            case "close":
+                if self._open.pop(descriptor).handle >= 0:
+                    self.files.close(file.handle)
+            case "lseek":
+                file.position = call.result
+            case "write" | "writev":
+                self._write(file, call, file.position)
+                file.position += call.result
+            case "pwrite64" | "pwritev":
+                self._write(file, call, call.numbers()[-1])
+            case "fsync" | "fdatasync":
+                self._sync(file, failed=call.result < 0)
+            case "ftruncate":
+                self.files.truncate(file.handle, call.numbers()[1])
+            case "fallocate":
+                if "KEEP_SIZE" not in call.args:
+                    self.files.fallocate(file.handle, sum(call.numbers()[-2:]))
+            case _:
+                raise AssertionError(f"{call.name} on an open file is not supported")
 
-    def _lseek(self, call: Call) -> None:
-        file = self._file(call)
-        if file is not None:
-            file.position = call.result
+    def _write(self, file: _OpenFile, call: Call, offset: int) -> None:
+        write = self.files.pwrite_through if file.write_through else self.files.pwrite
+        write(file.handle, b"".join(call.strings())[: call.result], offset)
 
-    def _write(self, call: Call) -> None:
-        data = b"".join(call.strings())[: call.result]
-        if call.is_output():
-            self.output += data
-            return
-        file = self._file(call)
-        if file is not None:
-            self._put(file, data, file.position)
-            file.position += len(data)
-
-    _writev = _write
-
-    def _put(self, file: _OpenFile, data: bytes, offset: int) -> None:
-        put = self.files.pwrite_through if file.through else self.files.pwrite
-        put(file.handle, data, offset)
-
-    def _pwrite64(self, call: Call) -> None:
-        file = self._file(call)
-        if file is not None:
-            data = b"".join(call.strings())[: call.result]
-            self._put(file, data, call.numbers()[-1])
-
-    _pwritev = _pwrite64
-
-    def _fdatasync(self, call: Call) -> None:
-        file = self._file(call)
-        if file is None:
-            return
-        if call.result < 0:
-            # The simulated disk drops the data being synced; see SimulatedFiles.
-            self.files.fail("fdatasync")
+    def _sync(self, file: _OpenFile, failed: bool) -> None:
+        if file.handle >= 0:
+            if failed:
+                self.files.fail("fdatasync")  # Drops the data being synced.
             with suppress(OSError):
                 self.files.fdatasync(file.handle)
-        elif file.handle < 0:
+        elif not failed:
             self.files.fsync_dir(file.path)
-        else:
-            self.files.fdatasync(file.handle)
 
-    _fsync = _fdatasync
-
-    def _ftruncate(self, call: Call) -> None:
-        file = self._file(call)
-        if file is not None:
-            self.files.truncate(file.handle, call.numbers()[1])
-
-    def _fallocate(self, call: Call) -> None:
-        file = self._file(call)
-        if file is not None and "KEEP_SIZE" not in call.args:
-            self.files.fallocate(file.handle, sum(call.numbers()[-2:]))
-
-    def _mkdir(self, call: Call) -> None:
-        path = self._path(call)
-        if path is not None:
-            self.files.make_dir(path)
-
-    def _rename(self, call: Call) -> None:
-        path = self._path(call)
-        if path is not None:
-            self.files.rename(path, Path(call.strings()[1].decode()))
-
-    def _unlink(self, call: Call) -> None:
-        path = self._path(call)
-        if path is not None:
-            self.files.remove(path)
+    def _log(self, text: str) -> None:
+        if not self.history or self.history[-1] != text:
+            self.history.append(text)

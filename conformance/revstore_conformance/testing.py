@@ -1,4 +1,4 @@
-"""The conformance suite for pytest."""
+"""Runs the conformance suite from pytest."""
 
 from __future__ import annotations
 
@@ -9,36 +9,39 @@ from typing import Any
 
 import pytest
 
-from revstore_conformance.subject import Check, Subject, find
+from revstore.plugin import KINDS
+from revstore_conformance.checks import run_check
+from revstore_conformance.harness import Check, Subject, find
+from revstore_conformance.verdict import Verdict
 
-KINDS = ("backend", "wal", "consensus", "transport")
 _PACKAGES = {f"revstore_conformance.{kind}" for kind in KINDS}
 pytest.register_assert_rewrite(*(_PACKAGES - sys.modules.keys()))
-
-from revstore_conformance.harness import run_in_pytest  # noqa: E402 - see above
 
 
 def conformance_test(
     plugin: str | Subject, *, options: Mapping[str, Any] | None = None, **settings: Any
 ) -> Callable[..., None]:
-    """Return a pytest test with one case per check of a plugin::
+    """Return a pytest test that has one case per check::
 
         test_mykv = conformance_test("mykv")
 
-    ``options`` are passed to the plugin; for ``quick=True`` and ``seed`` see
-    ``revstore conformance run``. Raises: as ``find``.
+    ``options`` go to the plugin; ``quick`` and ``seed`` work like the flags of
+    ``revstore conformance run``. Unsupported checks are skipped, and checks that cannot
+    run on this system fail. Raises the same errors as ``find``.
     """
-    subject = (
-        plugin
-        if isinstance(plugin, Subject)
-        else find(plugin, options=options or {}, **settings)
-    )
-    checks = subject.checks()
+    if isinstance(plugin, str):
+        plugin = find(plugin, options=options or {}, **settings)
+    checks = plugin.checks()
 
     @pytest.mark.parametrize("check", checks.values(), ids=list(checks))
     def test(check: Check, tmp_path: Path) -> None:
-        with subject.harness(tmp_path) as harness:
-            run_in_pytest(check, harness)
+        with plugin.harness(tmp_path) as harness:
+            outcome = run_check(check, harness, reraise=True)
+        if outcome.verdict is Verdict.UNSUPPORTED:
+            pytest.skip(outcome.reason)
+        if outcome.verdict is Verdict.NOT_RUN:
+            text = f"{', '.join(outcome.clauses)}: {outcome.requirement}"
+            pytest.fail(f"INCOMPLETE, not run: {outcome.reason}\n{text}", pytrace=False)
 
-    test.__doc__ = f"The {subject.kind} {subject.name!r} satisfies its contract."
+    test.__doc__ = f"The {plugin.name!r} {plugin.kind} satisfies its contract."
     return test

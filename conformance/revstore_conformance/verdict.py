@@ -1,37 +1,20 @@
-"""Verdicts on a check, a clause, and a whole plugin.
+"""Verdicts on checks, clauses and plugins.
 
-If a check could not run, its clause is not tested, and the plugin is INCOMPLETE. Checks
-are only skipped if the plugin itself declares a capability as unsupported.
+A check is skipped only if the plugin declares that it lacks the capability. A check
+that cannot run for any other reason leaves the plugin INCOMPLETE.
 """
 
 from __future__ import annotations
 
+import textwrap
 from collections.abc import Iterable, Mapping
 from enum import StrEnum
 
 import msgspec
 
 
-class Unsupported(Exception):  # noqa: N818 - a verdict, not an error
-    """The plugin does not declare a capability that the check needs."""
-
-
-class NotRun(Exception):  # noqa: N818 - a verdict, not an error
-    """The check cannot run on this system; the message gives the reason."""
-
-
-class ClauseError(AssertionError):
-    """A failure with the actual and expected result, and the violated clause."""
-
-    def __init__(self, found: str, expected: str = "", clause: str = "") -> None:
-        super().__init__(f"{found}; expected: {expected}" if expected else found)
-        self.found = found
-        self.expected = expected
-        self.clause = clause
-
-
 class Verdict(StrEnum):
-    """Result of a check or of a clause."""
+    """The result of a check or clause, worst first."""
 
     FAIL = "fail"
     NOT_RUN = "not run"
@@ -40,52 +23,65 @@ class Verdict(StrEnum):
 
 
 class Explanation(msgspec.Struct, frozen=True):
-    """Explanation of a failed check."""
-
     call: str
-    """The statement of the check that failed."""
+    """The failing statement in the check."""
     found: str
     expected: str = ""
-    """Expected value; empty if ``found`` is an error."""
+    """Empty if ``found`` is an error."""
     steps: tuple[str, ...] = ()
-    """Calls that led to the failure; the last one failed."""
+    """The calls leading up to the failure."""
     cause: str = ""
     location: str = ""
-    """Line of the plugin that raised an exception that no contract allows."""
+    """The plugin line that raised an unexpected exception, if any."""
     also: tuple[str, ...] = ()
     """Other checks that failed with the same exception."""
     replay: str = ""
     trace: str = ""
 
+    def sections(self) -> dict[str, str]:
+        """Return the non-empty parts, keyed by heading."""
+        sections = {
+            "call": self.call,
+            "found": self.found,
+            "expected": self.expected,
+            "steps": "\n".join(self.steps),
+            "cause": self.cause and f"usually: {self.cause}",
+            "also in": ", ".join(self.also),
+            "replay": self.replay,
+        }
+        return {heading: text for heading, text in sections.items() if text}
+
 
 class Outcome(msgspec.Struct, frozen=True):
-    """Result of one check."""
-
     check: str
     clauses: tuple[str, ...]
-    """Numbers of the clauses that the check tests."""
     requirement: str
-    """The requirement that the check tests, as text."""
     verdict: Verdict
     seconds: float = 0.0
     reason: str = ""
-    """The reason if the check is unsupported or was not run."""
+    """Set if the check is unsupported or was not run."""
     explanation: Explanation | None = None
     failed_clauses: tuple[str, ...] = ()
-    """Clauses that the failure violates; empty if it can be any of ``clauses``."""
+    """The violated clauses; empty if it could be any of ``clauses``."""
 
     def tested_clauses(self) -> tuple[str, ...]:
-        """Return the clauses to which the verdict applies."""
         return self.failed_clauses or self.clauses
+
+    def failure_text(self, clause_texts: Mapping[str, str]) -> str:
+        assert self.explanation is not None
+        clauses = {number: clause_texts[number] for number in self.tested_clauses()}
+        return "\n".join(
+            f"{heading + ':':<10}{textwrap.indent(text, ' ' * 10).strip()}"
+            for heading, text in (clauses | self.explanation.sections()).items()
+        )
 
 
 def clause_verdicts(
     clauses: Mapping[str, str], outcomes: Iterable[Outcome]
 ) -> dict[str, Verdict]:
-    """Return the verdict on each clause: the worst of its checks.
+    """Give each clause the worst verdict among its checks.
 
-    A clause is unsupported only if all of its checks are. If an exception in one line
-    of the plugin fails several checks, it counts once.
+    A single plugin bug that fails several checks is counted only once.
     """
     verdicts_by_clause: dict[str, set[Verdict]] = {number: set() for number in clauses}
     locations = set[str]()
@@ -103,7 +99,6 @@ def clause_verdicts(
 
 
 def overall_verdict(verdicts: Iterable[Verdict]) -> str:
-    """Return FAIL, INCOMPLETE or PASS."""
     distinct = set(verdicts)
     if Verdict.FAIL in distinct:
         return "FAIL"

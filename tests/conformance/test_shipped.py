@@ -2,17 +2,27 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from revstore.plugin.sources import BUILTIN
-from revstore_conformance.subject import Subject
+from revstore_conformance.harness import (
+    Check,
+    Subject,
+    collect_checks,
+    find,
+    short_name,
+)
 from revstore_conformance.testing import conformance_test
+from revstore_conformance.wal import clauses, simulated
+from revstore_wal.files import Files
+from revstore_wal.log import SegmentWal
 
 MIB = 1024 * 1024
 
-UNUSUAL: dict[str, dict[str, Any]] = {
+VARIANTS: dict[str, dict[str, Any]] = {
     "lmdb-engine-1.0": {"engine": "1.0"},
     "lmdb-small-map": {"map_bytes": MIB},
     "rocksdb-small-buffers": {
@@ -36,6 +46,17 @@ for _name, _kind in EXAMPLES.items():
     globals()[f"test_{_name}"] = pytest.mark.slow(conformance_test(_example))
 for _name in BUILTIN:
     globals()[f"test_{_name}"] = pytest.mark.slow(conformance_test(_name))
-for _name, _options in UNUSUAL.items():
+for _name, _options in VARIANTS.items():
     _test = conformance_test(_name.partition("-")[0], options=_options, quick=True)
     globals()[f"test_{_name}"] = pytest.mark.slow(_test)
+
+
+@pytest.mark.parametrize("check", collect_checks(clauses, simulated), ids=short_name)
+def test_segment_on_simulated_disk(check: Check, tmp_path: Path) -> None:
+    """The "segment" WAL satisfies its contract despite torn writes and failed syncs."""
+    options = find("segment").harness(tmp_path).plugin_options()
+
+    def make(path: Path, metadata: bytes, threaded: bool, files: Files) -> SegmentWal:
+        return SegmentWal(path, metadata, threaded, options, files)
+
+    check(simulated.SimulatedHarness(make))

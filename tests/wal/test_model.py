@@ -10,10 +10,8 @@ import pytest
 from hypothesis import settings
 
 from revstore.interfaces.wal import Wal
-from revstore_conformance.wal.clauses import WalHarness
-from revstore_conformance.wal.machine import WalMachine
-from revstore_conformance.wal.simulated import RealHarness, SimulatedHarness
-from revstore_wal.files import Files
+from revstore_conformance.wal.machine import CrashingWalMachine, WalMachine
+from revstore_wal.files import Files, OsFiles
 from revstore_wal.log import SegmentWal
 from revstore_wal.options import SegmentOptions
 
@@ -24,21 +22,20 @@ def make_segment(directory: Path, metadata: bytes, threaded: bool, files: Files)
     return SegmentWal(directory, metadata, threaded, SMALL, files)
 
 
-class SimulatedMachine(WalMachine):
+class SimulatedMachine(CrashingWalMachine):
     """Runs the log on a simulated disk, with crashes."""
 
-    def make_harness(self) -> WalHarness:
-        return SimulatedHarness(make_segment)
+    def __init__(self) -> None:
+        super().__init__(make_segment)
 
 
 class RealMachine(WalMachine):
     """Runs the log with a thread and real files."""
 
-    def make_harness(self) -> WalHarness:
+    def __init__(self) -> None:
         self.parent = Path(tempfile.mkdtemp(prefix="revstore-wal-"))
-        return RealHarness(
-            lambda path, metadata, _, files: make_segment(path, metadata, True, files),
-            self.parent,
+        super().__init__(
+            lambda: make_segment(self.parent / "wal", b"", True, OsFiles())
         )
 
     def teardown(self) -> None:

@@ -1,1 +1,1 @@
-"""Checks of backends."""
+"""Backend checks."""

@@ -1,217 +1,149 @@
-"""Child process of the backend checks, for everything that would harm the test process.
-
-    python -m revstore_conformance.backend.child COMMAND MODULE NAME OPTIONS DIRECTORY
-
-``write LEVEL``  writes batches until it is killed, and prints the number of each
-acknowledged batch.
-``batches LEVEL COUNT``  writes COUNT batches and closes the store. It prints the number
-of the last batch that must survive a power failure.
-``failing LEVEL COUNT``  does the same until a sync fails, and expects B-11.
-``locked``       expects that the directory is open in another process.
-``poison``       limits the size of files, and expects B-11.
-``fork``         forks while the backend is open, and expects B-13.
-"""
+"""Backend check steps that would harm the test process, and so run in a child."""
 
 from __future__ import annotations
 
 import gc
-import json
+import itertools
 import os
-import resource
-import signal
 import sys
-from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from revstore.errors import LockedError, PoisonedError, StorageError
-from revstore.interfaces.backend import Backend, Durability, WriteBatch
+from revstore.interfaces.backend import (
+    Backend,
+    Durability,
+    Pair,
+    WriteBatch,
+)
 from revstore_conformance.backend.harness import (
     KEYSPACES,
+    MIB,
     BackendHarness,
     contents,
-    write_pairs,
+    expect_errors,
+    flatten,
+    numbered_rows,
+    read_calls,
+    write,
+    write_calls,
 )
-from revstore_conformance.harness import CHILD_TIMEOUT_S
-from revstore_conformance.tracebacks import run_child
+from revstore_conformance.failures import expect_error
+from revstore_conformance.harness import print_step
+from revstore_conformance.resources import file_size_limit
 
 WINDOW = 40
-"""Each batch deletes the rows of the batch this many numbers earlier."""
-
+"""Batch n deletes the rows written by batch n - WINDOW."""
 BATCHES_PER_SYNC = 7
-MIB = 1024 * 1024
 
 
-def must(condition: bool, message: str) -> None:
-    """Fail the child process, and with it the check."""
-    if not condition:
-        raise AssertionError(message)
+def make_row(number: int, keyspace: str) -> Pair:
+    key = b"%08d" % number
+    return key, key * (1 + 40 * KEYSPACES.index(keyspace))
 
 
-def crash_batch(number: int) -> WriteBatch:
-    """Return a batch that adds a row to each keyspace and deletes an old one."""
+def make_batch(number: int) -> WriteBatch:
     batch = WriteBatch()
-    for position, name in enumerate(KEYSPACES):
-        key = b"%08d" % number
-        batch.put(name, key, key * (1 + 40 * position))
-        if number >= WINDOW:
+    for name in KEYSPACES:
+        batch.put(name, *make_row(number, name))
+        if number > WINDOW:
             batch.delete(name, b"%08d" % (number - WINDOW))
     return batch
 
 
-def write_until_killed(backend: Backend, level: Durability) -> None:
-    """Write numbered batches until killed; print each acknowledged number."""
-    number = 0
-    while True:
-        backend.write(crash_batch(number), level)
-        os.write(1, b"%d\n" % number)
-        number += 1
+def write_forever(harness: BackendHarness, path: Path, level: int) -> None:
+    backend = harness.open(path)
+    for number in itertools.count(1):
+        backend.write(make_batch(number), Durability(level))
+        print_step("acked", number)
 
 
-def write_batches(backend: Backend, level: Durability, count: int) -> None:
-    """Write numbered batches and close; print the last one each time it is durable."""
-    for number in range(count):
-        backend.write(crash_batch(number), level)
+def write_batches(harness: BackendHarness, path: Path, level: int, count: int) -> None:
+    _write_and_close(harness.open(path), Durability(level), count)
+
+
+def write_until_error(
+    harness: BackendHarness, path: Path, level: int, count: int
+) -> None:
+    backend = harness.open(path)
+    try:
+        _write_and_close(backend, Durability(level), count)
+    except StorageError:
+        retry = partial(backend.write, make_batch(count + 1), Durability(level))
+        expect_error(StorageError, retry, "a write after a failed sync")
+
+
+def _write_and_close(backend: Backend, level: Durability, count: int) -> None:
+    """Write batches, acking only those that must survive a power failure."""
+    for number in range(1, count + 1):
+        backend.write(make_batch(number), level)
         if level < Durability.SYNC:
-            if number % BATCHES_PER_SYNC:
+            if number % BATCHES_PER_SYNC != 1:
                 continue
             backend.sync()
-        os.write(1, b"%d\n" % number)
+        print_step("acked", number)
     backend.close()
-    os.write(1, b"%d\n" % (count - 1))
+    print_step("acked", count)
 
 
-def write_until_failure(backend: Backend, level: Durability, count: int) -> None:
-    """Write batches until one fails; then the backend must reject the next one."""
-    try:
-        write_batches(backend, level, count)
-    except StorageError:
-        try:
-            backend.write(crash_batch(count), level)
-        except StorageError:
-            return
-        raise AssertionError("a write was accepted after a failed sync") from None
+def open_locked(harness: BackendHarness, path: Path) -> None:
+    expect_error(LockedError, lambda: harness.open(path), "open in a second process")
 
 
-def expect_locked(harness: BackendHarness, directory: Path) -> None:
-    """Open a directory that the parent has open; this must raise LockedError."""
-    try:
-        harness.open(directory)
-    except LockedError:
-        return
-    raise AssertionError("a second process was able to open the directory")
-
-
-def expect_poison(harness: BackendHarness, directory: Path) -> None:
-    """Make a write fail by a file size limit; the backend must then reject calls."""
-    signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
-    backend = harness.open(directory)
-    write_pairs(backend, "alpha", [(b"kept", b"v")], Durability.SYNC)
+def fill_disk(harness: BackendHarness, path: Path) -> None:
+    backend = harness.open(path)
+    write(backend, [(b"kept", b"v")], durability=Durability.SYNC)
     snapshot = backend.snapshot()
-    _, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
-    resource.setrlimit(resource.RLIMIT_FSIZE, (2 * MIB, hard))
-    failed = 0
-    for number in range(100):
-        try:
-            pairs = [(b"%d" % number, os.urandom(MIB))]
-            write_pairs(backend, "alpha", pairs, Durability.SYNC)
-        except PoisonedError as exc:
-            raise AssertionError(
-                "the first failure raised PoisonedError instead of another StorageError"
-            ) from exc
-        except StorageError:
-            failed = number
-            break
-    must(failed > 0, "no write failed, although files were limited to 2 MiB")
-    resource.setrlimit(resource.RLIMIT_FSIZE, (hard, hard))
-    rejected_calls: tuple[Callable[[], object], ...] = (
-        lambda: write_pairs(backend, "alpha", [(b"k", b"v")]),
-        backend.sync,
-        backend.snapshot,
-    )
-    for call in rejected_calls:
-        try:
-            call()
-        except PoisonedError:
-            continue
-        raise AssertionError("a poisoned backend accepted a call")
-    must(snapshot.get("alpha", b"kept") == b"v", "an open snapshot must remain usable")
+    acked = {b"kept"}
+
+    def fill() -> None:
+        for key, _ in numbered_rows(100):
+            try:
+                write(backend, [(key, os.urandom(MIB))], durability=Durability.SYNC)
+            except PoisonedError:
+                raise AssertionError("the first failure must not be a PoisonedError")
+            acked.add(key)
+
+    with file_size_limit(2 * MIB):
+        expect_error(StorageError, fill, "writing past the file size limit")
+    assert len(acked) > 1, "a write within the file size limit failed"
+    expect_errors(PoisonedError, **write_calls(backend))
+    assert snapshot.get("alpha", b"kept") == b"v", "open snapshots must stay usable"
     backend.close()
-    backend = harness.open(directory)
-    keys = [key for key, _ in contents(backend)["alpha"]]
-    kept = {b"kept", *(b"%d" % number for number in range(failed))}
-    must(kept <= set(keys), f"acknowledged rows are missing: {kept - set(keys)}")
-    write_pairs(backend, "alpha", [(b"again", b"v")], Durability.SYNC)
+    backend = harness.open(path)
+    missing = acked - dict(contents(backend)["alpha"]).keys()
+    assert not missing, f"acknowledged rows are missing: {missing}"
+    write(backend, [(b"again", b"v")], durability=Durability.SYNC)
     backend.close()
 
 
-def expect_fork_guard(harness: BackendHarness, directory: Path) -> None:
-    """Fork; the child must be rejected, and the parent must not be affected."""
-    backend = harness.open(directory)
+def fork(harness: BackendHarness, path: Path) -> None:
+    backend = harness.open(path)
     rows = [(b"%04d" % number, b"v%d" % number) for number in range(200)]
-    write_pairs(backend, "alpha", rows)
+    write(backend, rows)
     snapshot = backend.snapshot()
     scan = snapshot.scan("alpha", b"", None, chunk=5)
     first_chunk = next(scan)
-    pid = os.fork()
-    if pid == 0:
-        rejected_calls: tuple[Callable[[], object], ...] = (
-            lambda: snapshot.get("alpha", b"0001"),
-            lambda: snapshot.get_many("alpha", [b"0001"]),
-            lambda: list(snapshot.scan("alpha", b"", None)),
-            lambda: next(scan),
-            lambda: write_pairs(backend, "alpha", [(b"k", b"child")]),
-            backend.snapshot,
-            backend.sync,
-            backend.stats,
-        )
-        for call in rejected_calls:
-            try:
-                call()
-            except StorageError as exc:
-                must("fork" in str(exc), f"the error does not mention the fork: {exc}")
-                continue
-            os._exit(3)
+    if (pid := os.fork()) == 0:
+        calls = read_calls(snapshot) | write_calls(backend) | {"stats": backend.stats}
+        for message in expect_errors(StorageError, next=scan.__next__, **calls):
+            assert "fork" in message, f"the error does not mention the fork: {message}"
         snapshot.close()
         backend.close()
-        del snapshot, scan, backend
+        del snapshot, scan, backend, calls
         gc.collect()
         sys.exit(0)
     _, status = os.waitpid(pid, 0)
-    must(status == 0, f"the forked child ended with status {status}")
+    assert status == 0, f"the forked child exited with status {status}"
     for number in range(50):
-        write_pairs(backend, "alpha", [(b"0000", b"%d" % number)])
-    rows_seen = [*first_chunk, *(pair for chunk in scan for pair in chunk)]
-    must(rows_seen == rows, "the parent's scan was affected")
-    must(snapshot.get("alpha", b"0000") == b"v0", "the parent's snapshot was affected")
+        write(backend, [(b"0000", b"%d" % number)])
+    assert first_chunk + flatten(scan) == rows, "the parent's scan was affected"
+    assert snapshot.get("alpha", b"0000") == b"v0", "the parent's snapshot was affected"
     backend.close()
     if harness.capabilities.persistent:
-        backend = harness.open(directory)
-        must(len(contents(backend)["alpha"]) == 200, "rows are missing")
-        backend.close()
-
-
-def main(arguments: list[str]) -> None:
-    """Run one command. Raises: AssertionError."""
-    # End a child that hangs, even if its parent has died.
-    signal.alarm(int(CHILD_TIMEOUT_S))
-    command, module, name, options, directory, *rest = arguments
-    root = Path(directory)
-    harness = BackendHarness(module, root, json.loads(options), name=name)
-    if command == "write":
-        write_until_killed(harness.open(root), Durability[rest[0]])
-    elif command == "batches":
-        write_batches(harness.open(root), Durability[rest[0]], int(rest[1]))
-    elif command == "failing":
-        write_until_failure(harness.open(root), Durability[rest[0]], int(rest[1]))
-    elif command == "locked":
-        expect_locked(harness, root)
-    elif command == "poison":
-        expect_poison(harness, root)
-    elif command == "fork":
-        expect_fork_guard(harness, root)
-    else:
-        raise ValueError(f"unknown command {command!r}")
+        assert len(contents(harness.open(path))["alpha"]) == 200, "rows are missing"
+        harness.close()
 
 
 if __name__ == "__main__":
-    run_child(main)
+    BackendHarness.child_main()

@@ -1,83 +1,60 @@
-"""The argument of backend checks, which creates directories and opens backends."""
+"""The backend harness, and helpers shared by the backend checks."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
-from itertools import chain
+import inspect
+from collections.abc import Callable, Iterable
+from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 
-from revstore.interfaces.backend import (
-    Backend,
-    BackendCapabilities,
-    Durability,
-    Pair,
-    Snapshot,
-    WriteBatch,
-)
-from revstore_conformance.harness import PluginUnderTest
-from revstore_conformance.recorder import recordable
+from revstore.interfaces.backend import Backend, Durability, Pair, Snapshot, WriteBatch
+from revstore_conformance.failures import expect_error
+from revstore_conformance.harness import Check, PluginUnderTest
 
 KEYSPACES = ("alpha", "beta", "gamma")
+"""Helpers that take no keyspace argument use the first."""
+MIB = 1024 * 1024
+
+Calls = dict[str, Callable[[], object]]
 
 
 class BackendHarness(PluginUnderTest):
-    """Opens the backend under test, each store in its own directory.
-
-    At the end of its ``with`` block, it closes all backends that a check left open.
-    """
-
-    kind = "backend"
-    child_module = "revstore_conformance.backend.child"
-    return_clause = "B-19"
-
-    def __init__(
-        self,
-        module: str,
-        root: Path,
-        options: Mapping[str, Any] | None = None,
-        **settings: Any,
-    ) -> None:
-        super().__init__(module, root, options, **settings)
-        self._opened: list[Backend] = []
-
-    @property
-    def capabilities(self) -> BackendCapabilities:
-        declared: BackendCapabilities = self.plugin.capabilities
-        return declared
+    hang_clause = "B-19"
 
     def open(self, directory: Path, keyspaces: tuple[str, ...] = KEYSPACES) -> Backend:
-        """Open a store, new or existing. Raises: as the plugin's factory."""
-        options = self.plugin_options()
-        backend: Backend = recordable(
-            self.plugin.factory(directory, keyspaces, options)
-        )
-        self._opened.append(backend)
+        """Open a store. It is closed with the harness at the latest."""
+        backend: Backend = self.instantiate(directory, keyspaces)
+        self._cleanups.append(backend.close)
         return backend
 
-    @contextmanager
-    def store(self) -> Iterator[Backend]:
-        """Open a backend in a new directory; close it at the end."""
-        backend = self.open(self.directory())
-        try:
-            yield backend
-        finally:
-            backend.close()
+    def perform(self, check: Check) -> None:
+        """Pass the check an empty ``backend``, this ``harness``, or both."""
+        parameters = inspect.signature(check).parameters
+        arguments = [self] if "harness" in parameters else []
+        if "backend" in parameters:
+            with closing(self.open(self.new_directory())) as backend:
+                check(backend, *arguments)
+        else:
+            check(self)
 
-    @property
-    def weakest(self) -> Durability:
-        """The cheapest durability level, which all backends accept."""
-        return Durability.VOLATILE
 
-    def abandon(self) -> None:
-        # Do not close the backends, because that could hang, too.
-        self._opened.clear()
-        super().abandon()
-
-    def __exit__(self, *exc: object) -> None:
-        for backend in self._opened:
-            backend.close()
+def write(
+    backend: Backend,
+    puts: Iterable[Pair] = (),
+    deletes: Iterable[bytes] = (),
+    delete_ranges: Iterable[tuple[bytes, bytes | None]] = (),
+    keyspaces: Iterable[str] = KEYSPACES[:1],
+    durability: Durability = Durability.VOLATILE,
+) -> None:
+    """Write one batch that makes the same changes to each of ``keyspaces``."""
+    batch = WriteBatch()
+    for changes in map(batch.keyspace, keyspaces):
+        changes.puts += puts
+        changes.deletes += deletes
+        changes.delete_ranges += delete_ranges
+    backend.write(batch, durability)
 
 
 def write_pairs(
@@ -86,24 +63,50 @@ def write_pairs(
     pairs: list[Pair],
     durability: Durability = Durability.VOLATILE,
 ) -> None:
-    batch = WriteBatch()
-    batch.keyspace(keyspace).puts = list(pairs)
-    backend.write(batch, durability)
+    write(backend, pairs, keyspaces=[keyspace], durability=durability)
+
+
+def numbered_rows(count: int, value: bytes = b"v") -> list[Pair]:
+    return [(b"%04d" % number, value) for number in range(count)]
+
+
+def in_range(pairs: Iterable[Pair], lo: bytes, hi: bytes | None) -> list[Pair]:
+    """Return what a scan over ``pairs`` should yield."""
+    return sorted((k, v) for k, v in pairs if lo <= k and (hi is None or k < hi))
+
+
+def flatten(chunks: Iterable[list[Pair]]) -> list[Pair]:
+    return [pair for chunk in chunks for pair in chunk]
 
 
 def read_all(
-    snapshot: Snapshot,
-    keyspace: str,
-    lo: bytes = b"",
-    hi: bytes | None = None,
-    **settings: Any,
+    view: Snapshot, keyspace: str, lo: bytes = b"", hi: bytes | None = None, **kw: Any
 ) -> list[Pair]:
-    return list(chain.from_iterable(snapshot.scan(keyspace, lo, hi, **settings)))
+    return flatten(view.scan(keyspace, lo, hi, **kw))
 
 
 def contents(
     backend: Backend, keyspaces: tuple[str, ...] = KEYSPACES
 ) -> dict[str, list[Pair]]:
-    """Return the content of a new snapshot."""
     with backend.snapshot() as snapshot:
         return {name: read_all(snapshot, name) for name in keyspaces}
+
+
+def read_calls(snapshot: Snapshot, keyspace: str = "alpha") -> Calls:
+    return {
+        "get": lambda: snapshot.get(keyspace, b"0001"),
+        "get_many": lambda: snapshot.get_many(keyspace, [b"0001"]),
+        "count": lambda: snapshot.count(keyspace, b"", None),
+        "scan": lambda: read_all(snapshot, keyspace),
+        "a reverse scan": lambda: read_all(snapshot, keyspace, reverse=True),
+    }
+
+
+def write_calls(backend: Backend) -> Calls:
+    """Return the calls that a poisoned backend must reject."""
+    put = partial(write, backend, [(b"k", b"v")])
+    return {"write": put, "sync": backend.sync, "snapshot": backend.snapshot}
+
+
+def expect_errors(kind: type[Exception], **calls: Callable[[], object]) -> list[str]:
+    return [expect_error(kind, call, name) for name, call in calls.items()]

@@ -1,7 +1,4 @@
-"""Compares a backend with a dictionary: random batches, snapshots, scans and reopens.
-
-After a failure, Hypothesis searches for the shortest list of steps that reproduces it.
-"""
+"""Checks a backend against a dictionary, using random batches, scans and reopens."""
 
 from __future__ import annotations
 
@@ -18,14 +15,25 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
-from revstore.interfaces.backend import Pair, Snapshot, WriteBatch
-from revstore_conformance.backend.harness import BackendHarness, read_all
+from revstore.interfaces.backend import (
+    Durability,
+    Pair,
+    Snapshot,
+    WriteBatch,
+)
+from revstore_conformance.backend.harness import (
+    BackendHarness,
+    flatten,
+    in_range,
+    read_all,
+    write_pairs,
+)
 
 NAMES = ("alpha", "beta")
 STEMS = (b"", b"s" * 300, b"s" * 509, b"s" * 511, b"s" * 1012, b"\xff" * 600)
 VIEWS_MAX = 4
 SHRINKING_S = 30
-"""Maximum time spent on shrinking a failure."""
+"""Time limit for shrinking a failure."""
 
 Model = dict[str, dict[bytes, bytes]]
 
@@ -41,17 +49,8 @@ ranges = st.tuples(keys, st.one_of(st.none(), keys))
 names = st.sampled_from(NAMES)
 
 
-def expected_scan(pairs: dict[bytes, bytes], lo: bytes, hi: bytes | None) -> list[Pair]:
-    """Return the expected result of a scan."""
-    return [
-        (key, pairs[key])
-        for key in sorted(pairs)
-        if key >= lo and (hi is None or key < hi)
-    ]
-
-
 class View:
-    """A snapshot with its expected content and its unfinished scans."""
+    """A snapshot with its expected contents and its unfinished scans."""
 
     def __init__(self, snapshot: Snapshot, model: Model) -> None:
         self.snapshot = snapshot
@@ -60,12 +59,10 @@ class View:
 
 
 class BackendMachine(RuleBasedStateMachine):
-    """Random steps; each one compares the results with the model."""
-
     def __init__(self, harness: BackendHarness) -> None:
         super().__init__()
         self.harness = harness
-        self.directory = harness.directory()
+        self.directory = harness.new_directory()
         self.backend = harness.open(self.directory, NAMES)
         self.model: Model = {name: {} for name in NAMES}
         self.views: list[View] = []
@@ -85,7 +82,7 @@ class BackendMachine(RuleBasedStateMachine):
         puts: list[Pair],
         ordered: bool,
     ) -> None:
-        """Write a batch to one keyspace, and the number of its puts to the other."""
+        """Write a batch to one keyspace, and record its put count in the other."""
         batch = WriteBatch()
         changes = batch.keyspace(name)
         changes.delete_ranges = delete_ranges
@@ -93,10 +90,10 @@ class BackendMachine(RuleBasedStateMachine):
         changes.puts = sorted(puts) if ordered else puts
         other = NAMES[1 - NAMES.index(name)]
         batch.put(other, b"trace", b"%d" % len(puts))
-        self.backend.write(batch, self.harness.weakest)
+        self.backend.write(batch, Durability.VOLATILE)
         pairs = self.model[name]
         for lo, hi in delete_ranges:
-            for key, _ in expected_scan(pairs, lo, hi):
+            for key, _ in in_range(pairs.items(), lo, hi):
                 del pairs[key]
         for key in deletes:
             pairs.pop(key, None)
@@ -107,21 +104,17 @@ class BackendMachine(RuleBasedStateMachine):
     def write_many(self, name: str, count: int, value: bytes) -> None:
         """Write enough rows to split pages and chunks."""
         pairs = [(b"many%04d" % (number * 7 % 1000), value) for number in range(count)]
-        batch = WriteBatch()
-        batch.keyspace(name).puts = pairs
-        self.backend.write(batch, self.harness.weakest)
+        write_pairs(self.backend, name, pairs)
         self.model[name].update(pairs)
 
     @rule()
-    def take_view(self) -> None:
-        """Take a snapshot and keep it open."""
+    def open_view(self) -> None:
         if len(self.views) == VIEWS_MAX:
             self.views.pop(0).snapshot.close()
         self.views.append(View(self.backend.snapshot(), self.model))
 
     @rule(data=st.data(), name=names, wanted=st.lists(keys, max_size=5))
     def read_view(self, data: st.DataObject, name: str, wanted: list[bytes]) -> None:
-        """Read keys from any open snapshot."""
         if self.views:
             view = data.draw(st.sampled_from(self.views))
             expected = [view.model[name].get(key) for key in wanted]
@@ -145,27 +138,22 @@ class BackendMachine(RuleBasedStateMachine):
         limit: int,
         chunk: int,
     ) -> None:
-        """Start a scan of any open snapshot, to be continued later."""
         if not self.views:
             return
         view = data.draw(st.sampled_from(self.views))
-        expected = expected_scan(view.model[name], *bounds)
+        expected = in_range(view.model[name].items(), *bounds)
         assert view.snapshot.count(name, *bounds) == len(expected)
         expected = (expected[::-1] if reverse else expected)[: limit or None]
         # Pass temporary objects as bounds: the backend must keep its own references.
+        lo, hi = bounds
+        lo, hi = bytes(bytearray(lo)), hi and bytes(bytearray(hi))
         scan = view.snapshot.scan(
-            name,
-            bytes(bytearray(bounds[0])),
-            None if bounds[1] is None else bytes(bytearray(bounds[1])),
-            reverse=reverse,
-            limit=limit,
-            chunk=chunk,
+            name, lo, hi, reverse=reverse, limit=limit, chunk=chunk
         )
         view.scans.append((scan, expected))
 
     @rule(data=st.data(), steps=st.integers(1, 4))
     def continue_scan(self, data: st.DataObject, steps: int) -> None:
-        """Read some chunks of any unfinished scan."""
         pending = [view for view in self.views if view.scans]
         if not pending:
             return
@@ -196,8 +184,7 @@ class BackendMachine(RuleBasedStateMachine):
             self.backend = self.harness.open(self.directory, NAMES)
 
     @invariant()
-    def check_newest_snapshot(self) -> None:
-        """Check that a new snapshot equals the model."""
+    def matches_model(self) -> None:
         with self.backend.snapshot() as snapshot:
             for name in NAMES:
                 assert read_all(snapshot, name) == sorted(self.model[name].items())
@@ -205,7 +192,7 @@ class BackendMachine(RuleBasedStateMachine):
     def teardown(self) -> None:
         for view in self.views:
             for scan, expected in view.scans:
-                assert [pair for rows in scan for pair in rows] == expected
+                assert flatten(scan) == expected
             view.snapshot.close()
         if self.harness.capabilities.verify:
             assert self.backend.verify() == []
@@ -213,24 +200,21 @@ class BackendMachine(RuleBasedStateMachine):
 
 
 def check_against_model(harness: BackendHarness) -> None:
-    """B-02 to B-05, B-12: random steps give the same results as sorted dictionaries."""
+    """B-02, B-03, B-04, B-05, B-12: the backend behaves like a sorted dictionary."""
 
     class Machine(BackendMachine):
         def __init__(self) -> None:
             super().__init__(harness)
 
-    # Hypothesis has no public setting for this, and would take minutes.
-    engine.MAX_SHRINKING_SECONDS = harness.amount(SHRINKING_S)
+    # Hypothesis has no public setting for this, and its default is minutes.
+    engine.MAX_SHRINKING_SECONDS = harness.scaled(SHRINKING_S)
     run_state_machine_as_test(
         Machine,
         settings=settings(
-            max_examples=harness.amount(20),
+            max_examples=harness.scaled(20),
             stateful_step_count=25,
             deadline=None,
             print_blob=True,
             suppress_health_check=list(HealthCheck),
         ),
     )
-
-
-CHECKS = (check_against_model,)

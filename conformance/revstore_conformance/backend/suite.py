@@ -1,18 +1,9 @@
-"""All checks of a backend: clauses, hard keys, model and crashes."""
+"""The backend suite."""
 
-from __future__ import annotations
+from revstore_conformance.backend import crash, keys, model, reads, threads, writes
+from revstore_conformance.backend.harness import BackendHarness
+from revstore_conformance.harness import collect_checks
 
-from revstore_conformance.backend import clauses, crash, keys, model, reads, threads
-from revstore_conformance.backend.harness import BackendHarness as Harness
-
-__all__ = ["CHECKS", "Harness"]
-
-CHECKS = (
-    # Run the model first, because it finds the shortest steps to a failure.
-    *model.CHECKS,
-    *reads.CHECKS,
-    *threads.CHECKS,
-    *clauses.CHECKS,
-    *keys.CHECKS,
-    *crash.CHECKS,
-)
+HARNESS = BackendHarness
+# The model check goes first because it finds the shortest path to a failure.
+CHECKS = collect_checks(model, reads, threads, writes, keys, crash)

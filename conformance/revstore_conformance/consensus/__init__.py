@@ -1,1 +1,1 @@
-"""Checks of consensus plugins."""
+"""Consensus checks."""

@@ -1,20 +1,22 @@
-"""Members of a consensus plugin in one process, on simulated disks.
+"""An in-process consensus cluster on simulated disks.
 
 Invariants:
 
-1. Nothing happens automatically. The test decides which member ticks, works, syncs or
-   crashes, and which message is delivered, lost or duplicated. So a run is determined
-   by its seed.
-2. A member sends messages that depend on a batch only when the batch is durable.
-3. The state of a member is a hash chain over all applied entries. ``History`` has the
-   hash at each index; a member with a different one has diverged.
+1. Nothing happens on its own. The test decides which member ticks, works, syncs or
+   crashes and what happens to each message, so the seed fully determines a run.
+2. Messages that depend on a batch are sent only once that batch is durable.
+3. A member's state is a hash chain over its applied entries. ``History`` records the
+   hash at each index, which exposes any divergence.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import dataclass
 from hashlib import blake2b
+from itertools import combinations
 from random import Random
 
 import msgspec
@@ -40,12 +42,12 @@ from revstore_conformance.recorder import recordable
 NO_MEMBERS = ConfState()
 
 
-class Violation(AssertionError):  # noqa: N818 - a result, not an error of the test
+class Violation(AssertionError):  # noqa: N818 - a result, not a test error
     """A member violated the contract."""
 
 
 class Image(msgspec.Struct):
-    """Content of a disk: hard state, and entries after a base."""
+    """A disk's contents: the hard state and the entries that follow ``base``."""
 
     hard_state: HardState = HardState()
     base: SnapshotMeta = SnapshotMeta()
@@ -67,7 +69,6 @@ class Image(msgspec.Struct):
         return Image(self.hard_state, self.base, list(self.entries))
 
     def term(self, index: int) -> int | None:
-        """Return the term at an index; None if there is no entry."""
         if index == self.base.index:
             return self.base.term
         position = index - self.base.index - 1
@@ -83,9 +84,8 @@ class Disk:
 
     def __init__(self) -> None:
         self.seen = Image()
-        """Content that reads return."""
+        """The contents as readers see them, including unsynced batches."""
         self.durable = Image()
-        """Content that survives a crash."""
         self._unsynced: deque[Persist] = deque()
 
     def first_index(self) -> int:
@@ -104,7 +104,6 @@ class Disk:
         return self.seen.entries[lo - first : hi - first]
 
     def write(self, persist: Persist) -> None:
-        """Write a batch without making it durable."""
         self.seen.write(persist)
         self._unsynced.append(persist)
 
@@ -134,7 +133,7 @@ class Disk:
 
 
 class State(msgspec.Struct, frozen=True):
-    """State of a state machine."""
+    """The replicated state machine."""
 
     index: int = 0
     term: int = 0
@@ -145,14 +144,13 @@ class State(msgspec.Struct, frozen=True):
         return SnapshotMeta(self.index, self.term, self.conf_state)
 
     def next(self, entry: Entry, conf_state: ConfState) -> State:
-        """Return the state after one more entry."""
         text = b"%d %d %d %s" % (entry.index, entry.term, entry.type, entry.data)
         digest = blake2b(self.digest + text, digest_size=16).digest()
         return State(entry.index, entry.term, digest, conf_state)
 
 
 class History:
-    """Everything that any member has applied, and all leaders."""
+    """Every state that any member has applied, and each term's leader."""
 
     def __init__(self) -> None:
         self.states: dict[int, State] = {}
@@ -160,7 +158,7 @@ class History:
         self.committed = 0
 
     def check_applied(self, member: int, state: State) -> None:
-        """Check state machine safety: members apply equal entries (paper, figure 3)."""
+        """Check state machine safety: all apply the same entries (paper, figure 3)."""
         known = self.states.setdefault(state.index, state)
         self.committed = max(self.committed, state.index)
         if known.digest != state.digest:
@@ -180,48 +178,36 @@ class History:
 class Member:
     """A member with its disk, state machine and shell."""
 
-    def __init__(
-        self,
-        id: int,
-        plugin: ConsensusPlugin,
-        history: History,
-        seed: int,
-        options: msgspec.Struct | None = None,
-        election_ticks: int = 10,
-    ) -> None:
+    def __init__(self, id: int, cluster: Cluster) -> None:
         self.id = id
-        self.history = history
+        self.history = cluster.history
         self.disk = Disk()
         self.state = State()
         self.flushed = State()
         """State that survives a crash; never ahead of the applied index."""
         self.outbox: list[Message] = []
         self.reads: dict[bytes, int] = {}
-        """Pending reads, and the commit index when they were requested."""
+        """The commit index at the time each pending read was requested."""
         self.reads_served = 0
         self.reads_dropped = 0
-        self._plugin = plugin
-        self._options = options if options is not None else plugin.options()
-        self._seed = seed
-        self._election_ticks = election_ticks
+        self._cluster = cluster
         self._starts = 0
         self._waiting: deque[tuple[int, tuple[Message, ...]]] = deque()
         self.role = Role.FOLLOWER
         self.machine: Consensus
         self.up = False
 
-    def start(self, conf_state: ConfState | None = None) -> None:
+    def start(self, conf_state: ConfState = NO_MEMBERS) -> None:
         """Start the member from its disk."""
-        if conf_state is not None and conf_state != NO_MEMBERS:
-            # The first membership is part of a snapshot, which later members receive.
+        if conf_state != NO_MEMBERS:
+            # Put the initial membership in a snapshot so that later members get it.
             self.flushed = State(1, 1, b"", conf_state)
             image = Image(HardState(1, 0, 1), SnapshotMeta(1, 1, conf_state))
             self.disk.seen, self.disk.durable = image, image.copy()
         self._starts += 1
         self.state = self.flushed
         if self.state.index > self.disk.seen.last_index():
-            # The member crashed after installing a snapshot, before the log recorded
-            # it.
+            # We crashed after installing a snapshot but before logging it.
             self.disk.restart_after(self.state.meta())
         self.role = Role.FOLLOWER
         start = ConsensusStart(
@@ -230,10 +216,11 @@ class Member:
             conf_state=self.state.conf_state,
             applied=self.state.index,
             log=self.disk,
-            random=Random(f"{self._seed}/{self.id}/{self._starts}"),
-            election_ticks=self._election_ticks,
+            random=Random(f"{self._cluster.seed}/{self.id}/{self._starts}"),
+            election_ticks=self._cluster.election_ticks,
         )
-        self.machine = recordable(self._plugin.factory(start, self._options))
+        options = self._cluster.options or self._cluster.plugin.options()
+        self.machine = recordable(self._cluster.plugin.factory(start, options))
         self.up = True
 
     def crash(self) -> None:
@@ -248,9 +235,8 @@ class Member:
 
     def compact(self) -> None:
         """Drop the log up to the durable state."""
-        state = self.flushed
-        if state.index > self.disk.seen.base.index:
-            self.disk.compact(state.meta())
+        if self.flushed.index > self.disk.seen.base.index:
+            self.disk.compact(self.flushed.meta())
 
     def request_read(self, context: bytes) -> bool:
         """Request a read; return False if no leader is known."""
@@ -262,11 +248,8 @@ class Member:
         return True
 
     def step(self, message: Message) -> None:
-        """Process a message; ignore dropped proposals."""
-        try:
+        with suppress(ProposalDropped):
             self.machine.step(message)
-        except ProposalDropped:
-            pass
 
     def work(self) -> Ready | None:
         """Process one ``Ready``; return None if there is none."""
@@ -277,8 +260,8 @@ class Member:
             self._write(ready.persist)
             self._waiting.append((ready.persist.sequence, ready.messages_after_persist))
         else:
-            self.outbox += self._with_snapshots(ready.messages_after_persist)
-        self.outbox += self._with_snapshots(ready.messages)
+            self._send(ready.messages_after_persist)
+        self._send(ready.messages)
         if ready.role is not None:
             self.role = ready.role
             if ready.role is Role.LEADER:
@@ -298,24 +281,23 @@ class Member:
             return False
         self.machine.persisted(sequence)
         while self._waiting and self._waiting[0][0] <= sequence:
-            self.outbox += self._with_snapshots(self._waiting.popleft()[1])
+            self._send(self._waiting.popleft()[1])
         return True
 
     def settle(self) -> None:
-        """Work and sync until nothing is left to do."""
         while self.work() is not None or self.sync():
             pass
 
     def _write(self, persist: Persist) -> None:
-        state, previous = persist.hard_state, self.disk.seen.hard_state
-        if state is not None and state.term < previous.term:
-            raise Violation(f"member {self.id} went back from {previous} to {state}")
-        same_term = state is not None and state.term == previous.term
-        if state is not None and same_term and previous.vote not in (0, state.vote):
+        previous = self.disk.seen.hard_state
+        state = persist.hard_state or previous
+        if state.term < previous.term:
+            raise Violation(f"member {self.id} regressed from {previous} to {state}")
+        if state.term == previous.term and previous.vote not in (0, state.vote):
             raise Violation(f"member {self.id} voted twice in term {state.term}")
         self.disk.write(persist)
         if persist.snapshot is not None:
-            # The state machine is replaced together with the log, and is durable first.
+            # The state machine is replaced along with the log, and is synced first.
             self.state = msgspec.msgpack.decode(persist.snapshot.data, type=State)
             self.flushed = self.state
             self.history.check_applied(self.id, self.state)
@@ -324,9 +306,7 @@ class Member:
         if entry.index != self.state.index + 1:
             raise Violation(f"entry {entry.index} committed after {self.state.index}")
         if self.disk.durable.last_index() < entry.index:
-            raise Violation(
-                f"entry {entry.index} was committed before it was durable here"
-            )
+            raise Violation(f"entry {entry.index} committed before it was durable")
         conf_state = self.state.conf_state
         if entry.type is not EntryType.NORMAL:
             conf_state = self.machine.apply_conf_change(decode_conf_change(entry))
@@ -344,49 +324,37 @@ class Member:
         for context in ready.dropped_reads:
             self.reads_dropped += self.reads.pop(context, None) is not None
 
-    def _with_snapshots(self, messages: Iterable[Message]) -> list[Message]:
-        """Add the current state to snapshot messages, as a server does."""
-        out: list[Message] = []
+    def _send(self, messages: Iterable[Message]) -> None:
         for message in messages:
-            if message.type is MessageType.SNAP:
-                state = self.state
-                data = Snapshot(state.meta(), msgspec.msgpack.encode(state))
+            if message.type is MessageType.SNAP:  # Attach the state, as a server does.
+                data = Snapshot(self.state.meta(), msgspec.msgpack.encode(self.state))
                 message = msgspec.structs.replace(message, snapshot=data)
-            out.append(message)
-        return out
+            self.outbox.append(message)
 
 
+@dataclass
 class Cluster:
-    """Members and the network between them."""
+    """The members and the network between them."""
 
-    def __init__(
-        self,
-        plugin: ConsensusPlugin,
-        size: int,
-        seed: int = 0,
-        options: msgspec.Struct | None = None,
-        election_ticks: int = 10,
-    ) -> None:
-        self.plugin = plugin
-        self.seed = seed
-        self.options = options
-        self.election_ticks = election_ticks
+    plugin: ConsensusPlugin
+    size: int
+    seed: int = 0
+    options: msgspec.Struct | None = None
+    election_ticks: int = 10
+
+    def __post_init__(self) -> None:
         self.history = History()
         self.members: dict[int, Member] = {}
         self.wire: list[Message] = []
         self.cut: set[tuple[int, int]] = set()
-        """Pairs (sender, target) whose messages are lost."""
-        conf_state = ConfState(voters=tuple(range(1, size + 1)))
-        for id in range(1, size + 1):
+        """The (sender, target) pairs whose messages are dropped."""
+        conf_state = ConfState(voters=tuple(range(1, self.size + 1)))
+        for id in conf_state.voters:
             self.add(id, conf_state)
 
     def add(self, id: int, conf_state: ConfState = NO_MEMBERS) -> Member:
-        """Add and start a member."""
-        member = Member(
-            id, self.plugin, self.history, self.seed, self.options, self.election_ticks
-        )
+        member = self.members[id] = Member(id, self)
         member.start(conf_state)
-        self.members[id] = member
         return member
 
     def collect(self) -> None:
@@ -395,25 +363,35 @@ class Cluster:
             member.outbox.clear()
 
     def deliver(self, message: Message) -> None:
-        """Deliver a message, unless its target is down."""
+        """Deliver a message, unless its target is down or unreachable."""
         target = self.members.get(message.to)
-        lost = (message.sender, message.to) in self.cut
-        if target is not None and target.up and not lost:
+        is_cut = (message.sender, message.to) in self.cut
+        if target is not None and target.up and not is_cut:
             target.step(message)
 
+    def deliver_all(self) -> bool:
+        """Deliver the pending messages in order; return False if there were none."""
+        self.collect()
+        wire, self.wire = self.wire, []
+        for message in wire:
+            self.deliver(message)
+        return bool(wire)
+
     def settle(self, rounds_max: int = 1000) -> None:
-        """Deliver all messages, in order, until nothing is left to do."""
+        """Run, without ticking, until the cluster is idle."""
         for _ in range(rounds_max):
             for member in self.members.values():
                 if member.up:
                     member.settle()
-            self.collect()
-            if not self.wire:
+            if not self.deliver_all():
                 return
-            wire, self.wire = self.wire, []
-            for message in wire:
-                self.deliver(message)
         raise Violation(f"the cluster is still busy after {rounds_max} rounds")
+
+    def run(self, ticks: int) -> None:
+        for _ in range(ticks):
+            for member in self.members.values():
+                member.machine.tick()
+            self.settle()
 
     def isolate(self, id: int) -> None:
         self.split({id})
@@ -440,11 +418,15 @@ class Cluster:
         return max(up, key=lambda m: m.machine.status().term, default=None)
 
     def check_logs(self) -> None:
-        """Check log matching (paper, figure 3)."""
-        images = [(m.id, m.disk.seen) for m in self.members.values()]
-        for position, (id, image) in enumerate(images):
-            for other_id, other_image in images[:position]:
-                must_match(id, image, other_id, other_image)
+        """Check log matching (paper, figure 3): logs agree up to any shared entry."""
+        for a, b in combinations(self.members.values(), 2):
+            others = {entry.index: entry for entry in b.disk.seen.entries}
+            matched = False
+            for entry in reversed(a.disk.seen.entries):
+                if (other := others.get(entry.index)) is not None:
+                    matched = matched or entry.term == other.term
+                    if matched and entry != other:
+                        raise Violation(f"{a.id} and {b.id} differ at {entry.index}")
 
     def propose_change(self, change: ConfChange) -> bool:
         """Propose a membership change to the leader; return True if it was accepted."""
@@ -456,19 +438,3 @@ class Cluster:
         except (ProposalDropped, UsageError):
             return False
         return True
-
-
-def must_match(id: int, image: Image, other_id: int, other: Image) -> None:
-    """Check log matching: if an entry is equal in two logs, so are all before it.
-
-    Raises: Violation.
-    """
-    lo = max(image.base.index, other.base.index) + 1
-    hi = min(image.last_index(), other.last_index())
-    matched = False
-    for index in range(hi, lo - 1, -1):
-        left = image.entries[index - image.base.index - 1]
-        right = other.entries[index - other.base.index - 1]
-        matched = matched or left.term == right.term
-        if matched and left != right:
-            raise Violation(f"members {id} and {other_id} differ at {index}")

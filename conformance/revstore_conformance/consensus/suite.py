@@ -1,25 +1,28 @@
-"""All checks of a consensus plugin."""
+"""The consensus suite."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
+import inspect
 
-from revstore_conformance.consensus.clauses import CHECKS
-from revstore_conformance.harness import PluginUnderTest
-
-__all__ = ["CHECKS", "Harness"]
+from revstore_conformance.consensus import clauses
+from revstore_conformance.consensus.cluster import Cluster
+from revstore_conformance.harness import Check, PluginUnderTest, collect_checks
 
 
-class Harness(PluginUnderTest):
-    """Passes the plugin to each check, which uses simulated disks."""
+class ConsensusHarness(PluginUnderTest):
+    hang_clause = "C-10"
 
-    kind = "consensus"
-    return_clause = "C-10"
+    def perform(self, check: Check) -> None:
+        """Pass a three-member ``cluster``, a ``solo`` leader, or the ``plugin``."""
+        (parameter,) = inspect.signature(check).parameters
+        if parameter == "cluster":
+            self.require(self.capabilities.multi_member, "multi_member=False")
+            check(Cluster(self.plugin, 3))
+        elif parameter == "solo":
+            check(Cluster(self.plugin, 1).elect(1))
+        else:
+            check(self.plugin)
 
-    def perform(self, check: Callable[..., Any]) -> None:
-        """Run a check. Raises: Unsupported: the plugin supports only one member."""
-        if getattr(check, "needs_members", False):
-            is_supported = self.plugin.capabilities.multi_member
-            self.require(is_supported, "multi_member=False")
-        check(self.plugin)
+
+HARNESS = ConsensusHarness
+CHECKS = collect_checks(clauses)

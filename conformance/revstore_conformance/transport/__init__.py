@@ -1,1 +1,1 @@
-"""Checks of transports."""
+"""Transport checks."""

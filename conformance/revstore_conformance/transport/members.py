@@ -1,13 +1,16 @@
-"""Members that record all callbacks, for the checks of links between members."""
+"""Test members for the peer checks."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import sys
 import threading
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
+from itertools import permutations
+from logging.handlers import BufferingHandler
 from random import Random
 from typing import Any, Protocol
 
@@ -24,27 +27,15 @@ from revstore.interfaces.peers import (
 from revstore_conformance.transport.clients import TIMEOUT_S as TIMEOUT_S
 from revstore_conformance.transport.clients import until
 
-SETTLE_SLEEPS = 50
-"""Number of short sleeps after which messages in transit have arrived."""
-
 FAILING_PAYLOAD = b"the handler raises an exception"
 DEFAULT_CLUSTER = 0xC1
 
 
 class Harness(Protocol):
-    """Creates the transport under test, and sends invalid data to it."""
-
-    def transport(self) -> PeerTransport:
-        """Return the transport; all connected members of a check share it."""
-        ...
+    def transport(self) -> PeerTransport: ...
 
     def url(self) -> str:
-        """Return an address that selects a free port."""
-        ...
-
-    async def garbage(self, url: str, data: bytes) -> None:
-        """Send invalid data to an address; wait until the connection is closed."""
-        ...
+        """Return a listen URL that picks a free port."""
 
 
 class Member(PeerHandler):
@@ -58,62 +49,52 @@ class Member(PeerHandler):
         self.unreachable: list[int] = []
         self.refused: list[tuple[int, str]] = []
         self.rejection_reasons: dict[int, str] = {}
-        self.failing_payload: bytes | None = None
         self.callbacks = 0
         self.threads: set[int] = set()
 
     def payloads(self, lane: Lane) -> list[bytes]:
-        """Return the messages received on a lane, in order."""
-        return [
-            payload
-            for _, received_lane, payload in self.messages
-            if received_lane is lane
-        ]
+        return [payload for _, via, payload in self.messages if via is lane]
 
     def on_message(self, sender: int, lane: Lane, payload: bytes) -> None:
-        self._called()
         self.messages.append((sender, lane, payload))
-        if payload == self.failing_payload:
-            raise ValueError("a bug in the handler")
+        self._record_callback(payload)
 
     def on_stream(self, stream: IncomingStream) -> None:
-        self._called()
         self.streams.append(stream)
-        if stream.meta == self.failing_payload:
-            raise ValueError("a bug in the handler")
+        self._record_callback(stream.meta)
 
     def on_unreachable(self, member: int) -> None:
-        self._called()
+        self._record_callback()
         self.unreachable.append(member)
 
     def on_refused(self, member: int, reason: str) -> None:
-        self._called()
+        self._record_callback()
         self.refused.append((member, reason))
 
     def admit(self, member: int) -> str:
-        self._called()
+        self._record_callback()
         return self.rejection_reasons.get(member, "")
 
     def on_question(self, question: bytes) -> bytes:
-        self._called()
-        if question == self.failing_payload:
-            raise ValueError("a bug in the handler")
+        self._record_callback(question)
         return b"%d got %s" % (self.member, question)
 
-    def _called(self) -> None:
+    def _record_callback(self, payload: bytes = b"") -> None:
         self.callbacks += 1
         self.threads.add(threading.get_ident())
+        if payload == FAILING_PAYLOAD:
+            raise ValueError("a bug in the handler")
 
 
 class Cluster(AsyncClosing):
-    """The members of one check."""
+    """The members that a check has started."""
 
     def __init__(self, harness: Harness) -> None:
         self.harness = harness
         self.transport = harness.transport()
         self.members: list[Member] = []
         self.thread = threading.get_ident()
-        self._reached = 0
+        self._probes = 0
 
     async def start(
         self,
@@ -123,8 +104,8 @@ class Cluster(AsyncClosing):
         urls: Sequence[str] = (),
         **options: Any,
     ) -> Member:
-        """Start a member that does not know any others."""
-        started = Member(member)
+        """Start a member that has no peers yet."""
+        handler = Member(member)
         peer_options = PeerOptions(
             cluster_id=cluster_id,
             member_id=member,
@@ -132,53 +113,56 @@ class Cluster(AsyncClosing):
             random=Random(member),
             **{"retry_min_s": 0.002, "retry_max_s": 0.02, **options},
         )
-        started.peers = await self.transport.join(peer_options, started)
-        self.members.append(started)
-        return started
+        handler.peers = await self.transport.join(peer_options, handler)
+        self.members.append(handler)
+        return handler
 
     async def pair(self, **options: Any) -> tuple[Member, Member]:
-        """Start the members 1 and 2, which know each other."""
+        """Start members 1 and 2 as each other's peers."""
         first = await self.start(1, **options)
         second = await self.start(2, **options)
         self.introduce()
         return first, second
 
+    async def connected_pair(self, **options: Any) -> tuple[Member, Member]:
+        """Like ``pair``, but wait until member 1 can reach member 2."""
+        first, second = await self.pair(**options)
+        await self.reach(first, second)
+        second.messages.clear()
+        return first, second
+
     def introduce(self) -> None:
         """Add every member as a peer of all others."""
-        for member in self.members:
-            for other in self.members:
-                if member is not other:
-                    member.peers.set_peer(other.member, other.peers.addresses())
+        for member, other in permutations(self.members, 2):
+            member.peers.set_peer(other.member, other.peers.addresses())
 
     async def reach(self, source: Member, target: Member) -> None:
         """Send messages until one arrives."""
-        self._reached += 1
-        text = b"reach %d" % self._reached
+        self._probes += 1
+        text = b"reach %d" % self._probes
+        is_queued = False
 
         def has_arrived() -> bool:
+            nonlocal is_queued
             if (source.member, Lane.CONTROL, text) in target.messages:
                 return True
-            if not source.peers.stats(target.member).connected or not sent:
-                sent.append(source.peers.send(target.member, Lane.CONTROL, text))
-                if not sent[-1]:
-                    sent.clear()
+            if not source.peers.stats(target.member).connected or not is_queued:
+                is_queued = source.peers.send(target.member, Lane.CONTROL, text)
             return False
 
-        sent: list[bool] = []
-        what = f"a message from {source.member} to {target.member}"
-        await self.until(has_arrived, what)
+        await until(has_arrived, f"a message from {source.member} to {target.member}")
 
     until = staticmethod(until)
 
     async def logged(
         self, lines: Sequence[logging.LogRecord], event: str | None, text: str
     ) -> None:
-        """Wait for a log line, as found by ``was_logged``."""
+        """Wait until ``was_logged`` returns True."""
         await self.until(partial(was_logged, lines, event, text), f"a log line: {text}")
 
     async def settle(self) -> None:
-        """Wait until messages in transit have arrived."""
-        for _ in range(SETTLE_SLEEPS):
+        """Give in-flight messages time to arrive."""
+        for _ in range(50):
             await asyncio.sleep(0.001)
 
     async def close(self) -> None:
@@ -190,7 +174,7 @@ Check = Callable[[Cluster], Awaitable[None]]
 
 
 def run(check: Check, harness: Harness) -> None:
-    """Run a check with its own members, with a timeout."""
+    """Run a check on a fresh cluster."""
 
     async def run_check() -> None:
         async with Cluster(harness) as cluster:
@@ -207,28 +191,20 @@ def make_payload(number: int, size: int) -> bytes:
 
 @contextmanager
 def captured_logs() -> Iterator[list[logging.LogRecord]]:
-    """Capture the members' log records within the ``with`` block."""
-    records: list[logging.LogRecord] = []
-
-    class RecordingHandler(logging.Handler):
-        def emit(self, record: logging.LogRecord) -> None:
-            records.append(record)
-
-    handler = RecordingHandler()
-    root = logging.getLogger()
-    root.addHandler(handler)
+    handler = BufferingHandler(capacity=sys.maxsize)
+    logging.root.addHandler(handler)
     try:
-        yield records
+        yield handler.buffer
     finally:
-        root.removeHandler(handler)
+        logging.root.removeHandler(handler)
 
 
 def was_logged(
     records: Sequence[logging.LogRecord], message: str | None, reason: str
 ) -> bool:
-    """Return True if a message was logged whose ``reason`` contains a text.
+    """Return True if ``message`` was logged with a reason that contains ``reason``.
 
-    If ``message`` is None, any message counts: the contract does not fix the wording.
+    None matches any message, for cases where the contract leaves the wording open.
     """
     return any(
         message in (None, record.getMessage())

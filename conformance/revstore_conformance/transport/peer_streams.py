@@ -1,18 +1,18 @@
-"""Checks of streams between members (P-05, P-09, P-10, and P-11 for streams)."""
+"""Checks for streams between peers."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable
+from typing import Any
 
 import pytest
 
 from revstore.errors import TransportError, UsageError
 from revstore.interfaces.peers import IncomingStream, Lane, OutgoingStream
+from revstore_conformance.transport.clients import until, with_timeout
 from revstore_conformance.transport.members import (
     FAILING_PAYLOAD,
-    TIMEOUT_S,
-    Check,
     Cluster,
     Member,
     make_payload,
@@ -23,99 +23,110 @@ WINDOW = 256 * 1024
 
 
 async def open_stream(
-    cluster: Cluster, first: Member, second: Member, meta: bytes = b"meta"
+    cluster: Cluster,
+    meta: bytes = b"meta",
+    sender: Member | None = None,
+    **options: Any,
 ) -> tuple[OutgoingStream, IncomingStream]:
-    """Open a stream from one member to the other; return both ends."""
-    await cluster.reach(first, second)
-    count = len(second.streams)
-    writer = await first.peers.open_stream(second.member, meta)
-    await cluster.until(lambda: len(second.streams) > count, "on_stream")
+    """Open a stream from member 1 to member 2, starting both if necessary."""
+    first, second = cluster.members[:2] or await cluster.pair(**options)
+    sender, count = sender or first, len(second.streams)
+    await cluster.reach(sender, second)
+    writer = await sender.peers.open_stream(2, meta)
+    await until(lambda: len(second.streams) > count, "on_stream")
     return writer, second.streams[-1]
 
 
-async def expect_failure(work: Awaitable[object]) -> str:
-    """Return the message of the TransportError that an operation raises."""
+async def transfer(
+    writer: OutgoingStream, reader: IncomingStream, *chunks: bytes
+) -> asyncio.Task[bytes]:
+    """Send ``chunks``, check that they arrive, and return the pending ``finish``."""
+    reading = asyncio.create_task(read_all(reader))
+    for chunk in chunks:
+        await with_timeout(writer.write(chunk))
+    finishing = asyncio.create_task(writer.finish())
+    assert await with_timeout(reading) == list(chunks)
+    return finishing
+
+
+async def error_message(work: Awaitable[object]) -> str:
+    """Await an operation that must raise TransportError, and return the message."""
     try:
-        result = await asyncio.wait_for(work, TIMEOUT_S)
+        result = await with_timeout(work)
     except TransportError as error:
         return str(error)
     raise AssertionError(f"the operation returned {result!r} instead of an error")
 
 
 async def read_all(stream: IncomingStream) -> list[bytes]:
-    """Read all chunks of a stream."""
     return [chunk async for chunk in stream.chunks()]
 
 
-async def fill(writer: OutgoingStream, written: list[int], size: int = CHUNK) -> None:
+async def fill(writer: OutgoingStream, written: list[int]) -> None:
     """Write until the stream fails or the task is cancelled."""
     while True:
-        await writer.write(bytes(size))
-        written.append(size)
+        await writer.write(bytes(CHUNK))
+        written.append(CHUNK)
 
 
-async def check_p05_bulk_does_not_delay(cluster: Cluster) -> None:
-    """P-05: an unread stream or a full lane does not delay heartbeats and entries."""
-    first, second = await cluster.pair(stream_window_bytes=WINDOW)
-    writer, _ = await open_stream(cluster, first, second)
-    written: list[int] = []
-    filling = asyncio.ensure_future(fill(writer, written))
-    previous = -1
-    while len(written) != previous:
-        previous = len(written)
-        await cluster.settle()
-    second.messages.clear()
-    while first.peers.send(2, Lane.BULK, bytes(4 * 1024 * 1024)):
-        pass
-    assert first.peers.send(2, Lane.CONTROL, b"heartbeat")
-    assert first.peers.send(2, Lane.LOG, b"entry")
-    await cluster.until(
-        lambda: bool(second.payloads(Lane.CONTROL) and second.payloads(Lane.LOG)),
-        "heartbeat and entry",
-    )
-    assert len(written) == previous, "the stream was read"
+async def abort(writer: OutgoingStream, filling: asyncio.Task[None]) -> None:
     filling.cancel()
     await asyncio.wait([filling])
     writer.abort()
 
 
+async def check_p05_bulk_does_not_delay(cluster: Cluster) -> None:
+    """P-05: an unread stream or a full lane does not delay heartbeats and entries."""
+    writer, _ = await open_stream(cluster, stream_window_bytes=WINDOW)
+    written: list[int] = []
+    filling = asyncio.create_task(fill(writer, written))
+    previous = -1
+    while len(written) != previous:
+        previous = len(written)
+        await cluster.settle()
+    first, second = cluster.members
+    second.messages.clear()
+    while first.peers.send(2, Lane.BULK, bytes(4 * 1024 * 1024)):
+        pass
+    assert first.peers.send(2, Lane.CONTROL, b"heartbeat")
+    assert first.peers.send(2, Lane.LOG, b"entry")
+    await until(lambda: second.payloads(Lane.CONTROL), "the heartbeat")
+    await until(lambda: second.payloads(Lane.LOG), "the entry")
+    assert len(written) == previous, "the stream was read"
+    await abort(writer, filling)
+
+
 async def check_p09_complete_and_in_order(cluster: Cluster) -> None:
     """P-09, P-10: chunks arrive complete, and the writer gets the reader's response."""
-    first, second = await cluster.pair(stream_window_bytes=WINDOW)
-    writer, reader = await open_stream(cluster, first, second, b"snapshot 7")
+    writer, reader = await open_stream(
+        cluster, b"snapshot 7", stream_window_bytes=WINDOW
+    )
     assert (reader.sender, reader.meta) == (1, b"snapshot 7")
     sizes = [0, 1, 1000, 65_536, 65_537, 1_000_000, 5, *[30_000] * 40]
     sent = [make_payload(number, size) for number, size in enumerate(sizes)]
-    reading = asyncio.ensure_future(read_all(reader))
-    for chunk in sent:
-        await asyncio.wait_for(writer.write(chunk), TIMEOUT_S)
-    finishing = asyncio.ensure_future(writer.finish())
-    assert await asyncio.wait_for(reading, TIMEOUT_S) == sent
+    finishing = await transfer(writer, reader, *sent)
     assert not finishing.done(), "finish returned before the reader accepted"
     reader.accept(b"installed")
-    assert await asyncio.wait_for(finishing, TIMEOUT_S) == b"installed"
-    assert "finished already" in await expect_failure(writer.write(b"more"))
+    assert await with_timeout(finishing) == b"installed"
+    assert "finished already" in await error_message(writer.write(b"more"))
     reader.refuse("too late")
 
 
 async def check_p09_empty_stream(cluster: Cluster) -> None:
     """P-09: a stream can have no chunks."""
-    first, second = await cluster.pair()
-    writer, reader = await open_stream(cluster, first, second, b"")
-    finishing = asyncio.ensure_future(writer.finish())
-    assert await asyncio.wait_for(read_all(reader), TIMEOUT_S) == []
+    writer, reader = await open_stream(cluster, b"")
+    finishing = await transfer(writer, reader)
     reader.accept()
-    assert await asyncio.wait_for(finishing, TIMEOUT_S) == b""
+    assert await with_timeout(finishing) == b""
 
 
 async def check_p09_writer_waits(cluster: Cluster) -> None:
     """P-09: the writer is at most the limit plus two chunks ahead of the reader."""
-    first, second = await cluster.pair(stream_window_bytes=WINDOW)
-    writer, reader = await open_stream(cluster, first, second)
+    writer, reader = await open_stream(cluster, stream_window_bytes=WINDOW)
     written: list[int] = []
-    filling = asyncio.ensure_future(fill(writer, written))
+    filling = asyncio.create_task(fill(writer, written))
     bound = WINDOW + 2 * CHUNK
-    await cluster.until(lambda: sum(written) >= WINDOW, "a full window")
+    await until(lambda: sum(written) >= WINDOW, "a full window")
     await cluster.settle()
     assert sum(written) <= bound
     read = 0
@@ -124,16 +135,13 @@ async def check_p09_writer_waits(cluster: Cluster) -> None:
         assert sum(written) <= read + bound
         if read >= 20 * CHUNK:
             break
-    await cluster.until(lambda: sum(written) >= 20 * CHUNK, "the writer")
-    filling.cancel()
-    await asyncio.wait([filling])
-    writer.abort()
+    await until(lambda: sum(written) >= 20 * CHUNK, "the writer")
+    await abort(writer, filling)
 
 
-async def check_p09_accept_needs_the_end(cluster: Cluster) -> None:
-    """P-09: a stream can only be accepted after it was read completely."""
-    first, second = await cluster.pair()
-    writer, reader = await open_stream(cluster, first, second)
+async def check_p09_early_accept(cluster: Cluster) -> None:
+    """P-09: a stream cannot be accepted until it has been read to the end."""
+    writer, reader = await open_stream(cluster)
     await writer.write(b"x")
     with pytest.raises(UsageError, match="read to the end"):
         reader.accept()
@@ -141,137 +149,104 @@ async def check_p09_accept_needs_the_end(cluster: Cluster) -> None:
 
 
 async def check_p09_two_streams(cluster: Cluster) -> None:
-    """P-09: a stream that is not read does not block other streams."""
-    first, second = await cluster.pair(stream_window_bytes=WINDOW)
-    stuck, _ = await open_stream(cluster, first, second)
-    filling = asyncio.ensure_future(fill(stuck, []))
+    """P-09: an unread stream does not block other streams."""
+    stuck, _ = await open_stream(cluster, stream_window_bytes=WINDOW)
+    filling = asyncio.create_task(fill(stuck, []))
     await cluster.settle()
-    writer, reader = await open_stream(cluster, first, second)
-    reading = asyncio.ensure_future(read_all(reader))
+    writer, reader = await open_stream(cluster)
     sent = [make_payload(number, 50_000) for number in range(20)]
-    for chunk in sent:
-        await asyncio.wait_for(writer.write(chunk), TIMEOUT_S)
-    finishing = asyncio.ensure_future(writer.finish())
-    assert await asyncio.wait_for(reading, TIMEOUT_S) == sent
+    finishing = await transfer(writer, reader, *sent)
     reader.accept()
-    await asyncio.wait_for(finishing, TIMEOUT_S)
-    filling.cancel()
-    await asyncio.wait([filling])
-    stuck.abort()
+    await with_timeout(finishing)
+    await abort(stuck, filling)
 
 
 async def check_p10_aborted(cluster: Cluster) -> None:
     """P-10: if the writer aborts the stream, the reader gets an error."""
-    first, second = await cluster.pair()
-    writer, reader = await open_stream(cluster, first, second)
+    writer, reader = await open_stream(cluster)
     await writer.write(b"part")
-    reading = asyncio.ensure_future(read_all(reader))
+    reading = asyncio.create_task(read_all(reader))
     await cluster.settle()
     writer.abort()
-    assert "aborted" in await expect_failure(reading)
-    await expect_failure(writer.write(b"more"))
+    assert "aborted" in await error_message(reading)
+    await error_message(writer.write(b"more"))
     reader.accept(b"ignored")
 
 
 async def check_p10_rejected(cluster: Cluster) -> None:
     """P-10: if the reader rejects the stream, the writer gets the reason."""
-    first, second = await cluster.pair(stream_window_bytes=WINDOW)
-    writer, reader = await open_stream(cluster, first, second)
-    filling = asyncio.ensure_future(fill(writer, []))
+    writer, reader = await open_stream(cluster, stream_window_bytes=WINDOW)
+    filling = asyncio.create_task(fill(writer, []))
     await cluster.settle()
     reader.refuse("the disk is full")
-    assert "the disk is full" in await expect_failure(filling)
-    await expect_failure(read_all(reader))
+    assert "the disk is full" in await error_message(filling)
+    await error_message(read_all(reader))
 
 
 async def check_p10_rejected_at_the_end(cluster: Cluster) -> None:
     """P-10: if the reader rejects a complete stream, ``finish`` raises the reason."""
-    first, second = await cluster.pair()
-    writer, reader = await open_stream(cluster, first, second)
+    writer, reader = await open_stream(cluster)
     await writer.write(b"x")
-    finishing = asyncio.ensure_future(writer.finish())
-    assert await asyncio.wait_for(read_all(reader), TIMEOUT_S) == [b"x"]
+    finishing = asyncio.create_task(writer.finish())
+    assert await with_timeout(read_all(reader)) == [b"x"]
     reader.refuse("bad contents")
-    assert "bad contents" in await expect_failure(finishing)
+    assert "bad contents" in await error_message(finishing)
 
 
 async def check_p10_reader_stops(cluster: Cluster) -> None:
     """P-10: if the reading member stops, the writer gets an error."""
-    first, second = await cluster.pair(stream_window_bytes=WINDOW)
-    writer, _ = await open_stream(cluster, first, second)
-    filling = asyncio.ensure_future(fill(writer, []))
+    writer, _ = await open_stream(cluster, stream_window_bytes=WINDOW)
+    filling = asyncio.create_task(fill(writer, []))
     await cluster.settle()
-    await second.peers.close()
-    assert "stream" in await expect_failure(filling)
+    await cluster.members[1].peers.close()
+    assert "stream" in await error_message(filling)
 
 
 async def check_p10_writer_stops(cluster: Cluster) -> None:
     """P-10: if the writing member stops, the reader gets an error."""
-    first, second = await cluster.pair()
-    writer, reader = await open_stream(cluster, first, second)
+    writer, reader = await open_stream(cluster)
     await writer.write(b"part")
-    reading = asyncio.ensure_future(read_all(reader))
+    reading = asyncio.create_task(read_all(reader))
     await cluster.settle()
+    first, second = cluster.members
     await first.peers.close()
-    assert "stream" in await expect_failure(reading)
-    again = await cluster.start(1)
-    again.peers.set_peer(2, second.peers.addresses())
-    writer, reader = await open_stream(cluster, again, second)
+    assert "stream" in await error_message(reading)
+    restarted = await cluster.start(1)
+    restarted.peers.set_peer(2, second.peers.addresses())
+    writer, reader = await open_stream(cluster, sender=restarted)
     await writer.write(b"whole")
-    finishing = asyncio.ensure_future(writer.finish())
-    assert await asyncio.wait_for(read_all(reader), TIMEOUT_S) == [b"whole"]
+    finishing = asyncio.create_task(writer.finish())
+    assert await with_timeout(read_all(reader)) == [b"whole"]
     reader.accept()
-    await asyncio.wait_for(finishing, TIMEOUT_S)
+    await with_timeout(finishing)
 
 
 async def check_p10_unreachable_member(cluster: Cluster) -> None:
     """P-10: opening a stream to an unknown or unreachable member fails at once."""
     first = await cluster.start(1)
-    assert "not known" in await expect_failure(first.peers.open_stream(9, b""))
+    assert "not known" in await error_message(first.peers.open_stream(9, b""))
     second = await cluster.start(2)
     first.peers.set_peer(2, second.peers.addresses())
     await second.peers.close()
-    text = await expect_failure(first.peers.open_stream(2, b""))
+    text = await error_message(first.peers.open_stream(2, b""))
     assert "cannot be reached" in text
 
 
-async def check_p11_streams_of_a_removed_member(cluster: Cluster) -> None:
+async def check_p11_removal_fails_streams(cluster: Cluster) -> None:
     """P-11: removing a member fails its streams on both ends."""
-    first, second = await cluster.pair(stream_window_bytes=WINDOW)
-    writer, reader = await open_stream(cluster, first, second)
-    filling = asyncio.ensure_future(fill(writer, []))
+    writer, reader = await open_stream(cluster, stream_window_bytes=WINDOW)
+    filling = asyncio.create_task(fill(writer, []))
     await cluster.settle()
-    second.peers.remove_peer(1)
-    await expect_failure(filling)
-    await expect_failure(read_all(reader))
+    cluster.members[1].peers.remove_peer(1)
+    await error_message(filling)
+    await error_message(read_all(reader))
 
 
 async def check_p14_stream_handler_raises(cluster: Cluster) -> None:
     """P-14: an exception in ``on_stream`` fails only that stream."""
-    first, second = await cluster.pair()
-    second.failing_payload = FAILING_PAYLOAD
-    writer, _ = await open_stream(cluster, first, second, FAILING_PAYLOAD)
-    assert "internal error" in await expect_failure(writer.finish())
-    writer, reader = await open_stream(cluster, first, second)
-    finishing = asyncio.ensure_future(writer.finish())
-    assert await asyncio.wait_for(read_all(reader), TIMEOUT_S) == []
+    writer, _ = await open_stream(cluster, FAILING_PAYLOAD)
+    assert "internal error" in await error_message(writer.finish())
+    writer, reader = await open_stream(cluster)
+    finishing = await transfer(writer, reader)
     reader.accept()
-    await asyncio.wait_for(finishing, TIMEOUT_S)
-
-
-STREAM_CHECKS: tuple[Check, ...] = (
-    check_p05_bulk_does_not_delay,
-    check_p09_complete_and_in_order,
-    check_p09_empty_stream,
-    check_p09_writer_waits,
-    check_p09_accept_needs_the_end,
-    check_p09_two_streams,
-    check_p10_aborted,
-    check_p10_rejected,
-    check_p10_rejected_at_the_end,
-    check_p10_reader_stops,
-    check_p10_writer_stops,
-    check_p10_unreachable_member,
-    check_p11_streams_of_a_removed_member,
-    check_p14_stream_handler_raises,
-)
+    await with_timeout(finishing)

@@ -1,32 +1,27 @@
-"""Checks of links between members, by clause (P-01 to P-16).
-
-Each check starts its own members on the transport under test.
-"""
+"""Checks for peer connections and messages (the P clauses)."""
 
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
+from urllib.parse import urlsplit
 
 import pytest
 
 from revstore.errors import ConfigError, TransportError
 from revstore.interfaces.peers import QUESTION_BYTES_MAX, Lane, LaneLimits
+from revstore_conformance.transport.clients import until
 from revstore_conformance.transport.members import (
+    DEFAULT_CLUSTER,
     FAILING_PAYLOAD,
     TIMEOUT_S,
-    Check,
     Cluster,
-    Harness,
     captured_logs,
     make_payload,
-    run,
     was_logged,
 )
-from revstore_conformance.transport.peer_streams import STREAM_CHECKS
 
-CLUSTER = 0xC1
 OTHER_CLUSTER = 0xC2
-EVERY_LANE = tuple(Lane)
 
 
 async def check_p01_order_and_content(cluster: Cluster) -> None:
@@ -34,20 +29,17 @@ async def check_p01_order_and_content(cluster: Cluster) -> None:
     first, second = await cluster.pair()
     sizes = [0, 1, 100, 65_535, 65_536, 65_537, 3, 700_000, 0, 200_001]
     sent = [make_payload(number, size) for number, size in enumerate(sizes)]
-    for lane in EVERY_LANE:
+    for lane in Lane:
         for payload in sent:
             assert first.peers.send(2, lane, payload)
-    await cluster.until(
-        lambda: all(len(second.payloads(lane)) == len(sent) for lane in EVERY_LANE),
-        "all messages",
-    )
-    for lane in EVERY_LANE:
+    await until(lambda: len(second.messages) >= len(Lane) * len(sent), "all messages")
+    for lane in Lane:
         assert second.payloads(lane) == sent, lane
     assert {sender for sender, _, _ in second.messages} == {1}
 
 
 async def check_p01_addressed(cluster: Cluster) -> None:
-    """P-01: a message arrives only at the member to which it was sent."""
+    """P-01: a message is delivered only to its addressee."""
     first = await cluster.start(1)
     others = [await cluster.start(member) for member in (2, 3)]
     cluster.introduce()
@@ -55,8 +47,8 @@ async def check_p01_addressed(cluster: Cluster) -> None:
         for other in others:
             text = b"%d for %d" % (number, other.member)
             assert first.peers.send(other.member, Lane.CONTROL, text)
+    await until(lambda: all(len(o.messages) == 20 for o in others), "20 messages each")
     for other in others:
-        await cluster.until(lambda o=other: len(o.messages) == 20, "20 messages")  # type: ignore[misc] # mypy cannot infer a lambda's default
         expected = [b"%d for %d" % (number, other.member) for number in range(20)]
         assert other.payloads(Lane.CONTROL) == expected
 
@@ -65,42 +57,36 @@ async def check_p02_unknown_member(cluster: Cluster) -> None:
     """P-02, P-03: a message to an unknown member is dropped, reported and counted."""
     first = await cluster.start(1)
     assert first.peers.send(9, Lane.CONTROL, b"x") is False
-    await cluster.until(lambda: first.unreachable == [9], "on_unreachable")
+    await until(lambda: first.unreachable == [9], "on_unreachable")
 
 
-async def check_p03_bound_of_messages(cluster: Cluster) -> None:
+async def check_p03_message_limit(cluster: Cluster) -> None:
     """P-03: a full lane drops messages without affecting other lanes."""
     small = LaneLimits(messages_max=8, bytes_max=1_000_000)
-    first, second = await cluster.pair(limits=(small, small, small))
-    await cluster.reach(first, second)
-    second.messages.clear()
-    taken = [first.peers.send(2, Lane.LOG, b"%d" % number) for number in range(20)]
+    first, second = await cluster.connected_pair(limits=(small, small, small))
+    accepted = [first.peers.send(2, Lane.LOG, b"%d" % number) for number in range(20)]
     assert first.peers.send(2, Lane.CONTROL, b"still")
-    assert taken == [True] * 8 + [False] * 12
-    await cluster.until(lambda: len(second.messages) == 9, "the accepted messages")
+    assert accepted == [True] * 8 + [False] * 12
+    await until(lambda: len(second.messages) == 9, "the accepted messages")
     assert second.payloads(Lane.LOG) == [b"%d" % number for number in range(8)]
     assert second.payloads(Lane.CONTROL) == [b"still"]
-    await cluster.until(lambda: 2 in first.unreachable, "on_unreachable")
+    await until(lambda: 2 in first.unreachable, "on_unreachable")
     assert first.peers.stats(2).dropped_messages >= 12
     assert first.peers.send(2, Lane.LOG, b"again")
-    await cluster.until(lambda: second.payloads(Lane.LOG)[-1] == b"again", "free space")
+    await until(lambda: second.payloads(Lane.LOG)[-1] == b"again", "free space")
 
 
-async def check_p03_bound_of_bytes(cluster: Cluster) -> None:
-    """P-03: a lane is limited in bytes, but accepts a single message of any size."""
+async def check_p03_byte_limit(cluster: Cluster) -> None:
+    """P-03: a lane has a byte limit, but accepts a single message of any size."""
     small = LaneLimits(messages_max=1000, bytes_max=10_000)
-    first, second = await cluster.pair(limits=(small, small, small))
-    await cluster.reach(first, second)
-    second.messages.clear()
-    taken = [first.peers.send(2, Lane.LOG, bytes(4000)) for _ in range(5)]
-    assert taken[0]
-    assert not taken[-1]
-    count = sum(taken)
-    await cluster.until(lambda: len(second.messages) == count, "the accepted messages")
-    await cluster.until(
-        lambda: first.peers.send(2, Lane.LOG, bytes(50_000)), "free space"
-    )
-    await cluster.until(lambda: len(second.messages) == count + 1, "the large message")
+    first, second = await cluster.connected_pair(limits=(small, small, small))
+    accepted = [first.peers.send(2, Lane.LOG, bytes(4000)) for _ in range(5)]
+    assert accepted[0]
+    assert not accepted[-1]
+    count = sum(accepted)
+    await until(lambda: len(second.messages) == count, "the accepted messages")
+    await until(lambda: first.peers.send(2, Lane.LOG, bytes(50_000)), "free space")
+    await until(lambda: len(second.messages) == count + 1, "the large message")
 
 
 async def check_p03_unreachable_member(cluster: Cluster) -> None:
@@ -109,90 +95,83 @@ async def check_p03_unreachable_member(cluster: Cluster) -> None:
     second = await cluster.start(2)
     first.peers.set_peer(2, second.peers.addresses())
     await second.peers.close()
-    await cluster.until(
-        lambda: not first.peers.send(2, Lane.CONTROL, b"x"), "the first drop"
-    )
-    await cluster.until(lambda: 2 in first.unreachable, "on_unreachable")
+    await until(lambda: not first.peers.send(2, Lane.CONTROL, b"x"), "the first drop")
+    await until(lambda: 2 in first.unreachable, "on_unreachable")
     assert not first.peers.stats(2).connected
 
 
 async def check_p04_broken_connection(cluster: Cluster) -> None:
     """P-04: a broken connection is reported, even if nothing was sent."""
-    first, second = await cluster.pair()
-    await cluster.reach(first, second)
+    first, second = await cluster.connected_pair()
     first.unreachable.clear()
     await second.peers.close()
-    await cluster.until(lambda: 2 in first.unreachable, "on_unreachable")
-    await cluster.until(lambda: not first.peers.stats(2).connected, "disconnected")
+    await until(lambda: 2 in first.unreachable, "on_unreachable")
+    await until(lambda: not first.peers.stats(2).connected, "disconnected")
     assert first.peers.stats(2).send_failures >= 1
 
 
 async def check_p06_reconnects(cluster: Cluster) -> None:
     """P-06: a member that restarts at the same address is reached again."""
-    first, second = await cluster.pair()
-    await cluster.reach(first, second)
+    first, second = await cluster.connected_pair()
     urls = second.peers.addresses()
     await second.peers.close()
-    await cluster.until(lambda: not first.peers.stats(2).connected, "the break")
-    again = await cluster.start(2, urls=urls)
-    await cluster.reach(first, again)
+    await until(lambda: not first.peers.stats(2).connected, "the disconnect")
+    restarted = await cluster.start(2, urls=urls)
+    await cluster.reach(first, restarted)
 
 
 async def check_p06_reconnects_at_once_when_called(cluster: Cluster) -> None:
-    """P-06: an incoming connection ends the back-off of the outgoing one."""
+    """P-06: an incoming connection cuts the reconnect back-off short."""
     first = await cluster.start(1, retry_min_s=5000.0, retry_max_s=10_000.0)
     second = await cluster.start(2)
     urls = second.peers.addresses()
     await second.peers.close()
     first.peers.set_peer(2, urls)
-    await cluster.until(lambda: 2 in first.unreachable, "a failed attempt")
-    again = await cluster.start(2, urls=urls)
-    again.peers.set_peer(1, first.peers.addresses())
-    await cluster.reach(first, again)
+    await until(lambda: 2 in first.unreachable, "a failed attempt")
+    restarted = await cluster.start(2, urls=urls)
+    restarted.peers.set_peer(1, first.peers.addresses())
+    await cluster.reach(first, restarted)
 
 
 async def check_p07_wrong_cluster(cluster: Cluster) -> None:
     """P-07: a member of a different cluster is rejected, and both sides report it."""
     first = await cluster.start(1)
-    stranger = await cluster.start(2, cluster_id=OTHER_CLUSTER)
+    outsider = await cluster.start(2, cluster_id=OTHER_CLUSTER)
     with captured_logs() as lines:
         cluster.introduce()
-        await cluster.until(
-            lambda: bool(first.refused and stranger.refused), "the rejections"
-        )
+        await until(lambda: first.refused and outsider.refused, "the rejections")
     member, reason = first.refused[0]
     assert member == 2
     assert "cluster id mismatch" in reason
-    assert f"{CLUSTER:x}" in reason
+    assert f"{DEFAULT_CLUSTER:x}" in reason
     assert f"{OTHER_CLUSTER:x}" in reason
     assert was_logged(lines, None, "cluster id mismatch")
     first.peers.send(2, Lane.CONTROL, b"x")
-    stranger.peers.send(1, Lane.CONTROL, b"x")
+    outsider.peers.send(1, Lane.CONTROL, b"x")
     await cluster.settle()
     assert not first.messages
-    assert not stranger.messages
+    assert not outsider.messages
 
 
 async def check_p07_wrong_member(cluster: Cluster) -> None:
     """P-07: a connection that reaches the wrong member is rejected."""
     first = await cluster.start(1)
-    three = await cluster.start(3)
+    third = await cluster.start(3)
     with captured_logs() as lines:
-        first.peers.set_peer(2, three.peers.addresses())
-        await cluster.until(lambda: bool(first.refused), "the rejection")
+        first.peers.set_peer(2, third.peers.addresses())
+        await until(lambda: first.refused, "the rejection")
     assert first.refused[0][0] == 2
     assert "member id mismatch" in first.refused[0][1]
     assert was_logged(lines, None, "member id mismatch")
-    assert not three.messages
+    assert not third.messages
 
 
 async def check_p07_rejection_does_not_affect_others(cluster: Cluster) -> None:
     """P-07: rejecting a member does not affect others."""
-    first, second = await cluster.pair()
-    await cluster.reach(first, second)
-    stranger = await cluster.start(3, cluster_id=OTHER_CLUSTER)
-    stranger.peers.set_peer(1, first.peers.addresses())
-    await cluster.until(lambda: bool(stranger.refused), "the rejection")
+    first, second = await cluster.connected_pair()
+    outsider = await cluster.start(3, cluster_id=OTHER_CLUSTER)
+    outsider.peers.set_peer(1, first.peers.addresses())
+    await until(lambda: outsider.refused, "the rejection")
     await cluster.reach(first, second)
     assert first.unreachable == []
 
@@ -203,7 +182,7 @@ async def check_p08_admit(cluster: Cluster) -> None:
     second = await cluster.start(2)
     second.rejection_reasons[1] = "you were removed"
     first.peers.set_peer(2, second.peers.addresses())
-    await cluster.until(lambda: bool(first.refused), "the rejection")
+    await until(lambda: first.refused, "the rejection")
     assert first.refused[0] == (2, "you were removed")
     second.rejection_reasons.clear()
     await cluster.reach(first, second)
@@ -211,8 +190,7 @@ async def check_p08_admit(cluster: Cluster) -> None:
 
 async def check_p11_moved(cluster: Cluster) -> None:
     """P-11: a member that moves is reached at its new address."""
-    first, second = await cluster.pair()
-    await cluster.reach(first, second)
+    first, second = await cluster.connected_pair()
     await second.peers.close()
     moved = await cluster.start(2)
     assert list(moved.peers.addresses()) != list(second.peers.addresses())
@@ -222,8 +200,7 @@ async def check_p11_moved(cluster: Cluster) -> None:
 
 async def check_p11_same_address(cluster: Cluster) -> None:
     """P-11: setting the same addresses again has no effect."""
-    first, second = await cluster.pair()
-    await cluster.reach(first, second)
+    first, second = await cluster.connected_pair()
     first.unreachable.clear()
     first.peers.set_peer(2, second.peers.addresses())
     assert first.peers.stats(2).connected
@@ -232,7 +209,7 @@ async def check_p11_same_address(cluster: Cluster) -> None:
 
 
 async def check_p11_several_addresses(cluster: Cluster) -> None:
-    """P-11: one reachable address of several is enough."""
+    """P-11: only one of a member's addresses needs to be reachable."""
     first = await cluster.start(1)
     gone = await cluster.start(2)
     await gone.peers.close()
@@ -242,18 +219,17 @@ async def check_p11_several_addresses(cluster: Cluster) -> None:
 
 
 async def check_p11_removed(cluster: Cluster) -> None:
-    """P-11: a removed member is notified, cut off, and can be added again."""
-    first, second = await cluster.pair()
-    await cluster.reach(first, second)
+    """P-11: a removed member is notified and disconnected, and can be added back."""
+    first, second = await cluster.connected_pair()
     await cluster.reach(second, first)
     first.peers.remove_peer(2)
     assert first.peers.send(2, Lane.CONTROL, b"x") is False
-    await cluster.until(lambda: bool(second.refused), "the rejection")
+    await until(lambda: second.refused, "the rejection")
     assert second.refused[0][0] == 1
     assert "removed" in second.refused[0][1]
     first.messages.clear()
     second.messages.clear()
-    # Longer than the maximum back-off, so that attempts to reconnect are observed.
+    # Longer than the maximum back-off, so that reconnect attempts are covered.
     for _ in range(3):
         second.peers.send(1, Lane.CONTROL, b"ignored")
         await cluster.settle()
@@ -267,8 +243,7 @@ async def check_p11_removed(cluster: Cluster) -> None:
 
 async def check_p11_bad_addresses(cluster: Cluster) -> None:
     """P-11: an empty or invalid address list is rejected and has no effect."""
-    first, second = await cluster.pair()
-    await cluster.reach(first, second)
+    first, second = await cluster.connected_pair()
     for urls in ([], ["not a URL"]):
         with pytest.raises(ConfigError):
             first.peers.set_peer(2, urls)
@@ -278,8 +253,7 @@ async def check_p11_bad_addresses(cluster: Cluster) -> None:
 async def check_p12_closed(cluster: Cluster) -> None:
     """P-12: after ``close`` there are no callbacks and no tasks."""
     tasks = asyncio.all_tasks()
-    first, second = await cluster.pair()
-    await cluster.reach(first, second)
+    first, second = await cluster.connected_pair()
     for number in range(100):
         second.peers.send(1, Lane.CONTROL, b"%d" % number)
     await first.peers.close()
@@ -305,13 +279,11 @@ async def check_p12_address_is_free(cluster: Cluster) -> None:
 
 async def check_p13_garbage(cluster: Cluster) -> None:
     """P-13: invalid data is rejected and logged each time; others are not affected."""
-    first, second = await cluster.pair()
-    await cluster.reach(first, second)
+    first, second = await cluster.connected_pair()
     first.unreachable.clear()
-    second.messages.clear()
     for data in (b"\x00" * 64, b"GET / HTTP/1.1\r\n\r\n", bytes(range(256)) * 40):
         with captured_logs() as lines:
-            await cluster.harness.garbage(second.peers.addresses()[0], data)
+            await _send_garbage(second.peers.addresses()[0], data)
             await cluster.logged(lines, "connection ended", "")
     await cluster.reach(first, second)
     assert first.unreachable == []
@@ -319,32 +291,25 @@ async def check_p13_garbage(cluster: Cluster) -> None:
 
 async def check_p13_over_the_limit(cluster: Cluster) -> None:
     """P-13: a message over the size limit is logged and closes only its connection."""
-    first, second = await cluster.pair(message_bytes_max=100_000)
-    await cluster.reach(first, second)
-    second.messages.clear()
+    first, second = await cluster.connected_pair(message_bytes_max=100_000)
     with captured_logs() as lines:
         assert first.peers.send(2, Lane.LOG, bytes(100_001))
         await cluster.logged(lines, None, "over the limit")
-    await cluster.until(lambda: 2 in first.unreachable, "on_unreachable")
+    await until(lambda: 2 in first.unreachable, "on_unreachable")
     await cluster.reach(first, second)
-    await cluster.until(lambda: first.peers.send(2, Lane.LOG, bytes(100_000)), "lane")
-    await cluster.until(lambda: len(second.payloads(Lane.LOG)) == 1, "the lane again")
+    await until(lambda: first.peers.send(2, Lane.LOG, bytes(100_000)), "lane")
+    await until(lambda: len(second.payloads(Lane.LOG)) == 1, "the lane again")
     assert len(second.payloads(Lane.LOG)[0]) == 100_000
 
 
 async def check_p14_exceptions(cluster: Cluster) -> None:
     """P-14: an exception in a callback is logged and has no other effect."""
-    first, second = await cluster.pair()
-    await cluster.reach(first, second)
-    second.messages.clear()
-    second.failing_payload = FAILING_PAYLOAD
+    first, second = await cluster.connected_pair()
     with captured_logs() as lines:
         first.peers.send(2, Lane.CONTROL, FAILING_PAYLOAD)
         first.peers.send(2, Lane.CONTROL, b"after")
-        await cluster.until(
-            lambda: second.payloads(Lane.CONTROL) == [FAILING_PAYLOAD, b"after"],
-            "the next message",
-        )
+        expected = [FAILING_PAYLOAD, b"after"]
+        await until(lambda: second.payloads(Lane.CONTROL) == expected, "both messages")
     assert any(record.exc_info for record in lines)
     assert second.threads == {cluster.thread}
 
@@ -352,13 +317,11 @@ async def check_p14_exceptions(cluster: Cluster) -> None:
 async def check_p15_question(cluster: Cluster) -> None:
     """P-15: a server that is not a member yet can send requests to members.
 
-    Requests that are too long or reach no member fail. If the handler raises an
-    exception, the response is empty.
+    Oversized or undeliverable requests fail. A handler exception gives an empty reply.
     """
     first, second = await cluster.pair()
     url = second.peers.addresses()[0]
     ask = cluster.transport.ask
-    second.failing_payload = FAILING_PAYLOAD
     with captured_logs() as lines:
         assert await ask(url, b"who?", None, TIMEOUT_S) == b"2 got who?"
         assert await ask(url, FAILING_PAYLOAD, None, TIMEOUT_S) == b""
@@ -375,55 +338,26 @@ async def check_p15_question(cluster: Cluster) -> None:
 
 async def check_stats(cluster: Cluster) -> None:
     """P-16: statistics count all messages, and probes measure the round-trip time."""
-    first, second = await cluster.pair()
-    await cluster.reach(first, second)
+    first, second = await cluster.connected_pair()
     previous, received = first.peers.stats(2), second.peers.stats(1)
     for _ in range(10):
         first.peers.send(2, Lane.LOG, bytes(100))
-    await cluster.until(
-        lambda: (
-            second.peers.stats(1).received_messages == received.received_messages + 10
-        ),
-        "ten messages",
-    )
+    total = received.received_messages + 10
+    await until(lambda: second.peers.stats(1).received_messages == total, "10 messages")
     after = first.peers.stats(2)
     assert after.sent_messages == previous.sent_messages + 10
     assert after.sent_bytes >= previous.sent_bytes + 1000
     assert second.peers.stats(1).received_bytes >= received.received_bytes + 1000
-    await cluster.until(
-        lambda: first.peers.stats(2).round_trip_s is not None, "a round trip"
-    )
+    await until(lambda: first.peers.stats(2).round_trip_s is not None, "a round trip")
     assert first.peers.stats(2).connected
     assert first.peers.stats(77).sent_messages == 0
 
 
-CHECKS: tuple[Check, ...] = (
-    check_p01_order_and_content,
-    check_p01_addressed,
-    check_p02_unknown_member,
-    check_p03_bound_of_messages,
-    check_p03_bound_of_bytes,
-    check_p03_unreachable_member,
-    check_p04_broken_connection,
-    check_p06_reconnects,
-    check_p06_reconnects_at_once_when_called,
-    check_p07_wrong_cluster,
-    check_p07_wrong_member,
-    check_p07_rejection_does_not_affect_others,
-    check_p08_admit,
-    check_p11_moved,
-    check_p11_same_address,
-    check_p11_several_addresses,
-    check_p11_removed,
-    check_p11_bad_addresses,
-    check_p12_closed,
-    check_p12_address_is_free,
-    check_p13_garbage,
-    check_p13_over_the_limit,
-    check_p14_exceptions,
-    check_p15_question,
-    check_stats,
-    *STREAM_CHECKS,
-)
-
-__all__ = ["CHECKS", "Check", "Cluster", "Harness", "run"]
+async def _send_garbage(url: str, data: bytes) -> None:
+    """Send raw data, and wait for the other side to close the connection."""
+    parts = urlsplit(url)
+    reader, writer = await asyncio.open_connection(parts.hostname, parts.port)
+    writer.write(data)
+    with suppress(ConnectionResetError):
+        await reader.read()
+    writer.close()

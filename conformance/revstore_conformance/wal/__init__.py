@@ -1,1 +1,1 @@
-"""Checks of write-ahead logs."""
+"""Write-ahead log checks."""

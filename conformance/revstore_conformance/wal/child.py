@@ -1,25 +1,11 @@
-"""Child process of the WAL checks: it is killed, loses power, or has a full disk.
-
-    python -m revstore_conformance.wal.child COMMAND MODULE NAME OPTIONS DIRECTORY
-
-``steps SEED COUNT``    runs random steps, closes the log and exits. ``threaded SEED
-COUNT`` runs them on a log with its own thread, then waits to be killed. ``failing SEED
-COUNT``  runs them until a sync fails, and expects W-08. ``script``              runs
-the steps of ``SCRIPT``, closes the log and exits. ``append``              makes a vote
-and some entries durable, and exits without closing. ``open``                opens the
-log, prints its recovery state, and exits without closing. ``full``
-limits the size of files, and expects W-08.
-
-The first four print how many steps were started and how many are durable.
-"""
+"""WAL check steps that run in a child process, which may be killed or lose power."""
 
 from __future__ import annotations
 
-import json
 import os
-import resource
 import signal
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -29,23 +15,29 @@ import msgspec
 from revstore.errors import PoisonedError, StorageError
 from revstore.interfaces.wal import Wal
 from revstore.types import ConfState, Entry, HardState, SnapshotMeta
-from revstore_conformance.harness import CHILD_TIMEOUT_S, load_plugin
+from revstore_conformance.failures import expect_error
+from revstore_conformance.harness import print_step
 from revstore_conformance.recorder import format_value
-from revstore_conformance.tracebacks import run_child
+from revstore_conformance.resources import file_size_limit
+from revstore_conformance.wal.harness import WalHarness
 from revstore_conformance.wal.model import LogState
 
-METADATA = b"member"
+STEPS = 60
 STEPS_PER_SYNC = 3
 STEPS_PER_MARKER = 12
-FILE_BYTES_MAX = 1024
 
 
 class Step(msgspec.Struct, frozen=True):
-    """A call that changes a log: an append or, with a marker, ``save_snapshot``."""
+    """An ``append`` call, or a ``save_snapshot`` call if ``marker`` is set."""
 
     hard_state: HardState | None = None
     entries: tuple[Entry, ...] = ()
     marker: SnapshotMeta | None = None
+
+    def apply_to(self, state: LogState) -> LogState:
+        if self.marker is not None:
+            return state.after_marker(self.marker)
+        return state.after_append(self.hard_state, self.entries)
 
     def __str__(self) -> str:
         if self.marker is not None:
@@ -54,7 +46,7 @@ class Step(msgspec.Struct, frozen=True):
 
 
 def _entries(term: int, first: int, last: int) -> tuple[Entry, ...]:
-    """Return entries that are longer than a sector of the disk."""
+    """Return entries large enough to span disk sectors."""
     return tuple(
         Entry(term, i, b"%d/%d " % (term, i) * 100) for i in range(first, last + 1)
     )
@@ -79,74 +71,70 @@ SCRIPT = (
     Step(entries=_entries(4, 101, 103)),
     Step(HardState(5, 1, 100)),
 )
-"""Votes, appends, replaced entries, purges, and a marker after the end of the log."""
+"""Votes, appends, replaced entries, purges, and a marker past the end of the log."""
 
 
-def states_of(steps: Sequence[Step]) -> list[LogState]:
-    """Return the state of the log before the steps and after each."""
-    states = [LogState()]
-    for step in steps:
-        if step.marker is not None:
-            states.append(states[-1].marked(step.marker))
-        else:
-            states.append(states[-1].appended(step.hard_state, step.entries))
-    return states
+def random_steps(seed: int) -> list[Step]:
+    random, state, steps = Random(seed), LogState(), []
+    for number in range(1, STEPS + 1):
+        steps.append(_random_step(random, state, number))
+        state = steps[-1].apply_to(state)
+    return steps
 
 
-def steps_of(seed: int, count: int) -> tuple[list[Step], list[LogState]]:
-    """Return the steps of a seed, and the log's state before and after each step."""
-    random, steps, states = Random(seed), list[Step](), [LogState()]
-    while len(steps) < count:
-        state = states[-1]
-        index_min = state.snapshot.index + 1
-        # The last step is only a vote: no later entry makes it durable.
-        is_last = len(steps) == count - 1
-        is_marker_due = len(steps) % STEPS_PER_MARKER == STEPS_PER_MARKER - 1
-        if is_marker_due and not is_last and state.last >= index_min:
-            index = random.randint(index_min, state.last)
-            marker = SnapshotMeta(index, state.entry(index).term, ConfState((1, 2, 3)))
-            steps.append(Step(marker=marker))
-            states.append(state.marked(marker))
-            continue
-        hard_state = None
-        term = max(state.hard_state.term, 1)
-        if not steps or is_last or random.random() < 0.3:
-            term += 1
-            hard_state = HardState(term, random.randint(1, 3), state.snapshot.index)
-        if hard_state and (is_last or random.random() < 0.3):
-            steps.append(Step(hard_state))
-            states.append(state.appended(hard_state, ()))
-            continue
-        first = state.last + 1
-        if hard_state and random.random() < 0.5:
+def _random_step(random: Random, state: LogState, number: int) -> Step:
+    index_min = state.snapshot.index + 1
+    # End with a bare vote, so that no later entry can make it durable by accident.
+    is_last = number == STEPS
+    if number % STEPS_PER_MARKER == 0 and not is_last and state.last >= index_min:
+        index = random.randint(index_min, state.last)
+        return Step(marker=_marker(state.entry(index).term, index))
+    hard_state, term, first = None, max(state.hard_state.term, 1), state.last + 1
+    if number == 1 or is_last or random.random() < 0.3:
+        term += 1
+        hard_state = HardState(term, random.randint(1, 3), state.snapshot.index)
+        if is_last or random.random() < 0.3:
+            return Step(hard_state)
+        if random.random() < 0.5:
             first = random.randint(index_min, first)
-        entries = tuple(
-            Entry(term, index, random.randbytes(random.randint(0, 700)))
-            for index in range(first, first + random.randint(1, 4))
-        )
-        steps.append(Step(hard_state, entries))
-        states.append(state.appended(hard_state, entries))
-    return steps, states
+    indexes = range(first, first + random.randint(1, 4))
+    entries = (
+        Entry(term, i, random.randbytes(random.randint(0, 700))) for i in indexes
+    )
+    return Step(hard_state, tuple(entries))
 
 
-def print_number(event: str, number: int) -> None:
-    """Write a line with a single system call, so that it is never torn."""
-    os.write(1, f"{event} {number}\n".encode())
+def run_script(harness: WalHarness, path: Path) -> None:
+    _run(harness.open_at(path), SCRIPT)
 
 
-def on_durable(number: int, error: StorageError | None) -> None:
-    """Print that a step is durable."""
-    if error is None:
-        print_number("durable", number)
+def run_random(harness: WalHarness, path: Path) -> None:
+    _run(harness.open_at(path), random_steps(harness.seed))
 
 
-def run_steps(wal: Wal, steps: Sequence[Step], threaded: bool) -> None:
-    """Run the steps; without a thread, sync from time to time."""
+def run_until_killed(harness: WalHarness, path: Path, seed: int) -> None:
+    _run(harness.open_at(path, threaded=True), random_steps(seed), threaded=True)
+
+
+def run_until_error(harness: WalHarness, path: Path) -> None:
+    wal = harness.open_at(path)
+    try:
+        _run(wal, random_steps(harness.seed))
+    except StorageError:
+        append = partial(wal.append, HardState(99, 1, 0), ())
+        expect_error(StorageError, append, "an append after a failed sync")
+
+
+def _run(wal: Wal, steps: Sequence[Step], threaded: bool = False) -> None:
+    def on_durable(number: int, error: StorageError | None) -> None:
+        if error is None:
+            print_step("acked", number)
+
     for number, step in enumerate(steps, 1):
-        print_number("started", number)
+        print_step("started", number)
         if step.marker is not None:
             wal.save_snapshot(step.marker)
-            print_number("durable", number)
+            print_step("acked", number)
             wal.purge_to(step.marker.index)
         else:
             wal.append(step.hard_state, step.entries, partial(on_durable, number))
@@ -155,88 +143,39 @@ def run_steps(wal: Wal, steps: Sequence[Step], threaded: bool) -> None:
     if threaded:
         signal.pause()
     wal.close()
-    print_number("durable", len(steps))
+    print_step("acked", len(steps))
 
 
-def append(wal: Wal) -> None:
-    """Make a vote and some entries durable."""
-    print_number("started", 1)
+def append_and_exit(harness: WalHarness, path: Path) -> None:
+    wal = harness.open_at(path)
+    print_step("started", 1)
     wal.append(HardState(1, 2, 0), FIRST_ENTRIES)
     wal.sync()
     os._exit(0)
 
 
-def print_recovery(wal: Wal) -> None:
+def recover_and_exit(harness: WalHarness, path: Path) -> None:
+    wal = harness.open_at(path)
     os.write(1, msgspec.json.encode(wal.recovery()))
     os._exit(0)
 
 
-def run_steps_until_failure(wal: Wal, steps: list[Step]) -> None:
-    """Run steps until one fails; then the log must reject the next one."""
-    try:
-        run_steps(wal, steps, threaded=False)
-    except StorageError:
-        try:
-            wal.append(HardState(99, 1, 0), ())
-        except StorageError:
-            return
-        raise AssertionError("the log accepted an append after a failed sync") from None
-
-
-def expect_poison(wal: Wal) -> None:
-    """Fill the disk; the callback must get the error, and later calls must fail."""
-    signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
+def fill_disk(harness: WalHarness, path: Path) -> None:
+    wal = harness.open_at(path)
     wal.append(HardState(1, 1, 0), [Entry(1, 1, b"kept")])
     wal.sync()
-    _, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
-    resource.setrlimit(resource.RLIMIT_FSIZE, (FILE_BYTES_MAX, hard))
-    outcomes: list[StorageError | None] = []
+    errors: list[StorageError | None] = []
     entries = [Entry(1, index, os.urandom(4096)) for index in range(2, 1000)]
-    try:
-        wal.append(None, entries, outcomes.append)
+    with file_size_limit(1024), suppress(StorageError):
+        wal.append(None, entries, errors.append)
         wal.sync()
-    except StorageError:
-        pass
-    else:
-        raise AssertionError("a write beyond the file size limit became durable")
-    if len(outcomes) != 1 or outcomes[0] is None:
-        raise AssertionError(f"the callback must get the error, once: {outcomes}")
-    resource.setrlimit(resource.RLIMIT_FSIZE, (hard, hard))
+        raise AssertionError("a write past the file size limit succeeded")
+    assert len(errors) == 1, f"the callback must run exactly once: {errors}"
+    assert errors[0] is not None, "the callback did not get the error"
     for call in (partial(wal.append, None, [Entry(1, 2)]), wal.sync):
-        try:
-            call()
-        except PoisonedError:
-            continue
-        raise AssertionError("the log accepted a call after a failed write")
-    try:
-        wal.close()
-    except StorageError:
-        return
-    raise AssertionError("closing a failed log did not raise an error")
-
-
-def main(arguments: list[str]) -> None:
-    """Run one command. Raises: AssertionError."""
-    # End a child that hangs, even if its parent has died.
-    signal.alarm(int(CHILD_TIMEOUT_S))
-    command, module, name, options, directory, *rest = arguments
-    plugin = load_plugin("wal", module, name)
-    threaded = command == "threaded"
-    plugin_options = msgspec.convert(json.loads(options), plugin.options)
-    wal = plugin.factory(Path(directory), METADATA, threaded, plugin_options)
-    commands = {"full": expect_poison, "append": append, "open": print_recovery}
-    if command in commands:
-        commands[command](wal)
-        return
-    if command == "script":
-        run_steps(wal, SCRIPT, threaded)
-        return
-    steps, _ = steps_of(int(rest[0]), int(rest[1]))
-    if command == "failing":
-        run_steps_until_failure(wal, steps)
-    else:
-        run_steps(wal, steps, threaded)
+        expect_error(PoisonedError, call, "a call after a failed write")
+    expect_error(StorageError, wal.close, "closing a failed log")
 
 
 if __name__ == "__main__":
-    run_child(main)
+    WalHarness.child_main()

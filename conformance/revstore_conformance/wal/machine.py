@@ -1,33 +1,28 @@
-"""Compares a log with the model, by random calls, reopens and crashes."""
+"""A Hypothesis state machine that checks a log against the model."""
 
 from __future__ import annotations
 
+import sys
+from collections.abc import Callable
 from random import Random
 
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
+from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
+from revstore.interfaces.wal import Wal
 from revstore.types import ConfState, Entry, HardState, SnapshotMeta
-from revstore_conformance.verdict import NotRun
-from revstore_conformance.wal.clauses import WalHarness
-from revstore_conformance.wal.model import ModelledWal
+from revstore_conformance.wal.model import ModeledWal
+from revstore_conformance.wal.simulated import MakeWal, SimulatedHarness
 
 
 class WalMachine(RuleBasedStateMachine):
-    """Implement ``make_harness`` in a subclass, and use its ``TestCase``."""
+    """Makes random calls and reopens the log."""
 
-    def __init__(self) -> None:
+    def __init__(self, open_wal: Callable[[], Wal]) -> None:
         super().__init__()
-        self.harness = self.make_harness()
-        self.log = ModelledWal()
-
-    def make_harness(self) -> WalHarness:
-        """Return a harness with an empty directory."""
-        raise AssertionError("implement make_harness in a subclass")
-
-    @initialize()
-    def open_new(self) -> None:
-        self.log.use(self.harness.open())
+        self.open_wal = open_wal
+        self.log = ModeledWal()
+        self.log.attach(open_wal())
 
     @rule(
         count=st.integers(0, 5),
@@ -46,31 +41,26 @@ class WalMachine(RuleBasedStateMachine):
         current = previous
         if terms:
             current = HardState(previous.term + terms, vote, previous.commit)
-        index_min = max(self.log.current_wal().first_index(), state.snapshot.index + 1)
-        first = max(state.last + 1 - back, min(index_min, state.last + 1))
+        first = max(state.last + 1 - back, self.log.first_writable())
         entries = [Entry(current.term, first + n, fill * size) for n in range(count)]
         self.log.append(current if terms else None, entries)
 
     @rule(by=st.integers(1, 300))
-    def move_commit(self, by: int) -> None:
-        """Append only a higher commit index."""
-        hard_state = self.log.state.hard_state
-        self.log.append(
-            HardState(hard_state.term, hard_state.vote, hard_state.commit + by), ()
-        )
+    def advance_commit(self, by: int) -> None:
+        self.log.advance_commit(by)
 
     @rule()
     def sync(self) -> None:
         self.log.sync()
 
-    @rule(back=st.integers(0, 8), after_end=st.sampled_from((0, 0, 0, 1, 7)))
-    def save_snapshot(self, back: int, after_end: int) -> None:
-        """Save a snapshot marker, within the log or after its end."""
+    @rule(back=st.integers(0, 8), past_end=st.sampled_from((0, 0, 0, 1, 7)))
+    def save_snapshot(self, back: int, past_end: int) -> None:
+        """Save a snapshot marker, within the log or past its end."""
         state = self.log.state
         conf_state = ConfState(voters=(1, 2), voters_outgoing=(3,), learners_next=(4,))
-        if after_end:
+        if past_end:
             meta = SnapshotMeta(
-                state.last + after_end, state.hard_state.term, conf_state
+                state.last + past_end, state.hard_state.term, conf_state
             )
         else:
             index = max(state.last - back, state.first)
@@ -86,7 +76,7 @@ class WalMachine(RuleBasedStateMachine):
 
     @rule(lo=st.integers(0, 30), length=st.integers(0, 30), limit=st.integers(0, 3000))
     def read(self, lo: int, length: int, limit: int) -> None:
-        wal = self.log.current_wal()
+        wal = self.log.wal
         state = self.log.state
         lo = min(wal.first_index() + lo, state.last + 1)
         hi = min(lo + length, state.last + 1)
@@ -100,28 +90,27 @@ class WalMachine(RuleBasedStateMachine):
     @rule()
     def reopen(self) -> None:
         self.log.close()
-        self.log.use(self.harness.open())
-
-    @rule(seed=st.integers(0, 10_000), in_sync=st.booleans())
-    def crash(self, seed: int, in_sync: bool) -> None:
-        """Cut the power, possibly during a sync, and reopen."""
-        random = Random(seed)
-        try:
-            if in_sync:
-                self.harness.cut_power_in_sync(self.log.current_wal(), random)
-            else:
-                self.harness.cut_power(random)
-        except NotRun:
-            return
-        self.log.crash()
-        self.log.use(self.harness.open())
+        self.log.attach(self.open_wal())
 
     @invariant()
-    def equals_the_model(self) -> None:
-        """Check that the log equals the model."""
-        if self.log.wal is not None:
-            self.log.check()
+    def matches_model(self) -> None:
+        self.log.check()
 
     def teardown(self) -> None:
-        if self.log.wal is not None:
+        if sys.exception() is None:  # After a failed recovery there is no log to close.
             self.log.close()
+
+
+class CrashingWalMachine(WalMachine):
+    """Runs on a simulated disk, and adds power failures."""
+
+    def __init__(self, make: MakeWal) -> None:
+        self.harness = SimulatedHarness(make)
+        super().__init__(self.harness.open)
+
+    @rule(seed=st.integers(0, 10_000), during_sync=st.booleans())
+    def crash(self, seed: int, during_sync: bool) -> None:
+        if during_sync:
+            self.harness.interrupt_sync(self.log.wal)
+        self.harness.files.crash(Random(seed))
+        self.log.attach(self.open_wal())

@@ -1,115 +1,61 @@
-"""Simulates a power failure before every write of a run.
-
-``run_power_cuts`` makes random calls on a log on a simulated disk. Before each
-operation that changes the disk, it opens a second log with the data that a power
-failure could leave. That log must contain everything whose callback has run, followed
-by a prefix of the rest.
-"""
+"""Makes random calls to a log, and checks recovery before every disk operation."""
 
 from __future__ import annotations
 
-from pathlib import Path
+from contextlib import closing
+from dataclasses import dataclass
 from random import Random
 
-from revstore.errors import StorageError
-from revstore.interfaces.wal import Wal
-from revstore_conformance.simulated_disk import Operation, PowerCut, SimulatedFiles
-from revstore_conformance.wal.model import ModelledWal, RandomCalls
-from revstore_conformance.wal.simulated import MakeWal, stop_at_sync
-
-DIRECTORY = Path("/node/wal")
-METADATA = b"member"
+from revstore_conformance.simulated_disk import Operation
+from revstore_conformance.wal.harness import METADATA
+from revstore_conformance.wal.model import ModeledWal, RandomCalls
+from revstore_conformance.wal.simulated import DIRECTORY, MakeWal, SimulatedHarness
 
 
-class PowerCutRun:
-    """One run; ``points`` counts the simulated power failures."""
+@dataclass
+class PowerCutStats:
+    points: int = 0
+    """Number of simulated power failures."""
+    torn: int = 0
+    """Number of those that left a torn write."""
 
-    def __init__(self, make: MakeWal, seed: int, cuts_per_point: int = 1) -> None:
-        self._make = make
-        self._random = Random(seed)
-        self._cut_random = Random(seed + 1)
-        self._cuts_per_point = cuts_per_point
-        self._files = SimulatedFiles()
-        self._log = ModelledWal()
-        self.points = 0
-        self.torn = 0
-        """Number of power failures after which a torn write was removed."""
 
-    def run(self, calls: int) -> None:
-        """Make a number of calls, with occasional crashes of the run itself.
+def run_power_cuts(make: MakeWal, seed: int, calls: int) -> PowerCutStats:
+    harness, log, stats = SimulatedHarness(make), ModeledWal(), PowerCutStats()
+    random, cut_random = Random(seed), Random(seed + 1)
 
-        Raises: AssertionError.
-        """
-        self._open()
-        random_calls = RandomCalls(self._log, self._random, data_bytes_max=700)
-        for number in range(calls):
-            random_calls.step()
-            if number % 20 == 19:
-                self._reopen()
-        self._log.close()
-
-    def _open(self) -> None:
-        self._files.before = self._before_operation
-        wal = self._make(DIRECTORY, METADATA, False, self._files)
-        self._log.use(wal)
-
-    def _reopen(self) -> None:
-        """Close the log or crash, with or without a power failure, and reopen.
-
-        Crashes happen during a sync or between calls.
-        """
-        chance = self._random.random()
-        if chance < 0.3:
-            self._log.close()
-        else:
-            if self._random.random() < 0.7:
-                self._crash_in_sync()
-            self._log.crash()
-            if chance < 0.6:
-                self._files.kill()
-            else:
-                self._files.crash(self._random)
-        self._open()
-
-    def _crash_in_sync(self) -> None:
-        """Append and sync, but stop before the sync has any effect."""
-        RandomCalls(self._log, self._random, data_bytes_max=1500).append()
-        self._files.before = stop_at_sync
+    def recover_copy(operation: Operation) -> None:
+        stats.points += 1
+        files = harness.files.crashed(cut_random)
         try:
-            self._log.current_wal().sync()
-        except (StorageError, PowerCut):
-            pass
-        finally:
-            self._files.before = self._before_operation
+            with closing(make(DIRECTORY, METADATA, False, files)) as wal:
+                assert wal.recovery().metadata == METADATA
+                log.check_recovered(wal)
+                stats.torn += wal.recovery().truncated_bytes > 0
+        except Exception as exc:
+            raise AssertionError(f"seed {seed}, before {operation}: {exc}") from exc
 
-    def _before_operation(self, operation: Operation) -> None:
-        for _ in range(self._cuts_per_point):
-            self._cut(operation)
-
-    def _cut(self, operation: Operation) -> None:
-        after = self._files.crashed(self._cut_random)
-        self.points += 1
-        wal: Wal | None = None
-        try:
-            wal = self._make(DIRECTORY, METADATA, False, after)
-            assert wal.recovery().metadata == METADATA
-            self._log.check_recovered(wal)
-            self.torn += wal.recovery().truncated_bytes > 0
-        except Exception as error:
-            raise AssertionError(f"power cut before {operation}: {error}") from error
-        finally:
-            if wal is not None:
-                wal.close()
+    harness.files.before = recover_copy
+    log.attach(harness.open())
+    for number in range(1, calls + 1):
+        RandomCalls(log, random, data_bytes_max=700).step()
+        if number % 20 == 0:
+            _stop(harness, log, random)
+            log.attach(harness.open())
+    log.close()
+    return stats
 
 
-def run_power_cuts(make: MakeWal, seed: int, calls: int) -> PowerCutRun:
-    """Run a number of random calls.
-
-    Raises: AssertionError, whose message contains the seed.
-    """
-    run = PowerCutRun(make, seed)
-    try:
-        run.run(calls)
-    except AssertionError as error:
-        raise AssertionError(f"seed {seed}, {calls} calls: {error}") from error
-    return run
+def _stop(harness: SimulatedHarness, log: ModeledWal, random: Random) -> None:
+    """Close the log, kill its process or cut the power, possibly during a sync."""
+    chance = random.random()
+    if chance < 0.3:
+        log.close()
+        return
+    if random.random() < 0.7:
+        RandomCalls(log, random, data_bytes_max=1500).append()
+        harness.interrupt_sync(log.wal)
+    if chance < 0.6:
+        harness.files.kill()
+    else:
+        harness.files.crash(random)

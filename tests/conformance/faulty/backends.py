@@ -8,10 +8,11 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from revstore_sqlite.backend import CAPABILITIES, SqliteBackend, SqliteSnapshot
+from revstore_sqlite.backend import SqliteBackend, SqliteSnapshot
+from tests.conformance.faulty.plugin import make_hook
 
 from revstore.errors import StorageError
-from revstore.hookspecs import BackendPlugin, hookimpl
+from revstore.hookspecs import BackendPlugin
 from revstore.interfaces.backend import Backend, Durability, Pair, WriteBatch
 from revstore_rocksdb.backend import RocksdbBackend
 from revstore_rocksdb.plugin import RocksdbOptions
@@ -23,15 +24,15 @@ class NeverSyncs(SqliteBackend):
     levels = dict.fromkeys(Durability, "OFF")
 
 
-class EmptySync(SqliteBackend):
+class NoOpSync(SqliteBackend):
     """Syncs writes at level SYNC, but its ``sync`` method does nothing."""
 
     def sync(self) -> None:
         self._check()
 
 
-class RepeatsSync(SqliteBackend):
-    """Retries a failed commit, which succeeds although the system has dropped data."""
+class RetriesSync(SqliteBackend):
+    """Retries a failed commit, which succeeds even though the kernel dropped data."""
 
     def _commit(self, change: Callable[[], None], durability: Durability) -> None:
         try:
@@ -42,7 +43,7 @@ class RepeatsSync(SqliteBackend):
 
 
 class SplitBatch(SqliteBackend):
-    """Uses one transaction per keyspace, so that a crash can leave a partial batch."""
+    """Uses one transaction per keyspace, so a crash can leave a partial batch."""
 
     def write(self, batch: WriteBatch, durability: Durability) -> None:
         super().write(WriteBatch(), durability)
@@ -63,7 +64,7 @@ class RangesLast(SqliteBackend):
         super()._apply(ranges)
 
 
-class NewestSnapshot(SqliteSnapshot):
+class UnisolatedSnapshot(SqliteSnapshot):
     def __init__(self, owner: SqliteBackend) -> None:
         super().__init__(owner)
         self.connection.execute("COMMIT")
@@ -72,49 +73,49 @@ class NewestSnapshot(SqliteSnapshot):
         self.connection.close()
 
 
-class NewestData(SqliteBackend):
-    """Ends the transaction of a snapshot at once, so that it includes later writes."""
+class NoIsolation(SqliteBackend):
+    """Commits a snapshot's transaction right away, so it sees later writes."""
 
-    snapshot_type = NewestSnapshot
+    snapshot_type = UnisolatedSnapshot
 
 
-class LastByteSnapshot(SqliteSnapshot):
+class TruncatingSnapshot(SqliteSnapshot):
     def scan(
         self, keyspace: str, lo: bytes, hi: bytes | None, **settings: Any
     ) -> Iterator[list[Pair]]:
         return super().scan(keyspace, lo, b"\xff" if hi is None else hi, **settings)
 
 
-class LastByte(SqliteBackend):
+class TruncatesScans(SqliteBackend):
     """Treats the key 0xff as the end of the keyspace."""
 
-    snapshot_type = LastByteSnapshot
+    snapshot_type = TruncatingSnapshot
 
 
-class EngineOrderSnapshot(SqliteSnapshot):
+class SortingSnapshot(SqliteSnapshot):
     def get_many(self, keyspace: str, keys: Sequence[bytes]) -> list[bytes | None]:
         return super().get_many(keyspace, sorted(keys))
 
 
-class EngineOrder(SqliteBackend):
-    """Returns the values of several keys in the order of the tree."""
+class SortsKeys(SqliteBackend):
+    """Returns ``get_many`` results in key order rather than request order."""
 
-    snapshot_type = EngineOrderSnapshot
+    snapshot_type = SortingSnapshot
 
 
-class OnceEachSnapshot(SqliteSnapshot):
+class DedupingSnapshot(SqliteSnapshot):
     def get_many(self, keyspace: str, keys: Sequence[bytes]) -> list[bytes | None]:
         return super().get_many(keyspace, list(dict.fromkeys(keys)))
 
 
-class OnceEach(SqliteBackend):
+class DedupesKeys(SqliteBackend):
     """Returns only one value for a key that was requested twice."""
 
-    snapshot_type = OnceEachSnapshot
+    snapshot_type = DedupingSnapshot
 
 
-class OneThread(SqliteBackend):
-    """Keeps the default of ``sqlite3``: a connection only works on its own thread."""
+class ThreadBound(SqliteBackend):
+    """Keeps the ``sqlite3`` default that ties each connection to one thread."""
 
     same_thread = True
 
@@ -128,7 +129,7 @@ class LeakySnapshot(SqliteSnapshot):
 
 
 class LeaksDescriptors(SqliteBackend):
-    """Ends the transaction of a snapshot, but does not close its connection."""
+    """Commits a snapshot's transaction but never closes its connection."""
 
     snapshot_type = LeakySnapshot
 
@@ -151,7 +152,7 @@ class IdleConnections(SqliteBackend):
 
 
 class LeaksThreads(SqliteBackend):
-    """Starts a background thread that never ends."""
+    """Starts a background thread that never exits."""
 
     def __init__(self, directory: Path, keyspaces: Sequence[str]) -> None:
         super().__init__(directory, keyspaces)
@@ -159,7 +160,7 @@ class LeaksThreads(SqliteBackend):
 
 
 class WriteHangs(SqliteBackend):
-    """Keeps its lock when it rejects a batch, so that the next write hangs."""
+    """Keeps its lock when it rejects a batch, so the next write hangs."""
 
     def __init__(self, directory: Path, keyspaces: Sequence[str]) -> None:
         super().__init__(directory, keyspaces)
@@ -182,42 +183,4 @@ class GapBetweenLogs(RocksdbBackend):
         super().__setattr__(name, True if name == "_is_synced" else value)
 
 
-TYPES: dict[str, Callable[[Path, Sequence[str]], Backend]] = {
-    "sqlite": SqliteBackend,
-    "never-syncs": NeverSyncs,
-    "empty-sync": EmptySync,
-    "repeats-sync": RepeatsSync,
-    "split-batch": SplitBatch,
-    "ranges-last": RangesLast,
-    "newest-data": NewestData,
-    "last-byte": LastByte,
-    "engine-order": EngineOrder,
-    "once-each": OnceEach,
-    "one-thread": OneThread,
-    "leaks-descriptors": LeaksDescriptors,
-    "idle-connections": IdleConnections,
-    "leaks-threads": LeaksThreads,
-    "write-hangs": WriteHangs,
-    "gap-between-logs": GapBetweenLogs,
-}
-
-
-def _factory(kind: Callable[[Path, Sequence[str]], Backend]) -> Callable[..., Backend]:
-    def make(directory: Path, keyspaces: Sequence[str], options: Any) -> Backend:
-        return kind(directory, keyspaces)
-
-    return make
-
-
-@hookimpl
-def revstore_register_backend(register: Callable[[BackendPlugin], None]) -> None:
-    for name, kind in TYPES.items():
-        summary = str(kind.__doc__)
-        register(
-            BackendPlugin(
-                name=name,
-                summary=summary,
-                capabilities=CAPABILITIES,
-                factory=_factory(kind),
-            )
-        )
+revstore_register_backend = make_hook(BackendPlugin, globals())

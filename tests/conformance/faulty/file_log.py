@@ -1,7 +1,4 @@
-"""A small log in one file of records, which a purge replaces with a shorter copy.
-
-It keeps all entries in memory and has no thread.
-"""
+"""A minimal single-file log with no sync thread. Purging rewrites the file."""
 
 from __future__ import annotations
 
@@ -13,6 +10,7 @@ from zlib import crc32
 
 import msgspec
 
+from revstore.common.platform import sync_directory
 from revstore.interfaces.wal import OnDurable, Wal, WalCapabilities, WalRecovery
 from revstore.types import Entry, HardState, SnapshotMeta
 from revstore_conformance.wal.model import LogState
@@ -29,7 +27,7 @@ class Record(msgspec.Struct, frozen=True):
 
 
 class FileWal(Wal):
-    """The correct log; faulty ones override a step."""
+    """A correct log; each faulty subclass overrides one step."""
 
     capabilities = WalCapabilities(persistent=True)
 
@@ -39,11 +37,11 @@ class FileWal(Wal):
         self.size, self.state, self.metadata = 0, LogState(), metadata
         self._pending: list[OnDurable] = []
         if not self.path.exists():
-            self._copy()
+            self._rewrite()
         self._file = self.path.open("r+b", buffering=0)
         self._load()
         self.sync_recovered()
-        _sync_directory(directory.parent)
+        sync_directory(directory.parent)
         self._recovery = WalRecovery(
             metadata=self.metadata,
             hard_state=self.state.hard_state,
@@ -53,7 +51,7 @@ class FileWal(Wal):
         )
 
     def sync_recovered(self) -> None:
-        """Sync the data that a killed process has written."""
+        """Sync anything that a killed process left unsynced."""
         os.fsync(self._file.fileno())
 
     def sync_marker(self) -> None:
@@ -87,21 +85,21 @@ class FileWal(Wal):
         if record.state is not None:
             self.state, self.metadata = record.state, record.metadata
         elif record.marker is not None:
-            self.state = self.state.marked(record.marker)
+            self.state = self.state.after_marker(record.marker)
         else:
-            self.state = self.state.appended(record.hard_state, record.entries)
+            self.state = self.state.after_append(record.hard_state, record.entries)
 
     def _write(self, file: FileIO, record: Record) -> None:
         body = msgspec.msgpack.encode(record)
         file.write(len(body).to_bytes(4) + crc32(body).to_bytes(4) + body)
 
-    def _copy(self) -> None:
+    def _rewrite(self) -> None:
         new = self.path.with_name("new")
         with new.open("wb", buffering=0) as file:
             self._write(file, Record(metadata=self.metadata, state=self.state))
             self.sync_copy(file)
         new.rename(self.path)
-        _sync_directory(self.path.parent)
+        sync_directory(self.path.parent)
 
     def recovery(self) -> WalRecovery:
         return self._recovery
@@ -133,7 +131,7 @@ class FileWal(Wal):
         kept = max(index + 1, self.state.first)
         entries = self.state.entries[kept - self.state.first :]
         self.state = msgspec.structs.replace(self.state, first=kept, entries=entries)
-        self._copy()
+        self._rewrite()
         self._file.close()
         self._file = self.path.open("ab", buffering=0)
 
@@ -156,9 +154,3 @@ class FileWal(Wal):
     def __del__(self) -> None:
         # A check that fails leaves its log open.
         self._file.close()
-
-
-def _sync_directory(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    os.fsync(descriptor)
-    os.close(descriptor)

@@ -5,21 +5,21 @@ from __future__ import annotations
 import logging
 import sqlite3
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from io import FileIO
 from pathlib import Path
-from typing import Any
 
-from revstore_sqlitelog.log import CAPABILITIES, SqliteWal
+from revstore_sqlitelog.log import SqliteWal
 from tests.conformance.faulty.file_log import FileWal
+from tests.conformance.faulty.plugin import make_hook
 
 from revstore.errors import CorruptionError
-from revstore.hookspecs import WalPlugin, hookimpl
-from revstore.interfaces.wal import OnDurable, Wal
+from revstore.hookspecs import WalPlugin
+from revstore.interfaces.wal import OnDurable
 from revstore.types import Entry, HardState
 
 
-class CommitsAtClose(SqliteWal):
+class CommitsOnClose(SqliteWal):
     """Delays the slow commit until ``close``."""
 
     def commit(self) -> None:
@@ -38,7 +38,7 @@ class NeverSyncs(SqliteWal):
 
 
 class IgnoresSyncErrors(SqliteWal):
-    """Only logs the error of a failed commit."""
+    """Logs commit errors instead of raising them."""
 
     def commit(self) -> None:
         try:
@@ -48,7 +48,7 @@ class IgnoresSyncErrors(SqliteWal):
 
 
 class VoteInMemory(SqliteWal):
-    """Writes the hard state with the next entries, so that a vote can be lost."""
+    """Writes the hard state with the next entries, so a vote can be lost."""
 
     def append(
         self,
@@ -82,7 +82,7 @@ class KeepsTail(SqliteWal):
 
 
 class LeaksThread(SqliteWal):
-    """Starts a background thread that never ends."""
+    """Starts a background thread that never exits."""
 
     def __init__(self, directory: Path, metadata: bytes, threaded: bool) -> None:
         super().__init__(directory, metadata, threaded)
@@ -105,7 +105,7 @@ class RenamesBeforeSync(FileWal):
         pass
 
 
-class MarkerInCache(FileWal):
+class UnsyncedMarker(FileWal):
     """Syncs a snapshot marker only with the next append."""
 
     def sync_marker(self) -> None:
@@ -113,52 +113,18 @@ class MarkerInCache(FileWal):
 
 
 class TrustsFiles(FileWal):
-    """Assumes that all data that it reads at ``open`` is durable."""
+    """Assumes that everything it reads on open is durable."""
 
     def sync_recovered(self) -> None:
         pass
 
 
-class TornIsDamage(FileWal):
-    """Reports a torn tail as damage if it is followed by an intact record."""
+class RejectsTornTail(FileWal):
+    """Reports a torn tail as corruption if it is followed by an intact record."""
 
     def check_tail(self, tail: bytes) -> None:
         if any(self.record_at(tail, at) for at in range(1, len(tail))):
-            raise CorruptionError(f"{self.path}: damage at offset {self.size}")
+            raise CorruptionError(f"{self.path}: corruption at offset {self.size}")
 
 
-TYPES: dict[str, type[SqliteWal | FileWal]] = {
-    "file": FileWal,
-    "renames-before-sync": RenamesBeforeSync,
-    "marker-in-cache": MarkerInCache,
-    "trusts-files": TrustsFiles,
-    "torn-is-damage": TornIsDamage,
-    "sqlite": SqliteWal,
-    "commits-at-close": CommitsAtClose,
-    "never-syncs": NeverSyncs,
-    "ignores-sync-errors": IgnoresSyncErrors,
-    "vote-in-memory": VoteInMemory,
-    "leaks-thread": LeaksThread,
-    "sync-hangs": SyncHangs,
-    "keeps-tail": KeepsTail,
-}
-
-
-def _factory(kind: type[SqliteWal | FileWal]) -> Callable[..., Wal]:
-    def make(directory: Path, metadata: bytes, threaded: bool, options: Any) -> Wal:
-        return kind(directory, metadata, threaded)
-
-    return make
-
-
-@hookimpl
-def revstore_register_wal(register: Callable[[WalPlugin], None]) -> None:
-    for name, kind in TYPES.items():
-        register(
-            WalPlugin(
-                name=name,
-                summary=str(kind.__doc__),
-                capabilities=CAPABILITIES,
-                factory=_factory(kind),
-            )
-        )
+revstore_register_wal = make_hook(WalPlugin, globals())

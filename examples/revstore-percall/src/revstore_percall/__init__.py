@@ -1,1 +1,1 @@
-"""A revstore transport with a TCP connection for each call."""
+"""A revstore transport that opens one TCP connection per call."""

@@ -1,4 +1,4 @@
-"""Registers the transport ``percall``."""
+"""Registers the ``percall`` transport."""
 
 from __future__ import annotations
 
@@ -10,17 +10,15 @@ from revstore_percall.transport import CAPABILITIES, PerCallTransport
 
 
 def make(options: NoOptions) -> Transport:
-    """Create the transport."""
     return PerCallTransport()
 
 
 @hookimpl
 def revstore_register_transport(register: Callable[[TransportPlugin], None]) -> None:
-    """Register the transport."""
     register(
         TransportPlugin(
             name="percall",
-            summary="A TCP connection for each call.",
+            summary="One TCP connection per call.",
             capabilities=CAPABILITIES,
             factory=make,
             api_version=1,

@@ -1,6 +1,6 @@
-"""A transport with a TCP connection for each call.
+"""A transport that opens one TCP connection per call.
 
-Both sides send frames: the length (4 bytes), the type (1 byte) and the content. A call
+Both sides send frames: the length (4 bytes), the type (1 byte) and the payload. A call
 starts with OPEN and ends when the server sends END; then the client closes the
 connection. If the connection is closed earlier, the call is cancelled.
 """
@@ -42,17 +42,16 @@ from revstore.interfaces.transport_tools import (
 SCHEME = "percall"
 CAPABILITIES = TransportCapabilities(clients=True, channel_schemes=(SCHEME,))
 OPEN, MESSAGE, END = b"O", b"M", b"E"
-HEAD_BYTES = 5
+HEADER_BYTES = 5
 
 _log = logging.getLogger(__name__)
 
 
-def frame(kind: bytes, content: bytes) -> bytes:
-    """Encode a frame."""
-    return len(content).to_bytes(4) + kind + content
+def frame(kind: bytes, payload: bytes) -> bytes:
+    return len(payload).to_bytes(4) + kind + payload
 
 
-def address_of(url: str) -> tuple[str, int]:
+def parse_url(url: str) -> tuple[str, int]:
     """Return the host and port of a URL. Raises: ConfigError."""
     parts = urlsplit(url)
     if parts.scheme != SCHEME or parts.hostname is None or parts.port is None:
@@ -60,7 +59,7 @@ def address_of(url: str) -> tuple[str, int]:
     return parts.hostname, parts.port
 
 
-class ServedCall(asyncio.Protocol, Stream):
+class ServerCall(asyncio.Protocol, Stream):
     """The server's end of a call and its connection."""
 
     def __init__(self, server: PerCallServer) -> None:
@@ -70,10 +69,10 @@ class ServedCall(asyncio.Protocol, Stream):
         self._metadata: Mapping[str, str] = {}
         self._handler: StreamHandler | None = None
         self._is_full = False
-        self._is_lost = False
-        self.over = asyncio.Event()
+        self._is_cancelled = False
+        self.done = asyncio.Event()
 
-    # ----- called by the event loop
+    # Called by the event loop
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
@@ -81,28 +80,28 @@ class ServedCall(asyncio.Protocol, Stream):
 
     def data_received(self, data: bytes) -> None:
         self._received += data
-        while len(self._received) >= HEAD_BYTES and not self.over.is_set():
+        while len(self._received) >= HEADER_BYTES and not self.done.is_set():
             size = int.from_bytes(self._received[:4])
             limit = self._server.options.request_bytes_max
             if size > limit:
                 self.fail(message_too_large(size, limit))
                 return
-            if len(self._received) < HEAD_BYTES + size:
+            if len(self._received) < HEADER_BYTES + size:
                 return
-            kind = bytes(self._received[4:HEAD_BYTES])
-            content = bytes(self._received[HEAD_BYTES : HEAD_BYTES + size])
-            del self._received[: HEAD_BYTES + size]
-            self._guarded(self._take, kind, content)
+            kind = bytes(self._received[4:HEADER_BYTES])
+            payload = bytes(self._received[HEADER_BYTES : HEADER_BYTES + size])
+            del self._received[: HEADER_BYTES + size]
+            self._call_service(self._handle_frame, kind, payload)
 
-    def _take(self, kind: bytes, content: bytes) -> None:
+    def _handle_frame(self, kind: bytes, payload: bytes) -> None:
         if kind == OPEN:
-            self._start(*json.loads(content))
+            self._start(*json.loads(payload))
         elif self._method is None:
             self.transport.abort()
         elif self._method.unary is not None:
-            self._method.unary(self, content)
+            self._method.unary(self, payload)
         elif self._handler is not None and kind == MESSAGE:
-            self._handler.on_message(content)
+            self._handler.on_message(payload)
         elif self._handler is not None:
             self._handler.on_half_close()
 
@@ -115,12 +114,12 @@ class ServedCall(asyncio.Protocol, Stream):
         elif self._method.stream is not None:
             self._handler = self._method.stream(self)
 
-    def _guarded(self, call: Callable[..., None], *values: Any) -> None:
-        """Call a service; an exception ends only this call."""
+    def _call_service(self, call: Callable[..., None], *args: Any) -> None:
+        """Call a service; an exception fails only this call."""
         try:
-            call(*values)
+            call(*args)
         except Exception:
-            _log.exception("a service failed")
+            _log.exception("service handler raised")
             self.fail(INTERNAL_ERROR)
 
     def pause_writing(self) -> None:
@@ -128,27 +127,27 @@ class ServedCall(asyncio.Protocol, Stream):
 
     def resume_writing(self) -> None:
         self._is_full = False
-        if self._handler is not None and not self.over.is_set():
-            self._guarded(self._handler.on_writable)
+        if self._handler is not None and not self.done.is_set():
+            self._call_service(self._handler.on_writable)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._server.calls.discard(self)
         self._cancel()
 
     def _cancel(self) -> None:
-        if not self.over.is_set():
-            self.over.set()
-            self._is_lost = True
+        if not self.done.is_set():
+            self.done.set()
+            self._is_cancelled = True
             if self._handler is not None:
-                self._guarded(self._handler.on_cancel)
+                self._call_service(self._handler.on_cancel)
 
     def stop(self) -> None:
-        """Cancel a stream because the server stops; unary calls can still finish."""
-        if self._handler is not None and not self.over.is_set():
+        """Cancel a stream on shutdown; unary calls are left to finish."""
+        if self._handler is not None and not self.done.is_set():
             self._cancel()
             self._send_end(Code.UNAVAILABLE, "the server is stopping")
 
-    # ----- called by the service
+    # Called by the service
 
     def metadata(self) -> Mapping[str, str]:
         return self._metadata
@@ -157,18 +156,18 @@ class ServedCall(asyncio.Protocol, Stream):
         return str(self.transport.get_extra_info("peername"))
 
     def cancelled(self) -> bool:
-        return self._is_lost
+        return self._is_cancelled
 
     def reply(self, message: bytes) -> None:
         self.send(message)
         self.finish()
 
     def send(self, message: bytes) -> None:
-        if not self.over.is_set():
+        if not self.done.is_set():
             self.transport.write(frame(MESSAGE, message))
 
     def writable(self) -> bool:
-        return not self._is_full and not self.over.is_set()
+        return not self._is_full and not self.done.is_set()
 
     def finish(self) -> None:
         self._end(0, "")
@@ -177,32 +176,31 @@ class ServedCall(asyncio.Protocol, Stream):
         self._end(error.code, error.message)
 
     def _end(self, code: int, message: str) -> None:
-        if not self.over.is_set():
-            self.over.set()
+        if not self.done.is_set():
+            self.done.set()
             self._send_end(code, message)
 
     def _send_end(self, code: int, message: str) -> None:
-        # The client closes the connection. If the server did, unread data could be
-        # lost.
+        # Leave closing to the client; closing here could discard unread data.
         self.transport.write(frame(END, json.dumps([code, message]).encode()))
 
 
 class PerCallServer(ClientServer):
-    """The listeners of a server and their open calls."""
+    """A server's listeners and their open calls."""
 
-    call_type = ServedCall
+    call_type = ServerCall
 
     def __init__(self, table: ServiceTable, options: ServeOptions) -> None:
         self.table = table
         self.options = options
-        self.calls: set[ServedCall] = set()
+        self.calls: set[ServerCall] = set()
         self._listeners: list[asyncio.Server] = []
 
     async def listen(self) -> None:
         """Listen on all addresses. Raises: ConfigError."""
         loop = asyncio.get_running_loop()
         for url in self.options.urls:
-            host, port = address_of(url)
+            host, port = parse_url(url)
             try:
                 listener = await loop.create_server(
                     lambda: self.call_type(self), host, port
@@ -212,7 +210,7 @@ class PerCallServer(ClientServer):
             self._listeners.append(listener)
 
     def addresses(self) -> Sequence[str]:
-        names = [each.sockets[0].getsockname() for each in self._listeners]
+        names = [listener.sockets[0].getsockname() for listener in self._listeners]
         return [f"{SCHEME}://{name[0]}:{name[1]}" for name in names]
 
     async def drain(self, grace_s: float) -> None:
@@ -223,7 +221,7 @@ class PerCallServer(ClientServer):
         with suppress(TimeoutError):
             async with asyncio.timeout(grace_s):
                 for call in tuple(self.calls):
-                    await call.over.wait()
+                    await call.done.wait()
         for call in tuple(self.calls):
             call.transport.close()
         for listener in self._listeners:
@@ -240,12 +238,12 @@ class PerCallStream(ChannelStream):
         self._writer = writer
         self._end: ApiError | None = None
 
-    async def _write(self, kind: bytes, content: bytes) -> None:
+    async def _write(self, kind: bytes, payload: bytes) -> None:
         try:
-            self._writer.write(frame(kind, content))
+            self._writer.write(frame(kind, payload))
             await self._writer.drain()
         except OSError as exc:
-            raise ApiError(Code.UNAVAILABLE, f"the connection broke: {exc}") from exc
+            raise ApiError(Code.UNAVAILABLE, f"connection lost: {exc}") from exc
 
     async def start(self, path: str, metadata: Mapping[str, str]) -> None:
         """Start the call. Raises: ApiError."""
@@ -261,14 +259,14 @@ class PerCallStream(ChannelStream):
     async def receive(self) -> bytes | None:
         if self._end is None:
             try:
-                head = await self._reader.readexactly(HEAD_BYTES)
-                content = await self._reader.readexactly(int.from_bytes(head[:4]))
+                header = await self._reader.readexactly(HEADER_BYTES)
+                payload = await self._reader.readexactly(int.from_bytes(header[:4]))
             except (OSError, EOFError):
-                self._end = ApiError(Code.UNAVAILABLE, "the connection broke")
+                self._end = ApiError(Code.UNAVAILABLE, "connection lost")
             else:
-                if head[4:] == MESSAGE:
-                    return content
-                self._end = ApiError(*json.loads(content))
+                if header[4:] == MESSAGE:
+                    return payload
+                self._end = ApiError(*json.loads(payload))
                 self.abort()
         if self._end.code:
             raise self._end.fresh()
@@ -283,10 +281,10 @@ class PerCallStream(ChannelStream):
 
 
 class PerCallChannel(Channel):
-    """Calls to one server."""
+    """A client for one server."""
 
     def __init__(self, url: str, options: ChannelOptions) -> None:
-        self._address = address_of(url)
+        self._address = parse_url(url)
         self._options = options
         self._streams: set[PerCallStream] = set()
         self._is_closed = False
@@ -299,10 +297,8 @@ class PerCallChannel(Channel):
                 streams = await asyncio.open_connection(*self._address)
         except (OSError, TimeoutError) as exc:
             raise NotSent(f"cannot connect to {self._address}: {exc}") from exc
-        # Remove the streams that have ended since the last call.
-        self._streams = {
-            each for each in self._streams if not each._writer.is_closing()
-        }
+        # Forget streams that have closed since the last call.
+        self._streams = {s for s in self._streams if not s._writer.is_closing()}
         stream = PerCallStream(*streams)
         self._streams.add(stream)
         return stream

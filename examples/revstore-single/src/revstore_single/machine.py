@@ -24,7 +24,7 @@ from revstore.interfaces.consensus import (
 from revstore.types import ConfState, Entry, HardState
 
 CAPABILITIES = ConsensusCapabilities(multi_member=False)
-APPLIED_MAX = 10_000
+COMMITTED_MAX = 10_000
 """Maximum number of committed entries in one Ready."""
 ONE_MEMBER = "this consensus plugin supports only one member; use 'raft' for more"
 
@@ -45,7 +45,7 @@ class SingleConsensus(Consensus):
         self._first_of_term = self._last + 1
         self._new: list[Entry] = []
         self._batches: dict[int, int] = {}
-        """Last index of each batch that is not durable yet, by sequence."""
+        """Last index in each unsynced batch, keyed by sequence number."""
         self._sequence = self._persisted = 0
         self._reads: list[bytes] = []
         self._is_new_leader = True
@@ -68,7 +68,7 @@ class SingleConsensus(Consensus):
 
     def propose(self, data: Sequence[bytes]) -> tuple[int, int]:
         first = self._last + 1
-        self._new += [Entry(self._term, first + n, each) for n, each in enumerate(data)]
+        self._new += [Entry(self._term, first + n, item) for n, item in enumerate(data)]
         self._last += len(data)
         return self._term, first
 
@@ -88,8 +88,7 @@ class SingleConsensus(Consensus):
         self._reads.append(context)
 
     def read_index_now(self) -> int | None:
-        # A leader knows the commit index only after an entry of its own term is
-        # committed.
+        # The commit index is unknown until an entry from this term has committed.
         return self._commit if self._commit >= self._first_of_term else None
 
     def has_ready(self) -> bool:
@@ -107,7 +106,7 @@ class SingleConsensus(Consensus):
             self._new = []
         committed: tuple[Entry, ...] = ()
         if self._delivered < self._commit:
-            last = min(self._commit, self._delivered + APPLIED_MAX)
+            last = min(self._commit, self._delivered + COMMITTED_MAX)
             committed = tuple(self._start.log.read(self._delivered + 1, last + 1))
             self._delivered = committed[-1].index
         reads: tuple[ReadState, ...] = ()

@@ -1,4 +1,4 @@
-"""Registers the consensus plugin ``single``."""
+"""Registers the ``single`` consensus plugin."""
 
 from __future__ import annotations
 
@@ -16,11 +16,10 @@ def make(start: ConsensusStart, options: NoOptions) -> Consensus:
 
 @hookimpl
 def revstore_register_consensus(register: Callable[[ConsensusPlugin], None]) -> None:
-    """Register the consensus."""
     register(
         ConsensusPlugin(
             name="single",
-            summary="Consensus for clusters of one member.",
+            summary="Consensus for single-member clusters.",
             capabilities=CAPABILITIES,
             factory=make,
             api_version=1,

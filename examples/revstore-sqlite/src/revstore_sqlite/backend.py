@@ -2,7 +2,7 @@
 
 Each keyspace is a table, and each batch is a transaction. A snapshot is a connection
 with an open read transaction, for which SQLite's write-ahead log keeps the old data.
-Scans continue after the last key and do not keep a cursor open.
+Scans resume from the last key rather than keeping a cursor open.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class SqliteSnapshot(Snapshot):
         self._lock = threading.Lock()
         self.connection = owner.connect()
         self.connection.execute("BEGIN")
-        # SQLite takes the snapshot at the first read of the transaction.
+        # SQLite takes the snapshot on the transaction's first read.
         self.connection.execute("SELECT number FROM syncs").fetchall()
         self.closed = False
 
@@ -151,15 +151,15 @@ class SqliteBackend(Backend):
 
     def after_fork_in_child(self) -> None:
         self.forked = True
-        # Destructors in the child would modify the files of the parent.
+        # Destructors in the child would modify the parent's files.
         make_immortal(self._writer)
         for snapshot in self.snapshots:
             make_immortal(snapshot.connection)
 
     def table(self, keyspace: str) -> str:
-        """Return the table of a keyspace. Raises: UsageError."""
+        """Return a keyspace's table name. Raises: UsageError."""
         if keyspace not in self._tables:
-            raise UsageError(f"there is no keyspace {keyspace!r}")
+            raise UsageError(f"unknown keyspace {keyspace!r}")
         return self._tables[keyspace]
 
     def _check(self) -> None:
@@ -208,7 +208,7 @@ class SqliteBackend(Backend):
             self._commit(self._touch, Durability.SYNC)
 
     def _touch(self) -> None:
-        # SQLite syncs its log only for a transaction with changes.
+        # SQLite syncs its log only if the transaction changed something.
         self._writer.execute(
             "INSERT OR REPLACE INTO syncs (rowid, number) VALUES (1, 1)"
         )

@@ -1,4 +1,4 @@
-"""Registers the backend ``sqlite``."""
+"""Registers the ``sqlite`` backend."""
 
 from __future__ import annotations
 
@@ -19,7 +19,6 @@ def open_backend(
 
 @hookimpl
 def revstore_register_backend(register: Callable[[BackendPlugin], None]) -> None:
-    """Register the backend."""
     register(
         BackendPlugin(
             name="sqlite",

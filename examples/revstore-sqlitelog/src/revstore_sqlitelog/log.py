@@ -15,6 +15,7 @@ from typing import Any
 from zlib import crc32
 
 import msgspec
+from msgspec.structs import replace
 
 from revstore.errors import (
     CorruptionError,
@@ -32,7 +33,7 @@ _ENTRY = msgspec.msgpack.Decoder(Entry)
 
 
 class Header(msgspec.Struct, frozen=True):
-    """The state of a log without its entries."""
+    """Everything in the log except its entries."""
 
     metadata: bytes
     first: int = 1
@@ -66,7 +67,7 @@ class SqliteWal(Wal):
             self.db.close()
             self._lock.release()
             raise
-        self._recovered = self._recovery()
+        self._recovered = self._header
         if threaded:
             self._thread = threading.Thread(target=self._sync_loop, daemon=True)
             self._thread.start()
@@ -85,7 +86,7 @@ class SqliteWal(Wal):
         else:
             header = Header(metadata)
         # Data written by a killed process may not be durable yet. SQLite syncs it only
-        # with a change, so write the header again.
+        # when something changes, so rewrite the header.
         self._put(b"", header)
         self.commit()
         return header
@@ -93,7 +94,7 @@ class SqliteWal(Wal):
     def _verify(self, key: bytes, row: bytes) -> bytes:
         if crc32(row[4:]) != int.from_bytes(row[:4]):
             where = f"offset {int.from_bytes(key)} of table rows"
-            raise CorruptionError(f"{self.path}: wrong checksum at {where}")
+            raise CorruptionError(f"{self.path}: checksum mismatch at {where}")
         return row[4:]
 
     def _put(self, key: bytes, value: Any) -> None:
@@ -101,18 +102,15 @@ class SqliteWal(Wal):
         row = crc32(row).to_bytes(4) + row
         self.db.execute("INSERT OR REPLACE INTO rows VALUES (?, ?)", (key, row))
 
-    def _recovery(self) -> WalRecovery:
-        header = self._header
-        return WalRecovery(
-            metadata=header.metadata,
-            hard_state=header.hard_state,
-            snapshot=header.snapshot,
-            first_index=header.first,
-            last_index=header.last,
-        )
-
     def recovery(self) -> WalRecovery:
-        return self._recovered
+        header = self._recovered
+        return WalRecovery(
+            header.metadata,
+            header.hard_state,
+            header.snapshot,
+            header.first,
+            header.last,
+        )
 
     @contextmanager
     def _change(self) -> Iterator[None]:
@@ -157,15 +155,13 @@ class SqliteWal(Wal):
             expected = range(start, start + len(entries))
             indexes = [entry.index for entry in entries]
             if not header.first <= start <= header.last + 1 or indexes != [*expected]:
-                raise InvariantViolation(f"{indexes} would leave a hole")
+                raise InvariantViolation(f"{indexes} would leave a gap")
             if on_durable is not None:
                 self._waiting.append(on_durable)
             last = start + len(entries) - 1 if entries else header.last
             state = hard_state or header.hard_state
             with self._change():
-                self._header = msgspec.structs.replace(
-                    header, last=last, hard_state=state
-                )
+                self._header = replace(header, last=last, hard_state=state)
                 if entries:
                     self.db.execute("DELETE FROM rows WHERE k >= ?", (_key(start),))
                 for entry in entries:
@@ -202,10 +198,10 @@ class SqliteWal(Wal):
                 term = self.term(meta.index) if meta.index >= header.first else None
                 restarts = meta.index > header.last or term not in (None, meta.term)
                 with self._change():
-                    self._header = msgspec.structs.replace(header, snapshot=meta)
+                    self._header = replace(header, snapshot=meta)
                     if restarts:
                         self.db.execute("DELETE FROM rows WHERE k > x''")
-                        self._header = msgspec.structs.replace(
+                        self._header = replace(
                             self._header, first=meta.index + 1, last=meta.index
                         )
             self.sync()
@@ -215,13 +211,13 @@ class SqliteWal(Wal):
             self._check()
             header = self._header
             if index > header.snapshot.index:
-                raise InvariantViolation(f"{index} is after the newest marker")
+                raise InvariantViolation(f"{index} is past the latest snapshot marker")
             if index < header.first:
                 return
             with self._change():
                 query = "DELETE FROM rows WHERE k > x'' AND k <= ?"
                 self.db.execute(query, (_key(index),))
-                self._header = msgspec.structs.replace(header, first=index + 1)
+                self._header = replace(header, first=index + 1)
 
     def first_index(self) -> int:
         return self._header.first

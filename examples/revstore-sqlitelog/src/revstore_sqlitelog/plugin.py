@@ -1,4 +1,4 @@
-"""Registers the log ``sqlitelog``."""
+"""Registers the ``sqlitelog`` log."""
 
 from __future__ import annotations
 
@@ -19,7 +19,6 @@ def open_log(
 
 @hookimpl
 def revstore_register_wal(register: Callable[[WalPlugin], None]) -> None:
-    """Register the log."""
     register(
         WalPlugin(
             name="sqlitelog",

@@ -2,24 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from random import SystemRandom
 
 from msgspec.structs import replace
+from tests.conformance.faulty.plugin import make_hook
 
-from revstore.hookspecs import ConsensusPlugin, hookimpl
+from revstore.hookspecs import ConsensusPlugin
 from revstore.interfaces.consensus import (
-    Consensus,
     ConsensusStart,
     ReadState,
     Ready,
     Role,
 )
 from revstore_raft.config import RaftOptions
-from revstore_raft.machine import CAPABILITIES, RaftConsensus
+from revstore_raft.machine import RaftConsensus
 
 
-class VoteForgotten(RaftConsensus):
+class DefaultRaft(RaftConsensus):
+    def __init__(self, start: ConsensusStart) -> None:
+        super().__init__(start, RaftOptions())
+
+
+class ForgetsVote(DefaultRaft):
     """Persists the term but not the vote, and votes twice after a crash."""
 
     def ready(self) -> Ready:
@@ -30,7 +34,7 @@ class VoteForgotten(RaftConsensus):
         return replace(out, persist=replace(out.persist, hard_state=state))
 
 
-class SendsAtOnce(RaftConsensus):
+class SendsBeforeSync(DefaultRaft):
     """Sends votes and acknowledgements during the write instead of after it."""
 
     def ready(self) -> Ready:
@@ -39,7 +43,7 @@ class SendsAtOnce(RaftConsensus):
         return replace(out, messages=messages, messages_after_persist=())
 
 
-class CountsItselfEarly(RaftConsensus):
+class CountsItselfEarly(DefaultRaft):
     """Counts its own disk too early: a single member commits before the write."""
 
     def ready(self) -> Ready:
@@ -52,11 +56,11 @@ class CountsItselfEarly(RaftConsensus):
         pass
 
 
-class ReadsAlone(RaftConsensus):
-    """A leader confirms reads without confirming that it is still the leader."""
+class SkipsReadQuorum(DefaultRaft):
+    """Confirms reads without checking that it is still the leader."""
 
-    def __init__(self, start: ConsensusStart, options: RaftOptions) -> None:
-        super().__init__(start, options)
+    def __init__(self, start: ConsensusStart) -> None:
+        super().__init__(start)
         self._contexts: list[bytes] = []
 
     def read_index(self, context: bytes) -> None:
@@ -76,35 +80,11 @@ class ReadsAlone(RaftConsensus):
         return replace(out, read_states=(*out.read_states, *reads))
 
 
-class OwnRandom(RaftConsensus):
-    """Draws timeouts from the system, so that runs are not reproducible."""
+class Nondeterministic(DefaultRaft):
+    """Draws timeouts from SystemRandom, so runs are not reproducible."""
 
-    def __init__(self, start: ConsensusStart, options: RaftOptions) -> None:
-        super().__init__(replace(start, random=SystemRandom()), options)
-
-
-TYPES: dict[str, type[RaftConsensus]] = {
-    "vote-forgotten": VoteForgotten,
-    "sends-at-once": SendsAtOnce,
-    "counts-itself-early": CountsItselfEarly,
-    "reads-alone": ReadsAlone,
-    "own-random": OwnRandom,
-}
+    def __init__(self, start: ConsensusStart) -> None:
+        super().__init__(replace(start, random=SystemRandom()))
 
 
-def _factory(kind: type[RaftConsensus]) -> Callable[..., Consensus]:
-    return lambda start, options: kind(start, options)
-
-
-@hookimpl
-def revstore_register_consensus(register: Callable[[ConsensusPlugin], None]) -> None:
-    for name, kind in TYPES.items():
-        register(
-            ConsensusPlugin(
-                name=name,
-                summary=str(kind.__doc__),
-                capabilities=CAPABILITIES,
-                factory=_factory(kind),
-                options=RaftOptions,
-            )
-        )
+revstore_register_consensus = make_hook(ConsensusPlugin, globals())

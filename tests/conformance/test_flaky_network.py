@@ -1,26 +1,23 @@
-"""Links between members over connections that break and stall at random points.
-
-Messages and streams arrive complete, once and in order (P-01, P-10), and the members
-reconnect (P-06).
-"""
+"""Peer transports over connections that break or stall at random (P-01, P-06, P-10)."""
 
 from __future__ import annotations
 
 import asyncio
 import struct
-from collections.abc import AsyncIterator, Awaitable, Callable
+from asyncio import StreamReader, StreamWriter
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from itertools import pairwise
 from pathlib import Path
 from random import Random
 from typing import Any
-from urllib.parse import urlsplit
 
 import pytest
 
 from revstore.errors import TransportError
 from revstore.interfaces.peers import IncomingStream, Lane
-from revstore_conformance.subject import find
+from revstore_conformance.harness import Check, find
+from revstore_conformance.transport.channel import Proxy
 from revstore_conformance.transport.members import (
     TIMEOUT_S,
     Cluster,
@@ -37,90 +34,35 @@ RELAYED_BYTES_MAX = 120_000
 """Maximum number of bytes before a connection is cut."""
 
 
-class BreakingRelay:
-    """A relay to a member; it breaks or stalls each connection after some bytes."""
+class FlakyProxy(Proxy):
+    """Breaks or stalls each connection after a random number of bytes."""
 
-    def __init__(self, target: str, random: Random) -> None:
-        parts = urlsplit(target)
-        self._scheme = parts.scheme
-        self._target = (parts.hostname, parts.port)
+    def __init__(self, target_url: str, random: Random) -> None:
+        super().__init__(target_url)
         self._random = random
-        self._server: asyncio.Server | None = None
-        self._tasks: set[asyncio.Task[None]] = set()
-        self._writers: list[asyncio.StreamWriter] = []
         self.is_healed = False
         self.cuts = 0
 
-    async def open(self) -> str:
-        """Start listening, and return the URL of the relay."""
-        self._server = await asyncio.start_server(self._on_connection, "127.0.0.1", 0)
-        return f"{self._scheme}://127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
-
-    async def close(self) -> None:
-        assert self._server is not None
-        self._server.close()
-        for writer in self._writers:
-            writer.transport.abort()
-        for task in self._tasks:
-            task.cancel()
-        if self._tasks:
-            await asyncio.wait(self._tasks)
-        await self._server.wait_closed()
-
-    def _on_connection(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
-    ) -> None:
-        self._writers.append(writer)
-        self._tasks.add(asyncio.ensure_future(self._join(reader, writer)))
-
-    async def _join(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
-    ) -> None:
-        try:
-            upstream = await asyncio.open_connection(*self._target)
-        except OSError:
-            writer.transport.abort()
-            return
-        self._writers.append(upstream[1])
+    async def forward(self, source: StreamReader, target: StreamWriter) -> None:
         budget = self._random.randrange(RELAYED_BYTES_MAX)
         stalls = self._random.random() < 0.3
-        await asyncio.gather(
-            self._relay(reader, upstream[1], writer, budget, stalls),
-            self._relay(upstream[0], writer, upstream[1], budget, stalls),
-        )
-
-    async def _relay(
-        self,
-        source: asyncio.StreamReader,
-        target: asyncio.StreamWriter,
-        other: asyncio.StreamWriter,
-        budget: int,
-        stalls: bool,
-    ) -> None:
-        try:
-            while data := await source.read(4096):
-                if not self.is_healed and budget < len(data):
-                    self.cuts += 1
-                    target.write(data[:budget])
-                    if stalls:
-                        # Only a probe without a response can detect this.
-                        await asyncio.get_running_loop().create_future()
-                    break
-                budget -= len(data)
-                target.write(data)
-                await target.drain()
-        except ConnectionError:
-            pass
-        finally:
-            target.transport.abort()
-            other.transport.abort()
+        while data := await source.read(4096):
+            if not self.is_healed and budget < len(data):
+                self.cuts += 1
+                target.write(data[:budget])
+                if stalls:  # Only a probe timeout can detect this.
+                    await asyncio.Event().wait()
+                return
+            budget -= len(data)
+            target.write(data)
+            await target.drain()
 
 
 @asynccontextmanager
-async def breaking_pair(
+async def flaky_pair(
     cluster: Cluster, random: Random
-) -> AsyncIterator[tuple[Member, Member, list[BreakingRelay]]]:
-    """Start two members with a relay in each direction."""
+) -> AsyncIterator[tuple[Member, Member, list[FlakyProxy]]]:
+    """Start two members with a proxy in each direction."""
     members = [
         await cluster.start(
             number,
@@ -132,15 +74,15 @@ async def breaking_pair(
         for number in (1, 2)
     ]
     first, second = members
-    relays = [BreakingRelay(member.peers.addresses()[0], random) for member in members]
+    proxies = [FlakyProxy(member.peers.addresses()[0], random) for member in members]
     try:
-        second.peers.set_peer(1, [await relays[0].open()])
-        first.peers.set_peer(2, [await relays[1].open()])
-        yield first, second, relays
+        second.peers.set_peer(1, [await proxies[0].open()])
+        first.peers.set_peer(2, [await proxies[1].open()])
+        yield first, second, proxies
     finally:
         await cluster.close()
-        for relay in relays:
-            await relay.close()
+        for proxy in proxies:
+            await proxy.stop()
 
 
 def numbered_message(number: int, size: int) -> bytes:
@@ -150,7 +92,7 @@ def numbered_message(number: int, size: int) -> bytes:
 
 async def check_messages(cluster: Cluster, random: Random) -> None:
     """Send messages on all lanes in both directions, while connections are cut."""
-    async with breaking_pair(cluster, random) as (first, second, relays):
+    async with flaky_pair(cluster, random) as (first, second, proxies):
         count = 0
         for _ in range(ROUNDS):
             for source, target in ((first, 2), (second, 1)):
@@ -160,17 +102,17 @@ async def check_messages(cluster: Cluster, random: Random) -> None:
                         size = random.choice((0, 10, 100, 1000, 20_000))
                         source.peers.send(target, lane, numbered_message(count, size))
             await asyncio.sleep(0.001)
-        for relay in relays:
-            relay.is_healed = True
+        for proxy in proxies:
+            proxy.is_healed = True
         await cluster.reach(first, second)
         await cluster.reach(second, first)
-        assert sum(relay.cuts for relay in relays) > 0
+        assert sum(proxy.cuts for proxy in proxies) > 0
         counts = [check_received(m, lane) for m in (first, second) for lane in Lane]
         assert any(counts)
 
 
 def check_received(member: Member, lane: Lane) -> int:
-    """Check that messages arrived unchanged, once and in order; return their number."""
+    """Check that messages arrived unchanged, once and in order; return the count."""
     received = [p for p in member.payloads(lane) if not p.startswith(b"reach")]
     numbers = [NUMBER.unpack_from(payload)[0] for payload in received]
     assert all(previous < next_number for previous, next_number in pairwise(numbers))
@@ -181,16 +123,15 @@ def check_received(member: Member, lane: Lane) -> int:
 
 async def check_streams(cluster: Cluster, random: Random) -> None:
     """Open streams while connections are cut; each one is complete or fails."""
-    async with breaking_pair(cluster, random) as (first, second, relays):
+    async with flaky_pair(cluster, random) as (first, second, proxies):
         await cluster.reach(first, second)
         received: dict[int, list[bytes] | None] = {}
         readers: list[asyncio.Task[None]] = []
         completed: set[int] = set()
         for number in range(STREAMS):
             if number == STREAMS - 1:
-                # The bulk lane may be waiting to reconnect, but the last stream must
-                # succeed.
-                relays[1].is_healed = True
+                # The last stream must succeed, so wait for the bulk lane to reconnect.
+                proxies[1].is_healed = True
                 await cluster.until(
                     lambda: first.peers.send(2, Lane.BULK, b"bulk"), "the lane"
                 )
@@ -235,16 +176,11 @@ async def read(stream: IncomingStream, received: dict[int, list[bytes] | None]) 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2, 3])
 @pytest.mark.parametrize("transport", ["tcp", "grpc"])
-@pytest.mark.parametrize(
-    "check", [check_messages, check_streams], ids=["messages", "streams"]
-)
+@pytest.mark.parametrize("check", [check_messages, check_streams])
 def test_cut_connections(
-    transport: str,
-    seed: int,
-    check: Callable[[Cluster, Random], Awaitable[None]],
-    tmp_path: Path,
+    transport: str, seed: int, check: Check, tmp_path: Path
 ) -> None:
-    """Nothing arrives changed, twice, incomplete or out of order."""
+    """Nothing arrives corrupted, duplicated, truncated or out of order."""
     random = Random(seed)
     harness: Any = find(transport).harness(tmp_path)
     run(lambda cluster: check(cluster, random), harness)

@@ -1,0 +1,82 @@
+"""Exceptions raised by checks, and helpers that trace a failure to plugin code."""
+
+from __future__ import annotations
+
+import builtins
+import re
+import sys
+import traceback
+from collections.abc import Callable
+from pathlib import Path
+from types import FrameType
+
+_HOST_PACKAGES = {"revstore", "__main__", "_pytest", "pytest", "pluggy", "hypothesis"}
+
+
+class Unsupported(Exception):  # noqa: N818 - a verdict, not an error
+    """The check needs a capability that the plugin does not declare."""
+
+
+class NotRun(Exception):  # noqa: N818 - a verdict, not an error
+    """The check cannot run on this system."""
+
+
+class ClauseError(AssertionError):
+    """A failure that carries the actual and expected results and the clause number."""
+
+    def __init__(self, found: str, expected: str = "", clause: str = "") -> None:
+        super().__init__(f"{found}; expected: {expected}" if expected else found)
+        self.found = found
+        self.expected = expected
+        self.clause = clause
+
+
+def child_error(output: str) -> ClauseError:
+    return ClauseError(output.strip()[-2000:] or "the child process died unexpectedly")
+
+
+def expect_error(kind: type[Exception], call: Callable[[], object], what: str) -> str:
+    """Return the message ``call`` raises. Spares child processes importing pytest."""
+    try:
+        call()
+    except kind as error:
+        return str(error)
+    raise AssertionError(f"{what} did not raise {kind.__name__}")
+
+
+def in_suite(frame: FrameType) -> bool:
+    return str(frame.f_globals.get("__name__")).startswith("revstore_conformance.")
+
+
+def plugin_location(error: BaseException) -> str:
+    """Return the innermost plugin line in the traceback, or "" if there is none."""
+    location = ""
+    for frame, line in traceback.walk_tb(error.__traceback__):
+        package = str(frame.f_globals.get("__name__")).partition(".")[0]
+        if in_suite(frame):
+            location = ""
+        elif package not in _HOST_PACKAGES and package not in sys.stdlib_module_names:
+            file = frame.f_code.co_filename.removeprefix(f"{Path.cwd()}/")
+            location = f"{file}:{line} in {frame.f_code.co_name}"
+    return location
+
+
+def summarize(error: BaseException) -> str:
+    """Describe an exception, including the plugin line that raised it."""
+    if isinstance(error, AssertionError):
+        text = str(error) or "assertion failed"
+    else:
+        text = f"{type(error).__name__}: {error}"
+    location = plugin_location(error)
+    return f"{text}\n  at {location}" if location else text
+
+
+def bug_location(summary: str) -> str:
+    """Return the plugin line if ``summary`` describes a coding error like TypeError.
+
+    This parses text because the summary may come from a child process.
+    """
+    kind = getattr(builtins, summary.partition(":")[0], None)
+    is_bug = isinstance(kind, type) and not issubclass(kind, OSError | AssertionError)
+    match = re.search(r"^  at (.*)$", summary, re.MULTILINE)
+    return match[1] if match and is_bug else ""

@@ -1,0 +1,76 @@
+"""The WAL harness, and helpers shared by the WAL checks."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from random import Random
+from typing import Protocol
+
+from revstore.interfaces.wal import Wal
+from revstore.types import Entry
+from revstore_conformance.failures import NotRun
+from revstore_conformance.harness import PluginUnderTest
+
+METADATA = b"\x00member 1\xff"
+TIMEOUT_S = 20.0
+
+
+class LogDirectory(Protocol):
+    """A real or simulated directory that holds the log under test.
+
+    The log's files and cache should be just a few KiB, so that the checks overflow both.
+    """
+
+    def reset(self) -> None:
+        """Start over with an empty directory."""
+
+    def open(self, metadata: bytes = METADATA, threaded: bool = False) -> Wal: ...
+
+    def scaled(self, full: int) -> int: ...
+
+    def corrupt(self, random: Random) -> None:
+        """Corrupt one of the oldest entries. The log must be closed."""
+
+    def image(self) -> dict[Path, bytes]: ...
+
+
+class WalHarness(PluginUnderTest, LogDirectory):
+    hang_clause = "W-15"
+    _directory: Path | None = None
+
+    def reset(self) -> None:
+        self._directory = None
+
+    def open(self, metadata: bytes = METADATA, threaded: bool = False) -> Wal:
+        self._directory = self._directory or self.new_directory()
+        wal: Wal = self.instantiate(self._directory, metadata, threaded)
+        return wal
+
+    def open_at(self, directory: Path, threaded: bool = False) -> Wal:
+        self._directory = directory
+        return self.open(threaded=threaded)
+
+    def corrupt(self, random: Random) -> None:
+        # The file format is unknown, so search for data written by make_entries.
+        data = f"1/{random.randint(1, 20)}.".encode()
+        for path, content in self.image().items():
+            if data in content:
+                corrupted = bytearray(content)
+                corrupted[content.index(data) + len(data)] ^= random.randrange(1, 256)
+                path.write_bytes(corrupted)
+                return
+        raise NotRun("the log does not store entry data verbatim")
+
+    def image(self) -> dict[Path, bytes]:
+        assert self._directory is not None
+        paths = sorted(self._directory.rglob("*"))
+        return {path: path.read_bytes() for path in paths if path.is_file()}
+
+
+def make_entries(first: int, count: int, term: int = 1, size: int = 20) -> list[Entry]:
+    indexes = range(first, first + count)
+    return [Entry(term, i, (b"%d/%d." % (term, i)).ljust(size, b".")) for i in indexes]
+
+
+def all_entries(wal: Wal) -> list[Entry]:
+    return wal.read(wal.first_index(), wal.last_index() + 1)
