@@ -2,7 +2,7 @@
 
 Invariants:
 
-1. ``_tables`` is replaced as a whole and never modified. So a batch is atomic (B-01),
+1. ``_tables`` is replaced as a whole and never modified, so a batch is atomic (B-01)
    and a read view is a single reference (B-05).
 2. A closed backend or read view has no tables; every method checks for them.
 """
@@ -39,11 +39,9 @@ class MemorySnapshot(Snapshot):
         self._reason = CLOSED
 
     def get(self, keyspace: str, key: bytes) -> bytes | None:
-        """See ``Snapshot.get``."""
         return self._table(keyspace).get(key)
 
     def get_many(self, keyspace: str, keys: Sequence[bytes]) -> list[bytes | None]:
-        """See ``Snapshot.get_many``."""
         return list(map(self._table(keyspace).get, keys))
 
     def scan(
@@ -56,38 +54,36 @@ class MemorySnapshot(Snapshot):
         limit: int = 0,
         chunk: int = 1000,
     ) -> Iterator[list[Pair]]:
-        """See ``Snapshot.scan``."""
         runs = self._table(keyspace).runs(lo, hi, reverse)
         return self._scan(runs, limit, chunk)
 
     def count_some(
         self, keyspace: str, lo: bytes, hi: bytes | None, limit: int
     ) -> tuple[int, bytes | None]:
-        """See ``Snapshot.count_some``; always counts the whole range."""
+        """Count the whole range, which is cheap."""
         return self._table(keyspace).count(lo, hi), None
 
     def _scan(
         self, runs: Iterator[list[Pair]], limit: int, chunk: int
     ) -> Iterator[list[Pair]]:
-        left = limit
+        remaining = limit
         for run in runs:
-            for at in range(0, len(run), chunk):
+            for start in range(0, len(run), chunk):
                 if self._tables is None:
                     raise StorageError(self._reason)
-                piece = run[at : at + chunk]
-                if limit and len(piece) >= left:
-                    yield piece[:left]
+                piece = run[start : start + chunk]
+                if limit and len(piece) >= remaining:
+                    yield piece[:remaining]
                     return
-                left -= len(piece)
+                remaining -= len(piece)
                 yield piece
         if self._tables is None:
             raise StorageError(self._reason)
 
     def close(self) -> None:
-        """See ``Snapshot.close``."""
         self._tables = None
 
-    def end(self, reason: str) -> None:
+    def invalidate(self, reason: str) -> None:
         """Close the read view because its backend is being closed."""
         if self._tables is not None:
             self._tables = None
@@ -98,9 +94,7 @@ class MemorySnapshot(Snapshot):
             raise StorageError(self._reason)
         table = self._tables.get(keyspace)
         if table is None:
-            raise UsageError(
-                f"keyspace {keyspace!r} was not named when the backend was opened"
-            )
+            raise UsageError(f"keyspace {keyspace!r} was not declared at open")
         return table
 
 
@@ -116,7 +110,6 @@ class MemoryBackend(Backend):
         guard_forks(self)
 
     def write(self, batch: WriteBatch, durability: Durability) -> None:
-        """See ``Backend.write``."""
         tables = self._open_tables()
         check_batch(batch, durability, tables, self.capabilities)
         changed = {
@@ -126,45 +119,40 @@ class MemoryBackend(Backend):
         self._tables = {**tables, **changed}
 
     def sync(self) -> None:
-        """See ``Backend.sync``."""
         self._open_tables()
 
     def snapshot(self) -> Snapshot:
-        """See ``Backend.snapshot``."""
         snapshot = MemorySnapshot(self._open_tables())
         self._snapshots.add(snapshot)
         return snapshot
 
     def stats(self) -> BackendStats:
-        """See ``Backend.stats``; the size is estimated from every 64th chunk."""
+        """Estimate the size by sampling every 64th chunk."""
         size = 0
         rows = 0
         for table in self._open_tables().values():
-            counted = sum(len(keys) for keys, _ in table.chunks)
+            count = sum(len(keys) for keys, _ in table.chunks)
             sample = table.chunks[::64]
             sampled = sum(len(keys) for keys, _ in sample)
             sampled_bytes = sum(
                 sum(map(len, keys)) + sum(map(len, values)) for keys, values in sample
             )
             if sampled:
-                size += sampled_bytes * counted // sampled
-            rows += counted
+                size += sampled_bytes * count // sampled
+            rows += count
         return BackendStats(
             size_bytes=size, size_in_use_bytes=size, engine={"rows": rows}
         )
 
     def checkpoint(self, path: Path) -> None:
-        """See ``Backend.checkpoint``; not supported."""
         self._open_tables()
         raise UsageError("the memory backend cannot write a checkpoint")
 
     def compact(self) -> Generator[None, None, None]:
-        """See ``Backend.compact``; does nothing."""
         self._open_tables()
         yield from ()
 
     def verify(self) -> list[str]:
-        """See ``Backend.verify``."""
         return [
             f"keyspace {name}: {fault}"
             for name, table in self._open_tables().items()
@@ -172,19 +160,18 @@ class MemoryBackend(Backend):
         ]
 
     def close(self) -> None:
-        """See ``Backend.close``."""
-        self._end(CLOSED)
+        self._invalidate(CLOSED)
 
     def after_fork_in_child(self) -> None:
         """Reject further use in a forked child (B-13)."""
-        self._end(FORKED)
+        self._invalidate(FORKED)
 
-    def _end(self, reason: str) -> None:
+    def _invalidate(self, reason: str) -> None:
         if self._tables is not None:
             self._tables = None
             self._reason = reason
         for snapshot in list(self._snapshots):
-            snapshot.end(reason)
+            snapshot.invalidate(reason)
 
     def _open_tables(self) -> Tables:
         if self._tables is None:

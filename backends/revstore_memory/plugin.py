@@ -23,7 +23,6 @@ def make_backend(directory: Path, keyspaces: Sequence[str], options: Any) -> Bac
 
 @hookimpl
 def revstore_register_backend(register: Callable[[BackendPlugin], None]) -> None:
-    """Register "memory"."""
     register(
         BackendPlugin(
             name="memory",

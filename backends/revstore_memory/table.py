@@ -1,15 +1,14 @@
 """An immutable sorted table with cheap updates.
 
 A table is a list of chunks; a chunk is a sorted list of keys and the list of their
-values. A new version shares all unchanged chunks. So a batch costs the chunks that it
-changes plus one pass over the list of chunks, and readers of an old version are not
-affected.
+values. A new version shares all unchanged chunks with the old one, so a batch only
+copies the chunk list and the chunks it touches, and never disturbs existing readers.
 
 Invariants:
 
 1. A chunk that is part of a table is never modified.
 2. A chunk has at least one key and at most ``CHUNK_KEYS_MAX``.
-3. ``firsts[i]`` is the first key of ``chunks[i]``, and they ascend.
+3. ``firsts[i]`` is the first key of ``chunks[i]``, and the list is sorted.
 """
 
 from __future__ import annotations
@@ -22,9 +21,9 @@ from operator import lt
 from revstore.interfaces.backend import KeyspaceBatch, Pair
 
 CHUNK_KEYS_MAX = 512
-CHUNK_KEYS_NEW = 256
+SPLIT_CHUNK_KEYS = 256
 """Number of keys in each part when a large chunk is split."""
-MERGE_KEYS_FEW = 32
+IN_PLACE_CHANGES_MAX = 32
 """Maximum number of changes that are applied to a chunk one by one; more are merged."""
 
 Chunk = tuple[list[bytes], list[bytes]]
@@ -40,11 +39,10 @@ class Table:
         self.firsts = [keys[0] for keys, _ in chunks] if firsts is None else firsts
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the value of a key, or None."""
-        at = bisect_right(self.firsts, key) - 1
-        if at < 0:
+        index = bisect_right(self.firsts, key) - 1
+        if index < 0:
             return None
-        keys, values = self.chunks[at]
+        keys, values = self.chunks[index]
         slot = bisect_left(keys, key)
         if slot < len(keys) and keys[slot] == key:
             return values[slot]
@@ -52,13 +50,10 @@ class Table:
 
     def runs(self, lo: bytes, hi: bytes | None, reverse: bool) -> Iterator[list[Pair]]:
         """Yield the pairs with lo <= key < hi, one list per chunk."""
-        if hi is not None and lo >= hi:
-            return
-        start = max(bisect_right(self.firsts, lo) - 1, 0)
-        end = len(self.chunks) if hi is None else bisect_left(self.firsts, hi)
+        start, end = self._overlapping(lo, hi)
         order = range(end - 1, start - 1, -1) if reverse else range(start, end)
-        for at in order:
-            keys, values = self.chunks[at]
+        for index in order:
+            keys, values = self.chunks[index]
             left = bisect_left(keys, lo)
             right = len(keys) if hi is None else bisect_left(keys, hi)
             run = list(zip(keys[left:right], values[left:right], strict=True))
@@ -69,10 +64,7 @@ class Table:
 
     def count(self, lo: bytes, hi: bytes | None) -> int:
         """Return the number of keys with lo <= key < hi."""
-        if hi is not None and lo >= hi:
-            return 0
-        start = max(bisect_right(self.firsts, lo) - 1, 0)
-        end = len(self.chunks) if hi is None else bisect_left(self.firsts, hi)
+        start, end = self._overlapping(lo, hi)
         inside = self.chunks[start:end]
         if not inside:
             return 0
@@ -82,13 +74,31 @@ class Table:
 
     def changed(self, changes: KeyspaceBatch) -> Table:
         """Return a new version with range deletes, then deletes, then puts applied."""
-        chunks = self.chunks
+        table = self
         for lo, hi in changes.delete_ranges:
-            chunks = _without_range(chunks, lo, hi)
-        table = self if chunks is self.chunks else Table(chunks)
+            table = table._without_range(lo, hi)
         updates: dict[bytes, bytes | None] = dict.fromkeys(changes.deletes)
         updates.update(changes.puts)
         return table._merged(updates) if updates else table
+
+    def _overlapping(self, lo: bytes, hi: bytes | None) -> tuple[int, int]:
+        """Return the bounds of the chunks that may hold keys in the range."""
+        if hi is not None and lo >= hi:
+            return 0, 0
+        start = max(bisect_right(self.firsts, lo) - 1, 0)
+        return start, len(self.chunks) if hi is None else bisect_left(self.firsts, hi)
+
+    def _without_range(self, lo: bytes, hi: bytes | None) -> Table:
+        start, end = self._overlapping(lo, hi)
+        kept: list[Chunk] = []
+        for keys, values in self.chunks[start:end]:
+            left = bisect_left(keys, lo)
+            right = len(keys) if hi is None else bisect_left(keys, hi)
+            if left or right < len(keys):
+                kept.append(
+                    (keys[:left] + keys[right:], values[:left] + values[right:])
+                )
+        return Table(self.chunks[:start] + kept + self.chunks[end:])
 
     def _merged(self, updates: dict[bytes, bytes | None]) -> Table:
         keys = sorted(updates)
@@ -100,16 +110,16 @@ class Table:
         copied = 0
         left = 0
         while left < len(keys):
-            at = max(bisect_right(self.firsts, keys[left]) - 1, 0)
+            index = max(bisect_right(self.firsts, keys[left]) - 1, 0)
             right = len(keys)
-            if at + 1 < len(old):
-                right = bisect_left(keys, self.firsts[at + 1], left)
-            pieces = _merge(old[at], keys[left:right], updates)
-            chunks += old[copied:at]
-            firsts += self.firsts[copied:at]
+            if index + 1 < len(old):
+                right = bisect_left(keys, self.firsts[index + 1], left)
+            pieces = _merge(old[index], keys[left:right], updates)
+            chunks += old[copied:index]
+            firsts += self.firsts[copied:index]
             chunks += pieces
             firsts += [piece[0][0] for piece in pieces]
-            copied = at + 1
+            copied = index + 1
             left = right
         return Table(chunks + old[copied:], firsts + self.firsts[copied:])
 
@@ -118,29 +128,15 @@ class Table:
         faults = []
         all_keys = list(chain.from_iterable(keys for keys, _ in self.chunks))
         if not all(map(lt, all_keys, all_keys[1:])):
-            faults.append("keys do not ascend")
-        for at, (keys, values) in enumerate(self.chunks):
+            faults.append("keys are out of order")
+        for index, (keys, values) in enumerate(self.chunks):
             if not 0 < len(keys) <= CHUNK_KEYS_MAX or len(keys) != len(values):
-                faults.append(f"chunk {at} has {len(keys)} keys, {len(values)} values")
-            elif keys[0] != self.firsts[at]:
-                faults.append(f"chunk {at} is not listed under its first key")
+                faults.append(
+                    f"chunk {index} has {len(keys)} keys, {len(values)} values"
+                )
+            elif keys[0] != self.firsts[index]:
+                faults.append(f"chunk {index} is not listed under its first key")
         return faults
-
-
-def _without_range(chunks: list[Chunk], lo: bytes, hi: bytes | None) -> list[Chunk]:
-    if hi is not None and lo >= hi:
-        return chunks
-    firsts = [keys[0] for keys, _ in chunks]
-    start = max(bisect_right(firsts, lo) - 1, 0)
-    end = len(chunks) if hi is None else bisect_left(firsts, hi)
-    kept: list[Chunk] = []
-    for keys, values in chunks[start:end]:
-        left = bisect_left(keys, lo)
-        right = len(keys) if hi is None else bisect_left(keys, hi)
-        if left or right < len(keys):
-            chunk = (keys[:left] + keys[right:], values[:left] + values[right:])
-            kept.append(chunk)
-    return chunks[:start] + kept + chunks[end:]
 
 
 def _merge(
@@ -148,7 +144,7 @@ def _merge(
 ) -> list[Chunk]:
     """Return a chunk with its changes applied, split if it has become too large."""
     keys, values = list(chunk[0]), list(chunk[1])
-    if len(changed) > MERGE_KEYS_FEW:
+    if len(changed) > IN_PLACE_CHANGES_MAX:
         merged: dict[bytes, bytes | None] = dict(zip(keys, values, strict=True))
         for key in changed:
             merged[key] = updates[key]
@@ -173,12 +169,8 @@ def _merge(
 
 def _split(pairs: list[tuple[bytes, bytes | None]]) -> list[Chunk]:
     """Split sorted pairs into chunks; pairs with the value None are dropped."""
-    live = [(key, value) for key, value in pairs if value is not None]
-    size = CHUNK_KEYS_MAX if len(live) <= CHUNK_KEYS_MAX else CHUNK_KEYS_NEW
-    return [
-        (
-            [key for key, _ in live[at : at + size]],
-            [value for _, value in live[at : at + size]],
-        )
-        for at in range(0, len(live), size)
-    ]
+    keys = [key for key, value in pairs if value is not None]
+    values = [value for _, value in pairs if value is not None]
+    size = CHUNK_KEYS_MAX if len(keys) <= CHUNK_KEYS_MAX else SPLIT_CHUNK_KEYS
+    starts = range(0, len(keys), size)
+    return [(keys[i : i + size], values[i : i + size]) for i in starts]

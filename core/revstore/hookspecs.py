@@ -1,13 +1,11 @@
-"""The hooks by which a distribution adds plugins to revstore.
+"""The hooks through which a distribution adds plugins to revstore.
 
-A distribution declares an entry point in the group ``revstore``: its name is the name
-of the plugin, its value a module with hook implementations. The module must not
-import its driver (lmdb, rocksdict, grpcio, ...); the factory does that, so that
-listing plugins costs nothing and a missing driver is reported with the extra that
-installs it.
+A distribution declares an entry point in the ``revstore`` group, mapping the plugin's
+name to a module that implements the hooks. That module must leave importing the driver
+(lmdb, rocksdict, grpcio, ...) to the factory. This keeps listing plugins cheap, and
+lets revstore name the extra that installs a missing driver.
 
-Each hook is called once, after the module is imported, with a function that takes one
-frozen descriptor::
+Each hook is called once, after import, with a function that accepts a descriptor::
 
     from revstore.hookspecs import BackendPlugin, hookimpl
 
@@ -15,7 +13,7 @@ frozen descriptor::
     def revstore_register_backend(register):
         register(BackendPlugin(name="mine", summary="...", ...))
 
-pluggy is used for this and for nothing on the way of a request.
+pluggy is used only for registration, never on the request path.
 """
 
 from __future__ import annotations
@@ -40,80 +38,66 @@ GROUP = "revstore"
 """Entry point group, pluggy project name and prefix of every hook."""
 
 COMMANDS_GROUP = "revstore.commands"
-"""Entry point group of modules that add commands to the command line."""
+"""Entry point group for modules that add commands to the command line."""
 
 API_VERSION = 1
 """Version of the contracts in ``revstore.interfaces``; see ``docs/plugins/versions.md``."""
 
 API_VERSION_OLDEST = 1
-"""Oldest version that this revstore still works with."""
+"""Oldest version that this release supports."""
 
 hookspec = pluggy.HookspecMarker(GROUP)
 hookimpl = pluggy.HookimplMarker(GROUP)
 
 
 class NoOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The options model of a plugin without options."""
+    """The options model for a plugin without options."""
 
 
-class BackendPlugin(msgspec.Struct, frozen=True, kw_only=True):
-    """A kind of MVCC backend."""
-
+class _Descriptor(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     summary: str
     """One sentence for ``revstore plugins list``."""
+    options: type[msgspec.Struct] = NoOptions
+    """A frozen struct with ``forbid_unknown_fields`` and a default for every field."""
+    extra: str = ""
+    """The package extra that installs the driver."""
+    api_version: int = 0
+    """The contract version the plugin targets. Only built-ins may use 0, "current"."""
+
+
+class BackendPlugin(_Descriptor, frozen=True, kw_only=True):
+    """Describes a storage backend."""
+
     capabilities: BackendCapabilities
     factory: Callable[[Path, Sequence[str], Any], Backend]
     """``factory(directory, keyspaces, options)``; the directory exists."""
-    options: type[msgspec.Struct] = NoOptions
-    """Frozen struct with a default for every field and ``forbid_unknown_fields``."""
     small_options: Mapping[str, Any] = {}
-    """Options that make files and buffers small: the conformance suite uses them to reach
-    the ends of both."""
-    extra: str = ""
-    """The extra of the distribution that installs the driver."""
-    api_version: int = 0
-    """Version of the contracts that the plugin was written for, as a number. 0 stands for
-    the version of this revstore; only plugins that are released with it may use that."""
+    """Options that shrink files and buffers so that conformance checks can fill them."""
 
 
-class WalPlugin(msgspec.Struct, frozen=True, kw_only=True):
-    """A kind of write-ahead log."""
+class WalPlugin(_Descriptor, frozen=True, kw_only=True):
+    """Describes a write-ahead log."""
 
-    name: str
-    summary: str
     capabilities: WalCapabilities
     factory: Callable[[Path, bytes, bool, Any], Wal]
     """``factory(directory, metadata, threaded, options)``; see ``Wal``."""
-    options: type[msgspec.Struct] = NoOptions
     small_options: Mapping[str, Any] = {}
-    """As for a backend."""
-    extra: str = ""
-    api_version: int = 0
+    """See ``BackendPlugin``."""
 
 
-class ConsensusPlugin(msgspec.Struct, frozen=True, kw_only=True):
-    """A kind of consensus."""
+class ConsensusPlugin(_Descriptor, frozen=True, kw_only=True):
+    """Describes a consensus algorithm."""
 
-    name: str
-    summary: str
     capabilities: ConsensusCapabilities
     factory: Callable[[ConsensusStart, Any], Consensus]
-    options: type[msgspec.Struct] = NoOptions
-    extra: str = ""
-    api_version: int = 0
 
 
-class TransportPlugin(msgspec.Struct, frozen=True, kw_only=True):
-    """A kind of transport."""
+class TransportPlugin(_Descriptor, frozen=True, kw_only=True):
+    """Describes a transport."""
 
-    name: str
-    summary: str
     capabilities: TransportCapabilities
     factory: Callable[[Any], Transport]
-    options: type[msgspec.Struct] = NoOptions
-    extra: str = ""
-    api_version: int = 0
 
 
 class CommandPlugin(msgspec.Struct, frozen=True, kw_only=True):
@@ -121,11 +105,11 @@ class CommandPlugin(msgspec.Struct, frozen=True, kw_only=True):
 
     name: str
     summary: str
-    """Its line in ``revstore --help``."""
+    """Shown in ``revstore --help``."""
     target: str
-    """Where the click command is, as ``module:name``; imported when it is used."""
+    """The click command, as ``module:name``. It is imported on first use."""
     extra: str = ""
-    """The extra of the distribution that installs what the command needs."""
+    """The package extra that installs the command's dependencies."""
 
 
 Plugin = BackendPlugin | WalPlugin | ConsensusPlugin | TransportPlugin

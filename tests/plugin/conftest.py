@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from revstore.plugin import PluginManager
+
 WAL_TEMPLATE = """
     from revstore.hookspecs import hookimpl, WalPlugin
     from revstore.interfaces.wal import WalCapabilities
@@ -30,35 +32,26 @@ WAL_TEMPLATE = """
 
 
 class Site:
-    """A directory on ``sys.path`` into which distributions are put."""
+    """A fake site-packages directory."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
 
     def distribution(
-        self,
-        name: str,
-        entries: dict[str, str],
-        *,
-        version: str = "1.0",
-        requires: tuple[str, ...] = (),
-        group: str = "revstore",
+        self, name: str, entries: dict[str, str], group: str = "revstore"
     ) -> None:
-        """Write the metadata of a distribution with the given entry points."""
-        folder = self.root / f"{name.replace('-', '_')}-{version}.dist-info"
+        folder = self.root / f"{name.replace('-', '_')}-1.0.dist-info"
         folder.mkdir()
-        lines = ["Metadata-Version: 2.1", f"Name: {name}", f"Version: {version}"]
-        lines += [f"Requires-Dist: {requirement}" for requirement in requires]
-        (folder / "METADATA").write_text("\n".join(lines) + "\n")
+        metadata = f"Metadata-Version: 2.1\nName: {name}\nVersion: 1.0\n"
+        (folder / "METADATA").write_text(metadata)
         points = "\n".join(f"{key} = {value}" for key, value in entries.items())
         (folder / "entry_points.txt").write_text(f"[{group}]\n{points}\n")
 
     def module(self, name: str, source: str) -> None:
-        """Write a module."""
         (self.root / f"{name}.py").write_text(textwrap.dedent(source))
 
     def plugin(self, name: str, source: str, *, distribution: str = "") -> None:
-        """Write a module and a distribution with it as the only entry point."""
+        """Install a distribution whose only entry point is a module with ``source``."""
         module = f"fake_{name.replace('-', '_')}_{len(list(self.root.iterdir()))}"
         self.module(module, source)
         self.distribution(distribution or f"dist-{name}", {name: module})
@@ -73,7 +66,7 @@ class Site:
         extra: str = "",
         api: int = 1,
     ) -> None:
-        """Install a plugin that registers a log made by ``body``."""
+        """Install a WAL plugin whose factory runs ``body``."""
         source = WAL_TEMPLATE.format(
             name=registered or name, body=body, extra=extra, api_version=api
         )
@@ -82,7 +75,7 @@ class Site:
 
 @pytest.fixture
 def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
-    """An empty directory on ``sys.path``; modules loaded from it are forgotten."""
+    """An empty directory on ``sys.path``; its modules are unloaded afterwards."""
     root = tmp_path / "site"
     root.mkdir()
     monkeypatch.syspath_prepend(str(root))
@@ -91,3 +84,8 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
     for name in set(sys.modules) - before:
         if name.startswith("fake_"):
             del sys.modules[name]
+
+
+@pytest.fixture
+def manager() -> PluginManager:
+    return PluginManager({})

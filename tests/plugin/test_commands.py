@@ -27,15 +27,14 @@ COMMAND = """
 
 
 @pytest.fixture(autouse=True)
-def _fresh(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Clear the CLI's command cache."""
+def _clear_command_cache(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
         command_line.cli, "_plugins", lambda: command_line._plugin_commands()
     )
 
 
 def add(site: Any, distribution: str, target: str = "fake_greet:greet") -> None:
-    """Install a distribution with the command ``greet``."""
+    """Install a distribution that provides a ``greet`` command."""
     module = f"fake_{distribution}"
     site.distribution(distribution, {"any": module}, group="revstore.commands")
     site.module(module, HOOK.format(target=target))
@@ -67,6 +66,6 @@ def test_broken_and_hidden_commands_are_reported(site: Any) -> None:
     site.module("fake_three", "1 / 0")
     commands, problems = find_commands({})
     assert commands["greet"].distribution == "one"
-    hidden, broken = sorted(problems)
-    assert hidden == "the command 'greet' of two is hidden by that of one"
-    assert broken.startswith("the commands of three 1.0 cannot be used: ZeroDivision")
+    shadowed, broken = sorted(problems)
+    assert shadowed == "command 'greet' from two is shadowed by one"
+    assert broken.startswith("cannot load commands from three 1.0: ZeroDivision")

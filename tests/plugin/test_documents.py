@@ -15,45 +15,43 @@ from revstore import hookspecs
 from revstore.errors import PluginError
 from revstore.plugin import KINDS, PluginManager
 from revstore.plugin.document import clauses, methods, with_interfaces
-from revstore.plugin.kinds import FACTS
+from revstore.plugin.kinds import HOOKS, TYPES
 
 PAGES = Path(__file__).resolve().parents[2] / "docs" / "plugins"
 
 
 def page(name: str) -> str:
-    """The text of a page."""
     return (PAGES / name).read_text(encoding="utf-8")
 
 
 def examples(name: str) -> list[str]:
-    """The Python examples of a page."""
     return re.findall(r"```python\n(.*?)```", page(name), re.DOTALL)
 
 
 def test_registration_example() -> None:
-    """The page's example registers a plugin and makes a backend."""
+    """The page's example registers a plugin and opens a backend."""
     (example,) = examples("writing.md")
-    exec(example, {})  # the page's own text
+    exec(example, {})
 
 
-HOOKS = {*(FACTS[kind].hook for kind in KINDS), "revstore_register_command"}
+ALL_HOOKS = {*HOOKS.values(), "revstore_register_command"}
 
 
-@pytest.mark.parametrize("hook", sorted(HOOKS))
+@pytest.mark.parametrize("hook", sorted(ALL_HOOKS))
 def test_each_hook_is_documented_with_its_signature(hook: str) -> None:
-    """The heading of a hook is its exact signature, and there are no other hooks."""
+    """Each hook's heading is its exact signature, and there are no other hooks."""
     signature = str(inspect.signature(getattr(hookspecs, hook))).replace("'", "")
     assert f"## `{hook}{signature}`\n" in page("hooks.md")
     hooks = {name for name in vars(hookspecs) if name.startswith("revstore_register_")}
-    assert hooks == HOOKS
+    assert hooks == ALL_HOOKS
 
 
-@pytest.mark.parametrize("place", range(len(KINDS)))
+@pytest.mark.parametrize("index", range(len(KINDS)))
 def test_hook_examples_register_and_report_missing_driver(
-    site: Any, place: int, tmp_path: Path
+    site: Any, index: int, tmp_path: Path
 ) -> None:
     """Each example is a valid plugin that reports its missing driver."""
-    example = examples("hooks.md")[place]
+    example = examples("hooks.md")[index]
     site.distribution("mine-dist", {"mine": "fake_mine"})
     site.module("fake_mine", example)
     manager = PluginManager({})
@@ -73,7 +71,7 @@ def test_hook_examples_register_and_report_missing_driver(
 
 
 def test_interfaces_page_is_up_to_date() -> None:
-    """Run ``python -m revstore.plugin.document docs/plugins/interfaces.md`` if not."""
+    """The page is current; regenerate it with ``revstore.plugin.document``."""
     text = page("interfaces.md")
     assert with_interfaces(text) == text
 
@@ -82,13 +80,13 @@ def test_every_clause_and_method_is_on_the_page() -> None:
     """The generator covers every clause and method in the interfaces."""
     text = page("interfaces.md")
     for kind in KINDS:
-        module = sys.modules[FACTS[kind].product.__module__]
+        module = sys.modules[TYPES[kind].interface.__module__]
         numbers = re.findall(r"^([A-Z]-\d\d)  ", module.__doc__ or "", re.MULTILINE)
         assert len(numbers) > 5
         assert list(clauses(module)) == numbers
         assert all(f"**{number}**" in text for number in numbers)
-        wanted = FACTS[kind].product.__abstractmethods__  # type: ignore[attr-defined]
-        assert set(methods(FACTS[kind].product)) == set(wanted)
+        expected = TYPES[kind].interface.__abstractmethods__  # type: ignore[attr-defined]
+        assert set(methods(TYPES[kind].interface)) == set(expected)
 
 
 def test_rejects_page_without_markers() -> None:

@@ -15,15 +15,13 @@ import pytest
 from revstore.errors import ConfigError, PluginError, StorageError, UsageError
 from revstore.hookspecs import WalPlugin
 from revstore.interfaces.wal import WalCapabilities
-from revstore.plugin import KINDS, OptionText, PluginManager, load
+from revstore.plugin import KINDS, OptionText, PluginManager, PluginReport, load
 from revstore.plugin.sources import BUILTIN
 
 ROOT = Path(__file__).resolve().parents[2]
 
 
-class Tuned(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Options of the plugin under test."""
-
+class FakeOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     sync_bytes: int = 1
     fast: bool = False
     label: str = ""
@@ -40,9 +38,13 @@ def descriptor(**changes: Any) -> WalPlugin:
         "summary": "a log",
         "capabilities": WalCapabilities(persistent=False),
         "factory": lambda directory, metadata, threaded, options: options,
-        "options": Tuned,
+        "options": FakeOptions,
     }
     return WalPlugin(**(values | changes))
+
+
+def get_report(manager: PluginManager, name: str) -> PluginReport:
+    return next(report for report in manager.all() if report.name == name)
 
 
 def test_builtin_table_matches_entry_points() -> None:
@@ -52,19 +54,17 @@ def test_builtin_table_matches_entry_points() -> None:
     assert {name: module for name, (_, module) in BUILTIN.items()} == declared
 
 
-@pytest.mark.parametrize("name", sorted(BUILTIN))
-def test_builtin_kinds_match_table(name: str) -> None:
-    """Each shipped plugin registers under its name and kind."""
-    kind, module = BUILTIN[name]
-    path = ROOT.glob(f"*/{module.replace('.', '/')}.py")
-    if not list(path):
-        pytest.skip(f"{module} is not there")
-    plugin = PluginManager({}).find(kind, name)  # type: ignore[call-overload]
-    assert plugin.name == name
+def test_builtins_are_listed_without_metadata(
+    manager: PluginManager, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each built-in loads under its name and kind, even in an uninstalled checkout."""
+    monkeypatch.setattr("importlib.metadata.entry_points", lambda group: [])
+    listed = {r.name: (r.kind, r.module) for r in manager.all() if r.status != "broken"}
+    assert listed == BUILTIN
 
 
 def test_builtin_lookup_imports_only_its_module() -> None:
-    """A built-in name needs its own module alone, not a scan of all distributions."""
+    """Looking up a built-in imports its module and scans no distributions."""
     code = (
         "import sys\n"
         "from revstore.plugin import PluginManager\n"
@@ -73,48 +73,32 @@ def test_builtin_lookup_imports_only_its_module() -> None:
         "new = {name.split('.')[0] for name in set(sys.modules) - before}\n"
         "assert new == {'revstore_memory'}, new\n"
     )
-    done = subprocess.run(
-        [sys.executable, "-c", code], capture_output=True, text=True, check=False
-    )
-    assert done.returncode == 0, done.stderr
+    subprocess.run([sys.executable, "-c", code], check=True)
 
 
-def test_unknown_name_error_has_suggestions() -> None:
-    """The error lists the available plugins and the closest match."""
-    with pytest.raises(
-        PluginError, match=r"did you mean 'memory'\? installed are: .*lmdb"
-    ):
-        PluginManager({}).find("backend", "memori")
-
-
-def test_unknown_kind_is_rejected() -> None:
-    """The error lists the valid kinds."""
-    with pytest.raises(
-        PluginError, match="kinds are consensus, transport, wal, backend"
-    ):
-        PluginManager({}).find("walls", "x")  # type: ignore[call-overload]
-
-
-def test_wrong_kind_error_names_actual_kind() -> None:
-    """Requesting a WAL plugin as a backend reports its actual kind."""
-    with pytest.raises(PluginError, match="'memory' is a backend plugin, not a wal"):
-        PluginManager({}).find("wal", "memory")
+@pytest.mark.parametrize(
+    ("kind", "name", "message"),
+    [
+        ("backend", "memori", r"did you mean 'memory'\? available: .*lmdb"),
+        ("walls", "x", "kinds are consensus, transport, wal, backend"),
+        ("wal", "memory", "'memory' is a backend plugin, not a wal"),
+    ],
+)
+def test_lookup_errors(kind: Any, name: str, message: str) -> None:
+    """A failed lookup points to what the user probably meant."""
+    with pytest.raises(PluginError, match=message):
+        PluginManager({}).find(kind, name)
 
 
 def test_third_party_plugin_is_found(site: Any) -> None:
     """A third-party entry point is found by name and listed with its distribution."""
-    site.wal("strange", distribution="strange-dist")
+    site.wal("external", distribution="external-dist")
     manager = PluginManager({})
-    assert manager.find("wal", "strange").summary == "a fake"
-    assert "strange" in manager.names("wal")
-    report = next(entry for entry in manager.all() if entry.name == "strange")
-    assert (report.kind, report.distribution, report.version, report.status) == (
-        "wal",
-        "strange-dist",
-        "1.0",
-        "ok",
-    )
-    assert not report.builtin
+    assert manager.find("wal", "external").summary == "a fake"
+    assert "external" in manager.names("wal")
+    report = get_report(manager, "external")
+    assert (report.kind, report.status, report.builtin) == ("wal", "ok", False)
+    assert (report.distribution, report.version) == ("external-dist", "1.0")
 
 
 def test_name_conflict_lists_both_distributions(site: Any) -> None:
@@ -129,11 +113,11 @@ def test_name_conflict_lists_both_distributions(site: Any) -> None:
 
 
 def test_environment_restricts_distributions(site: Any) -> None:
-    """REVSTORE_PLUGINS admits the named distributions only, in any spelling."""
+    """REVSTORE_PLUGINS allows only the listed distributions, however spelled."""
     site.wal("twin", distribution="dist-one")
     site.wal("twin", distribution="dist-two")
-    admitted = PluginManager({"REVSTORE_PLUGINS": "Dist_One, other"})
-    assert admitted.find("wal", "twin").name == "twin"
+    restricted = PluginManager({"REVSTORE_PLUGINS": "Dist_One, other"})
+    assert restricted.find("wal", "twin").name == "twin"
     builtin_only = PluginManager({"REVSTORE_PLUGINS": ""})
     with pytest.raises(PluginError, match="REVSTORE_PLUGINS='' hides"):
         builtin_only.find("wal", "twin")
@@ -153,14 +137,14 @@ def test_builtin_shadows_third_party_plugin(site: Any) -> None:
 @pytest.mark.parametrize(
     ("api", "message"),
     [
-        (1, "version 1 .* has versions 2 to 3; upgrade the plugin"),
-        (4, "version 4 .* has versions 2 to 3; upgrade revstore"),
+        (1, "version 1, .* supports versions 2 to 3; upgrade the plugin"),
+        (4, "version 4, .* supports versions 2 to 3; upgrade revstore"),
     ],
 )
-def test_other_api_version_says_what_to_upgrade(
+def test_unsupported_api_version(
     site: Any, monkeypatch: pytest.MonkeyPatch, api: int, message: str
 ) -> None:
-    """Contracts that are too old or too new are rejected, others are accepted."""
+    """Only API versions within the supported range are accepted."""
     monkeypatch.setattr(load, "API_VERSION_OLDEST", 2)
     monkeypatch.setattr(load, "API_VERSION", 3)
     site.wal("other", api=api)
@@ -170,36 +154,24 @@ def test_other_api_version_says_what_to_upgrade(
         PluginManager({}).find("wal", "other")
 
 
-def test_module_with_another_name_is_rejected(site: Any) -> None:
-    """The name of the entry point and of the descriptor have to be the same."""
+def test_name_mismatch_is_rejected(site: Any) -> None:
+    """The entry point and the descriptor must have the same name."""
     site.wal("outer", registered="inner")
     with pytest.raises(PluginError, match="registers the name 'inner'"):
         PluginManager({}).find("wal", "outer")
 
 
+HOOK = "from revstore.hookspecs import hookimpl\n@hookimpl\ndef revstore_register_"
 BROKEN = {
     "empty": ("", "registers nothing"),
-    "typo": (
-        "from revstore.hookspecs import hookimpl\n"
-        "@hookimpl\ndef revstore_register_bakend(register): pass\n",
-        "unknown hook 'revstore_register_bakend'",
-    ),
-    "arguments": (
-        "from revstore.hookspecs import hookimpl\n"
-        "@hookimpl\ndef revstore_register_wal(registrar): pass\n",
-        "registrar",
-    ),
-    "type": (
-        "from revstore.hookspecs import hookimpl\n"
-        "@hookimpl\ndef revstore_register_wal(register): register('wal')\n",
-        "must register a WalPlugin, not a str",
-    ),
+    "typo": (HOOK + "wall(register): pass", "unknown hook 'revstore_register_wall'"),
+    "arguments": (HOOK + "wal(registrar): pass", "registrar"),
+    "type": (HOOK + "wal(register): register('')", "register a WalPlugin, not a str"),
     "raising": (
-        "from revstore.hookspecs import hookimpl\n"
-        "@hookimpl\ndef revstore_register_wal(register): raise KeyError('x')\n",
+        HOOK + "wal(register): {}[0]",
         "revstore_register_wal failed: KeyError",
     ),
-    "importing": ("import no_such_driver\n", "imports its driver in the factory"),
+    "importing": ("import no_such_driver", "import the driver inside the factory"),
     "syntax": ("1 +", "cannot be imported: SyntaxError"),
 }
 
@@ -213,21 +185,21 @@ def test_broken_module_is_isolated(site: Any, name: str) -> None:
     with pytest.raises(PluginError, match=message) as caught:
         manager.find("wal", name)
     assert "from broken-dist 1.0" in str(caught.value)
-    report = next(entry for entry in manager.all() if entry.name == name)
+    report = get_report(manager, name)
     assert report.status == "broken"
     assert message in report.detail
     assert "memory" in manager.names("backend")
 
 
 def test_entry_point_to_a_missing_module_is_reported(site: Any) -> None:
-    """Metadata without the module behind it gives an error, not a crash."""
+    """A dangling entry point produces an error, not a crash."""
     site.distribution("ghost", {"ghost": "fake_ghost_module"})
     with pytest.raises(PluginError, match=r"No module named 'fake_ghost_module'$"):
         PluginManager({}).find("wal", "ghost")
 
 
 def test_missing_driver_names_the_extra(site: Any, tmp_path: Path) -> None:
-    """A factory that cannot import its driver gives the command that installs it."""
+    """The error for a missing driver includes the command to install it."""
     site.wal("driven", distribution="my-dist", body="import no_such_drv", extra="drv")
     with pytest.raises(PluginError, match=r"pip install 'my-dist\[drv\]'") as caught:
         PluginManager({}).make_wal("driven", tmp_path / "wal", b"", False)
@@ -235,12 +207,12 @@ def test_missing_driver_names_the_extra(site: Any, tmp_path: Path) -> None:
 
 
 def test_missing_driver_shows_in_the_listing(site: Any) -> None:
-    """The listing knows from metadata alone that a driver is not installed."""
+    """The listing detects a missing driver from metadata alone."""
     site.wal("driven", extra="drv")
     metadata = next(site.root.glob("dist_driven*")) / "METADATA"
     with metadata.open("a") as file:
         file.write("Requires-Dist: no-such-dist>=1; extra == 'drv'\n")
-    report = next(entry for entry in PluginManager({}).all() if entry.name == "driven")
+    report = get_report(PluginManager({}), "driven")
     assert report.status == "driver missing"
     assert "no-such-dist is not installed; install it with: pip" in report.detail
 
@@ -250,47 +222,33 @@ def test_missing_driver_shows_in_the_listing(site: Any) -> None:
     [
         ("raise ValueError('bad')", PluginError, "ValueError: bad"),
         ("raise OSError(28, 'No space left')", StorageError, "No space left"),
-        ("return 5", PluginError, "returned a int, not a Wal"),
+        ("return 5", PluginError, "returned int instead of Wal"),
     ],
 )
 def test_factory_errors_are_wrapped(
     site: Any, tmp_path: Path, body: str, error: type[Exception], message: str
 ) -> None:
-    """Callers of a factory see only revstore errors."""
+    """Factory failures surface as revstore errors."""
     site.wal("odd", body=body)
     with pytest.raises(error, match=message):
         PluginManager({}).make_wal("odd", tmp_path / "wal", b"", False)
 
 
-def test_revstore_errors_pass_through_factory(tmp_path: Path) -> None:
-    """An error that the contract allows is not wrapped."""
+def test_factory_gets_a_private_directory(
+    manager: PluginManager, tmp_path: Path
+) -> None:
+    """The directory exists when the factory runs, and revstore errors pass through."""
 
-    def factory(*arguments: Any) -> Any:
-        raise UsageError("as it is")
+    def factory(directory: Path, *args: Any) -> Any:
+        raise UsageError(oct(directory.stat().st_mode & 0o777))
 
-    manager = PluginManager({})
     manager.register(descriptor(factory=factory))
-    with pytest.raises(UsageError, match=r"^as it is$"):
-        manager.make_wal("own", tmp_path, b"", False)
-
-
-def test_directory_is_made_private_before_the_factory_runs(tmp_path: Path) -> None:
-    """The factory finds its directory, which only the owner can read."""
-    seen: list[int] = []
-
-    def factory(directory: Path, *rest: Any) -> Any:
-        seen.append(directory.stat().st_mode & 0o777)
-        raise UsageError("enough")
-
-    manager = PluginManager({})
-    manager.register(descriptor(factory=factory))
-    with pytest.raises(UsageError, match="enough"):
+    with pytest.raises(UsageError, match=r"^0o700$"):
         manager.make_wal("own", tmp_path / "a" / "b", b"", False)
-    assert seen == [0o700]
 
 
 def test_rejects_file_as_directory(tmp_path: Path) -> None:
-    """A path that is a file is rejected with its name."""
+    """A regular file is rejected, and the error names it."""
     path = tmp_path / "file"
     path.write_text("")
     manager = PluginManager({})
@@ -299,52 +257,38 @@ def test_rejects_file_as_directory(tmp_path: Path) -> None:
         manager.make_wal("own", path, b"", False)
 
 
-def test_option_conversion_depends_on_source() -> None:
-    """Flag strings are converted to the model's type; typed values must match it."""
-    manager = PluginManager({})
+def test_option_text_is_converted(manager: PluginManager) -> None:
+    """Strings from flags are converted to the model's types."""
     manager.register(descriptor())
-    given = {"sync-bytes": OptionText("7"), "fast": OptionText("true")}
-    assert manager.convert_options("wal", "own", given) == Tuned(7, True)
-    assert (
-        manager.convert_options("wal", "own", {"label": OptionText("7")}).label == "7"
-    )
-    with pytest.raises(ConfigError, match="'sync_bytes' of wal 'own': Expected `int`"):
-        manager.convert_options("wal", "own", {"sync_bytes": "7"})
-    with pytest.raises(ConfigError, match="'fast' of wal 'own'"):
-        manager.convert_options("wal", "own", {"fast": OptionText("maybe")})
-
-
-def test_unknown_option_error() -> None:
-    """The error names the option and the plugin, and lists the valid options."""
-    manager = PluginManager({})
-    manager.register(descriptor())
-    with pytest.raises(
-        ConfigError,
-        match=r"wal 'own' has no option 'sync_byte'; did you mean 'sync_bytes'\? its "
-        "options are fast, label, sync_bytes",
-    ):
-        manager.convert_options("wal", "own", {"sync_byte": 1})
+    flags = {"sync-bytes": "7", "fast": "true", "label": "7"}
+    options = {name: OptionText(text) for name, text in flags.items()}
+    assert manager.convert_options("wal", "own", options) == FakeOptions(7, True, "7")
     with pytest.raises(ConfigError, match="backend 'memory' has no options"):
-        manager.convert_options("backend", "memory", {"x": 1})
+        manager.convert_options("backend", "memory", options)
 
 
-def test_model_validation_raises_config_error() -> None:
-    """The model's validation message reaches the operator."""
-    manager = PluginManager({})
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({"sync_bytes": "7"}, "'sync_bytes' for wal 'own': Expected `int`"),
+        ({"fast": OptionText("maybe")}, "'fast' for wal 'own'"),
+        ({"sync_bytes": 101}, "wal 'own': sync_bytes must be at most 100"),
+        ({"fst": 1}, r"wal 'own' has no option 'fst'; did you mean 'fast'\?"),
+        ({"fst": 1}, "its options are fast, label, sync_bytes"),
+    ],
+)
+def test_invalid_options(manager: PluginManager, options: Any, message: str) -> None:
+    """The error names the plugin, the option and the problem."""
     manager.register(descriptor())
-    with pytest.raises(ConfigError, match="wal 'own': sync_bytes must be at most 100"):
-        manager.convert_options("wal", "own", {"sync_bytes": 101})
+    with pytest.raises(ConfigError, match=message):
+        manager.convert_options("wal", "own", options)
 
 
 class NoDefault(msgspec.Struct, frozen=True):
-    """An invalid model with a field that has no default."""
-
     size: int
 
 
 class Mutable(msgspec.Struct):
-    """An invalid model that is not frozen."""
-
     size: int = 0
 
 
@@ -355,13 +299,13 @@ class Mutable(msgspec.Struct):
         ({"options": Mutable}, "Mutable must be frozen"),
         ({"options": dict}, "options must be a subclass of msgspec.Struct"),
         ({"capabilities": None}, "capabilities must be a WalCapabilities"),
-        ({"factory": None}, "factory cannot be called"),
+        ({"factory": None}, "factory is not callable"),
         ({"name": ""}, "has no name"),
         ({"api_version": 9}, "version 9"),
     ],
 )
 def test_rejects_invalid_descriptors(changes: dict[str, Any], message: str) -> None:
-    """Every rule of a descriptor is checked when it is registered."""
+    """Descriptors are fully validated on registration."""
     with pytest.raises(PluginError, match=message):
         PluginManager({}).register(descriptor(**changes))
 
@@ -374,7 +318,7 @@ def test_in_process_names_are_unique_too(site: Any) -> None:
         manager.register(descriptor())
     with pytest.raises(PluginError, match=r"from revstore and from \(in process\)"):
         manager.register(descriptor(name="lmdb"))
-    with pytest.raises(PluginError, match="takes a plugin descriptor, not a str"):
+    with pytest.raises(PluginError, match="expected a descriptor, not a str"):
         manager.register("own")  # type: ignore[arg-type]
     site.wal("own", distribution="dist-own")
     with pytest.raises(PluginError, match=r"from dist-own 1\.0 and from"):
@@ -382,23 +326,20 @@ def test_in_process_names_are_unique_too(site: Any) -> None:
 
 
 def test_listing_is_sorted_by_kind_and_name() -> None:
-    """The listing has a stable order and every kind."""
+    """The listing has a stable order and covers every kind."""
     manager = PluginManager({})
     manager.register(descriptor())
     reports = manager.all()
-    places = [[*KINDS].index(report.kind) for report in reports]  # type: ignore[arg-type]
-    assert places == sorted(places)
-    assert set(places) == set(range(len(KINDS)))
+    ranks = [[*KINDS].index(report.kind) for report in reports]  # type: ignore[arg-type]
+    assert ranks == sorted(ranks)
+    assert set(ranks) == set(range(len(KINDS)))
 
 
 def test_trace_logs_each_hook_call(caplog: pytest.LogCaptureFixture) -> None:
     """REVSTORE_TRACE_PLUGINS=1 logs every hook before and after its call."""
     caplog.set_level(logging.INFO)
     PluginManager({"REVSTORE_TRACE_PLUGINS": "1"}).find("backend", "memory")
-    messages = [
-        (record.message, record.__dict__["fields"]) for record in caplog.records
-    ]
-    done = [fields for message, fields in messages if message == "hook done"]
+    done = [vars(r)["fields"] for r in caplog.records if r.message == "hook done"]
     assert {"revstore_register_backend", "revstore_register_wal"} <= {
         fields["hook"] for fields in done
     }

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -16,7 +17,7 @@ from revstore.plugin.manager import PluginManager
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_new_plugin_works_under_its_own_name(
-    kind: str, site: object, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    kind: str, site: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The plugin is found by its new name, and the template's name is gone."""
     name = f"new{kind}"
@@ -27,14 +28,14 @@ def test_new_plugin_works_under_its_own_name(
         assert f"revstore_{EXAMPLES[kind]}" not in f"{file} {file.read_text()}"
         assert f'"{EXAMPLES[kind]}"' not in file.read_text()
     monkeypatch.syspath_prepend(str(folder / "src"))
-    site.distribution(f"revstore-{name}", {name: f"revstore_{name}.plugin"})  # type: ignore[attr-defined]
+    site.distribution(f"revstore-{name}", {name: f"revstore_{name}.plugin"})
     manager = PluginManager({})
     (report,) = [entry for entry in manager.all() if entry.name == name]
     assert (report.kind, diagnose(manager, report)) == (kind, "")
 
 
 def test_rejects_unusable_names(tmp_path: Path) -> None:
-    """A bad name and a folder that exists get an error with advice."""
+    """An invalid name or an existing folder produces a helpful error."""
     with pytest.raises(UsageError, match="lower-case letters"):
         make_repository("backend", "My-KV", tmp_path)
     make_repository("backend", "mykv", tmp_path)
@@ -54,8 +55,8 @@ def test_doctor_compares_signatures(monkeypatch: pytest.MonkeyPatch) -> None:
         check_signatures(Renamed(), Snapshot)  # type: ignore[abstract]
 
 
-def test_plugin_must_declare_api_version(site: object) -> None:
-    """Without a version, a later change of the contracts could break it unnoticed."""
-    site.wal("vague", api=0)  # type: ignore[attr-defined]
+def test_plugin_must_declare_api_version(site: Any) -> None:
+    """Without a version, a later contract change could silently break the plugin."""
+    site.wal("vague", api=0)
     with pytest.raises(PluginError, match="add api_version=1 to its descriptor"):
         PluginManager({}).find("wal", "vague")

@@ -1,8 +1,8 @@
-"""Types the commands of ``docs/plugins/writing.md`` in an empty folder.
+"""Runs the commands in ``docs/plugins/writing.md`` in an empty folder.
 
     python tests/tools/tutorial.py WHEEL REPOSITORY
 
-Servers that the page starts must answer a client before they are stopped.
+Each server that the page starts must serve a request before it is stopped.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ wait $server || true
 
 
 def main(wheel: str, repository: str) -> int:
-    """Run the commands in one shell; returns its exit code."""
+    """Run the commands in one shell and return its exit code."""
     page = Path(repository, "docs/plugins/writing.md").read_text("utf-8")
     lines = ["set -e"]
     for command in re.findall(r"^\$ (.*)$", page, re.MULTILINE):
@@ -39,7 +39,7 @@ def main(wheel: str, repository: str) -> int:
             SERVE.format(command=command) if command.startswith(SERVERS) else command
         )
         if command.endswith("/activate"):
-            # The name "revstore" then means this wheel, whatever a registry has.
+            # Install our wheel first, so that pip never fetches a published revstore.
             lines.append(f"pip install -q --no-deps '{Path(wheel).resolve()}'")
     constraints = str(Path(repository, "constraints.txt").resolve())
     environment = {**os.environ, "PIP_CONSTRAINT": constraints}

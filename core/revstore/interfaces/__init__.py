@@ -1,1 +1,1 @@
-"""The four contracts that plugins implement, and the ports of a shell."""
+"""The contracts that plugins implement."""

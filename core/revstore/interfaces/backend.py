@@ -1,44 +1,37 @@
-"""The contract of an MVCC backend: an ordered key-value engine.
+"""The backend contract: an ordered key-value engine below the MVCC store.
 
-The clauses are numbered; the conformance suite's checks carry the numbers.
-
-B-01  A write batch is atomic over all keyspaces: after a crash all of it is there
-      or none of it.
-B-02  Within one keyspace of a batch, range deletes act first, then deletes, then
-      puts in order; the last put of a key wins.
-B-03  Keys sort as unsigned bytes; a key is 0 to 5 MiB long (``KEY_BYTES_MAX``) and a
-      value 0 to 256 MiB (``VALUE_BYTES_MAX``), on every backend: members of one cluster
-      may use different ones. A lower limit of the engine never shows through. The
-      empty key is a key.
-B-04  ``scan`` yields the keys with lo <= key < hi in order, or the reverse order,
-      hi None meaning "to the end"; lo >= hi yields nothing.
-B-05  A snapshot is one point in time over all keyspaces: no later write shows in it.
-B-06  Durability SYNC: what ``write`` or ``sync`` returned from survives power loss.
-B-07  Durability ORDERED: a crash keeps a prefix of the batches; it never keeps a
-      later batch without an earlier one and never corrupts.
-B-08  Values handed out are ``bytes`` of their own; they stay valid after the
-      snapshot, the batch and the backend are gone.
-B-09  After ``close`` every method raises StorageError; ``close`` twice is allowed and
-      ends open snapshots.
-B-10  Opening what another process or another instance has open raises LockedError.
-B-11  After a failed write the backend raises PoisonedError until it is reopened.
-B-12  The puts of a batch may come in any order, and their keys may lie before, among or
-      behind those that are there.
+B-01  A write batch is atomic across keyspaces: a crash keeps all of it or none of it.
+B-02  Within each keyspace, a batch applies range deletes first, then deletes, then
+      puts in order. The last put to a key wins.
+B-03  Keys sort as unsigned bytes. Every backend accepts keys of 0 to 5 MiB
+      (``KEY_BYTES_MAX``) and values of 0 to 256 MiB (``VALUE_BYTES_MAX``), whatever the
+      engine's own limits, because a cluster may mix backends. The empty key is valid.
+B-04  ``scan`` yields the keys with lo <= key < hi, in forward or reverse order. If hi
+      is None there is no upper bound; if lo >= hi the range is empty.
+B-05  A snapshot is a point-in-time view of all keyspaces and never sees later writes.
+B-06  Once a SYNC ``write`` or a ``sync`` returns, the data survives power loss.
+B-07  With ORDERED durability, a crash keeps a prefix of the batches and never corrupts
+      the store.
+B-08  Returned values are independent ``bytes`` objects that outlive the snapshot, the
+      batch and the backend.
+B-09  ``close`` is idempotent and closes any open snapshots. After it, every other
+      method raises StorageError.
+B-10  Opening a store that another process or instance has open raises LockedError.
+B-11  After a failed write, the backend raises PoisonedError until it is reopened.
+B-12  A batch's puts may be in any order, and may sort anywhere among the existing keys.
 B-13  Using a backend in a forked child raises StorageError.
-B-14  The engine grows by itself; no size has to be configured.
-B-15  Another thread than the reader's may close a snapshot: a ``get`` under way ends as
-      if it had come before, a later one raises StorageError.
-B-16  ``get_many`` returns one value for each key asked, in the order asked; a key that is
-      asked twice is answered twice.
-B-17  Any thread may make any call, not only the one that opened the backend or the
-      snapshot. Readers work beside one writer.
-B-18  A closed snapshot or backend has released its descriptors, threads and temporary
-      files.
+B-14  The engine grows automatically, without a configured size.
+B-15  A snapshot may be closed while another thread is reading it. A ``get`` in progress
+      completes normally, and later ones raise StorageError.
+B-16  ``get_many`` returns one value per requested key, in order, including duplicates.
+B-17  Calls may come from any thread, not just the one that opened the backend or
+      snapshot. Readers run concurrently with a single writer.
+B-18  Closing a snapshot or backend frees its descriptors, threads and temporary files.
 B-19  Every call returns.
-B-20  A checkpoint opens as a backend with the data of its moment; it is written whole or
-      not at all. A backend that declares none raises UsageError.
-B-21  ``compact`` changes no data, and ``verify`` finds a healthy store sound; a backend
-      that declares no ``verify`` raises UsageError.
+B-20  A checkpoint is an atomically written point-in-time copy that opens as a backend.
+      Without the capability, ``checkpoint`` raises UsageError.
+B-21  ``compact`` never changes the data, and ``verify`` finds no problems in a healthy
+      store. Without the capability, ``verify`` raises UsageError.
 """
 
 from __future__ import annotations
@@ -53,10 +46,10 @@ import msgspec
 from revstore.common.closing import Closing
 
 KEY_BYTES_MAX = 5 << 20
-"""The longest key that every backend takes (B-03)."""
+"""The longest key that every backend must accept (B-03)."""
 
 VALUE_BYTES_MAX = 256 << 20
-"""The largest value that every backend takes (B-03)."""
+"""The largest value that every backend must accept (B-03)."""
 
 Pair = tuple[bytes, bytes]
 
@@ -64,39 +57,37 @@ _COUNT_STEP = 4096
 
 
 class Durability(IntEnum):
-    """What a write survives, weakest first."""
+    """Durability levels, weakest first."""
 
     VOLATILE = 0
-    """Nothing is promised (benchmarks and the memory backend)."""
+    """No guarantees; for benchmarks and the memory backend."""
     ORDERED = 1
-    """A crash loses at most the newest batches, in order (B-07)."""
+    """A crash may lose only the most recent batches (B-07)."""
     SYNC = 2
     """The write survives power loss (B-06)."""
 
 
 class BackendCapabilities(msgspec.Struct, frozen=True):
-    """What a backend promises; read by core and by the conformance suite alike."""
+    """A backend's guarantees, used by both core and the conformance suite."""
 
     durability_max: Durability
-    """The strongest level that the engine honours."""
+    """The strongest level that the engine supports."""
     persistent: bool
-    """Whether data is there after close and open."""
+    """True if the data survives closing and reopening."""
     flush_bytes: int = 8 << 20
-    """How many bytes of rows the engine takes best at once: more of them cost less each
-    and more memory together."""
+    """Preferred batch size. Larger batches cost less per row but use more memory."""
     checkpoint: bool = False
-    """Whether ``checkpoint`` is supported."""
+    """True if ``checkpoint`` is supported."""
     verify: bool = False
-    """Whether ``verify`` is supported."""
+    """True if ``verify`` is supported."""
     compact: bool = False
-    """Whether ``compact`` gives space back to the file system."""
+    """True if ``compact`` returns space to the file system."""
     reuses_space: bool = False
-    """True if the engine reuses freed space inside its files. Then a quota counts the
-    space in use, otherwise the size of the files."""
+    """True if freed space is reused, so quotas count used bytes, not file sizes."""
 
 
 class BackendStats(msgspec.Struct, frozen=True):
-    """Sizes in bytes, and engine figures by name."""
+    """Storage sizes and engine-specific statistics."""
 
     size_bytes: int
     """Bytes that the engine occupies on disk (in memory for a volatile one)."""
@@ -106,7 +97,7 @@ class BackendStats(msgspec.Struct, frozen=True):
 
 
 class KeyspaceBatch:
-    """The changes of one keyspace within a batch; see B-02 for their order."""
+    """A batch's changes to one keyspace; B-02 defines their order."""
 
     __slots__ = ("delete_ranges", "deletes", "puts")
 
@@ -125,11 +116,11 @@ class WriteBatch:
         self.keyspaces: dict[str, KeyspaceBatch] = {}
 
     def keyspace(self, name: str) -> KeyspaceBatch:
-        """The changes of one keyspace, made empty at the first call."""
-        found = self.keyspaces.get(name)
-        if found is None:
-            found = self.keyspaces[name] = KeyspaceBatch()
-        return found
+        """Return the changes for a keyspace, creating them on first use."""
+        changes = self.keyspaces.get(name)
+        if changes is None:
+            changes = self.keyspaces[name] = KeyspaceBatch()
+        return changes
 
     def put(self, keyspace: str, key: bytes, value: bytes) -> None:
         """Set a key."""
@@ -140,20 +131,20 @@ class WriteBatch:
         self.keyspace(keyspace).deletes.append(key)
 
     def delete_range(self, keyspace: str, lo: bytes, hi: bytes | None) -> None:
-        """Remove all keys with lo <= key < hi (hi None: to the end)."""
+        """Remove all keys with lo <= key < hi (unbounded if hi is None)."""
         self.keyspace(keyspace).delete_ranges.append((lo, hi))
 
 
 class Snapshot(Closing):
     """A consistent view of all keyspaces.
 
-    May move between threads but is used by one at a time. Must be closed; it is a
-    context manager. Keeping one open for long makes most engines grow.
+    It may be passed between threads, but only one may use it at a time. Close it
+    promptly, or use ``with``: a long-lived snapshot makes most engines grow.
     """
 
     @abstractmethod
     def get(self, keyspace: str, key: bytes) -> bytes | None:
-        """The value of a key, or None.
+        """Return a key's value, or None if it does not exist.
 
         Raises:
             StorageError: the snapshot or the backend is closed, or the engine failed.
@@ -161,10 +152,9 @@ class Snapshot(Closing):
 
     @abstractmethod
     def get_many(self, keyspace: str, keys: Sequence[bytes]) -> list[bytes | None]:
-        """The values of several keys, in the order asked for, None where absent.
+        """Return the keys' values in request order, with None for missing keys.
 
-        Raises:
-            StorageError: as for ``get``.
+        Raises: same as ``get``.
         """
 
     @abstractmethod
@@ -178,14 +168,10 @@ class Snapshot(Closing):
         limit: int = 0,
         chunk: int = 1000,
     ) -> Iterator[list[Pair]]:
-        """The pairs with lo <= key < hi, in lists of at most ``chunk`` (B-04).
+        """Yield the pairs with lo <= key < hi, in lists of 1 to ``chunk`` (B-04).
 
-        ``limit`` bounds the number of pairs in total, 0 meaning "all". No yielded
-        list is empty. The engine's cursor is released when the iterator ends or is
-        closed.
-
-        Raises:
-            StorageError: as for ``get``.
+        A nonzero ``limit`` caps the total number of pairs. The engine's cursor is
+        released when the iterator is exhausted or closed. Raises: same as ``get``.
         """
 
     def scan_values(
@@ -197,42 +183,31 @@ class Snapshot(Closing):
         limit: int = 0,
         chunk: int = 1000,
     ) -> Iterator[tuple[bytes, list[bytes]]]:
-        """What ``scan`` gives, without the keys: each list's last key, and its values.
+        """Like ``scan``, but yield only each chunk's last key and its values.
 
-        An engine that makes a key and a pair for each row should override this.
-
-        Raises:
-            StorageError: as for ``get``.
+        Override this to avoid allocating a key and a pair for every row.
+        Raises: same as ``get``.
         """
         for pairs in self.scan(keyspace, lo, hi, limit=limit, chunk=chunk):
             yield pairs[-1][0], [value for _, value in pairs]
 
     def count(self, keyspace: str, lo: bytes, hi: bytes | None) -> int:
-        """The number of keys with lo <= key < hi.
-
-        Raises:
-            StorageError: as for ``get``.
-        """
+        """Count the keys with lo <= key < hi. Raises: same as ``get``."""
         total = 0
         position: bytes | None = lo
         while position is not None:
-            some, position = self.count_some(keyspace, position, hi, _COUNT_STEP)
-            total += some
+            count, position = self.count_some(keyspace, position, hi, _COUNT_STEP)
+            total += count
         return total
 
     def count_some(
         self, keyspace: str, lo: bytes, hi: bytes | None, limit: int
     ) -> tuple[int, bytes | None]:
-        """Count the first keys with lo <= key < hi, and say where to go on.
+        """Count part of a range; return the count and the key to resume from, if any.
 
-        Takes no longer than it takes to read ``limit`` keys; an engine that knows the
-        number of more keys returns that. The second part of the result is None once all
-        are counted.
-
-        An engine that can count without reading values should override this.
-
-        Raises:
-            StorageError: as for ``get``.
+        This may count more than ``limit`` keys, but must take no longer than reading
+        that many. Override it if the engine can count without reading values.
+        Raises: same as ``get``.
         """
         count = 0
         resume = None
@@ -244,14 +219,14 @@ class Snapshot(Closing):
 
     @abstractmethod
     def close(self) -> None:
-        """Release the view; calling it again does nothing. Raises: nothing."""
+        """Release the view. Idempotent. Raises: nothing."""
 
 
 class Backend(ABC):
     """An open engine with a fixed set of keyspaces.
 
-    Threads: ``write``, ``sync``, steps of ``compact``, ``checkpoint`` and ``close`` are called by one
-    thread at a time; ``snapshot``, ``stats`` and reads may run beside them on others.
+    Callers serialize ``write``, ``sync``, ``checkpoint``, ``close`` and ``compact``
+    steps. ``snapshot``, ``stats`` and reads may run concurrently with them.
     """
 
     capabilities: BackendCapabilities
@@ -260,11 +235,9 @@ class Backend(ABC):
     def write(self, batch: WriteBatch, durability: Durability) -> None:
         """Apply a batch atomically (B-01, B-02) at the given durability.
 
-        A level above ``capabilities.durability_max`` is refused.
-
         Raises:
-            UsageError: unknown keyspace, key or value over the limit, or a level that the
-                engine does not honour; nothing was changed.
+            UsageError: unknown keyspace, oversized key or value, or a level above
+                ``capabilities.durability_max``; nothing was changed.
             StorageError: the engine failed; the backend is poisoned (B-11).
         """
 
@@ -278,7 +251,7 @@ class Backend(ABC):
 
     @abstractmethod
     def snapshot(self) -> Snapshot:
-        """A consistent view of what has been written so far (B-05).
+        """Return a consistent view of everything written so far (B-05).
 
         Raises:
             StorageError: closed, poisoned by corruption, or the engine failed.
@@ -286,7 +259,7 @@ class Backend(ABC):
 
     @abstractmethod
     def stats(self) -> BackendStats:
-        """Sizes and figures; cheap enough to be asked every second.
+        """Return statistics; must be cheap enough to call every second.
 
         Raises:
             StorageError: closed, or the engine failed.
@@ -303,20 +276,18 @@ class Backend(ABC):
 
     @abstractmethod
     def compact(self) -> Generator[None, None, None]:
-        """Give space back to the file system where the engine can, in steps.
+        """Incrementally return free space to the file system, if the engine can.
 
-        Each ``next`` does a bounded piece of the work; reads go on meanwhile, and
-        batches may be written between two of them. The work is done when the iterator
-        ends, and given up when it is closed.
+        Each ``next`` does a bounded amount of work. Reads continue throughout, and
+        writes are allowed between steps. Closing the generator abandons the work.
 
         Raises:
-            StorageError: from a step. The engine failed or has no room for the work;
-                the data are as before.
+            StorageError: a step failed or ran out of space; the data is unchanged.
         """
 
     @abstractmethod
     def verify(self) -> list[str]:
-        """Check the engine's own structure; one line a fault, empty if sound.
+        """Check the engine's integrity and return one line per problem.
 
         Raises:
             UsageError: ``capabilities.verify`` is False.
@@ -328,5 +299,5 @@ class Backend(ABC):
         """Close the engine after making earlier writes durable (B-09).
 
         Raises:
-            StorageError: the last sync failed.
+            StorageError: the final sync failed.
         """

@@ -1,13 +1,9 @@
-"""Helpers for authors of backends and logs: the checks that every engine has to make.
+"""Optional helpers for backend and WAL authors.
 
-Nothing here is part of the contract; a plugin may do the same in its own way.
-
-- ``check_batch`` refuses what B-03 and the levels of durability forbid, before the
-  engine has seen anything, so that a refused batch changes nothing.
-- ``guard_forks`` (of ``revstore.common.fork``) lets a backend disable itself in a forked child
-  (B-13) without a process id being asked for on each read; ``make_immortal`` keeps an
-  object of the parent from being destroyed there.
-- ``DirectoryLock`` lets one owner at a time open a directory (B-10, W-11).
+- ``check_batch`` validates a batch up front, so that a rejected batch has no effect.
+- ``guard_forks`` disables a backend in a forked child (B-13) without checking the PID
+  on every read. ``make_immortal`` stops the child from destroying the parent's objects.
+- ``DirectoryLock`` gives one owner exclusive access to a directory (B-10, W-11).
 """
 
 from __future__ import annotations
@@ -31,7 +27,7 @@ FORKED = (
     "this backend was opened before a fork and cannot be used in the child; "
     "open it after forking"
 )
-"""The message of B-13."""
+"""The error message for B-13."""
 
 
 def check_batch(
@@ -40,7 +36,7 @@ def check_batch(
     keyspaces: Collection[str],
     capabilities: BackendCapabilities,
 ) -> None:
-    """Refuse a batch that the contract does not allow.
+    """Reject a batch that the contract does not allow.
 
     Raises:
         UsageError: unknown keyspace, key or value over the limit, or a level above
@@ -53,10 +49,8 @@ def check_batch(
         )
     for name, changes in batch.keyspaces.items():
         if name not in keyspaces:
-            raise UsageError(
-                f"keyspace {name!r} was not named when the backend was opened"
-            )
-        # One pass: the rows lie anywhere in memory, and touching them is what costs.
+            raise UsageError(f"keyspace {name!r} was not declared at open")
+        # Use a single pass: the rows are scattered, so cache misses dominate.
         for key, value in changes.puts:
             if len(key) > KEY_BYTES_MAX:
                 raise UsageError(_too_long("key", len(key), KEY_BYTES_MAX))

@@ -1,18 +1,17 @@
-"""The contract of the client's side of a transport.
+"""The contract for a transport's client side.
 
-A channel makes calls of the service table at one server: serialized messages in and
-out, errors as ``ApiError`` with the server's code and text. It repeats nothing and
-chooses nothing; that is the work of ``revstore.client``.
+A channel calls one server. It carries serialized messages, and raises ``ApiError`` with
+the server's code and message. Retries and endpoint selection are left to the client.
 
-H-01  A call that fails with ``NotSent`` never left this process: whoever made it may
-      make it again, anywhere. Any other failure leaves open whether it was done.
+H-01  A call that fails with ``NotSent`` never left this process, so it is safe to retry
+      on any server. After any other failure, the outcome is unknown.
 H-02  A call is sent at most once.
-H-03  A channel connects when it must, and anew after its connection broke.
-H-04  The messages of a stream arrive in order, none lost, none twice; a stream never
-      goes on over another connection.
-H-05  A cancelled call or stream tells the server so and holds nothing any more.
-H-06  After ``close`` every call and stream has failed and no socket is open.
-H-07  Metadata reaches the service, names and values.
+H-03  A channel connects on demand, and reconnects after losing its connection.
+H-04  Stream messages arrive in order, without loss or duplication. A stream never
+      resumes on another connection.
+H-05  Cancelling a call or stream notifies the server and releases its resources.
+H-06  ``close`` fails all calls and streams, and closes all sockets.
+H-07  Metadata names and values reach the service.
 """
 
 from __future__ import annotations
@@ -31,42 +30,41 @@ NO_METADATA: Mapping[str, str] = MappingProxyType({})
 
 
 class NotSent(ApiError):  # noqa: N818 - says what happened to the call
-    """The call failed before any of it was sent (H-01); UNAVAILABLE as an answer."""
+    """The call failed before any of it was sent (H-01). Its code is UNAVAILABLE."""
 
     def __init__(self, message: str) -> None:
         super().__init__(UNAVAILABLE, message)
 
     def fresh(self) -> NotSent:
-        """A copy to raise."""
         return NotSent(self.message)
 
-    def __reduce__(self) -> tuple[type[NotSent], tuple[str]]:  # type: ignore[override]  # one argument less
+    def __reduce__(self) -> tuple[type[NotSent], tuple[str]]:  # type: ignore[override]  # takes no code
         return type(self), (self.message,)
 
 
 class ChannelTls(msgspec.Struct, frozen=True):
-    """How a client proves itself and whom it trusts; all files are PEM."""
+    """Client TLS settings. All files are PEM."""
 
     trusted_ca_file: str = ""
-    """Who signs the servers' certificates; without it those the system trusts."""
+    """CA bundle that verifies the server; defaults to the system's trust store."""
     cert_file: str = ""
     key_file: str = ""
     server_name: str = ""
-    """Name the certificate must have, if not that of the URL."""
+    """Name to expect in the certificate; defaults to the URL's host."""
     insecure_skip_verify: bool = False
-    """Take any certificate; encrypts, but does not tell who answers."""
+    """Accept any certificate. Traffic is encrypted but the server is not verified."""
 
 
 class ChannelOptions(msgspec.Struct, frozen=True):
-    """What a channel is opened with."""
+    """Options for opening a channel."""
 
     tls: ChannelTls | None = None
-    """For a URL with TLS; None means ``ChannelTls()``."""
+    """Used for TLS URLs; None means ``ChannelTls()``."""
     connect_timeout_s: float = 5.0
     keepalive_s: float = 0.0
-    """Probe a silent connection so often; 0 means never."""
+    """Interval between probes on an idle connection; 0 disables them."""
     keepalive_timeout_s: float = 5.0
-    """A connection that answers no probe for so long is given up."""
+    """Time to wait for a probe response before dropping the connection."""
 
 
 class ChannelStream(ABC):
@@ -74,30 +72,30 @@ class ChannelStream(ABC):
 
     @abstractmethod
     async def send(self, message: bytes) -> None:
-        """Send one message, once there is room. Raises: ApiError: the stream failed."""
+        """Send a message, waiting for buffer space. Raises: ApiError."""
 
     @abstractmethod
     async def half_close(self) -> None:
-        """Say that no more will come. Raises: nothing."""
+        """Signal that no more messages will be sent. Raises: nothing."""
 
     @abstractmethod
     async def receive(self) -> bytes | None:
-        """The next message, None at the end. Raises: ApiError: the stream failed."""
+        """Return the next message, or None at end of stream. Raises: ApiError."""
 
     @abstractmethod
     async def cancel(self) -> None:
-        """Give up (H-05); twice is allowed. ``receive`` raises CANCELLED from then on.
+        """Cancel the stream (H-05); ``receive`` then raises CANCELLED. Idempotent.
 
         Raises: nothing.
         """
 
 
 class Channel(AsyncClosing):
-    """Calls to one server; an async context manager, for one event loop."""
+    """A client for one server. An async context manager, tied to one event loop."""
 
     @abstractmethod
     async def connect(self) -> None:
-        """Connect if there is no connection. Raises: NotSent."""
+        """Connect unless already connected. Raises: NotSent."""
 
     @abstractmethod
     async def unary(
@@ -107,25 +105,25 @@ class Channel(AsyncClosing):
         metadata: Mapping[str, str] = NO_METADATA,
         timeout_s: float | None = None,
     ) -> bytes:
-        """The answer to a call; ``timeout_s`` counts from here, connecting included.
+        """Make a call and return its response. ``timeout_s`` includes connecting.
 
         Raises:
-            NotSent: there is no connection to be had.
-            ApiError: the server's refusal, or UNAVAILABLE, DEADLINE_EXCEEDED.
+            NotSent: no connection could be established.
+            ApiError: the server's error, UNAVAILABLE or DEADLINE_EXCEEDED.
         """
 
     @abstractmethod
     async def server_stream(
         self, path: str, message: bytes, metadata: Mapping[str, str] = NO_METADATA
     ) -> ChannelStream:
-        """Open a stream of answers to one message. Raises: NotSent: no connection."""
+        """Start a server-streaming call. Raises: NotSent if it cannot connect."""
 
     @abstractmethod
     async def bidi_stream(
         self, path: str, metadata: Mapping[str, str] = NO_METADATA
     ) -> ChannelStream:
-        """Open a stream both ways. Raises: NotSent: no connection."""
+        """Start a bidirectional call. Raises: NotSent if it cannot connect."""
 
     @abstractmethod
     async def close(self) -> None:
-        """End all calls and the connection (H-06); twice is allowed. Raises: nothing."""
+        """Fail all calls and disconnect (H-06). Idempotent. Raises: nothing."""

@@ -1,25 +1,25 @@
-"""The contract of a consensus plugin: a value machine without any I/O.
+"""The consensus contract.
 
-The shell feeds it ticks, messages and proposals and asks for a ``Ready``: what to
-persist, what to send, what to apply. The machine owns no clock, thread, file, socket
-and no global randomness, so a run can be replayed from its seed.
+A consensus plugin is sans-I/O. The shell feeds it ticks, messages and proposals, and
+gets back a ``Ready`` that says what to persist, send and apply. The plugin uses no
+clock, threads, files, sockets or global randomness, so a seed reproduces any run.
 
-C-01  Within one term a member votes at most once, and the vote is in a ``Ready`` whose
-      ``persist`` carries it before any message that reveals it may leave.
-C-02  ``messages`` may leave at once. ``messages_after_persist`` may leave only when the
-      ``persist`` of the same Ready is durable.
-C-03  Batches are persisted in order of ``persist.sequence``; the shell reports each by
-      ``persisted(sequence)``. ``ready`` may be called again before that.
-C-04  ``committed`` entries are durable on a quorum (that includes this member's own
-      durability if it was counted), each is handed out once, in order, without holes.
-C-05  A read state is confirmed: its index is at least every index that was committed
-      anywhere when ``read_index`` was called.
+C-01  A member votes at most once per term, and the vote is persisted through
+      ``Ready.persist`` before any message that reveals it is sent.
+C-02  ``messages`` may be sent immediately. ``messages_after_persist`` must wait until
+      the same Ready's ``persist`` is durable.
+C-03  Batches are persisted in ``persist.sequence`` order, and the shell reports each
+      one with ``persisted(sequence)``. It may call ``ready`` again in the meantime.
+C-04  ``committed`` entries are durable on a quorum, including this member if it was
+      counted. Each is returned once, in order, with no gaps.
+C-05  A read state's index is at least as high as any index that was committed anywhere
+      when ``read_index`` was called.
 C-06  ``propose`` returns the (term, index) that the entry will have if it commits, or
-      None when it was forwarded to the leader.
-C-07  A proposal that cannot be accepted raises ProposalDropped; nothing was changed.
-C-08  The same inputs in the same order with the same random source give the same outputs.
-C-09  ``applied(index)`` tells how far the state machine is; the machine never asks to
-      apply more than ``limits`` allow ahead of it.
+      None if the proposal was forwarded to the leader.
+C-07  A proposal that cannot be accepted raises ProposalDropped and has no effect.
+C-08  Given the same sequence of inputs and random source, the outputs are identical.
+C-09  ``applied(index)`` reports the state machine's progress. The plugin never returns
+      committed entries further ahead of it than its limits allow.
 C-10  Every call returns.
 """
 
@@ -37,12 +37,12 @@ from revstore.errors import RevstoreError
 from revstore.types import ConfState, Entry, HardState, SnapshotMeta
 
 
-class ProposalDropped(RevstoreError):  # noqa: N818 - the field's own term
-    """The proposal was not taken: no leader, a transfer is running, or too much waits."""
+class ProposalDropped(RevstoreError):  # noqa: N818 - named after etcd's error
+    """There is no leader, leadership is being transferred, or the backlog is full."""
 
 
 class Role(StrEnum):
-    """What a member is in its current term."""
+    """A member's role in its current term."""
 
     FOLLOWER = "follower"
     PRE_CANDIDATE = "pre-candidate"
@@ -51,7 +51,7 @@ class Role(StrEnum):
 
 
 class MessageType(IntEnum):
-    """Kinds of messages (raftpb.MessageType, the same numbers)."""
+    """Message types, numbered as in raftpb.MessageType."""
 
     HUP = 0
     BEAT = 1
@@ -80,14 +80,14 @@ class MessageType(IntEnum):
 
 
 class Snapshot(msgspec.Struct, frozen=True):
-    """A snapshot as it travels in a message: where it stands, and opaque data."""
+    """A snapshot as carried in a message: its metadata and opaque data."""
 
     meta: SnapshotMeta = SnapshotMeta()
     data: bytes = b""
 
 
 class Message(msgspec.Struct, frozen=True):
-    """A message between members (raftpb.Message, the same meaning field by field)."""
+    """A message between members. The fields match raftpb.Message."""
 
     type: MessageType
     to: int = 0
@@ -106,7 +106,7 @@ class Message(msgspec.Struct, frozen=True):
 
 
 class ConfChangeType(IntEnum):
-    """What one step of a membership change does (raftpb.ConfChangeType)."""
+    """Membership operations (raftpb.ConfChangeType)."""
 
     ADD_NODE = 0
     REMOVE_NODE = 1
@@ -115,7 +115,7 @@ class ConfChangeType(IntEnum):
 
 
 class ConfChangeTransition(IntEnum):
-    """How a change enters and leaves joint consensus (raftpb, same numbers)."""
+    """Ways to enter and leave joint consensus (raftpb.ConfChangeTransition)."""
 
     AUTO = 0
     JOINT_IMPLICIT = 1
@@ -138,7 +138,7 @@ class ConfChange(msgspec.Struct, frozen=True):
 
 
 class Persist(msgspec.Struct, frozen=True):
-    """What must become durable together, in order of ``sequence``."""
+    """A batch to persist atomically, in ``sequence`` order."""
 
     sequence: int
     hard_state: HardState | None = None
@@ -156,7 +156,7 @@ class ReadState(msgspec.Struct, frozen=True, gc=False):
 
 
 class Ready(msgspec.Struct, frozen=True):
-    """What the shell has to do now."""
+    """Work for the shell to do."""
 
     persist: Persist | None = None
     messages: tuple[Message, ...] = ()
@@ -166,13 +166,13 @@ class Ready(msgspec.Struct, frozen=True):
     dropped_reads: tuple[bytes, ...] = ()
     """Contexts of reads that will not be confirmed (leader changed); fail them."""
     role: Role | None = None
-    """Set when role or leader changed since the last Ready."""
+    """Set if the role or leader has changed since the last Ready."""
     leader: int | None = None
     """Set together with ``role``; 0 means "no leader known"."""
 
 
 class MemberProgress(msgspec.Struct, frozen=True):
-    """How far a leader knows another member to be."""
+    """The leader's view of another member's replication progress."""
 
     id: int
     match: int
@@ -183,7 +183,7 @@ class MemberProgress(msgspec.Struct, frozen=True):
 
 
 class Status(msgspec.Struct, frozen=True):
-    """The machine as seen from outside."""
+    """The current consensus state, for inspection."""
 
     id: int
     role: Role
@@ -196,11 +196,11 @@ class Status(msgspec.Struct, frozen=True):
     conf_state: ConfState
     transferring_to: int = 0
     progress: tuple[MemberProgress, ...] = ()
-    """Filled on a leader only."""
+    """Only set on the leader."""
 
 
 class ConsensusCapabilities(msgspec.Struct, frozen=True):
-    """What a consensus plugin can do."""
+    """The features that a consensus plugin supports."""
 
     multi_member: bool
     learner: bool = False
@@ -212,67 +212,59 @@ class ConsensusCapabilities(msgspec.Struct, frozen=True):
 
 
 class LogReader(Protocol):
-    """The persisted log as the machine may read it (``Wal`` satisfies this)."""
+    """Read-only access to the persisted log; see ``Wal`` for the methods' contracts."""
 
-    def first_index(self) -> int:
-        """Index of the first entry kept. Raises: nothing."""
-        ...
+    def first_index(self) -> int: ...
 
-    def last_index(self) -> int:
-        """Index of the last entry appended. Raises: nothing."""
-        ...
+    def last_index(self) -> int: ...
 
-    def term(self, index: int) -> int | None:
-        """Term at an index, None if it is not kept. Raises: StorageError."""
-        ...
+    def term(self, index: int) -> int | None: ...
 
-    def read(self, lo: int, hi: int, bytes_max: int = 0) -> list[Entry]:
-        """Entries lo <= index < hi, bounded. Raises: StorageError."""
-        ...
+    def read(self, lo: int, hi: int, bytes_max: int = 0) -> list[Entry]: ...
 
 
 class ConsensusStart(msgspec.Struct, frozen=True):
-    """What a machine is made from."""
+    """The initial state and settings for a consensus instance."""
 
     id: int
     hard_state: HardState
     conf_state: ConfState
     """The membership at ``applied``."""
     applied: int
-    """Entries up to here are in the state machine and are not handed out again."""
+    """Entries up to this index are already applied and are not returned again."""
     log: LogReader
     random: Random
     election_ticks: int = 10
     heartbeat_ticks: int = 1
     log_id: int = 0
-    """Names the log. Requests for votes and the answers to them carry it in ``vote``, so
-    that others know a member that has lost its data."""
+    """Identifies the log. Vote requests and responses carry it in ``vote``, so that
+    peers can detect a member that has lost its data.
+    """
 
 
 class Consensus(ABC):
-    """A member's part in deciding the order of entries."""
+    """One member's instance of the consensus algorithm."""
 
     capabilities: ConsensusCapabilities
 
     @abstractmethod
     def tick(self) -> None:
-        """One unit of time has passed. Raises: nothing."""
+        """Advance the logical clock by one tick. Raises: nothing."""
 
     @abstractmethod
     def step(self, message: Message) -> None:
-        """Take a message from another member; stale or foreign ones are ignored.
+        """Process a message from a peer, ignoring stale or unexpected ones.
 
         Raises:
-            ProposalDropped: the message is a forwarded proposal that cannot be taken.
-            OutdatedError: the leader knows of an acknowledgement for an entry that is
-                not in the log.
+            ProposalDropped: the message is a forwarded proposal that was rejected.
+            OutdatedError: the log is missing an entry that this member acknowledged.
         """
 
     @abstractmethod
     def propose(self, data: Sequence[bytes]) -> tuple[int, int] | None:
-        """Ask for entries to be appended in order (C-06, C-07).
+        """Propose entries, to be appended in order (C-06, C-07).
 
-        Returns (term, index of the first one), or None if they were forwarded.
+        Returns the first entry's (term, index), or None if the proposal was forwarded.
 
         Raises:
             ProposalDropped: see C-07.
@@ -280,44 +272,44 @@ class Consensus(ABC):
 
     @abstractmethod
     def propose_conf_change(self, change: ConfChange) -> tuple[int, int] | None:
-        """Ask for a membership change; answers like ``propose``.
+        """Propose a membership change; returns the same as ``propose``.
 
         Raises:
-            ProposalDropped: see C-07; also while another change is not applied yet.
-            UsageError: ``capabilities`` excludes the change.
+            ProposalDropped: see C-07; also raised while another change is pending.
+            UsageError: the plugin does not support the change.
         """
 
     @abstractmethod
     def apply_conf_change(self, change: ConfChange) -> ConfState:
-        """A committed membership change takes effect; returns the new membership.
+        """Apply a committed membership change and return the new membership.
 
         Raises:
-            InvariantViolation: the change is not valid from the current membership.
+            InvariantViolation: the change is invalid for the current membership.
         """
 
     @abstractmethod
     def read_index(self, context: bytes) -> None:
-        """Ask for a confirmed read (C-05); the answer comes in a Ready.
+        """Request a read index (C-05), which a later Ready delivers.
 
         Raises:
             ProposalDropped: no leader is known.
         """
 
     def read_index_now(self) -> int | None:
-        """The index of a read that is confirmed without asking anybody, or None.
+        """Return a read index if no round trip is needed to confirm it, else None.
 
-        Not None where this member alone is the quorum, or holds a valid leader lease,
-        and has committed an entry of its term. A shell asks this first, and falls back
-        to ``read_index``. Raises: nothing.
+        This member must have committed in its term, and either be the only voter or
+        hold a leader lease. The shell tries this first and falls back to
+        ``read_index``. Raises: nothing.
         """
         return None
 
     @abstractmethod
     def transfer_leader(self, target: int) -> None:
-        """Ask that ``target`` become leader; given up after an election timeout.
+        """Transfer leadership to ``target``, giving up after an election timeout.
 
         Raises:
-            UsageError: ``capabilities`` excludes it, or the target is no voter.
+            UsageError: transfers are unsupported, or the target is not a voter.
         """
 
     @abstractmethod
@@ -326,36 +318,36 @@ class Consensus(ABC):
 
     @abstractmethod
     def report_unreachable(self, member: int) -> None:
-        """The last message to ``member`` could not be sent. Raises: nothing."""
+        """Report a failure to send to ``member``. Raises: nothing."""
 
     @abstractmethod
     def report_snapshot(self, member: int, ok: bool) -> None:
-        """A snapshot sent to ``member`` arrived, or failed. Raises: nothing."""
+        """Report whether a snapshot reached ``member``. Raises: nothing."""
 
     @abstractmethod
     def has_ready(self) -> bool:
-        """Whether ``ready`` would return anything to do. Raises: nothing."""
+        """Return True if there is pending work. Raises: nothing."""
 
     @abstractmethod
     def ready(self) -> Ready:
-        """What is to be done now; each thing is handed out once. Raises: nothing."""
+        """Return the pending work, each item only once. Raises: nothing."""
 
     @abstractmethod
     def persisted(self, sequence: int) -> None:
-        """Everything up to this ``Persist.sequence`` is durable (C-03).
+        """Report that all batches up to ``sequence`` are durable (C-03).
 
         Raises:
-            InvariantViolation: the number was never handed out, or went back.
+            InvariantViolation: ``sequence`` decreased or was never issued.
         """
 
     @abstractmethod
     def applied(self, index: int) -> None:
-        """The state machine has applied up to ``index`` (C-09).
+        """Report that entries up to ``index`` have been applied (C-09).
 
         Raises:
-            InvariantViolation: ``index`` went back or was not handed out.
+            InvariantViolation: ``index`` decreased or was never returned as committed.
         """
 
     @abstractmethod
     def status(self) -> Status:
-        """The machine as seen from outside. Raises: nothing."""
+        """Return the current state. Raises: nothing."""

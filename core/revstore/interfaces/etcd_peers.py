@@ -1,16 +1,14 @@
-"""The contract of a transport that speaks etcd's peer protocol.
+"""The contract for a transport that speaks etcd's peer protocol.
 
-Members of such a cluster may be etcd servers. They exchange Raft messages, snapshots and
-plain HTTP requests, and nothing else, so the contract of ``interfaces.peers`` holds with
-these differences:
+Peers may be etcd servers, which exchange only Raft messages, snapshots and plain HTTP
+requests. The ``interfaces.peers`` contract therefore applies with these differences:
 
-E-01  A payload is a raftpb.Message. A message that is sent while no stream is open goes
-      as a request of its own, and may overtake others or be overtaken.
-E-02  The metadata of a stream is the raftpb.Message that announces a snapshot; its chunks
-      are a database file. Their boundaries are not kept, and ``accept`` carries no answer.
-E-03  ``request`` and ``PeerHandler.http`` carry what members ask one another for.
-E-04  ``ask`` knows one question, for the members. It returns an
-      etcdserverpb.MemberListResponse.
+E-01  A payload is a raftpb.Message. While no stream is open, each message is sent as a
+      separate request, so messages may be reordered.
+E-02  A stream's metadata is the raftpb.Message that announces a snapshot, and its chunks
+      form a database file. Chunk boundaries are lost, and ``accept`` sends no response.
+E-03  Requests between members go through ``request`` and ``PeerHandler.http``.
+E-04  ``ask`` can only list the members. It returns an etcdserverpb.MemberListResponse.
 """
 
 from __future__ import annotations
@@ -30,15 +28,13 @@ class HttpReply(msgspec.Struct, frozen=True):
 
 
 class EtcdPeers(Peers):
-    """The links of one member to all others, which may be etcd servers."""
+    """A member's connections to its peers, which may be etcd servers."""
 
     @abstractmethod
     async def request(
         self, member: int, method: str, path: str, body: bytes = b"", token: str = ""
     ) -> HttpReply:
-        """Send a plain HTTP request to a member; ``token`` is that of a client.
-
-        It has no time limit of its own.
+        """Send a plain HTTP request with no timeout. ``token`` is the client's.
 
         Raises:
             TransportError: the member is unknown, or none of its addresses responds.

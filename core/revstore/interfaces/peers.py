@@ -1,43 +1,40 @@
-"""The contract of a transport between the members of a cluster.
+"""The contract for a transport between cluster members.
 
-A transport moves opaque bytes: it knows members, lanes and streams, and nothing of
-Raft. What it may lose, Raft sends again; what it must not do is change, double or
-reorder, or let one kind of traffic hold up another.
+A transport carries opaque bytes and knows nothing about Raft. It may lose messages,
+since Raft resends them, but it must never corrupt, duplicate or reorder them, or let
+one kind of traffic block another.
 
-P-01  Messages of one lane to one member arrive in the order of sending. Some may be
-      lost; none arrives changed or twice, and none at another member than ``to``.
-P-02  ``send`` never blocks and never raises for a peer's state. It answers whether the
-      message was taken.
-P-03  What waits for one lane of one member is bounded in messages and in bytes; a
-      message beyond the bound is dropped, and so is one for a member that is unknown or
-      cannot be reached. Other lanes and members do not notice.
-P-04  Each loss that the sender can know of is followed by ``on_unreachable``: drops, and
-      a connection that broke. Several losses may be reported by one call.
-P-05  A lane never waits for another lane, however full that is: a stream or a lane
-      whose reader stands still delays no message of ``CONTROL``.
-P-06  A broken or refused connection is tried again after a pause that grows up to a
-      bound, with jitter from the given random source. A peer that calls is called back
-      at once.
-P-07  Both sides check cluster id and member id before a message passes. A wrong one is
-      refused with a log line on the refusing side and ``on_refused`` on the other.
-P-08  ``admit`` decides about each member that connects; whoever it turns away hears
-      the reason through ``on_refused``.
-P-09  A stream's chunks arrive in order; ``write`` waits while the reader is behind by
-      more than the bound. ``finish`` returns only after the reader accepted the whole.
-P-10  A stream is delivered whole or fails on both ends: a reader that saw its end saw
-      every byte that was written. A broken one is never continued; its sender starts
-      another.
-P-11  Members may be added, moved to other addresses and removed at any time. After
-      ``remove_peer`` nothing more is sent to the member or taken from it, and its
-      streams fail.
-P-12  After ``close`` there are no callbacks, no tasks and no open sockets.
-P-13  Bytes that are not the protocol end the connection they came on and nothing else.
-P-14  All callbacks run on the event loop that ``join`` was called on; an exception from
-      one is logged and disturbs nothing else.
-P-15  ``ask`` needs no membership: whoever reaches the address (and, with TLS, shows a
-      certificate that is let in) gets the answer of ``on_question``, which is all a
-      member that wants to join can know before it knows the ids.
-P-16  ``stats`` counts what passed in each direction and measures round trips.
+P-01  Messages to one member on one lane arrive in the order they were sent. They may be
+      lost, but are never corrupted, duplicated or delivered to the wrong member.
+P-02  ``send`` never blocks, and never raises because of a peer's state. It returns
+      whether the message was queued.
+P-03  Each member's lanes are bounded in messages and bytes. Messages over the limit are
+      dropped, as are those for unknown or unreachable members, without affecting other
+      lanes or members.
+P-04  ``on_unreachable`` follows every loss that the sender can detect, whether a drop
+      or a broken connection. One call may cover several losses.
+P-05  Lanes are independent: a full or stalled lane or stream never delays another lane,
+      such as ``CONTROL``.
+P-06  A broken or rejected connection is retried with capped, growing back-off, jittered
+      by the given random source. If the peer connects first, the retry is immediate.
+P-07  Both sides verify the cluster and member IDs before exchanging messages. On a
+      mismatch, the rejecting side logs it and the other side gets ``on_refused``.
+P-08  ``admit`` is consulted for every connecting member. A rejected member gets the
+      reason through ``on_refused``.
+P-09  Stream chunks arrive in order, and ``write`` waits while the reader is more than a
+      window behind. ``finish`` returns only once the reader has accepted the stream.
+P-10  A stream is either delivered in full or fails on both ends, so a reader that
+      reaches the end has seen every byte. A broken stream is never resumed.
+P-11  Members may be added, moved and removed at any time. After ``remove_peer``,
+      nothing is sent to or accepted from the member, and its streams fail.
+P-12  After ``close`` there are no more callbacks, tasks or open sockets.
+P-13  A protocol violation closes only the connection it arrived on.
+P-14  All callbacks run on the event loop that called ``join``. Their exceptions are
+      logged and have no other effect.
+P-15  ``ask`` does not require membership, because a joining member has no IDs yet.
+      Anyone who can connect, with an acceptable certificate if TLS is on, gets the
+      result of ``on_question``.
+P-16  ``stats`` counts the traffic in each direction and measures round-trip times.
 """
 
 from __future__ import annotations
@@ -55,18 +52,18 @@ from revstore.interfaces.transport import HttpHandler, TlsLimits, Transport
 
 
 class Lane(IntEnum):
-    """Kinds of traffic that must not wait for one another (P-05)."""
+    """Kinds of traffic that must not block one another (P-05)."""
 
     CONTROL = 0
     """Votes, heartbeats, acknowledgements: small and urgent."""
     LOG = 1
     """Entries."""
     BULK = 2
-    """Snapshots; streams run here."""
+    """Snapshots and all other streams."""
 
 
 class LaneLimits(msgspec.Struct, frozen=True):
-    """What may wait in one lane to one member (P-03)."""
+    """Queue limits for one lane to one member (P-03)."""
 
     messages_max: int
     bytes_max: int
@@ -77,66 +74,65 @@ LANE_LIMITS: tuple[LaneLimits, LaneLimits, LaneLimits] = (
     LaneLimits(messages_max=4096, bytes_max=64 * 1024 * 1024),
     LaneLimits(messages_max=64, bytes_max=64 * 1024 * 1024),
 )
-"""The bounds in use where none are given, by lane."""
+"""The default limits, indexed by lane."""
 
 
 class PeerTls(msgspec.Struct, frozen=True):
-    """Certificates between members; files are PEM.
+    """Peer TLS settings. Files are PEM.
 
-    Both sides check the other's certificate against the trusted CA, the lists and the
-    revocation list. Who calls must reach a host that the answering certificate is valid
-    for; who answers compares the alternative names of the caller, if it has any, with
-    the addresses of that member.
+    Each side checks the other's certificate against the trusted CA, the allowlists and
+    the revocation list. The client also verifies the host name. The server checks the
+    client's subject alternative names, if any, against that member's addresses.
     """
 
     cert_file: str
     key_file: str
     trusted_ca_file: str = ""
-    """Empty: callers show no certificate, and the authorities of the system count."""
+    """If empty, the system's CAs are trusted and clients present no certificate."""
     allowed_cns: Sequence[str] = ()
-    """Common names; empty: any."""
+    """Allowed common names; empty allows any."""
     allowed_hostnames: Sequence[str] = ()
-    """Host names that a certificate must be valid for, one of them; empty: any."""
+    """A certificate must be valid for one of these hosts; empty allows any."""
     client_cert_file: str = ""
     client_key_file: str = ""
-    """The pair to call others with; empty: the same as for answering."""
+    """Key pair for outgoing connections; defaults to the server's pair."""
     skip_client_san_verification: bool = False
-    """Take callers from any address."""
+    """Accept clients from any address."""
     crl_file: str = ""
     """Revocation list, PEM or DER."""
     self_signed: bool = False
-    """Take any certificate from who answers: the traffic is secret, the other unknown."""
+    """Accept any server certificate. Traffic is encrypted but not authenticated."""
     limits: TlsLimits = TlsLimits()
 
 
 class PeerOptions(msgspec.Struct, frozen=True):
-    """How a member takes part."""
+    """A member's peer transport settings."""
 
     cluster_id: int
     member_id: int
     urls: Sequence[str]
-    """Where to listen for other members; port 0 picks one."""
+    """URLs to listen on; port 0 picks a free port."""
     random: Random
-    """For the jitter of pauses; nothing else is random."""
+    """Source of back-off jitter, the only use of randomness."""
     advertised_urls: Sequence[str] = ()
-    """Where other members can reach this one; only etcd's protocol tells them."""
+    """URLs at which peers can reach this member; only etcd's protocol sends them."""
     tls: PeerTls | None = None
     message_bytes_max: int = 512 * 1024 * 1024
-    """Largest message or chunk taken from a peer; a larger one ends its connection."""
+    """Size limit for incoming messages and chunks; exceeding it drops the connection."""
     limits: tuple[LaneLimits, LaneLimits, LaneLimits] = LANE_LIMITS
     stream_window_bytes: int = 1024 * 1024
-    """How far a stream's writer may be ahead of its reader (P-09)."""
+    """Flow control window for each stream (P-09)."""
     retry_min_s: float = 0.05
     retry_max_s: float = 2.0
-    """The pause between attempts doubles between these (P-06)."""
+    """The reconnect delay doubles from the minimum up to this value (P-06)."""
     connect_timeout_s: float = 5.0
     probe_interval_s: float = 1.0
     probe_timeout_s: float = 5.0
-    """A connection that answers no probe for so long is given up."""
+    """Time to wait for a probe response before dropping the connection."""
 
 
 class PeerStats(msgspec.Struct, frozen=True):
-    """What passed between this member and another, since ``set_peer``."""
+    """Traffic statistics for one peer since ``set_peer``."""
 
     sent_messages: int = 0
     sent_bytes: int = 0
@@ -144,15 +140,15 @@ class PeerStats(msgspec.Struct, frozen=True):
     received_bytes: int = 0
     dropped_messages: int = 0
     send_failures: int = 0
-    """Attempts to connect that failed, and connections that broke."""
+    """Failed connection attempts plus broken connections."""
     round_trip_s: float | None = None
-    """Of the newest probe on the control lane; None before the first."""
+    """Latest round-trip time on the control lane; None before the first probe."""
     round_trips: Histogram = msgspec.field(
         default_factory=lambda: Histogram(NETWORK_BOUNDS_S)
     )
-    """Of all probes on the control lane."""
+    """All round-trip times on the control lane."""
     connected: bool = False
-    """Whether the control lane to the member is open."""
+    """True if the control lane is open."""
 
 
 class OutgoingStream(ABC):
@@ -160,27 +156,27 @@ class OutgoingStream(ABC):
 
     @abstractmethod
     async def write(self, chunk: bytes) -> None:
-        """Send a chunk, once the reader is close enough (P-09).
+        """Send a chunk, waiting while the window is full (P-09).
 
         Raises:
-            TransportError: the stream is broken, refused or aborted.
+            TransportError: the stream is broken, rejected or aborted.
         """
 
     @abstractmethod
     async def finish(self) -> bytes:
-        """End the stream; returns what the reader accepted it with (P-10).
+        """Complete the stream and return the reader's response (P-10).
 
         Raises:
-            TransportError: broken, or the reader refused; the message gives its reason.
+            TransportError: the stream broke or was rejected; includes the reason.
         """
 
     @abstractmethod
     def abort(self) -> None:
-        """Give up; the reader gets an error. After the end nothing. Raises: nothing."""
+        """Fail the stream on both ends, unless it is complete. Raises: nothing."""
 
 
 class IncomingStream(ABC):
-    """The reading end of a stream; the handler answers with accept or refuse."""
+    """The reading end of a stream; finish it with ``accept`` or ``refuse``."""
 
     @property
     @abstractmethod
@@ -190,21 +186,21 @@ class IncomingStream(ABC):
     @property
     @abstractmethod
     def meta(self) -> bytes:
-        """What the sender said about it. Raises: nothing."""
+        """The metadata passed to ``open_stream``. Raises: nothing."""
 
     @abstractmethod
     def chunks(self) -> AsyncIterator[bytes]:
-        """The chunks in order; its end means that all came (P-10).
+        """Yield the chunks in order, stopping only if all have arrived (P-10).
 
-        Taking a chunk is what lets the sender go on (P-09).
+        Consuming a chunk frees up the sender's window (P-09).
 
         Raises:
-            TransportError: the stream broke; what was read is to be thrown away.
+            TransportError: the stream broke; discard everything read so far.
         """
 
     @abstractmethod
     def accept(self, answer: bytes = b"") -> None:
-        """All was read and is good; ``finish`` returns ``answer``.
+        """Acknowledge the stream; the sender's ``finish`` returns ``answer``.
 
         Raises:
             UsageError: the chunks were not read to the end.
@@ -216,58 +212,58 @@ class IncomingStream(ABC):
 
 
 class PeerHandler:
-    """What a member does with what comes; the defaults do nothing."""
+    """Callbacks for peer events. The defaults do nothing."""
 
     http: HttpHandler | None = None
-    """Answers plain HTTP requests of other members, with etcd's protocol."""
+    """Handles plain HTTP requests from peers (etcd's protocol only)."""
 
     def on_introduced(self, member: int, urls: Sequence[str]) -> None:
-        """A member says where it can be reached, with etcd's protocol."""
+        """Called when a peer advertises its URLs (etcd's protocol only)."""
 
     def on_message(self, sender: int, lane: Lane, payload: bytes) -> None:
-        """A message from another member."""
+        """Called for each incoming message."""
 
     def on_stream(self, stream: IncomingStream) -> None:
-        """A member opened a stream; start a task that reads it.
+        """Called when a peer opens a stream; start a task to read it.
 
-        A stream that is let go without an answer fails when its sender gives up.
+        An ignored stream fails when its sender gives up.
         """
 
     def on_unreachable(self, member: int) -> None:
-        """Messages to a member were lost (P-04)."""
+        """Called when messages to a peer have been lost (P-04)."""
 
     def on_refused(self, member: int, reason: str) -> None:
-        """A member refused to talk to this one (P-07, P-08)."""
+        """Called when a peer rejects this member (P-07, P-08)."""
 
     def admit(self, member: int) -> str:
-        """Why a member that connects is turned away; empty to let it in (P-08)."""
+        """Return a reason to reject a connecting member, or "" to accept it (P-08)."""
         return ""
 
     def on_question(self, question: bytes) -> bytes:
-        """The answer to somebody who is no member yet, empty for none (P-15)."""
+        """Return the response to a non-member's request, which may be empty (P-15)."""
         return b""
 
 
 class Peers(ABC):
-    """The links of one member to all others."""
+    """A member's connections to its peers."""
 
     @abstractmethod
     def addresses(self) -> Sequence[str]:
-        """The URLs really listened on, ports filled in. Raises: nothing."""
+        """Return the listen URLs with their actual ports. Raises: nothing."""
 
     @abstractmethod
     def set_peer(self, member: int, urls: Sequence[str]) -> None:
-        """Know a member, or its new addresses (P-11). Connects in the background.
+        """Add a peer or update its URLs (P-11), and connect in the background.
 
-        The same addresses again change nothing.
+        Does nothing if the URLs are unchanged.
 
         Raises:
-            ConfigError: no URL, or one of no known form; nothing was changed.
+            ConfigError: ``urls`` is empty or has an invalid URL; nothing was changed.
         """
 
     @abstractmethod
     def remove_peer(self, member: int) -> None:
-        """Forget a member (P-11); one that is not known is none. Raises: nothing."""
+        """Remove a peer (P-11), if it exists. Raises: nothing."""
 
     @abstractmethod
     def send(self, to: int, lane: Lane, payload: bytes) -> bool:
@@ -278,16 +274,16 @@ class Peers(ABC):
         """Start a stream on the bulk lane.
 
         Raises:
-            TransportError: the member is unknown or cannot be reached now.
+            TransportError: the member is unknown or currently unreachable.
         """
 
     @abstractmethod
     def stats(self, member: int) -> PeerStats:
-        """Figures about a member, all zero for one not known. Raises: nothing."""
+        """Return a peer's statistics, or zeros if it is unknown. Raises: nothing."""
 
     @abstractmethod
     async def close(self) -> None:
-        """Break all links and stop listening (P-12). Raises: nothing."""
+        """Close all connections and stop listening (P-12). Raises: nothing."""
 
 
 class PeerTransport(Transport):
@@ -295,37 +291,33 @@ class PeerTransport(Transport):
 
     @abstractmethod
     async def join(self, options: PeerOptions, handler: PeerHandler) -> Peers:
-        """Listen for other members, and be ready to call them.
+        """Start listening for peers.
 
         Raises:
-            ConfigError: an address or a certificate cannot be used; the message names it.
+            ConfigError: an address or certificate is unusable; the message names it.
         """
 
     @abstractmethod
     async def ask(
         self, url: str, question: bytes, tls: PeerTls | None, timeout_s: float
     ) -> bytes:
-        """Ask the member that listens at an address (P-15); ``join`` is not needed.
+        """Send a request to the member at ``url`` (P-15). Works without ``join``.
 
         Raises:
-            ConfigError: the URL has no known form, or a certificate cannot be used.
-            TransportError: nobody answered in time, or what answered is no member.
+            ConfigError: the URL is invalid, or a certificate is unusable.
+            TransportError: no response arrived in time, or the server is not a member.
         """
 
 
 REMOVED = "the member was removed from the cluster"
-"""What a member hears through ``on_refused`` after ``remove_peer`` (P-11)."""
+"""The reason that a removed member gets through ``on_refused`` (P-11)."""
 
 QUESTION_BYTES_MAX = 16 * 1024
-"""Longest question, and longest answer."""
+"""Size limit for ``ask`` requests and responses."""
 
 
 def peer_transport(name: str, transport: Transport) -> PeerTransport:
-    """A configured transport in its role between members.
-
-    Raises:
-        UsageError: it has no such role.
-    """
+    """Narrow to a ``PeerTransport``. Raises: UsageError if it is client-only."""
     if transport.capabilities.peers and isinstance(transport, PeerTransport):
         return transport
     raise UsageError(f"the transport {name!r} does not connect members; choose another")

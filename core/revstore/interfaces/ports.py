@@ -1,7 +1,4 @@
-"""The small ports through which the machines touch the world.
-
-The simulator stands in for each of them.
-"""
+"""The clock interface, which the simulator implements with virtual time."""
 
 from __future__ import annotations
 
@@ -12,5 +9,5 @@ class Clock(Protocol):
     """Monotonic time."""
 
     def now(self) -> float:
-        """Seconds since an arbitrary moment; never goes back. Raises: nothing."""
+        """Return the seconds since an arbitrary epoch. Raises: nothing."""
         ...

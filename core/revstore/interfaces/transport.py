@@ -1,27 +1,26 @@
-"""The contract of a transport that serves clients.
+"""The contract for a transport that serves clients.
 
-The API layer hands a transport one ``ServiceTable``; the same table runs over gRPC,
-over TCP and in-process. A unary call is a plain function call: bytes in, one answer
-through the call object, nothing awaited and no task made.
+The API layer gives every transport the same ``ServiceTable``. A unary call is a plain
+function call that takes the request bytes and responds through the call object; nothing
+is awaited and no task is created.
 
 T-01  Each unary call gets exactly one ``reply`` or ``fail``; the first one wins and
       later ones are ignored.
-T-02  Messages of a stream arrive in order, one at a time; none arrive after
-      ``on_cancel``.
-T-03  ``send`` never blocks; ``writable`` is False while more than the transport's
-      bound waits, and ``on_writable`` runs when there is room again.
-T-04  After ``finish`` or ``fail`` the stream is over: later sends are ignored.
-T-05  An exception from a handler ends that call with INTERNAL and is logged; other calls go on.
-T-06  All callbacks run on the event loop that ``serve_clients`` was called on.
-T-07  A call never ends with DEADLINE_EXCEEDED or CANCELLED before the client's own
-      deadline: clients repeat such a call, and it may have taken effect.
-T-08  A service sees the names of metadata in lower case, and the client's address.
-T-09  A call of a path that the table lacks ends with UNIMPLEMENTED.
-T-10  ``drain`` cancels streams, lets running calls end and takes no new ones.
+T-02  Stream messages arrive in order, one at a time, and never after ``on_cancel``.
+T-03  ``send`` never blocks. ``writable`` is False while the send queue is over its
+      limit, and ``on_writable`` runs when there is room again.
+T-04  ``finish`` and ``fail`` close the stream, and later sends are ignored.
+T-05  A handler exception is logged and fails only that call, with INTERNAL.
+T-06  All callbacks run on the event loop that called ``serve_clients``.
+T-07  A call never fails with DEADLINE_EXCEEDED or CANCELLED before the client's own
+      deadline, because the client would retry a call that may have taken effect.
+T-08  Services see the client's address, and metadata with lowercase names.
+T-09  A call to an unknown path fails with UNIMPLEMENTED.
+T-10  ``drain`` cancels streams, lets in-flight calls finish and rejects new ones.
 T-11  Every call returns.
-T-12  A request longer than ``ServeOptions.request_bytes_max`` ends its call with
-      RESOURCE_EXHAUSTED, and no other.
-T-13  A stream that its client does not read holds up no other call of that client.
+T-12  A request larger than ``ServeOptions.request_bytes_max`` fails with
+      RESOURCE_EXHAUSTED, without affecting other calls.
+T-13  A stream that the client is not reading never blocks that client's other calls.
 """
 
 from __future__ import annotations
@@ -38,40 +37,40 @@ from revstore.interfaces.channel import Channel, ChannelOptions
 
 
 class Call(ABC):
-    """One call of a client, as a service sees it."""
+    """The server side of a client call."""
 
     __slots__ = ()
 
     @abstractmethod
     def metadata(self) -> Mapping[str, str]:
-        """Request metadata, names in lower case. Raises: nothing.
+        """Return the request metadata, with lowercase names. Raises: nothing.
 
-        Where the certificate of the client was verified, its common name is under
-        ``:client-common-name``; a client can send no name with a colon in front.
+        A verified client certificate's common name is under ``:client-common-name``.
+        Clients cannot send names that start with a colon.
         """
 
     @abstractmethod
     def peer(self) -> str:
-        """Address of the client, for logs. Raises: nothing."""
+        """Return the client's address, for logging. Raises: nothing."""
 
     @abstractmethod
     def reply(self, message: bytes) -> None:
-        """Answer the call with a serialized message (T-01). Raises: nothing."""
+        """Respond with a serialized message (T-01). Raises: nothing."""
 
     @abstractmethod
     def fail(self, error: ApiError) -> None:
-        """End the call with an error (T-01, T-04). Raises: nothing."""
+        """Fail the call with an error (T-01, T-04). Raises: nothing."""
 
     @abstractmethod
     def cancelled(self) -> bool:
-        """Whether the client gave up, or its deadline passed some seconds ago.
+        """Return True if the client gave up or the deadline passed a few seconds ago.
 
         Raises: nothing.
         """
 
 
 class Stream(Call):
-    """A streaming call: any number of messages out (``reply`` is not used)."""
+    """A streaming call, which responds with ``send`` instead of ``reply``."""
 
     __slots__ = ()
 
@@ -81,27 +80,27 @@ class Stream(Call):
 
     @abstractmethod
     def writable(self) -> bool:
-        """Whether more may be sent without growing the queue. Raises: nothing."""
+        """Return True if the send queue has room. Raises: nothing."""
 
     @abstractmethod
     def finish(self) -> None:
-        """End the stream with OK after what was sent. Raises: nothing."""
+        """Close the stream with OK after any queued messages. Raises: nothing."""
 
 
 class StreamHandler:
-    """What a service does with a stream's input; the defaults do nothing."""
+    """Callbacks for stream events. The defaults do nothing."""
 
     def on_message(self, message: bytes) -> None:
-        """One message from the client."""
+        """Called for each message from the client."""
 
     def on_half_close(self) -> None:
-        """The client will send no more."""
+        """Called when the client has finished sending."""
 
     def on_cancel(self) -> None:
-        """The stream is over: client gone, deadline passed or server stopping."""
+        """Called on client disconnect, deadline expiry or server shutdown."""
 
     def on_writable(self) -> None:
-        """There is room again after ``writable`` was False."""
+        """Called when the stream becomes writable again."""
 
 
 UnaryFunction = Callable[[Call, bytes], None]
@@ -109,17 +108,16 @@ StreamFunction = Callable[[Stream], StreamHandler]
 
 
 class MethodKind(StrEnum):
-    """How many messages go each way."""
+    """A method's streaming mode."""
 
     UNARY = "unary"
     SERVER_STREAM = "server-stream"
-    """The request arrives as the first and only ``on_message``; ``on_half_close`` may
-    follow."""
+    """The request is the only ``on_message`` call; ``on_half_close`` may follow."""
     BIDI_STREAM = "bidi-stream"
 
 
 class CallCounts:
-    """Calls of one method over gRPC, counted by the transports that serve it."""
+    """Per-method gRPC call counters, updated by the transports."""
 
     __slots__ = ("failed", "started", "succeeded")
 
@@ -127,15 +125,15 @@ class CallCounts:
         self.started = 0
         self.succeeded = 0
         self.failed: dict[int, int] = {}
-        """By status code."""
+        """Keyed by status code."""
 
     def fail(self, code: int) -> None:
-        """Count a call that ended with an error. Raises: nothing."""
+        """Count a failed call. Raises: nothing."""
         self.failed[code] = self.failed.get(code, 0) + 1
 
 
 class Traffic:
-    """Bytes between a member and its gRPC clients."""
+    """Byte counters for gRPC client traffic."""
 
     __slots__ = ("received", "sent")
 
@@ -145,7 +143,7 @@ class Traffic:
 
 
 class Method(msgspec.Struct, frozen=True):
-    """One entry of the service table."""
+    """An entry in the service table."""
 
     path: str
     """``/package.Service/Method``."""
@@ -160,36 +158,36 @@ ServiceTable = Mapping[str, Method]
 
 
 class HttpBody(ABC):
-    """A body that is made while it is sent.
-
-    The transport takes pieces as fast as the client reads them.
-    """
+    """A streamed response body, which the transport pulls as the client reads."""
 
     @abstractmethod
     def start(self, wake: Callable[[], None]) -> None:
-        """Have ``wake`` called when ``take`` has more; it may come during ``take``.
+        """Register a callback for new data. It may be called from within ``take``.
 
         Raises: nothing.
         """
 
     @abstractmethod
     def take(self) -> bytes | None:
-        """Next piece: empty if there is none yet, None at the end. Raises: nothing."""
+        """Return the next chunk, b"" if none is ready, or None at the end.
+
+        Raises: nothing.
+        """
 
     @abstractmethod
     def close(self) -> None:
-        """The client has gone; nothing is taken any more. Raises: nothing."""
+        """Stop producing data after the client disconnects. Raises: nothing."""
 
 
 HttpAnswer = Callable[[int, Mapping[str, str], bytes | HttpBody], None]
-"""Status, headers and body; called once."""
+"""Sends the response status, headers and body. Call it once."""
 
 GiveUp = Callable[[], None]
-"""Called if the client goes before its request is answered."""
+"""Called if the client disconnects before the response is sent."""
 
 
 class HttpHandler(Protocol):
-    """Answers plain HTTP, whatever the version."""
+    """Handles plain HTTP requests of any protocol version."""
 
     def serve(
         self,
@@ -201,85 +199,87 @@ class HttpHandler(Protocol):
         *,
         secure: bool = False,
     ) -> GiveUp | None:
-        """Answer a request, now or later; ``secure``: it came over TLS.
+        """Handle a request, responding now or later. Raises: nothing.
 
-        ``target`` is path and query; names of headers are in lower case. Raises: nothing.
+        ``target`` is the path and query, header names are lowercase, and ``secure`` is
+        True if the request came over TLS.
         """
         ...
 
     def drain(self) -> None:
-        """End answers that could go on for ever: the server stops. Raises: nothing."""
+        """Finish open-ended responses before shutdown. Raises: nothing."""
         ...
 
 
 class TransportCapabilities(msgspec.Struct, frozen=True):
-    """What a transport can do."""
+    """The features that a transport supports."""
 
     clients: bool = False
     peers: bool = False
     etcd_peers: bool = False
-    """Whether the members that it connects may be etcd servers, which understand no
-    other payloads than those of ``interfaces.etcd_peers``."""
+    """True if peers may be etcd servers; see ``interfaces.etcd_peers``."""
     tls: bool = False
-    """Whether ``ServeOptions.tls`` is obeyed. Without it core refuses to serve where
-    certificates are configured."""
+    """True if ``ServeOptions.tls`` is honored. If not, configuring TLS is an error."""
     http: bool = False
-    """Whether plain HTTP is served beside the calls (``ServeOptions.http``)."""
+    """True if the transport also serves plain HTTP (``ServeOptions.http``)."""
     channel_schemes: Sequence[str] = ()
-    """Schemes of the URLs that ``open_channel`` can call."""
+    """The URL schemes that ``open_channel`` supports."""
     groups_calls: bool = False
-    """Calls that arrive together reach their services in one turn of the event loop.
+    """True if calls that arrive together are dispatched in one event loop iteration.
 
-    So a call that comes alone has no other behind it, and the member may block the loop
-    for the sync of its log, which is cheaper than a change of threads. Where it is not
-    so, the member sleeps while a crowd's calls gather."""
+    A lone call then implies that no others are queued, so the member can sync its log
+    on the loop, which is cheaper than switching threads. Otherwise, under load, the
+    member waits briefly for a batch to build up.
+    """
 
 
 class TlsLimits(msgspec.Struct, frozen=True):
-    """Versions and cipher suites of TLS, by the names that etcd's flags have."""
+    """Allowed TLS versions and cipher suites, named as in etcd's flags."""
 
     min_version: str = "TLS1.2"
     max_version: str = ""
-    """Empty: the newest one."""
+    """Defaults to the latest version."""
     cipher_suites: Sequence[str] = ()
-    """For TLS 1.2; empty: those of the TLS library."""
+    """Applies to TLS 1.2 only; empty uses the TLS library's defaults."""
 
 
 class TlsOptions(msgspec.Struct, frozen=True):
-    """TLS of a listener for clients; files are PEM."""
+    """TLS settings for a client listener. Files are PEM."""
 
     cert_file: str
     key_file: str
     trusted_ca_file: str = ""
     client_cert_auth: bool = False
     allowed_cns: Sequence[str] = ()
-    """Common names that client certificates may have; empty: any."""
+    """Common names that client certificates may have; empty allows any."""
     allowed_hostnames: Sequence[str] = ()
-    """Client certificates must be valid for one of these; empty: for any."""
+    """Client certificates must be valid for one of these; empty allows any."""
     crl_file: str = ""
     """Revocation list for client certificates, PEM or DER."""
     limits: TlsLimits = TlsLimits()
 
 
 class ServeOptions(msgspec.Struct, frozen=True):
-    """How clients are served."""
+    """Settings for serving clients."""
 
     urls: Sequence[str]
     """``http://host:port``, ``https://host:port`` or ``unix:///path``; port 0 picks one."""
     request_bytes_max: int = 1_572_864 + 524_288
-    """Largest message taken; larger: RESOURCE_EXHAUSTED, "grpc: received message larger
-    than max (SIZE vs. LIMIT)"."""
+    """Request size limit. Larger requests fail with RESOURCE_EXHAUSTED and the message
+    "grpc: received message larger than max (SIZE vs. LIMIT)".
+    """
     concurrent_streams_max: int = 0
-    """Calls of one connection at a time; 0 means no bound. A call beyond it fails before
-    its service sees it, so a client may repeat it."""
+    """Concurrent calls allowed per connection, or 0 for no limit. Excess calls fail
+    before reaching the service, so they are safe to retry.
+    """
     keepalive_min_time_s: float = 5.0
     keepalive_interval_s: float = 7200.0
     keepalive_timeout_s: float = 20.0
     tls: TlsOptions | None = None
     traffic: Traffic = msgspec.field(default_factory=Traffic)
-    """Where a transport counts bytes, if it can."""
+    """Byte counters for the transport to update, if it can."""
     http: HttpHandler | None = None
-    """Answers plain HTTP on the same addresses, where the transport can."""
+    """Handles plain HTTP on the same addresses, if the transport supports it."""
 
 
 class ClientServer(ABC):
@@ -287,19 +287,19 @@ class ClientServer(ABC):
 
     @abstractmethod
     def addresses(self) -> Sequence[str]:
-        """The URLs really listened on, ports filled in. Raises: nothing."""
+        """Return the listen URLs with their actual ports. Raises: nothing."""
 
     @abstractmethod
     async def drain(self, grace_s: float) -> None:
-        """Take no new calls, let running ones end within ``grace_s``, then close.
+        """Give in-flight calls up to ``grace_s`` to finish, then close.
 
-        Streams get ``on_cancel``. A call that comes on an open connection fails with
-        ``errors.STOPPED``, before its service sees it. Raises: nothing.
+        Streams get ``on_cancel``. New calls on open connections fail with
+        ``errors.STOPPED`` without reaching the service. Raises: nothing.
         """
 
 
 class Transport(ABC):
-    """A way for bytes to reach a member."""
+    """Creates servers and client channels for one wire protocol."""
 
     capabilities: TransportCapabilities
 
@@ -310,17 +310,15 @@ class Transport(ABC):
         """Listen and serve the table.
 
         Raises:
-            ConfigError: an address or a certificate cannot be used; the message names it.
+            ConfigError: an address or certificate is unusable; the message names it.
         """
 
     def open_channel(self, url: str, options: ChannelOptions) -> Channel:
-        """A channel to a server of this transport; it connects when it is used.
+        """Return a channel to a server. It connects on first use.
 
         Raises:
-            ConfigError: the URL or a TLS file cannot be used, or the transport has no
-                client's side.
+            ConfigError: the URL or a TLS file is unusable, or there is no client side.
         """
         raise ConfigError(
-            f"{type(self).__name__} cannot call servers; choose a transport that can "
-            f"for {url}"
+            f"{type(self).__name__} has no client; use another transport for {url}"
         )

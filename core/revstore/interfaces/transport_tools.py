@@ -1,7 +1,6 @@
-"""What every transport answers by itself: unknown methods and handlers that raise.
+"""Errors that transports generate themselves.
 
-The texts are those of grpc-go, so that a client sees the same words over every
-transport.
+The messages match grpc-go's, so that clients see the same text on every transport.
 """
 
 from __future__ import annotations
@@ -11,24 +10,24 @@ from collections.abc import Container, Iterable
 from revstore.errors import ApiError, Code
 
 TEXT = {"content-type": "text/plain; charset=utf-8"}
-"""Headers of a plain text over HTTP."""
+"""Headers for a plain-text HTTP response."""
 
 PEER_SERVICE = "revstore.Peers"
-"""The service that members offer one another over gRPC."""
+"""The gRPC service for peer traffic."""
 
 INTERNAL_ERROR = ApiError(
     Code.INTERNAL, "revstore: internal error; the cause is in the server's log"
 )
-"""The answer to a call whose handler raised (T-05)."""
+"""The response to a call whose handler raised (T-05)."""
 
 
 def services_of(paths: Iterable[str]) -> frozenset[str]:
-    """The names of the services that a table's paths belong to."""
+    """Return the service names that occur in a table's paths."""
     return frozenset(path[1:].rpartition("/")[0] for path in paths)
 
 
 def unimplemented(services: Container[str], path: str) -> ApiError:
-    """The refusal of a path that is not in the table."""
+    """Return the error for a path that is not in the table."""
     service, slash, method = path.removeprefix("/").rpartition("/")
     if not slash:
         return ApiError(Code.UNIMPLEMENTED, f"malformed method name: {path!r}")

@@ -1,38 +1,38 @@
-"""The contract of a write-ahead log.
+"""The write-ahead log contract.
 
-The log keeps consensus' hard state and entries. It is the durability point of the
-whole store: what it reported durable is never lost.
+The log stores the consensus hard state and entries. The whole store's durability rests
+on it: anything it reports as durable must never be lost.
 
 The *tail* is everything written after the last sync that the log can prove. A power
-failure may leave any of its sectors and lose the others, in any order, so intact records
-may follow a torn one. A log proves a sync with a later record that says how much was
-durable. A damaged last record that nothing proves to be synced may be treated as torn.
+failure may keep any subset of the tail's sectors, so intact records may follow a torn
+one. A log proves a sync by recording the durable position in a later record. A corrupt
+final record may be treated as torn unless it is known to have been synced.
 
-W-01  The hard state and the entries of one ``append`` become durable together.
-W-02  Appends become durable in the order they were made; their callbacks run in that
-      order, each exactly once.
-W-03  An entry is readable when ``append`` returns; it is durable when its callback
-      runs with None.
-W-04  Appending at an index that exists replaces that entry and all behind it.
-W-05  Indexes have no holes: an append starts at most one behind the last index.
-W-06  A crash keeps a prefix of the appends that were not durable yet; a torn tail is
-      cut when the log is opened. What ``recovery`` returns is durable, even if a killed
-      process had written it without a sync.
-W-07  Damage before the tail raises CorruptionError with file and offset; nothing is cut.
-W-08  After a failed write or sync, ``append``, ``sync``, ``save_snapshot`` and
-      ``purge_to`` raise PoisonedError, and all waiting callbacks get the error; a failed
-      fsync is never retried. That includes a failed copy in ``purge_to``. Reads need not
+W-01  The hard state and entries in one ``append`` become durable atomically.
+W-02  Appends become durable in order, and their callbacks run once each, in that order.
+W-03  An entry is readable when ``append`` returns, and durable when its callback is
+      called with None.
+W-04  Appending at an existing index replaces that entry and all later ones.
+W-05  Indexes have no gaps: an append starts at most one past the last index.
+W-06  A crash keeps a prefix of the appends that were not yet durable, and a torn tail
+      is truncated on open. Everything that ``recovery`` returns is durable, even if a
+      killed process wrote it without syncing.
+W-07  Corruption before the tail raises CorruptionError with the file and offset, and
+      nothing is truncated.
+W-08  After a failed write or sync, including a failed copy in ``purge_to``, all pending
+      callbacks get the error, and ``append``, ``sync``, ``save_snapshot`` and
+      ``purge_to`` raise PoisonedError. A failed fsync is never retried. Reads need not
       fail; ``first_index`` and ``last_index`` never do.
-W-09  ``purge_to(i)`` frees entries <= i, perhaps some of them later, where whole files
-      are freed; never one above, and never what recovery needs.
-W-10  ``metadata`` given at creation is returned unchanged at each open.
+W-09  ``purge_to(i)`` frees entries <= i, though it may wait until it can free a whole
+      file. It never frees later entries or anything that recovery needs.
+W-10  The ``metadata`` passed at creation is returned unchanged on every open.
 W-11  Opening a log that is open elsewhere raises LockedError.
-W-12  Memory does not grow with the length of the log.
-W-13  ``append_here`` is ``append``; it may make the batch durable in the calling thread
-      and run the callback there before it returns.
-W-14  A closed log has released its descriptors and threads.
+W-12  Memory usage does not grow with the length of the log.
+W-13  ``append_here`` behaves like ``append``, but may sync the batch and run the
+      callback on the calling thread before it returns.
+W-14  Closing a log frees its descriptors and threads.
 W-15  Every call returns.
-W-16  ``read`` returns entries as they were appended: index, term, type and data.
+W-16  ``read`` returns each entry's index, term, type and data exactly as appended.
 """
 
 from __future__ import annotations
@@ -47,59 +47,59 @@ from revstore.errors import StorageError
 from revstore.types import Entry, HardState, SnapshotMeta
 
 OnDurable = Callable[[StorageError | None], None]
-"""Called with None when durable, or with the error that prevented it.
+"""Called with None once an append is durable, or with the error if it failed.
 
-It runs on whatever thread made the log durable: the log's own one, or that of the
-caller of ``sync``. It must not block and must not call the log.
+It runs on whichever thread did the sync, and must not block or call back into the log.
 """
 
 
 class WalCapabilities(msgspec.Struct, frozen=True):
-    """What a write-ahead log promises."""
+    """A write-ahead log's guarantees."""
 
     persistent: bool
-    """Whether entries are there after close and open."""
+    """True if entries survive closing and reopening."""
 
 
 class WalRecovery(msgspec.Struct, frozen=True):
-    """What was found when the log was opened."""
+    """The state recovered when the log was opened."""
 
     metadata: bytes
     hard_state: HardState
     snapshot: SnapshotMeta
-    """The newest snapshot marker; index 0 if there is none."""
+    """The latest snapshot marker; index 0 if there is none."""
     first_index: int
-    """Index of the first entry kept; ``last_index + 1`` if there is none."""
+    """Index of the first retained entry; ``last_index + 1`` if there is none."""
     last_index: int
     truncated_bytes: int = 0
-    """How much of a torn tail was cut."""
+    """Size of the torn tail that was truncated."""
 
 
 class WalStats(msgspec.Struct, frozen=True):
-    """Figures of a log since it was opened."""
+    """Statistics since the log was opened."""
 
     syncs: Histogram = msgspec.field(default_factory=lambda: Histogram(DISK_BOUNDS_S))
-    """Durations of the syncs, in seconds."""
+    """Sync durations in seconds."""
 
 
 class Wal(ABC):
     """An open log.
 
-    Threads: ``append``, ``save_snapshot``, ``purge_to`` and ``close`` are called by one
-    thread at a time (the shell's); ``sync`` by any number beside them, but for
-    ``close``; ``read``, ``term``, ``first_index`` and ``last_index`` by any.
-    A log made with ``threaded=True`` runs its own thread, which syncs what was
-    appended; one made with ``threaded=False`` becomes durable in ``sync`` alone.
+    Callers serialize ``append``, ``save_snapshot``, ``purge_to`` and ``close``. Any
+    number of threads may call ``sync`` concurrently, except during ``close``. Any thread
+    may call ``read``, ``term``, ``first_index`` and ``last_index``.
+
+    With ``threaded=True``, the log syncs on its own thread. Otherwise, appends become
+    durable only in ``sync``.
     """
 
     capabilities: WalCapabilities
 
     @abstractmethod
     def recovery(self) -> WalRecovery:
-        """What was found at open. Raises: nothing."""
+        """Return the state recovered on open. Raises: nothing."""
 
     def stats(self) -> WalStats:
-        """Figures for operators; a log that counts nothing has none. Raises: nothing."""
+        """Return statistics, which are empty by default. Raises: nothing."""
         return WalStats()
 
     @abstractmethod
@@ -113,7 +113,7 @@ class Wal(ABC):
 
         Raises:
             PoisonedError: an earlier write failed (W-08).
-            InvariantViolation: the entries would leave a hole (W-05).
+            InvariantViolation: the entries would leave a gap (W-05).
         """
 
     def append_here(
@@ -122,18 +122,17 @@ class Wal(ABC):
         entries: Sequence[Entry],
         on_durable: OnDurable | None = None,
     ) -> None:
-        """Append, and write here rather than wake another thread for it (W-13).
+        """Append, writing on this thread instead of waking another (W-13).
 
-        For a caller that has nothing else to do meanwhile. Raises: as ``append``.
+        Meant for callers that would otherwise be idle. Raises: same as ``append``.
         """
         self.append(hard_state, entries, on_durable)
 
     @abstractmethod
     def sync(self) -> None:
-        """Make everything appended so far durable before returning.
+        """Make all earlier appends durable before returning.
 
-        Callbacks of what became durable run in this thread (unthreaded log) or have
-        run (threaded log).
+        Their callbacks have run by then; an unthreaded log runs them on this thread.
 
         Raises:
             StorageError: the write or sync failed (W-08).
@@ -141,11 +140,11 @@ class Wal(ABC):
 
     @abstractmethod
     def save_snapshot(self, meta: SnapshotMeta) -> None:
-        """Record, durably, that the state up to ``meta.index`` is safe elsewhere.
+        """Durably record that the state up to ``meta.index`` is safe elsewhere.
 
-        If ``meta.index`` is beyond the last entry, or the entry there has another term,
-        the log restarts behind it without entries. A marker older than the newest one is
-        ignored.
+        If ``meta.index`` is past the last entry, or that entry has a different term, the
+        log drops all entries and resumes after the marker. A marker older than the
+        latest one is ignored.
 
         Raises:
             StorageError: the write or sync failed (W-08).
@@ -153,24 +152,24 @@ class Wal(ABC):
 
     @abstractmethod
     def purge_to(self, index: int) -> None:
-        """Free entries up to ``index`` where that frees whole files (W-09).
+        """Free entries up to ``index`` if whole files can be removed (W-09).
 
         Raises:
-            InvariantViolation: ``index`` is beyond the newest snapshot marker.
+            InvariantViolation: ``index`` is beyond the latest snapshot marker.
             StorageError: a file could not be removed.
         """
 
     @abstractmethod
     def first_index(self) -> int:
-        """Index of the first entry kept. Raises: nothing."""
+        """Return the index of the first retained entry. Raises: nothing."""
 
     @abstractmethod
     def last_index(self) -> int:
-        """Index of the last entry, durable or not. Raises: nothing."""
+        """Return the index of the last entry, durable or not. Raises: nothing."""
 
     @abstractmethod
     def term(self, index: int) -> int | None:
-        """Term of an entry or of the snapshot marker, None if it is not kept.
+        """Return the term of an entry or the snapshot marker, or None if unavailable.
 
         Raises:
             StorageError: the entry could not be read.
@@ -178,19 +177,20 @@ class Wal(ABC):
 
     @abstractmethod
     def read(self, lo: int, hi: int, bytes_max: int = 0) -> list[Entry]:
-        """Entries lo <= index < hi, cut once ``bytes_max`` is passed (0: no bound).
+        """Return the entries with lo <= index < hi.
 
-        At least one entry is returned if there is one.
+        A nonzero ``bytes_max`` stops the read once it is exceeded, but a non-empty
+        range always yields at least one entry.
 
         Raises:
-            UsageError: the range is not within first and last index.
-            CorruptionError: what is on disk fails its checksum.
+            UsageError: the range extends outside the log.
+            CorruptionError: the data on disk fails its checksum.
         """
 
     @abstractmethod
     def close(self) -> None:
-        """Make what was appended durable and release the files; twice is allowed.
+        """Make all appends durable and close the files. Idempotent.
 
         Raises:
-            StorageError: the last sync failed.
+            StorageError: the final sync failed.
         """

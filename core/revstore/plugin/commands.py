@@ -1,10 +1,6 @@
-"""Commands that plugins add to the command line.
+"""Commands that plugins add to the CLI.
 
-Invariants:
-
-1. The entry points have their own group, so that finding commands imports no
-   storage plugin. Their modules import nothing heavy; a command is imported when used.
-2. A broken module affects only its own commands.
+They have their own entry point group, so that finding them imports no storage plugins.
 """
 
 from __future__ import annotations
@@ -15,12 +11,11 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 import msgspec
-import pluggy
 
-from revstore import hookspecs
 from revstore.errors import PluginError
-from revstore.hookspecs import COMMANDS_GROUP, GROUP, CommandPlugin
-from revstore.plugin.sources import Source, installed_sources
+from revstore.hookspecs import COMMANDS_GROUP, CommandPlugin
+from revstore.plugin.load import make_hook_manager
+from revstore.plugin.sources import installed_sources
 
 if TYPE_CHECKING:
     import click
@@ -34,7 +29,6 @@ class Command(msgspec.Struct, frozen=True):
 
     @property
     def summary(self) -> str:
-        """One-line summary for the help output."""
         return self.plugin.summary
 
     def load(self) -> click.Command:
@@ -64,32 +58,20 @@ def find_commands(
     """
     commands: dict[str, Command] = {}
     problems = []
-    for source in installed_sources(
-        os.environ if environ is None else environ, COMMANDS_GROUP
-    ):
+    environ = os.environ if environ is None else environ
+    for source in installed_sources(environ, COMMANDS_GROUP):
+        plugins: list[CommandPlugin] = []
         try:
-            plugins = _registered_by(source)
+            manager = make_hook_manager(importlib.import_module(source.module))
+            manager.hook.revstore_register_command(register=plugins.append)
         except Exception as exc:
-            problems.append(
-                f"the commands of {source.describe()} cannot be used: "
-                f"{type(exc).__name__}: {exc}"
-            )
+            problems.append(f"cannot load commands from {source.describe()}: {exc!r}")
             continue
         for plugin in plugins:
             command = Command(plugin, source.distribution)
             if commands.setdefault(plugin.name, command) != command:
                 problems.append(
-                    f"the command {plugin.name!r} of {source.distribution} is hidden by "
-                    f"that of {commands[plugin.name].distribution}"
+                    f"command {plugin.name!r} from {source.distribution} is shadowed "
+                    f"by {commands[plugin.name].distribution}"
                 )
     return commands, problems
-
-
-def _registered_by(source: Source) -> list[CommandPlugin]:
-    manager = pluggy.PluginManager(GROUP)
-    manager.add_hookspecs(hookspecs)
-    manager.register(importlib.import_module(source.module))
-    manager.check_pending()
-    plugins: list[CommandPlugin] = []
-    manager.hook.revstore_register_command(register=plugins.append)
-    return plugins

@@ -1,15 +1,10 @@
-"""Plugin smoke test: import the driver, instantiate with defaults, and close.
-
-Invariants:
-
-1. Instances are created in a temporary directory and closed afterwards.
-2. No ports are opened: transports are created but not started.
-"""
+"""Smoke-tests a plugin in a temporary directory, without opening any ports."""
 
 from __future__ import annotations
 
 import inspect
 import tempfile
+from contextlib import closing
 from pathlib import Path
 from random import Random
 
@@ -57,43 +52,32 @@ def diagnose(manager: PluginManager, report: PluginReport) -> str:
 
 def _smoke_test(manager: PluginManager, report: PluginReport, folder: Path) -> None:
     if report.kind == "backend":
-        _try_backend(manager, report.name, folder)
-    elif report.kind == "wal":
         for _ in range(2):  # Open twice to verify that close() releases the lock.
+            _use_backend(manager, report.name, folder / "data")
+    elif report.kind == "wal":
+        for _ in range(2):
             wal = manager.make_wal(report.name, folder / "wal", b"doctor", False)
             check_signatures(wal, Wal)
             wal.close()
     elif report.kind == "consensus":
-        start = ConsensusStart(
-            id=1,
-            hard_state=HardState(),
-            conf_state=ConfState(voters=(1,)),
-            applied=0,
-            log=EmptyLog(),
-            random=Random(0),
-        )
+        conf_state = ConfState(voters=(1,))
+        start = ConsensusStart(1, HardState(), conf_state, 0, EmptyLog(), Random(0))
         check_signatures(manager.make_consensus(report.name, start), Consensus)
     elif report.kind == "transport":
         check_signatures(manager.make_transport(report.name), Transport)
 
 
 def check_signatures(instance: object, interface: type) -> None:
-    """Compare the parameters of each method with those of the interface.
-
-    Raises:
-        PluginError: a call from core would fail; the message has both signatures.
-    """
+    """Raise PluginError if a method cannot be called the way the interface defines."""
     for name, function in vars(interface).items():
         if name.startswith("_") or not inspect.isfunction(function):
             continue
         expected = inspect.signature(function)
         actual = inspect.signature(getattr(type(instance), name))
-        shared = [param for param in actual.parameters if param in expected.parameters]
+        shared = [p for p in actual.parameters if p in expected.parameters]
         try:
             actual.bind(**dict.fromkeys(expected.parameters))
-            compatible = shared == [
-                param for param in expected.parameters if param in shared
-            ]
+            compatible = shared == [p for p in expected.parameters if p in shared]
         except TypeError:
             compatible = False
         if not compatible:
@@ -103,15 +87,8 @@ def check_signatures(instance: object, interface: type) -> None:
             )
 
 
-def _try_backend(manager: PluginManager, name: str, folder: Path) -> None:
-    # Open twice to verify that close() releases the lock.
-    for _ in range(2):
-        _use_backend(manager, name, folder / "data")
-
-
 def _use_backend(manager: PluginManager, name: str, folder: Path) -> None:
-    backend = manager.make_backend(name, folder, [_KEYSPACE])
-    try:
+    with closing(manager.make_backend(name, folder, [_KEYSPACE])) as backend:
         check_signatures(backend, Backend)
         batch = WriteBatch()
         batch.put(_KEYSPACE, b"key", b"value")
@@ -120,5 +97,3 @@ def _use_backend(manager: PluginManager, name: str, folder: Path) -> None:
             check_signatures(snapshot, Snapshot)
             if snapshot.get(_KEYSPACE, b"key") != b"value":
                 raise PluginError(f"backend {name!r} does not return what was written")
-    finally:
-        backend.close()

@@ -1,7 +1,6 @@
-"""The generated part of ``docs/plugins/interfaces.md``: clauses and methods.
+"""Generates the interface reference from the docstrings in ``revstore.interfaces``.
 
-``python -m revstore.plugin.document docs/plugins/interfaces.md`` regenerates it between
-the two markers; a test compares page and interfaces.
+Usage: python -m revstore.plugin.document docs/plugins/interfaces.md
 """
 
 from __future__ import annotations
@@ -9,119 +8,75 @@ from __future__ import annotations
 import inspect
 import re
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable
 from pathlib import Path
 from types import ModuleType
 
 from revstore.interfaces import backend, channel, consensus, peers, transport, wal
 
-BEGIN = "<!-- interfaces: begin (made from the code) -->"
+BEGIN = "<!-- interfaces: begin (generated) -->"
 END = "<!-- interfaces: end -->"
 
-_PARTS: tuple[tuple[str, ModuleType, tuple[type, ...]], ...] = (
-    ("Backend", backend, (backend.Backend, backend.Snapshot)),
-    ("WAL", wal, (wal.Wal,)),
-    ("Consensus", consensus, (consensus.Consensus,)),
-    (
-        "Transport",
-        transport,
-        (
-            transport.Transport,
-            transport.ClientServer,
-            transport.Call,
-            transport.Stream,
-        ),
-    ),
-    ("Channel", channel, (channel.Channel, channel.ChannelStream)),
-    (
-        "Peers",
-        peers,
-        (
-            peers.PeerTransport,
-            peers.Peers,
-            peers.OutgoingStream,
-            peers.IncomingStream,
-        ),
-    ),
-)
+_SECTIONS = {
+    "Backend": (backend, ["Backend", "Snapshot"]),
+    "WAL": (wal, ["Wal"]),
+    "Consensus": (consensus, ["Consensus"]),
+    "Transport": (transport, ["Transport", "ClientServer", "Call", "Stream"]),
+    "Channel": (channel, ["Channel", "ChannelStream"]),
+    "Peers": (peers, ["PeerTransport", "Peers", "OutgoingStream", "IncomingStream"]),
+}
 
 _CLAUSE = re.compile(r"^([A-Z]-\d\d)  (.*(?:\n {6}.*)*)", re.MULTILINE)
 
 
 def clauses(module: ModuleType) -> dict[str, str]:
-    """The numbered clauses of an interface, by number."""
+    """Return a contract's clauses, keyed by number."""
     matches = _CLAUSE.findall(inspect.getdoc(module) or "")
-    return {
-        number: " ".join(text.split()).replace("``", "`") for number, text in matches
-    }
+    return {number: _one_line(text) for number, text in matches}
 
 
 def methods(interface: type) -> dict[str, str]:
     """Return the signature of each abstract method."""
-    names = [name for name in vars(interface) if _is_abstract(interface, name)]
-    return {name: _signature(interface, name) for name in names}
+    return {
+        name: name if isinstance(member, property) else _signature(member)
+        for name, member in vars(interface).items()
+        if getattr(member, "__isabstractmethod__", False)
+    }
 
 
-def _is_abstract(interface: type, name: str) -> bool:
-    return bool(getattr(vars(interface)[name], "__isabstractmethod__", False))
-
-
-def _signature(interface: type, name: str) -> str:
-    function = vars(interface)[name]
-    if isinstance(function, property):
-        return name
+def _signature(function: Callable[..., object]) -> str:
     prefix = "async " if inspect.iscoroutinefunction(function) else ""
-    text = str(inspect.signature(function)).replace("'", "")
-    text = text.replace("(self, ", "(").replace("(self)", "()")
-    return f"{prefix}{name}{text}"
+    text = str(inspect.signature(function)).replace("b''", 'b""').replace("'", "")
+    return prefix + function.__name__ + re.sub(r"self(, )?", "", text, count=1)
 
 
-def interfaces_text() -> str:
-    """Clauses and methods of all interfaces as Markdown."""
-    parts = []
-    for title, module, interfaces in _PARTS:
-        parts += [f"## {title}", "", f"Module `{module.__name__}`.", ""]
-        parts += [f"- **{number}** {text}" for number, text in clauses(module).items()]
-        for interface in interfaces:
-            parts += ["", f"### `{interface.__name__}`", ""]
-            parts += [_paragraph(inspect.getdoc(interface) or ""), ""]
-            for name, signature in methods(interface).items():
-                document = inspect.getdoc(getattr(interface, name)) or ""
-                parts += [f"- `{signature}`: {_paragraph(document)}"]
-        parts.append("")
-    return "\n".join(parts).rstrip()
+def _one_line(docstring: str) -> str:
+    return " ".join(docstring.replace("Raises:\n", "Raises ").split()).replace(
+        "``", "`"
+    )
 
 
-def _paragraph(document: str) -> str:
-    """Flatten a docstring to one line, including its Raises section."""
-    body, matches, raises = document.partition("Raises:\n")
-    text = " ".join(body.split())
-    if matches:
-        text += " Raises " + "; ".join(
-            " ".join(part.split()) for part in re.split(r"\n(?=    \w+: )", raises)
-        )
-    return text.replace("``", "`")
+def _markdown() -> str:
+    lines = []
+    for title, (module, names) in _SECTIONS.items():
+        lines += ["", f"## {title}", "", f"Module `{module.__name__}`.", ""]
+        lines += [f"- **{number}** {text}" for number, text in clauses(module).items()]
+        for cls in (getattr(module, name) for name in names):
+            lines += ["", f"### `{cls.__name__}`", "", _one_line(cls.__doc__), ""]
+            for name, signature in methods(cls).items():
+                lines += [f"- `{signature}`: {_one_line(getattr(cls, name).__doc__)}"]
+    return "\n".join(lines).strip()
 
 
 def with_interfaces(page: str) -> str:
-    """Return the page with the section between the markers regenerated.
-
-    Raises:
-        ValueError: a marker is missing.
-    """
+    """Return the page with the section between the markers regenerated."""
     before, begin, rest = page.partition(BEGIN)
     _, end, after = rest.partition(END)
     if not begin or not end:
         raise ValueError(f"the page needs the markers {BEGIN!r} and {END!r}")
-    return f"{before}{BEGIN}\n\n{interfaces_text()}\n\n{END}{after}"
-
-
-def main(arguments: Sequence[str]) -> int:
-    """Rewrite the page whose path is given."""
-    path = Path(arguments[0])
-    path.write_text(with_interfaces(path.read_text("utf-8")), "utf-8")
-    return 0
+    return f"{before}{BEGIN}\n\n{_markdown()}\n\n{END}{after}"
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    path = Path(sys.argv[1])
+    path.write_text(with_interfaces(path.read_text("utf-8")), "utf-8")

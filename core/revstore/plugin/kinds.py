@@ -6,7 +6,13 @@ from typing import Literal
 
 import msgspec
 
-from revstore import hookspecs
+from revstore.hookspecs import (
+    BackendPlugin,
+    ConsensusPlugin,
+    Plugin,
+    TransportPlugin,
+    WalPlugin,
+)
 from revstore.interfaces.backend import Backend, BackendCapabilities
 from revstore.interfaces.consensus import Consensus, ConsensusCapabilities
 from revstore.interfaces.transport import Transport, TransportCapabilities
@@ -14,52 +20,22 @@ from revstore.interfaces.wal import Wal, WalCapabilities
 
 Kind = Literal["consensus", "transport", "wal", "backend"]
 
-KINDS: tuple[Kind, ...] = ("consensus", "transport", "wal", "backend")
-"""All kinds, in the order in which they are listed."""
+
+class KindTypes(msgspec.Struct, frozen=True):
+    descriptor: type[Plugin]
+    capabilities: type
+    interface: type
 
 
-class KindFacts(msgspec.Struct, frozen=True):
-    """The types and hook for one plugin kind."""
-
-    hook: str
-    """Name of the hook that registers it."""
-    descriptor: type[msgspec.Struct]
-    capabilities: type[msgspec.Struct]
-    product: type[object]
-    """The type that the factory must return."""
-
-
-FACTS: dict[Kind, KindFacts] = {
-    "consensus": KindFacts(
-        "revstore_register_consensus",
-        hookspecs.ConsensusPlugin,
-        ConsensusCapabilities,
-        Consensus,
-    ),
-    "transport": KindFacts(
-        "revstore_register_transport",
-        hookspecs.TransportPlugin,
-        TransportCapabilities,
-        Transport,
-    ),
-    "wal": KindFacts(
-        "revstore_register_wal", hookspecs.WalPlugin, WalCapabilities, Wal
-    ),
-    "backend": KindFacts(
-        "revstore_register_backend",
-        hookspecs.BackendPlugin,
-        BackendCapabilities,
-        Backend,
-    ),
+TYPES: dict[Kind, KindTypes] = {
+    "consensus": KindTypes(ConsensusPlugin, ConsensusCapabilities, Consensus),
+    "transport": KindTypes(TransportPlugin, TransportCapabilities, Transport),
+    "wal": KindTypes(WalPlugin, WalCapabilities, Wal),
+    "backend": KindTypes(BackendPlugin, BackendCapabilities, Backend),
 }
+KINDS = tuple(TYPES)
+HOOKS = {kind: f"revstore_register_{kind}" for kind in KINDS}
 
 
-def kind_of(plugin: hookspecs.Plugin) -> Kind:
-    """The kind of a descriptor."""
-    if isinstance(plugin, hookspecs.BackendPlugin):
-        return "backend"
-    if isinstance(plugin, hookspecs.WalPlugin):
-        return "wal"
-    if isinstance(plugin, hookspecs.ConsensusPlugin):
-        return "consensus"
-    return "transport"
+def get_kind(plugin: Plugin) -> Kind:
+    return next(kind for kind in KINDS if isinstance(plugin, TYPES[kind].descriptor))

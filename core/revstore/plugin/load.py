@@ -1,18 +1,9 @@
-"""Importing one plugin module and checking what it registers.
-
-Invariants:
-
-1. Each module gets its own pluggy manager, so that a faulty plugin cannot
-   affect the others.
-2. Nothing is trusted: type, name, version, options model and hook names are checked
-   before a descriptor is returned, and each failure says which module is at fault.
-"""
+"""Imports a plugin module and validates everything that it registers."""
 
 from __future__ import annotations
 
 import importlib
 import logging
-from collections.abc import Callable
 from types import ModuleType
 from typing import Any
 
@@ -22,7 +13,7 @@ import pluggy
 from revstore import hookspecs
 from revstore.errors import PluginError
 from revstore.hookspecs import API_VERSION, API_VERSION_OLDEST, GROUP, Plugin
-from revstore.plugin.kinds import FACTS, KINDS, kind_of
+from revstore.plugin.kinds import HOOKS, TYPES, get_kind
 from revstore.plugin.sources import OWN_DISTRIBUTION, Source
 
 TRACE_VARIABLE = "REVSTORE_TRACE_PLUGINS"
@@ -31,13 +22,10 @@ _log = logging.getLogger(__name__)
 
 
 def load_source(source: Source, *, trace: bool = False) -> list[Plugin]:
-    """Import ``source`` and return its validated descriptors.
-
-    At most one of each kind, all named after the source.
+    """Import a module and return its descriptors, at most one per kind.
 
     Raises:
-        PluginError: the module cannot be imported or breaks a rule; the message names
-            module and distribution.
+        PluginError: the module is broken; the message names it and its distribution.
     """
     where = f"plugin {source.name!r} (module {source.module}, from {source.describe()})"
     module = _import_module(source.module, where)
@@ -57,40 +45,44 @@ def load_source(source: Source, *, trace: bool = False) -> list[Plugin]:
             )
         if not plugin.api_version and source.distribution != OWN_DISTRIBUTION:
             raise PluginError(
-                f"{where} does not say which version of the plugin contracts it was "
-                f"written for; add api_version={API_VERSION} to its descriptor"
+                f"{where} does not declare its plugin API version; "
+                f"add api_version={API_VERSION} to its descriptor"
             )
-        if kind_of(plugin) in kinds:
-            raise PluginError(f"{where} registers two {kind_of(plugin)} plugins")
-        kinds.add(kind_of(plugin))
+        if get_kind(plugin) in kinds:
+            raise PluginError(f"{where} registers two {get_kind(plugin)} plugins")
+        kinds.add(get_kind(plugin))
     return plugins
 
 
 def check_descriptor(plugin: Plugin, where: str) -> None:
-    """Validate a descriptor.
-
-    Raises:
-        PluginError: it is invalid; the message starts with ``where``.
-    """
+    """Raise a PluginError, prefixed with ``where``, if the descriptor is invalid."""
     version = plugin.api_version or API_VERSION
     if not API_VERSION_OLDEST <= version <= API_VERSION:
-        newer = version > API_VERSION
-        advice = "upgrade revstore" if newer else "upgrade the plugin"
+        advice = "upgrade revstore" if version > API_VERSION else "upgrade the plugin"
         raise PluginError(
-            f"{where} is written for version {version} of the plugin contracts, this "
-            f"revstore has versions {API_VERSION_OLDEST} to {API_VERSION}; {advice}"
+            f"{where} targets plugin API version {version}, but this release "
+            f"supports versions {API_VERSION_OLDEST} to {API_VERSION}; {advice}"
         )
     if not plugin.name or not isinstance(plugin.name, str):
         raise PluginError(f"{where} has no name")
-    wanted = FACTS[kind_of(plugin)].capabilities
-    if not isinstance(plugin.capabilities, wanted):
+    expected = TYPES[get_kind(plugin)].capabilities
+    if not isinstance(plugin.capabilities, expected):
         raise PluginError(
-            f"{where}: capabilities must be a {wanted.__name__}, not a "
+            f"{where}: capabilities must be a {expected.__name__}, not a "
             f"{type(plugin.capabilities).__name__}"
         )
     if not callable(plugin.factory):
-        raise PluginError(f"{where}: the factory cannot be called")
+        raise PluginError(f"{where}: the factory is not callable")
     _check_options_model(plugin.options, where)
+
+
+def make_hook_manager(module: ModuleType) -> pluggy.PluginManager:
+    """Give the module its own manager, so that a faulty one cannot affect others."""
+    manager = pluggy.PluginManager(GROUP)
+    manager.add_hookspecs(hookspecs)
+    manager.register(module)
+    manager.check_pending()
+    return manager
 
 
 def _check_options_model(model: Any, where: str) -> None:
@@ -102,13 +94,13 @@ def _check_options_model(model: Any, where: str) -> None:
         fields = msgspec.structs.fields(model)
     except (NameError, TypeError) as exc:
         raise PluginError(
-            f"{where}: the types of {model.__name__} cannot be resolved: {exc}"
+            f"{where}: cannot resolve the annotations on {model.__name__}: {exc}"
         ) from exc
     for field in fields:
         if field.required:
             raise PluginError(
                 f"{where}: {model.__name__}.{field.name} needs a default; a plugin must "
-                "work without any option"
+                "work without any options"
             )
 
 
@@ -118,51 +110,33 @@ def _import_module(name: str, where: str) -> ModuleType:
     except Exception as exc:
         hint = ""
         if isinstance(exc, ImportError) and not name.startswith(exc.name or name):
-            hint = "; a plugin module imports its driver in the factory, not at the top"
+            hint = "; import the driver inside the factory, not at module level"
         raise PluginError(
             f"{where} cannot be imported: {type(exc).__name__}: {exc}{hint}"
         ) from exc
 
 
 def _call_hooks(module: ModuleType, where: str, trace: bool) -> list[Plugin]:
-    manager = pluggy.PluginManager(GROUP)
-    manager.add_hookspecs(hookspecs)
     try:
-        manager.register(module)
-        manager.check_pending()
+        manager = make_hook_manager(module)
     except pluggy.PluginValidationError as exc:
-        known = ", ".join(FACTS[kind].hook for kind in KINDS)
-        text = " ".join(str(exc).split())
-        raise PluginError(f"{where}: {text}; the hooks are {known}") from exc
+        text, known = " ".join(str(exc).split()), ", ".join(HOOKS.values())
+        raise PluginError(f"{where}: {text}; valid hooks are {known}") from exc
     if trace:
         _trace_hooks(manager, module.__name__)
     plugins: list[Plugin] = []
-    for kind in KINDS:
-        facts = FACTS[kind]
-        register = _collector(plugins, facts.descriptor, facts.hook, where)
+    for kind, hook in HOOKS.items():
+        registered: list[object] = []
         try:
-            getattr(manager.hook, facts.hook)(register=register)
-        except PluginError:
-            raise
+            getattr(manager.hook, hook)(register=registered.append)
         except Exception as exc:
-            raise PluginError(
-                f"{where}: {facts.hook} failed: {type(exc).__name__}: {exc}"
-            ) from exc
+            raise PluginError(f"{where}: {hook} failed: {exc!r}") from exc
+        for plugin in registered:
+            if not isinstance(plugin, expected := TYPES[kind].descriptor):
+                types = f"a {expected.__name__}, not a {type(plugin).__name__}"
+                raise PluginError(f"{where}: {hook} must register {types}")
+            plugins.append(plugin)
     return plugins
-
-
-def _collector(
-    plugins: list[Plugin], wanted: type[msgspec.Struct], hook: str, where: str
-) -> Callable[[Any], None]:
-    def register(plugin: Any) -> None:
-        if not isinstance(plugin, wanted):
-            raise PluginError(
-                f"{where}: {hook} must register a {wanted.__name__}, not a "
-                f"{type(plugin).__name__}"
-            )
-        plugins.append(plugin)  # type: ignore[arg-type]  # narrowed to a kind above
-
-    return register
 
 
 def _trace_hooks(manager: pluggy.PluginManager, module: str) -> None:

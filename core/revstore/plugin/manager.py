@@ -3,24 +3,22 @@
 Invariants:
 
 1. Only the requested plugin's module is imported.
-2. A name that this distribution ships means the shipped plugin, whatever else is
-   installed; ``all`` shows what is shadowed that way.
-3. Any other name must be unique among all distributions: which one was meant cannot
-   be guessed.
-4. pluggy is used while a module is loaded and never afterwards.
+2. A built-in name always refers to the built-in plugin; ``all`` lists what it shadows.
+3. Any other name must be unique across distributions.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from difflib import get_close_matches
 from pathlib import Path
 from typing import Any, Literal, cast, overload
 
-import msgspec
+from msgspec.structs import replace
 
-from revstore.errors import PluginError
+from revstore.common.platform import make_durable
+from revstore.errors import PluginError, RevstoreError, StorageError
 from revstore.hookspecs import (
     BackendPlugin,
     ConsensusPlugin,
@@ -32,28 +30,31 @@ from revstore.interfaces.backend import Backend
 from revstore.interfaces.consensus import Consensus, ConsensusStart
 from revstore.interfaces.transport import Transport
 from revstore.interfaces.wal import Wal
-from revstore.plugin.kinds import KINDS, Kind, kind_of
+from revstore.plugin.kinds import KINDS, TYPES, Kind, get_kind
 from revstore.plugin.load import TRACE_VARIABLE, check_descriptor, load_source
-from revstore.plugin.make import call_factory, install_advice, make_directory
 from revstore.plugin.options import convert_options
-from revstore.plugin.report import PluginReport, missing_requirements
+from revstore.plugin.report import PluginReport, install_advice, missing_requirements
 from revstore.plugin.sources import (
     BUILTIN,
     IN_PROCESS,
     OWN_DISTRIBUTION,
     RESTRICT_VARIABLE,
     Source,
-    builtin_source,
     installed_sources,
 )
 
+Options = Mapping[str, Any] | None
+
 
 class PluginManager:
-    """Finds, validates and instantiates plugins.
+    """Finds, validates and instantiates plugins. Not thread-safe.
 
-    ``environ`` replaces the process environment, for REVSTORE_PLUGINS and
-    REVSTORE_TRACE_PLUGINS. A manager caches what it has loaded and is used by one
-    thread at a time.
+    ``environ`` overrides where REVSTORE_PLUGINS and REVSTORE_TRACE_PLUGINS are read.
+
+    The ``make_`` methods raise:
+        PluginError: ``find`` failed, the driver is missing, or the factory has a bug.
+        ConfigError: an option is unknown or invalid.
+        StorageError: the directory or the plugin's files cannot be opened.
     """
 
     def __init__(self, environ: Mapping[str, str] | None = None) -> None:
@@ -67,17 +68,12 @@ class PluginManager:
         """Register an in-process plugin, for tests and embedders.
 
         Raises:
-            PluginError: the descriptor breaks a rule, or the name is taken by another
-                registered plugin or by one that this distribution ships.
+            PluginError: the descriptor is invalid, or its name is taken.
         """
-        if not isinstance(
-            plugin, BackendPlugin | WalPlugin | ConsensusPlugin | TransportPlugin
-        ):
-            raise PluginError(
-                f"register takes a plugin descriptor, not a {type(plugin).__name__}"
-            )
+        if not isinstance(plugin, Plugin):
+            raise PluginError(f"expected a descriptor, not a {type(plugin).__name__}")
         check_descriptor(plugin, f"plugin {plugin.name!r} {IN_PROCESS}")
-        kind = kind_of(plugin)
+        kind = get_kind(plugin)
         if (kind, plugin.name) in self._registered:
             raise _name_conflict(plugin.name, [IN_PROCESS, IN_PROCESS])
         if plugin.name in BUILTIN:
@@ -99,85 +95,39 @@ class PluginManager:
         """Return a plugin's descriptor.
 
         Raises:
-            PluginError: there is no such plugin, two distributions provide it, it is of
-                another kind, or its module breaks a rule.
+            PluginError: the plugin is missing, ambiguous, broken or of another kind.
         """
         return self._find(kind, name)[0]
 
     def names(self, kind: Kind) -> list[str]:
-        """Names of all plugins known to be of a kind, sorted."""
+        """Return the sorted names of all plugins of one kind."""
         return sorted({report.name for report in self.all() if report.kind == kind})
 
     def all(self) -> list[PluginReport]:
-        """List all plugins, including unusable ones, without importing drivers.
-
-        Sorted by kind and name.
-        """
+        """List all plugins by kind and name, even unusable ones. Imports no drivers."""
         sources = self._sources()
-        for name in BUILTIN:
-            own = (source.distribution == OWN_DISTRIBUTION for source in sources)
-            if not any(own):
-                sources = [*sources, cast(Source, builtin_source(name))]
+        if not any(source.distribution == OWN_DISTRIBUTION for source in sources):
+            sources = [*sources, *map(_builtin_source, BUILTIN)]  # Not installed.
         reports = [report for source in sources for report in self._report(source)]
-        reports.extend(
-            PluginReport(
-                name=plugin.name,
-                kind=kind_of(plugin),
-                distribution=IN_PROCESS,
-                version="",
-                status="ok",
-                summary=plugin.summary,
-            )
-            for plugin in self._registered.values()
-        )
-        order = {kind: place for place, kind in enumerate(KINDS)}
-        return sorted(
-            reports,
-            key=lambda report: (
-                order.get(cast(Kind, report.kind), len(order)),
-                report.name,
-                report.distribution,
-            ),
-        )
+        for (kind, name), plugin in self._registered.items():
+            reports += [PluginReport(name, kind, IN_PROCESS, "", "ok", plugin.summary)]
+        rank = [*KINDS, ""].index
+        return sorted(reports, key=lambda r: (rank(r.kind), r.name, r.distribution))
 
-    def convert_options(
-        self, kind: Kind, name: str, options: Mapping[str, Any] | None = None
-    ) -> Any:
-        """Return a plugin's populated options model.
-
-        Raises:
-            PluginError: as for ``find``.
-            ConfigError: an option is unknown or has a wrong value.
-        """
-        return convert_options(
-            self.find(kind, name).options, options or {}, f"{kind} {name!r}"
-        )
+    def convert_options(self, kind: Kind, name: str, options: Options = None) -> Any:
+        """Return a plugin's populated options model. Raises: PluginError, ConfigError."""
+        model = self.find(kind, name).options
+        return convert_options(model, options or {}, f"{kind} {name!r}")
 
     def make_backend(
         self,
         name: str,
         directory: Path,
         keyspaces: Sequence[str],
-        options: Mapping[str, Any] | None = None,
+        options: Options = None,
     ) -> Backend:
-        """Open a backend, creating its directory if needed.
-
-        Raises:
-            PluginError: as for ``find``; also a missing driver, named with its extra.
-            ConfigError: an option is unknown or has a wrong value.
-            StorageError: the directory or the engine cannot be opened.
-        """
-        plugin, source = self._find("backend", name)
-        descriptor = cast(BackendPlugin, plugin)
-        filled = self.convert_options("backend", name, options)
-        make_directory(directory)
-        return call_factory(
-            f"backend {name!r}",
-            plugin,
-            source.distribution,
-            Backend,  # type: ignore[type-abstract]  # only used for isinstance
-            lambda: descriptor.factory(directory, keyspaces, filled),
-        )
+        """Open a backend, creating its directory if needed."""
+        return cast(Backend, self._make("backend", name, options, directory, keyspaces))
 
     def make_wal(
         self,
@@ -185,98 +135,76 @@ class PluginManager:
         directory: Path,
         metadata: bytes,
         threaded: bool,
-        options: Mapping[str, Any] | None = None,
+        options: Options = None,
     ) -> Wal:
-        """Open a write-ahead log, creating its directory if needed.
-
-        Raises:
-            PluginError: as for ``make_backend``.
-            ConfigError: an option is unknown or has a wrong value.
-            StorageError: the directory or the log cannot be opened.
-        """
-        plugin, source = self._find("wal", name)
-        descriptor = cast(WalPlugin, plugin)
-        filled = self.convert_options("wal", name, options)
-        make_directory(directory)
-        return call_factory(
-            f"wal {name!r}",
-            plugin,
-            source.distribution,
-            Wal,  # type: ignore[type-abstract]  # only used for isinstance
-            lambda: descriptor.factory(directory, metadata, threaded, filled),
+        """Open a write-ahead log, creating its directory if needed."""
+        return cast(
+            Wal, self._make("wal", name, options, directory, metadata, threaded)
         )
 
     def make_consensus(
-        self,
-        name: str,
-        start: ConsensusStart,
-        options: Mapping[str, Any] | None = None,
+        self, name: str, start: ConsensusStart, options: Options = None
     ) -> Consensus:
-        """Make a consensus machine.
+        """Create a consensus instance."""
+        return cast(Consensus, self._make("consensus", name, options, start))
 
-        Raises:
-            PluginError: as for ``make_backend``.
-            ConfigError: an option is unknown or has a wrong value.
-        """
-        plugin, source = self._find("consensus", name)
-        descriptor = cast(ConsensusPlugin, plugin)
-        filled = self.convert_options("consensus", name, options)
-        return call_factory(
-            f"consensus {name!r}",
-            plugin,
-            source.distribution,
-            Consensus,  # type: ignore[type-abstract]  # only used for isinstance
-            lambda: descriptor.factory(start, filled),
-        )
+    def make_transport(self, name: str, options: Options = None) -> Transport:
+        """Create a transport without starting it."""
+        return cast(Transport, self._make("transport", name, options))
 
-    def make_transport(
-        self, name: str, options: Mapping[str, Any] | None = None
-    ) -> Transport:
-        """Create a transport without starting it.
-
-        Raises:
-            PluginError: as for ``make_backend``.
-            ConfigError: an option is unknown or has a wrong value.
-        """
-        plugin, source = self._find("transport", name)
-        descriptor = cast(TransportPlugin, plugin)
-        filled = self.convert_options("transport", name, options)
-        return call_factory(
-            f"transport {name!r}",
-            plugin,
-            source.distribution,
-            Transport,  # type: ignore[type-abstract]  # only used for isinstance
-            lambda: descriptor.factory(filled),
-        )
+    def _make(self, kind: Kind, name: str, options: Options, *args: Any) -> object:
+        """Call a plugin's factory, translating any failure into a revstore error."""
+        plugin, source = self._find(kind, name)
+        factory: Callable[..., object] = plugin.factory
+        converted = self.convert_options(kind, name, options)
+        if kind in ("backend", "wal"):
+            _make_directory(args[0])
+        owner, advice = f"{kind} {name!r}", f"report this bug to {source.distribution}"
+        try:
+            instance = factory(*args, converted)
+        except RevstoreError:
+            raise
+        except ImportError as exc:
+            raise PluginError(
+                f"{owner} needs a driver that cannot be imported ({exc}); "
+                f"{install_advice(plugin, source.distribution)}"
+            ) from exc
+        except OSError as exc:
+            raise StorageError(f"{owner} cannot be opened: {exc}") from exc
+        except Exception as exc:
+            cause = f"{type(exc).__name__}: {exc}"
+            raise PluginError(f"{owner} cannot be created: {cause}; {advice}") from exc
+        if not isinstance(instance, interface := TYPES[kind].interface):
+            types = f"{type(instance).__name__} instead of {interface.__name__}"
+            raise PluginError(f"the factory for {owner} returned {types}; {advice}")
+        return instance
 
     def _find(self, kind: Kind, name: str) -> tuple[Plugin, Source]:
-        """Return a plugin and its source."""
         if kind not in KINDS:
             raise PluginError(
-                f"there is no kind of plugin {kind!r}; the kinds are {', '.join(KINDS)}"
+                f"unknown plugin kind {kind!r}; valid kinds are {', '.join(KINDS)}"
             )
         source = self._resolve(kind, name)
         if source.distribution == IN_PROCESS:
             return self._registered[kind, name], source
         plugins = self._load(source)
         for plugin in plugins:
-            if kind_of(plugin) == kind:
+            if get_kind(plugin) == kind:
                 return plugin, source
-        kinds = " and ".join(kind_of(plugin) for plugin in plugins)
+        kinds = " and ".join(get_kind(plugin) for plugin in plugins)
         raise PluginError(f"{name!r} is a {kinds} plugin, not a {kind} plugin")
 
     def _resolve(self, kind: Kind, name: str) -> Source:
         """Return the plugin's source; raise unless there is exactly one."""
-        builtin = builtin_source(name)
-        if builtin is not None:
-            return builtin
+        if name in BUILTIN:
+            return _builtin_source(name)
         matches = [source for source in self._sources() if source.name == name]
         if (kind, name) in self._registered:
             matches.append(Source(name, "", IN_PROCESS))
         if len(matches) > 1:
             raise _name_conflict(name, [source.describe() for source in matches])
         if not matches:
-            raise PluginError(self._unknown(kind, name))
+            raise PluginError(self._not_found_message(kind, name))
         return matches[0]
 
     def _sources(self) -> list[Source]:
@@ -285,25 +213,18 @@ class PluginManager:
         return self._installed
 
     def _load(self, source: Source) -> list[Plugin]:
-        plugins = self._loaded.get(source)
-        if plugins is None:
-            plugins = self._loaded[source] = load_source(source, trace=self._trace)
-        return plugins
+        if source not in self._loaded:
+            self._loaded[source] = load_source(source, trace=self._trace)
+        return self._loaded[source]
 
-    def _unknown(self, kind: Kind, name: str) -> str:
+    def _not_found_message(self, kind: Kind, name: str) -> str:
         known = self.names(kind)
         close = get_close_matches(name, known, n=1)
         hint = f"did you mean {close[0]!r}? " if close else ""
-        restricted = ""
-        if RESTRICT_VARIABLE in self._environ:
-            restricted = (
-                f" ({RESTRICT_VARIABLE}={self._environ[RESTRICT_VARIABLE]!r} hides the "
-                "plugins of other distributions)"
-            )
-        return (
-            f"there is no {kind} plugin {name!r}; {hint}installed are: "
-            f"{', '.join(known) or 'none'}{restricted}"
-        )
+        hint += f"available: {', '.join(known) or 'none'}"
+        if (allowed := self._environ.get(RESTRICT_VARIABLE)) is not None:
+            hint += f" ({RESTRICT_VARIABLE}={allowed!r} hides all other distributions)"
+        return f"there is no {kind} plugin {name!r}; {hint}"
 
     def _report(self, source: Source) -> list[PluginReport]:
         builtin = source.distribution == OWN_DISTRIBUTION
@@ -318,49 +239,37 @@ class PluginManager:
             module=source.module,
             builtin=builtin,
         )
-        clash = self._clash(source)
-        if clash is not None:
-            return [_changed(base, status=clash[0], detail=clash[1])]
+        if not builtin and source.name in BUILTIN:
+            detail = f"this is a built-in name; ask {source.distribution} to rename it"
+            return [replace(base, status="shadowed", detail=detail)]
+        providers = [s.describe() for s in self._sources() if s.name == source.name]
+        if not builtin and len(providers) > 1:
+            detail = str(_name_conflict(source.name, providers))
+            return [replace(base, status="conflict", detail=detail)]
         try:
-            plugins = self._load(source)
+            return [_build_report(base, plugin) for plugin in self._load(source)]
         except PluginError as exc:
-            return [_changed(base, detail=str(exc))]
-        return [_build_report(base, plugin) for plugin in plugins]
-
-    def _clash(self, source: Source) -> tuple[str, str] | None:
-        """Return the status and detail if ``source`` is shadowed or conflicts."""
-        if source.distribution == OWN_DISTRIBUTION:
-            return None
-        if source.name in BUILTIN:
-            return "shadowed", (
-                f"the name belongs to the plugin that {OWN_DISTRIBUTION} ships; ask "
-                f"{source.distribution} to rename it"
-            )
-        others = [other for other in self._sources() if other.name == source.name]
-        if len(others) > 1:
-            error = _name_conflict(source.name, [rival.describe() for rival in others])
-            return "conflict", str(error)
-        return None
+            return [replace(base, detail=str(exc))]
 
 
-def _changed(report: PluginReport, **changes: Any) -> PluginReport:
-    return msgspec.structs.replace(report, **changes)
+def _builtin_source(name: str) -> Source:
+    return Source(name, BUILTIN[name][1], OWN_DISTRIBUTION)
+
+
+def _make_directory(path: Path) -> None:
+    try:
+        make_durable(path)
+    except OSError as exc:
+        raise StorageError(f"the directory {path} cannot be created: {exc}") from exc
 
 
 def _build_report(base: PluginReport, plugin: Plugin) -> PluginReport:
-    missing = missing_requirements(plugin, base.distribution)
-    status, detail = "ok", ""
-    if missing:
-        status = "driver missing"
+    report = replace(base, kind=get_kind(plugin), status="ok", summary=plugin.summary)
+    if missing := missing_requirements(plugin, base.distribution):
         advice = install_advice(plugin, base.distribution)
         detail = f"{', '.join(missing)} is not installed; {advice}"
-    return _changed(
-        base,
-        kind=kind_of(plugin),
-        status=status,
-        detail=detail,
-        summary=plugin.summary,
-    )
+        return replace(report, status="driver missing", detail=detail)
+    return report
 
 
 def _name_conflict(name: str, distributions: Sequence[str]) -> PluginError:

@@ -19,7 +19,7 @@ from revstore.errors import ConfigError, PluginError
 
 
 class OptionText(str):
-    """The text of an option given by a flag or an environment variable."""
+    """An unparsed option value from a flag or an environment variable."""
 
     __slots__ = ()
 
@@ -27,7 +27,7 @@ class OptionText(str):
 def convert_options(
     model: type[msgspec.Struct], values: Mapping[str, Any], owner: str
 ) -> msgspec.Struct:
-    """An instance of ``model`` with the given values.
+    """Instantiate ``model`` with the given values.
 
     ``owner`` names the plugin in messages, for example ``backend 'lmdb'``.
 
@@ -37,42 +37,42 @@ def convert_options(
     """
     fields = {field.name: field for field in msgspec.structs.fields(model)}
     converted = {}
-    for given, value in values.items():
-        name = given.replace("-", "_")
+    for key, value in values.items():
+        name = key.replace("-", "_")
         field = fields.get(name)
         if field is None:
-            raise ConfigError(_unknown_option(given, sorted(fields), owner))
+            raise ConfigError(_unknown_option(key, sorted(fields), owner))
         converted[name] = _convert_value(field.type, value, name, owner)
     try:
         return model(**converted)
     except ValueError as exc:
-        raise ConfigError(f"options of {owner}: {exc}") from exc
+        raise ConfigError(f"invalid options for {owner}: {exc}") from exc
     except Exception as exc:
         raise PluginError(
-            f"the options of {owner} cannot be created: {type(exc).__name__}: {exc}"
+            f"cannot build the options for {owner}: {type(exc).__name__}: {exc}"
         ) from exc
 
 
-def _convert_value(wanted: Any, value: Any, name: str, owner: str) -> Any:
+def _convert_value(expected: Any, value: Any, name: str, owner: str) -> Any:
     is_text = isinstance(value, OptionText)
     try:
         return msgspec.convert(
             str(value) if is_text else value,
-            wanted,
+            expected,
             strict=not is_text,
             dec_hook=_decode,
         )
     except msgspec.ValidationError as exc:
         raise ConfigError(
-            f"option {name!r} of {owner}: {exc}; the value is {value!r}"
+            f"option {name!r} for {owner}: {exc}; the value is {value!r}"
         ) from exc
 
 
-def _decode(wanted: type, value: Any) -> Any:
+def _decode(expected: type, value: Any) -> Any:
     """Decode a type that msgspec does not support."""
-    if wanted is Path and isinstance(value, str | os.PathLike):
+    if expected is Path and isinstance(value, str | os.PathLike):
         return absolute_path(value)
-    raise TypeError(f"Expected `{wanted.__name__}`, got `{type(value).__name__}`")
+    raise TypeError(f"Expected `{expected.__name__}`, got `{type(value).__name__}`")
 
 
 def _unknown_option(name: str, known: list[str], owner: str) -> str:

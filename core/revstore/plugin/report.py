@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
 
 import msgspec
 
 from revstore.hookspecs import Plugin
-from revstore.plugin.sources import IN_PROCESS
+from revstore.plugin.sources import IN_PROCESS, OWN_DISTRIBUTION
 
 
 class PluginReport(msgspec.Struct, frozen=True):
@@ -16,7 +15,7 @@ class PluginReport(msgspec.Struct, frozen=True):
 
     name: str
     kind: str
-    """Empty if the module could not be loaded, so that its kind is not known."""
+    """Empty if the module could not be loaded."""
     distribution: str
     version: str
     status: str
@@ -29,35 +28,25 @@ class PluginReport(msgspec.Struct, frozen=True):
 
 
 def missing_requirements(plugin: Plugin, distribution: str) -> list[str]:
-    """Distributions that the plugin's extra asks for and that are not installed.
+    """Return the packages in the plugin's extra that are not installed.
 
-    Read from metadata, so no driver is imported.
+    This reads only metadata, so no driver is imported.
     """
     if not plugin.extra or distribution == IN_PROCESS:
         return []
     from importlib import metadata
 
     try:
-        requirements = metadata.requires(distribution) or []
+        requirements = "\n".join(metadata.requires(distribution) or [])
     except metadata.PackageNotFoundError:
         return []
-    missing = []
-    for name in _names_of_extra(requirements, plugin.extra):
-        try:
-            metadata.version(name)
-        except metadata.PackageNotFoundError:
-            missing.append(name)
-    return missing
+    pattern = rf"^\s*([\w.-]+).*;.*extra\s*==\s*['\"]{re.escape(plugin.extra)}['\"]"
+    names = re.findall(pattern, requirements, re.MULTILINE)
+    return [name for name in names if not any(metadata.distributions(name=name))]
 
 
-def _names_of_extra(requirements: Iterable[str], extra: str) -> list[str]:
-    """The plain names that an extra adds, without versions and markers."""
-    names = []
-    for requirement in requirements:
-        head, _, marker = requirement.partition(";")
-        if re.search(rf"extra\s*==\s*['\"]{re.escape(extra)}['\"]", marker) is None:
-            continue
-        match = re.match(r"\s*([A-Za-z0-9][A-Za-z0-9._-]*)", head)
-        if match is not None:
-            names.append(match.group(1))
-    return names
+def install_advice(plugin: Plugin, distribution: str) -> str:
+    if not plugin.extra:
+        return f"see the {distribution} documentation"
+    package = OWN_DISTRIBUTION if distribution == IN_PROCESS else distribution
+    return f"install it with: pip install '{package}[{plugin.extra}]'"

@@ -1,12 +1,4 @@
-"""Discovers plugins without importing them.
-
-Invariants:
-
-1. Nothing is imported but the standard library; a plugin's module is a name here.
-2. Names that this distribution ships are in a table, so that using them costs no
-   look at the metadata of every installed distribution. The table says nothing that
-   the entry points of the distribution do not say as well; a test compares them.
-"""
+"""Discovers plugins without importing them."""
 
 from __future__ import annotations
 
@@ -15,7 +7,8 @@ from collections.abc import Mapping
 
 import msgspec
 
-GROUP = "revstore"
+from revstore.hookspecs import GROUP
+
 OWN_DISTRIBUTION = "revstore"
 IN_PROCESS = "(in process)"
 """Placeholder distribution for plugins added with ``PluginManager.register``."""
@@ -34,7 +27,9 @@ BUILTIN: dict[str, tuple[str, str]] = {
     "rocksdb": ("backend", "revstore_rocksdb.plugin"),
     "memory": ("backend", "revstore_memory.plugin"),
 }
-"""Kind and module of each plugin that this distribution ships, by name."""
+"""Each built-in plugin's kind and module. This duplicates our entry points (a test
+keeps them in sync) so that startup need not scan every installed distribution.
+"""
 
 
 class Source(msgspec.Struct, frozen=True):
@@ -46,47 +41,24 @@ class Source(msgspec.Struct, frozen=True):
     version: str = ""
 
     def describe(self) -> str:
-        """Distribution and version for messages."""
         return f"{self.distribution} {self.version}".rstrip()
 
 
-def builtin_source(name: str) -> Source | None:
-    """The shipped plugin of that name, or None."""
-    entry = BUILTIN.get(name)
-    return None if entry is None else Source(name, entry[1], OWN_DISTRIBUTION)
-
-
-def normalized(distribution: str) -> str:
+def _normalize(distribution: str) -> str:
     """Normalize a distribution name for comparison (PEP 503)."""
     return re.sub(r"[-_.]+", "-", distribution).lower()
 
 
-def allowed_distributions(environ: Mapping[str, str]) -> frozenset[str] | None:
-    """Return the distributions allowed by REVSTORE_PLUGINS, or None if it is unset.
-
-    revstore itself is always allowed. An empty value allows no others.
-    """
-    value = environ.get(RESTRICT_VARIABLE)
-    if value is None:
-        return None
-    names = {normalized(part.strip()) for part in value.split(",") if part.strip()}
-    return frozenset(names | {OWN_DISTRIBUTION})
-
-
 def installed_sources(environ: Mapping[str, str], group: str = GROUP) -> list[Source]:
-    """Return the allowed entry points, sorted by name and distribution."""
+    """Return the entry points from revstore and whatever REVSTORE_PLUGINS allows."""
     from importlib import metadata
 
-    allowed = allowed_distributions(environ)
+    names = environ.get(RESTRICT_VARIABLE, "").split(",")
+    allowed = {OWN_DISTRIBUTION, *(_normalize(name.strip()) for name in names)}
     sources = set()
     for entry in metadata.entry_points(group=group):
-        distribution = entry.dist.name if entry.dist is not None else "(unknown)"
-        if allowed is not None and normalized(distribution) not in allowed:
-            continue
-        version = entry.dist.version if entry.dist is not None else ""
-        module = entry.value.partition(":")[0].strip()
-        sources.add((entry.name, distribution, version, module))
-    return [
-        Source(name, module, distribution, version)
-        for name, distribution, version, module in sorted(sources)
-    ]
+        dist, module = entry.dist, entry.value.partition(":")[0].strip()
+        name, version = (dist.name, dist.version) if dist else ("(unknown)", "")
+        if RESTRICT_VARIABLE not in environ or _normalize(name) in allowed:
+            sources.add(Source(entry.name, module, name, version))
+    return sorted(sources, key=lambda s: (s.name, s.distribution, s.version, s.module))
