@@ -5,8 +5,8 @@ from __future__ import annotations
 CAUSES = {
     "B-01": "a transaction per keyspace instead of one for the whole batch",
     "B-02": "range deletes applied after the puts, or a batch sorted by key",
-    "B-03": "keys compared as text or signed bytes, truncated to the engine's limit, or "
-    "an empty key treated as missing",
+    "B-03": "keys compared as text or signed bytes, truncated to the engine's limit, "
+    "or an empty key treated as missing",
     "B-04": "hi=None replaced by a key such as 0xff, or an inclusive upper bound",
     "B-05": "a cursor or a count that reads the latest data instead of the snapshot",
     "B-06": "the engine skips fsync by default; look for its sync option",
@@ -44,8 +44,8 @@ CAUSES = {
     "C-01": "the vote is sent with 'messages', or is not part of the hard state",
     "C-02": "an acknowledgement in 'messages' instead of 'messages_after_persist'",
     "C-03": "one batch at a time: 'ready' waits for 'persisted'",
-    "C-04": "the member's own disk counted before 'persisted', or entries from older terms "
-    "committed by counting",
+    "C-04": "the member's own disk counted before 'persisted', or entries from older "
+    "terms committed by counting",
     "C-05": "a read confirmed without a round of heartbeats, or before the leader has "
     "committed in its term",
     "C-06": "the index of the last entry returned instead of the first",

@@ -57,7 +57,7 @@ class PowerFailures:
         self._cut({cuts[-1], *self._sample(cuts, CUTS_MAX)}, keep=None)
 
     def cut_after_failed_syncs(self) -> None:
-        """Fail a sync first. As on Linux, its data is lost but the next sync succeeds."""
+        """Fail a sync first. As on Linux, its data is lost but later syncs work."""
         syncs = syncs_after_output(self._calls)
         assert syncs, "the plugin never synced anything"
         for name, number in self._sample(syncs, FAILED_SYNCS_MAX):
@@ -91,11 +91,11 @@ class PowerFailures:
         """
         seen = set[tuple[str, ...]]()
         for replay in self._replay():
-            live = replay.files.after_cut(EVERYTHING).contents(self._root)
-            synced = replay.files.after_cut(ONLY_NAMES).contents(self._root)
-            dirty = tuple(name for name in live if live[name] != synced[name])
+            dirty = replay.files.dirty_files(self._root)
             if len(dirty) > 1 and dirty not in seen:
                 seen.add(dirty)
+                live = replay.files.after_cut(EVERYTHING).contents(self._root)
+                synced = replay.files.after_cut(ONLY_NAMES).contents(self._root)
                 for name in dirty:
                     files = live | {name: synced[name]}
                     self._check(replay, files, f"everything but the end of {name}")

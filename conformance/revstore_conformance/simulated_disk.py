@@ -278,7 +278,19 @@ class SimulatedFiles:
     def contents(self, directory: Path) -> dict[str, bytes | None]:
         """Map each relative path in a tree to its data, or None for a directory."""
         with self._mutex:
-            return dict(_contents(self._dir(directory), ""))
+            return {
+                name: bytes(node.live) if isinstance(node, _Inode) else None
+                for name, node in _walk(self._dir(directory))
+            }
+
+    def dirty_files(self, directory: Path) -> tuple[str, ...]:
+        """Return the relative paths of the files with unsynced changes."""
+        with self._mutex:
+            return tuple(
+                name
+                for name, node in _walk(self._dir(directory))
+                if isinstance(node, _Inode) and node.dirty and node.live != node.durable
+            )
 
     def dump(self, directory: Path, target: Path) -> None:
         """Copy a directory tree to the real disk."""
@@ -444,13 +456,11 @@ def write_contents(contents: Mapping[str, bytes | None], target: Path) -> None:
             (target / name).write_bytes(content)
 
 
-def _contents(node: _Directory, prefix: str) -> Iterator[tuple[str, bytes | None]]:
-    for name, child in node.live.items():
-        if isinstance(child, _Directory):
-            yield prefix + name, None
-            yield from _contents(child, f"{prefix}{name}/")
-        else:
-            yield prefix + name, bytes(child.live)
+def _walk(directory: _Directory, prefix: str = "") -> Iterator[tuple[str, _Node]]:
+    for name, node in directory.live.items():
+        yield prefix + name, node
+        if isinstance(node, _Directory):
+            yield from _walk(node, f"{prefix}{name}/")
 
 
 def _resize(buffer: bytearray, size: int) -> None:

@@ -42,7 +42,7 @@ _WRITES = ("write", "writev", "pwrite64", "pwritev")
 _UNFINISHED = " <unfinished ...>"
 _RESUMED = re.compile(r"<\.\.\. \w+ resumed>(.*)")
 _CALL = re.compile(r"(\w+)\((.*)\) += (-?\d+)")
-_STRING = re.compile(r'"((?:\\x[0-9a-f]{2})*)"(\.\.\.)?')
+_STRING = re.compile(r'"([^"]*)"(\.\.\.)?')
 
 
 class Call(msgspec.Struct, frozen=True):

@@ -41,7 +41,7 @@ COMMANDS_GROUP = "revstore.commands"
 """Entry point group for modules that add commands to the command line."""
 
 API_VERSION = 1
-"""Version of the contracts in ``revstore.interfaces``; see ``docs/plugins/versions.md``."""
+"""The current plugin API version; see ``docs/plugins/versions.md``."""
 
 API_VERSION_OLDEST = 1
 """Oldest version that this release supports."""
@@ -73,7 +73,7 @@ class BackendPlugin(_Descriptor, frozen=True, kw_only=True):
     factory: Callable[[Path, Sequence[str], Any], Backend]
     """``factory(directory, keyspaces, options)``; the directory exists."""
     small_options: Mapping[str, Any] = {}
-    """Options that shrink files and buffers so that conformance checks can fill them."""
+    """Options that shrink files and buffers so conformance checks can fill them."""
 
 
 class WalPlugin(_Descriptor, frozen=True, kw_only=True):

@@ -58,7 +58,7 @@ def test_missing_command_names_what_to_install(site: Any, capsys: Any) -> None:
     assert "install it with: pip install 'one'" in capsys.readouterr().err
 
 
-def test_broken_and_hidden_commands_are_reported(site: Any) -> None:
+def test_broken_and_shadowed_commands_are_reported(site: Any) -> None:
     """A broken module does not affect other commands; the first duplicate wins."""
     add(site, "one")
     add(site, "two", "fake_other:greet")
@@ -66,6 +66,6 @@ def test_broken_and_hidden_commands_are_reported(site: Any) -> None:
     site.module("fake_three", "1 / 0")
     commands, problems = find_commands({})
     assert commands["greet"].distribution == "one"
-    shadowed, broken = sorted(problems)
+    broken, shadowed = sorted(problems)
     assert shadowed == "command 'greet' from two is shadowed by one"
     assert broken.startswith("cannot load commands from three 1.0: ZeroDivision")

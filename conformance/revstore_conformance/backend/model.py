@@ -208,13 +208,15 @@ def check_against_model(harness: BackendHarness) -> None:
 
     # Hypothesis has no public setting for this, and its default is minutes.
     engine.MAX_SHRINKING_SECONDS = harness.scaled(SHRINKING_S)
-    run_state_machine_as_test(
-        Machine,
-        settings=settings(
-            max_examples=harness.scaled(20),
-            stateful_step_count=25,
-            deadline=None,
-            print_blob=True,
-            suppress_health_check=list(HealthCheck),
-        ),
+    options = settings(
+        max_examples=harness.scaled(20),
+        stateful_step_count=25,
+        deadline=None,
+        print_blob=True,
+        suppress_health_check=list(HealthCheck),
     )
+    gc.freeze()  # Keep the collections in ``churn`` from scanning the whole process.
+    try:
+        run_state_machine_as_test(Machine, settings=options)
+    finally:
+        gc.unfreeze()

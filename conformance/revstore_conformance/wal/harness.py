@@ -18,7 +18,7 @@ TIMEOUT_S = 20.0
 class LogDirectory(Protocol):
     """A real or simulated directory that holds the log under test.
 
-    The log's files and cache should be just a few KiB, so that the checks overflow both.
+    The log's files and cache should be just a few KiB, so the checks overflow both.
     """
 
     def reset(self) -> None:

@@ -5,7 +5,7 @@ requests. The ``interfaces.peers`` contract therefore applies with these differe
 
 E-01  A payload is a raftpb.Message. While no stream is open, each message is sent as a
       separate request, so messages may be reordered.
-E-02  A stream's metadata is the raftpb.Message that announces a snapshot, and its chunks
+E-02  A stream's metadata is the raftpb.Message that announces a snapshot; its chunks
       form a database file. Chunk boundaries are lost, and ``accept`` sends no response.
 E-03  Requests between members go through ``request`` and ``PeerHandler.http``.
 E-04  ``ask`` can only list the members. It returns an etcdserverpb.MemberListResponse.

@@ -118,7 +118,7 @@ class PeerOptions(msgspec.Struct, frozen=True):
     """URLs at which peers can reach this member; only etcd's protocol sends them."""
     tls: PeerTls | None = None
     message_bytes_max: int = 512 * 1024 * 1024
-    """Size limit for incoming messages and chunks; exceeding it drops the connection."""
+    """Size limit for incoming messages and chunks; exceeding it disconnects."""
     limits: tuple[LaneLimits, LaneLimits, LaneLimits] = LANE_LIMITS
     stream_window_bytes: int = 1024 * 1024
     """Flow control window for each stream (P-09)."""

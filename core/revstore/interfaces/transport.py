@@ -263,7 +263,7 @@ class ServeOptions(msgspec.Struct, frozen=True):
     """Settings for serving clients."""
 
     urls: Sequence[str]
-    """``http://host:port``, ``https://host:port`` or ``unix:///path``; port 0 picks one."""
+    """``http[s]://host:port`` or ``unix:///path``; port 0 picks a free port."""
     request_bytes_max: int = 1_572_864 + 524_288
     """Request size limit. Larger requests fail with RESOURCE_EXHAUSTED and the message
     "grpc: received message larger than max (SIZE vs. LIMIT)".

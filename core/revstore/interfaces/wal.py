@@ -85,8 +85,8 @@ class Wal(ABC):
     """An open log.
 
     Callers serialize ``append``, ``save_snapshot``, ``purge_to`` and ``close``. Any
-    number of threads may call ``sync`` concurrently, except during ``close``. Any thread
-    may call ``read``, ``term``, ``first_index`` and ``last_index``.
+    number of threads may call ``sync`` concurrently, except during ``close``. Any
+    thread may call ``read``, ``term``, ``first_index`` and ``last_index``.
 
     With ``threaded=True``, the log syncs on its own thread. Otherwise, appends become
     durable only in ``sync``.
@@ -142,8 +142,8 @@ class Wal(ABC):
     def save_snapshot(self, meta: SnapshotMeta) -> None:
         """Durably record that the state up to ``meta.index`` is safe elsewhere.
 
-        If ``meta.index`` is past the last entry, or that entry has a different term, the
-        log drops all entries and resumes after the marker. A marker older than the
+        If ``meta.index`` is past the last entry, or that entry has a different term,
+        the log drops all entries and resumes after the marker. A marker older than the
         latest one is ignored.
 
         Raises:

@@ -32,7 +32,7 @@ def load_source(source: Source, *, trace: bool = False) -> list[Plugin]:
     plugins = _call_hooks(module, where, trace)
     if not plugins:
         raise PluginError(
-            f"{where} registers nothing; it needs a function marked with @hookimpl, for "
+            f"{where} registers nothing; it needs a @hookimpl function, for "
             "example revstore_register_backend(register)"
         )
     kinds = set()
@@ -99,7 +99,7 @@ def _check_options_model(model: Any, where: str) -> None:
     for field in fields:
         if field.required:
             raise PluginError(
-                f"{where}: {model.__name__}.{field.name} needs a default; a plugin must "
+                f"{where}: {model.__name__}.{field.name} needs a default; plugins must "
                 "work without any options"
             )
 

@@ -115,7 +115,7 @@ class PluginManager:
         return sorted(reports, key=lambda r: (rank(r.kind), r.name, r.distribution))
 
     def convert_options(self, kind: Kind, name: str, options: Options = None) -> Any:
-        """Return a plugin's populated options model. Raises: PluginError, ConfigError."""
+        """Return a plugin's validated options. Raises: PluginError, ConfigError."""
         model = self.find(kind, name).options
         return convert_options(model, options or {}, f"{kind} {name!r}")
 
