@@ -24,7 +24,7 @@ from revstore_conformance.failures import (
     NotRun,
     Unsupported,
     bug_location,
-    in_suite,
+    is_reportable,
     plugin_location,
     summarize,
 )
@@ -141,7 +141,7 @@ def _failed_statement(error: BaseException) -> str:
     if isinstance(error, CallTimeoutError):
         return error.statement
     frames = traceback.walk_tb(error.__traceback__)
-    depth = max(n for n, (frame, _) in enumerate(frames) if in_suite(frame))
+    depth = max(n for n, (frame, _) in enumerate(frames) if is_reportable(frame))
     inner = traceback.extract_tb(error.__traceback__)[depth]
     lines, first = linecache.getlines(inner.filename), inner.lineno or 1
     return textwrap.dedent(

@@ -16,7 +16,7 @@ from itertools import takewhile
 from types import FrameType
 from typing import Any, Generic, TypeVar
 
-from revstore_conformance.failures import in_suite
+from revstore_conformance.failures import in_suite, is_reportable
 from revstore_conformance.resources import is_busy
 
 T = TypeVar("T")
@@ -102,7 +102,7 @@ def _position(thread: threading.Thread) -> object:
 
 
 def _first_suite_line(frames: Iterable[FrameType]) -> str:
-    for frame in filter(in_suite, frames):
+    for frame in filter(is_reportable, frames):
         return linecache.getline(frame.f_code.co_filename, frame.f_lineno).strip()
     return ""
 

@@ -37,6 +37,7 @@ def child_error(output: str) -> ClauseError:
 
 def expect_error(kind: type[Exception], call: Callable[[], object], what: str) -> str:
     """Return the message ``call`` raises. Spares child processes importing pytest."""
+    __tracebackhide__ = True
     try:
         call()
     except kind as error:
@@ -46,6 +47,11 @@ def expect_error(kind: type[Exception], call: Callable[[], object], what: str) -
 
 def in_suite(frame: FrameType) -> bool:
     return str(frame.f_globals.get("__name__")).startswith("revstore_conformance.")
+
+
+def is_reportable(frame: FrameType) -> bool:
+    """Return True for suite frames, except helpers that set ``__tracebackhide__``."""
+    return in_suite(frame) and "__tracebackhide__" not in frame.f_code.co_varnames
 
 
 def plugin_location(error: BaseException) -> str:

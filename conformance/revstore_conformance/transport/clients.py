@@ -81,6 +81,7 @@ async def serve(
 
 
 async def with_timeout(work: Awaitable[T]) -> T:
+    __tracebackhide__ = True
     return await asyncio.wait_for(work, TIMEOUT_S)
 
 

@@ -9,7 +9,7 @@ from typing import Protocol
 from revstore.interfaces.wal import Wal
 from revstore.types import Entry
 from revstore_conformance.failures import NotRun
-from revstore_conformance.harness import PluginUnderTest
+from revstore_conformance.harness import Check, PluginUnderTest
 
 METADATA = b"\x00member 1\xff"
 TIMEOUT_S = 20.0
@@ -37,6 +37,10 @@ class LogDirectory(Protocol):
 class WalHarness(PluginUnderTest, LogDirectory):
     hang_clause = "W-15"
     _directory: Path | None = None
+
+    def perform(self, check: Check) -> None:
+        self.reset()  # A failed check is rerun, and may have left its log open.
+        check(self)
 
     def reset(self) -> None:
         self._directory = None
