@@ -9,7 +9,6 @@ from typing import Any, overload
 from google.protobuf.message import Message
 from msgspec import UNSET, UnsetType
 
-from revstore.aio import AsyncStore
 from revstore.client.admin import AuthAdmin, Cluster, Maintenance
 from revstore.client.caller import Caller, CallOptions
 from revstore.client.connection import (
@@ -29,7 +28,7 @@ from revstore.codecs import Codec, check_codec
 from revstore.common.closing import AsyncOpening
 from revstore.errors import UsageError
 from revstore.interfaces.channel import ChannelOptions, ChannelTls
-from revstore.library.aio.store import AsyncBaseStore, AsyncTypedStore
+from revstore.library.aio.store import AsyncBaseStore, AsyncStore, AsyncTypedStore
 from revstore.library.arguments import deadline_after
 from revstore.library.methods import Method, Response
 from revstore.library.values import T
