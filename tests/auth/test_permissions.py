@@ -17,14 +17,8 @@ from revstore.state.auth.permissions import (
     request_range,
 )
 
-ALPHABET = (0, 1, 2)
-DEPTH = 3
-POINTS = sorted(
-    bytes(letters)
-    for length in range(DEPTH + 2)
-    for letters in itertools.product(ALPHABET, repeat=length)
-)
-"""Every string that can lie inside or on the border of a range of short keys."""
+POINTS = [bytes(key) for n in range(5) for key in itertools.product(range(3), repeat=n)]
+"""Enough keys to probe the interior and the edges of any range over ``KEYS``."""
 
 KEYS = st.binary(max_size=2).map(lambda raw: bytes(byte % 3 for byte in raw))
 ENDS = st.one_of(KEYS, st.just(OPEN_END), st.just(b""))
@@ -32,7 +26,6 @@ NEAR_INFINITY = b"\xff" * 8
 
 
 def inside(point: bytes, start: bytes, end: bytes | None) -> bool:
-    """Whether a point lies in a half-open range."""
     return start <= point and (end is None or point < end)
 
 
@@ -40,12 +33,9 @@ def inside(point: bytes, start: bytes, end: bytes | None) -> bool:
 def test_coverage_matches_pointwise_check(
     granted: list[tuple[bytes, bytes]], key: bytes, end: bytes
 ) -> None:
-    """A range is covered exactly if each point of it lies in some granted range."""
-    spans = [
-        span
-        for start, stop in granted
-        if (span := granted_range(Permission(key=start, range_end=stop))) is not None
-    ]
+    """A range is covered iff every key in it lies in some granted range."""
+    ranges = [granted_range(Permission(key=lo, range_end=hi)) for lo, hi in granted]
+    spans = [span for span in ranges if span is not None]
     wanted = request_range(key, end)
     points = [*POINTS, NEAR_INFINITY]
     naive = all(
@@ -57,8 +47,8 @@ def test_coverage_matches_pointwise_check(
     assert RangeSet(spans).covers_key(key) == RangeSet(spans).covers(key, key + b"\0")
 
 
-def test_open_end_needs_infinity() -> None:
-    """An open-ended request is rejected unless one grant reaches infinity."""
+def test_open_ended_request() -> None:
+    """An open-ended request requires an open-ended grant."""
     finite = RangeSet([(b"a", b"\xff" * 40)])
     open_ended = RangeSet([(b"a", b"c"), (b"b", None)])
     assert not finite.covers(*request_range(b"a", OPEN_END))
@@ -75,26 +65,19 @@ def test_adjacent_ranges_merge() -> None:
 
 
 def test_empty_request_needs_its_key() -> None:
-    """A range whose end is not after its key is judged as the key alone."""
+    """An empty range is checked as if it were just its start key."""
     assert request_range(b"c", b"a") == (b"c", b"c\0")
     assert request_range(b"c", b"c") == (b"c", b"c\0")
     assert not RangeSet([(b"a", b"c")]).covers(*request_range(b"c", b"a"))
 
 
-def test_types_fill_the_right_sets() -> None:
+def test_permission_types() -> None:
     """READ, WRITE and READWRITE grant exactly the named access."""
-    permissions = UserPermissions(
-        False,
-        [
-            Permission(permType=Permission.READ, key=b"r"),
-            Permission(permType=Permission.WRITE, key=b"w"),
-            Permission(permType=Permission.READWRITE, key=b"x"),
-        ],
-    )
-    readable = [key for key in (b"r", b"w", b"x") if permissions.read.covers_key(key)]
-    writable = [key for key in (b"r", b"w", b"x") if permissions.write.covers_key(key)]
-    assert readable == [b"r", b"x"]
-    assert writable == [b"w", b"x"]
+    types = {b"r": "READ", b"w": "WRITE", b"x": "READWRITE"}
+    granted = [Permission(permType=kind, key=key) for key, kind in types.items()]
+    permissions = UserPermissions(False, granted)
+    assert list(filter(permissions.read.covers_key, types)) == [b"r", b"x"]
+    assert list(filter(permissions.write.covers_key, types)) == [b"w", b"x"]
 
 
 def test_permission_validation() -> None:

@@ -9,33 +9,30 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.api.member import FakeMember
+from tests.auth.support import apply, build, change_password, try_apply
+from tests.support.store import outcome
 
 from revstore import errors
 from revstore.errors import ApiError, ConfigError
 from revstore.proto import raft_internal_pb2, rpc_pb2
 from revstore.proto.auth_pb2 import Permission, UserAddOptions
 from revstore.requests import Tag
-from revstore.state.auth import AUTH_APPLY, AuthInfo, AuthStore, state
+from revstore.state.auth import state
+from revstore.state.auth.info import AuthInfo
 from revstore.state.auth.passwords import to_wire
+from revstore.state.auth.store import AUTH_APPLY, AuthStore
 from revstore.state.mvcc.tables import AUTH
 
 HASH = to_wire(b"$2a$04$" + b"a" * 53)
 OTHER_HASH = to_wire(b"$2a$04$" + b"b" * 53)
 
 
-def outcome(member: FakeMember, tag: int, request: Any) -> ApiError | None:
-    """Apply a request as a log entry; return the error, or None on success."""
-    result = member.apply(tag, request, member.info("root"))
-    return result if isinstance(result, ApiError) else None
-
-
 def rows(member: FakeMember) -> list[tuple[bytes, bytes]]:
-    """Return the stored users, roles and enabled flag."""
     return member.store.system_scan(AUTH)
 
 
 def test_every_auth_request_has_a_handler() -> None:
-    """Each auth field of InternalRaftRequest can be applied, and nothing else."""
+    """The handlers match InternalRaftRequest's auth fields exactly."""
     fields = raft_internal_pb2.InternalRaftRequest.DESCRIPTOR.fields
     auth_fields = {field.number for field in fields if field.name.startswith("auth")}
     assert set(AUTH_APPLY) == auth_fields
@@ -47,139 +44,78 @@ def test_only_changes_increment_revision(member: FakeMember) -> None:
     assert auth.revision == 1
     member.add_user("u", "p")
     assert auth.revision == 2
-    again = rpc_pb2.AuthUserAddRequest(name="u", hashedPassword=HASH)
-    assert outcome(member, Tag.AUTH_USER_ADD, again) == errors.USER_ALREADY_EXIST
+    error = try_apply(member, Tag.AUTH_USER_ADD, name="u", hashedPassword=HASH)
+    assert error == errors.USER_ALREADY_EXIST
     assert auth.revision == 2
     member.add_role("r")
-    grant = rpc_pb2.AuthUserGrantRoleRequest(user="u", role="r")
-    assert outcome(member, Tag.AUTH_USER_GRANT_ROLE, grant) is None
-    assert outcome(member, Tag.AUTH_USER_GRANT_ROLE, grant) is None
+    for _ in range(2):
+        apply(member, Tag.AUTH_USER_GRANT_ROLE, user="u", role="r")
     assert auth.revision == 4
-    assert outcome(member, Tag.AUTH_DISABLE, rpc_pb2.AuthDisableRequest()) is None
+    apply(member, Tag.AUTH_DISABLE)
     assert auth.revision == 4
     member.enable_auth()
     assert auth.revision == 6
-    assert outcome(member, Tag.AUTH_ENABLE, rpc_pb2.AuthEnableRequest()) is None
+    apply(member, Tag.AUTH_ENABLE)
     assert auth.revision == 6
-    assert outcome(member, Tag.AUTH_DISABLE, rpc_pb2.AuthDisableRequest()) is None
+    apply(member, Tag.AUTH_DISABLE)
     assert auth.revision == 7
 
 
-ERRORS = [
-    (Tag.AUTH_USER_ADD, rpc_pb2.AuthUserAddRequest(), errors.USER_EMPTY),
-    (
-        Tag.AUTH_USER_ADD,
-        rpc_pb2.AuthUserAddRequest(name="n", password="clear"),
-        errors.INVALID_AUTH_MGMT,
-    ),
-    (
-        Tag.AUTH_USER_ADD,
-        rpc_pb2.AuthUserAddRequest(name="n", hashedPassword="!"),
-        errors.INVALID_AUTH_MGMT,
-    ),
-    (
-        Tag.AUTH_USER_DELETE,
-        rpc_pb2.AuthUserDeleteRequest(name="n"),
-        errors.USER_NOT_FOUND,
-    ),
-    (Tag.AUTH_USER_GET, rpc_pb2.AuthUserGetRequest(name="n"), errors.USER_NOT_FOUND),
-    (
-        Tag.AUTH_USER_CHANGE_PASSWORD,
-        rpc_pb2.AuthUserChangePasswordRequest(name="u", password="clear"),
-        errors.INVALID_AUTH_MGMT,
-    ),
-    (
-        Tag.AUTH_USER_REVOKE_ROLE,
-        rpc_pb2.AuthUserRevokeRoleRequest(name="n"),
-        errors.USER_NOT_FOUND,
-    ),
-    (Tag.AUTH_ROLE_ADD, rpc_pb2.AuthRoleAddRequest(), errors.ROLE_EMPTY),
-    (
-        Tag.AUTH_ROLE_ADD,
-        rpc_pb2.AuthRoleAddRequest(name="r"),
-        errors.ROLE_ALREADY_EXIST,
-    ),
-    (Tag.AUTH_ROLE_GET, rpc_pb2.AuthRoleGetRequest(role="n"), errors.ROLE_NOT_FOUND),
-    (
-        Tag.AUTH_ROLE_DELETE,
-        rpc_pb2.AuthRoleDeleteRequest(role="n"),
-        errors.ROLE_NOT_FOUND,
-    ),
-    (
-        Tag.AUTH_ROLE_GRANT_PERMISSION,
-        rpc_pb2.AuthRoleGrantPermissionRequest(name="r"),
-        errors.PERMISSION_NOT_GIVEN,
-    ),
-    (
-        Tag.AUTH_ROLE_GRANT_PERMISSION,
-        rpc_pb2.AuthRoleGrantPermissionRequest(name="r", perm=Permission()),
-        errors.INVALID_AUTH_MGMT,
-    ),
-    (
-        Tag.AUTH_ROLE_REVOKE_PERMISSION,
-        rpc_pb2.AuthRoleRevokePermissionRequest(role="n"),
-        errors.ROLE_NOT_FOUND,
-    ),
-    (
-        Tag.AUTHENTICATE,
-        raft_internal_pb2.InternalAuthenticateRequest(name="n"),
-        errors.AUTH_FAILED,
-    ),
-]
-
-
-@pytest.mark.parametrize(("tag", "request_", "error"), ERRORS)
-def test_errors_change_nothing(
-    member: FakeMember, tag: int, request_: Any, error: ApiError
-) -> None:
-    """A rejected change leaves rows and revision as they were."""
+def test_errors_change_nothing(member: FakeMember) -> None:
+    """A rejected request leaves the rows and the auth revision untouched."""
     member.add_role("r")
     member.add_user("u", "p")
     member.enable_auth()
-    before = rows(member)
-    assert outcome(member, tag, request_) == error
-    assert rows(member) == before
+    before, invalid = rows(member), errors.INVALID_AUTH_MGMT
+
+    def check(tag: Tag, error: ApiError, **fields: Any) -> None:
+        assert try_apply(member, tag, **fields) == error
+        assert rows(member) == before
+
+    check(Tag.AUTH_USER_ADD, errors.USER_EMPTY)
+    check(Tag.AUTH_USER_ADD, invalid, name="n", password="plaintext")
+    check(Tag.AUTH_USER_ADD, invalid, name="n", hashedPassword="!")
+    check(Tag.AUTH_USER_DELETE, errors.USER_NOT_FOUND, name="n")
+    check(Tag.AUTH_USER_GET, errors.USER_NOT_FOUND, name="n")
+    check(Tag.AUTH_USER_CHANGE_PASSWORD, invalid, name="u", password="plaintext")
+    check(Tag.AUTH_USER_REVOKE_ROLE, errors.USER_NOT_FOUND, name="n")
+    check(Tag.AUTH_ROLE_ADD, errors.ROLE_EMPTY)
+    check(Tag.AUTH_ROLE_ADD, errors.ROLE_ALREADY_EXIST, name="r")
+    check(Tag.AUTH_ROLE_GET, errors.ROLE_NOT_FOUND, role="n")
+    check(Tag.AUTH_ROLE_DELETE, errors.ROLE_NOT_FOUND, role="n")
+    check(Tag.AUTH_ROLE_GRANT_PERMISSION, errors.PERMISSION_NOT_GIVEN, name="r")
+    check(Tag.AUTH_ROLE_GRANT_PERMISSION, invalid, name="r", perm=Permission())
+    check(Tag.AUTH_ROLE_REVOKE_PERMISSION, errors.ROLE_NOT_FOUND, role="n")
+    check(Tag.AUTHENTICATE, errors.AUTH_FAILED, name="n")
 
 
 def test_no_token_while_auth_is_off(member: FakeMember) -> None:
     """Authenticate is rejected while auth is off."""
-    request = raft_internal_pb2.InternalAuthenticateRequest(name="u")
-    assert outcome(member, Tag.AUTHENTICATE, request) == errors.AUTH_NOT_ENABLED
+    assert try_apply(member, Tag.AUTHENTICATE, name="u") == errors.AUTH_NOT_ENABLED
 
 
 def test_root_is_unprotected_while_auth_is_off(member: FakeMember) -> None:
     """Root is protected only while auth is enabled."""
     member.add_user("root", "p", "root")
     member.add_role("root")
-    for tag, request in (
-        (
-            Tag.AUTH_USER_REVOKE_ROLE,
-            rpc_pb2.AuthUserRevokeRoleRequest(name="root", role="root"),
-        ),
-        (Tag.AUTH_ROLE_DELETE, rpc_pb2.AuthRoleDeleteRequest(role="root")),
-        (Tag.AUTH_USER_DELETE, rpc_pb2.AuthUserDeleteRequest(name="root")),
-    ):
-        assert outcome(member, tag, request) is None
-    enable = rpc_pb2.AuthEnableRequest()
-    assert outcome(member, Tag.AUTH_ENABLE, enable) == errors.ROOT_USER_NOT_EXIST
+    apply(member, Tag.AUTH_USER_REVOKE_ROLE, name="root", role="root")
+    apply(member, Tag.AUTH_ROLE_DELETE, role="root")
+    apply(member, Tag.AUTH_USER_DELETE, name="root")
+    assert try_apply(member, Tag.AUTH_ENABLE) == errors.ROOT_USER_NOT_EXIST
+
+
+def role_permissions(member: FakeMember, role: str) -> list[tuple[int, bytes, bytes]]:
+    request = rpc_pb2.AuthRoleGetRequest(role=role)
+    response = member.call("Auth/RoleGet", request, rpc_pb2.AuthRoleGetResponse)
+    return [(perm.permType, perm.key, perm.range_end) for perm in response.perm]
 
 
 def test_permissions_are_sorted_and_replaced(member: FakeMember) -> None:
-    """One permission per range, the newest type wins, listed by key and end."""
-    member.add_role(
-        "r",
-        (Permission.READ, b"b", b""),
-        (Permission.READ, b"a", b"z"),
-        (Permission.READ, b"a", b"c"),
-        (Permission.WRITE, b"a", b"z"),
-    )
-    request = rpc_pb2.AuthRoleGetRequest(role="r")
-    response = member.call("Auth/RoleGet", request, rpc_pb2.AuthRoleGetResponse)
-    assert [(perm.key, perm.range_end, perm.permType) for perm in response.perm] == [
-        (b"a", b"c", Permission.READ),
-        (b"a", b"z", Permission.WRITE),
-        (b"b", b"", Permission.READ),
-    ]
+    """A role keeps the latest permission for each range, sorted by key and end."""
+    first, last = (Permission.READ, b"a", b"c"), (Permission.READ, b"b", b"")
+    old, new = (Permission.READ, b"a", b"z"), (Permission.WRITE, b"a", b"z")
+    member.add_role("r", last, old, first, new)
+    assert role_permissions(member, "r") == [first, new, last]
 
 
 def test_deleting_role_revokes_it_from_users(member: FakeMember) -> None:
@@ -196,11 +132,7 @@ def test_deleting_role_revokes_it_from_users(member: FakeMember) -> None:
 def test_root_role_reports_full_access(member: FakeMember) -> None:
     """Once created, the root role is listed with read and write access to all keys."""
     member.add_role("root")
-    request = rpc_pb2.AuthRoleGetRequest(role="root")
-    response = member.call("Auth/RoleGet", request, rpc_pb2.AuthRoleGetResponse)
-    assert [(p.permType, p.key, p.range_end) for p in response.perm] == [
-        (Permission.READWRITE, b"", b"\0")
-    ]
+    assert role_permissions(member, "root") == [(Permission.READWRITE, b"", b"\0")]
 
 
 def test_passwordless_user_stays_passwordless(member: FakeMember) -> None:
@@ -215,7 +147,7 @@ def test_passwordless_user_stays_passwordless(member: FakeMember) -> None:
     assert member.rejection("Auth/Authenticate", log_in) == errors.NO_PASSWORD_USER
 
 
-def test_reload_gives_the_same_state(member: FakeMember) -> None:
+def test_reload_preserves_state(member: FakeMember) -> None:
     """The in-memory state depends only on the stored rows."""
     member.add_role("r", (Permission.READ, b"a", b"\0"))
     member.add_user("u", "p", "r")
@@ -242,40 +174,37 @@ def test_deleted_user_has_no_permissions(member: FakeMember) -> None:
     root = member.enable_auth()
     member.auth.check_admin(member.info("other"))
     member.do("Auth/UserDelete", rpc_pb2.AuthUserDeleteRequest(name="other"), root)
-    with pytest.raises(ApiError) as caught:
-        member.auth.check_admin(member.info("other"))
-    assert caught.value == errors.USER_NOT_FOUND
+    error = outcome(member.auth.check_admin, member.info("other"))
+    assert error == errors.USER_NOT_FOUND
 
 
-def test_reload_forgets_tokens_of_changed_passwords(member: FakeMember) -> None:
-    """A snapshot with a password change or user deletion invalidates those tokens."""
-    for name in ("same", "changed", "gone"):
+def install_snapshot(member: FakeMember, source: FakeMember) -> None:
+    for key, _ in rows(member):
+        member.store.system_delete(AUTH, key)
+    for key, value in rows(source):
+        member.store.system_put(AUTH, key, value)
+    member.auth.reload()
+    assert member.auth.revision == source.auth.revision
+
+
+def test_snapshot_invalidates_tokens(member: FakeMember) -> None:
+    """It invalidates the tokens of changed and deleted users, or all if auth is off."""
+    names, authenticate = ("same", "changed", "deleted"), member.auth.authenticate
+    for name in names:
         member.add_user(name, name)
-    root = member.enable_auth()
-    tokens = {name: member.log_in(name, name) for name in ("same", "changed", "gone")}
-    with FakeMember() as ahead:
-        for key, value in rows(member):
-            ahead.store.system_put(AUTH, key, value)
-        ahead.auth.reload()
-        root = ahead.log_in("root", "rp")
-        change = rpc_pb2.AuthUserChangePasswordRequest(name="changed", password="x")
-        ahead.do("Auth/UserChangePassword", change, root)
-        ahead.do("Auth/UserDelete", rpc_pb2.AuthUserDeleteRequest(name="gone"), root)
-        member.auth.reload(ahead.store)
-        assert member.auth.revision == ahead.auth.revision
-    assert member.auth.authenticate({"token": tokens["same"]}) == member.info("same")
-    for name in ("changed", "gone"):
-        with pytest.raises(ApiError) as caught:
-            member.auth.authenticate({"token": tokens[name]})
-        assert caught.value == errors.INVALID_AUTH_TOKEN
-
-
-def test_reload_into_disabled_forgets_all_tokens(member: FakeMember) -> None:
-    """After a snapshot with auth off, no token is remembered."""
-    token = member.enable_auth()
-    with FakeMember() as other:
-        member.auth.reload(other.store)
-    assert member.auth.authenticate({"token": token}) is None
+    member.enable_auth()
+    same, changed, deleted = ({"token": member.log_in(name, name)} for name in names)
+    with FakeMember() as leader:
+        install_snapshot(leader, member)
+        change_password(leader, "changed")
+        apply(leader, Tag.AUTH_USER_DELETE, name="deleted")
+        install_snapshot(member, leader)
+        assert authenticate(same) == member.info("same")
+        assert outcome(authenticate, changed) == errors.INVALID_AUTH_TOKEN
+        assert outcome(authenticate, deleted) == errors.INVALID_AUTH_TOKEN
+        apply(leader, Tag.AUTH_DISABLE)
+        install_snapshot(member, leader)
+    assert authenticate(same) is None
     assert len(member.auth.tokens) == 0  # type: ignore[arg-type]  # SimpleTokens
 
 
@@ -284,7 +213,7 @@ def test_cost_is_checked(member: FakeMember) -> None:
     for cost in (3, 32):
         with pytest.raises(ConfigError, match=r"4\.\.31"):
             AuthStore(
-                member.store, clock=member.clock, random=Random(1), bcrypt_cost=cost
+                member.store, clock=member.clock, random=Random(), bcrypt_cost=cost
             )
 
 
@@ -294,77 +223,38 @@ HASHES = st.sampled_from([HASH, OTHER_HASH, ""])
 TYPES = st.sampled_from([Permission.READ, Permission.WRITE, Permission.READWRITE])
 
 
-def entry_strategy(tag: int, kind: Any, **fields: Any) -> st.SearchStrategy[Any]:
-    """Entries of a kind with any of the values."""
-    return st.tuples(st.just(tag), st.builds(kind, **fields))
+def entries_for(tag: int, **fields: Any) -> st.SearchStrategy[Any]:
+    return st.fixed_dictionaries(fields).map(lambda kwargs: (tag, build(tag, **kwargs)))
 
 
 PERMISSIONS = st.builds(Permission, permType=TYPES, key=KEYS, range_end=KEYS)
 REQUESTS = st.one_of(
-    entry_strategy(Tag.AUTH_ENABLE, rpc_pb2.AuthEnableRequest),
-    entry_strategy(Tag.AUTH_DISABLE, rpc_pb2.AuthDisableRequest),
-    entry_strategy(
-        Tag.AUTH_USER_ADD, rpc_pb2.AuthUserAddRequest, name=NAMES, hashedPassword=HASHES
-    ),
-    entry_strategy(Tag.AUTH_USER_DELETE, rpc_pb2.AuthUserDeleteRequest, name=NAMES),
-    entry_strategy(
-        Tag.AUTH_USER_CHANGE_PASSWORD,
-        rpc_pb2.AuthUserChangePasswordRequest,
-        name=NAMES,
-        hashedPassword=HASHES,
-    ),
-    entry_strategy(
-        Tag.AUTH_USER_GRANT_ROLE,
-        rpc_pb2.AuthUserGrantRoleRequest,
-        user=NAMES,
-        role=NAMES,
-    ),
-    entry_strategy(
-        Tag.AUTH_USER_REVOKE_ROLE,
-        rpc_pb2.AuthUserRevokeRoleRequest,
-        name=NAMES,
-        role=NAMES,
-    ),
-    entry_strategy(Tag.AUTH_ROLE_ADD, rpc_pb2.AuthRoleAddRequest, name=NAMES),
-    entry_strategy(Tag.AUTH_ROLE_DELETE, rpc_pb2.AuthRoleDeleteRequest, role=NAMES),
-    entry_strategy(
-        Tag.AUTH_ROLE_GRANT_PERMISSION,
-        rpc_pb2.AuthRoleGrantPermissionRequest,
-        name=NAMES,
-        perm=PERMISSIONS,
-    ),
-    entry_strategy(
-        Tag.AUTH_ROLE_REVOKE_PERMISSION,
-        rpc_pb2.AuthRoleRevokePermissionRequest,
-        role=NAMES,
-        key=KEYS,
-        range_end=KEYS,
-    ),
-    entry_strategy(
-        Tag.AUTHENTICATE,
-        raft_internal_pb2.InternalAuthenticateRequest,
-        name=NAMES,
-        simple_token=st.just("t"),
-    ),
+    entries_for(Tag.AUTH_ENABLE),
+    entries_for(Tag.AUTH_DISABLE),
+    entries_for(Tag.AUTH_USER_ADD, name=NAMES, hashedPassword=HASHES),
+    entries_for(Tag.AUTH_USER_DELETE, name=NAMES),
+    entries_for(Tag.AUTH_USER_CHANGE_PASSWORD, name=NAMES, hashedPassword=HASHES),
+    entries_for(Tag.AUTH_USER_GRANT_ROLE, user=NAMES, role=NAMES),
+    entries_for(Tag.AUTH_USER_REVOKE_ROLE, name=NAMES, role=NAMES),
+    entries_for(Tag.AUTH_ROLE_ADD, name=NAMES),
+    entries_for(Tag.AUTH_ROLE_DELETE, role=NAMES),
+    entries_for(Tag.AUTH_ROLE_GRANT_PERMISSION, name=NAMES, perm=PERMISSIONS),
+    entries_for(Tag.AUTH_ROLE_REVOKE_PERMISSION, role=NAMES, key=KEYS, range_end=KEYS),
+    entries_for(Tag.AUTHENTICATE, name=NAMES, simple_token=st.just("t")),
 )
 CALLERS = st.sampled_from([None, "root", "a", "stale"])
 
 
 @settings(max_examples=60, deadline=None)
 @given(entries=st.lists(st.tuples(REQUESTS, CALLERS), max_size=25), data=st.data())
-def test_same_entries_same_rows(
+def test_apply_is_deterministic(
     entries: list[tuple[tuple[int, Any], str | None]], data: st.DataObject
 ) -> None:
-    """Members that apply the same entries get the same rows, responses and errors.
-
-    This holds even if one of them reloads from its rows at any point.
-    """
+    """Members agree on rows, responses and errors, even if one reloads midway."""
     with FakeMember() as first, FakeMember() as other:
         for member in (first, other):
-            add = rpc_pb2.AuthUserAddRequest(name="root", hashedPassword=HASH)
-            grant = rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root")
-            member.apply(Tag.AUTH_USER_ADD, add, None)
-            member.apply(Tag.AUTH_USER_GRANT_ROLE, grant, None)
+            apply(member, Tag.AUTH_USER_ADD, name="root", hashedPassword=HASH)
+            apply(member, Tag.AUTH_USER_GRANT_ROLE, user="root", role="root")
         reload_at = data.draw(st.integers(0, max(len(entries) - 1, 0)))
         for position, ((tag, request), caller) in enumerate(entries):
             info = None
@@ -385,16 +275,13 @@ def test_role_size_limit(member: FakeMember, monkeypatch: pytest.MonkeyPatch) ->
     """A grant over the limit changes nothing, and the error states the limit."""
     monkeypatch.setattr(state, "ROW_BYTES_MAX", 200)
     member.add_role("r")
-    error = None
     for number in range(40):
         before = member.auth.revision
-        permission = Permission(key=b"key/%d" % number)
-        grant = rpc_pb2.AuthRoleGrantPermissionRequest(name="r", perm=permission)
-        error = outcome(member, Tag.AUTH_ROLE_GRANT_PERMISSION, grant)
-        if error is not None:
+        grant = {"name": "r", "perm": Permission(key=b"key/%d" % number)}
+        if error := try_apply(member, Tag.AUTH_ROLE_GRANT_PERMISSION, **grant):
             break
     assert error is not None
     assert "the limit is 200" in error.message
     assert member.auth.revision == before
     member.auth.reload()
-    assert outcome(member, Tag.AUTH_ROLE_GRANT_PERMISSION, grant) == error
+    assert try_apply(member, Tag.AUTH_ROLE_GRANT_PERMISSION, **grant) == error

@@ -7,27 +7,26 @@ from random import Random
 
 import pytest
 from tests.api.member import FakeMember
+from tests.support.store import outcome
 
 from revstore import errors
-from revstore.errors import ApiError, ConfigError
+from revstore.errors import ConfigError
 from revstore.proto import rpc_pb2
 from revstore.state.auth.token_kinds import make_tokens
-from revstore.state.auth.tokens import SimpleTokens, looks_simple, token_of
+from revstore.state.auth.tokens import SimpleTokens, get_token, looks_simple
 
 
-def make(member: FakeMember, **options: int) -> SimpleTokens:
-    """A provider on the member's clock."""
-    return SimpleTokens(member.clock, Random(1), **options)
+def make_provider(member: FakeMember, ttl_s: float = 300) -> SimpleTokens:
+    return SimpleTokens(member.clock, Random(1), ttl_s)
 
 
 def owner(tokens: SimpleTokens, token: str) -> str | None:
-    """Return the token's user."""
     info = tokens.find(token, 7)
     return None if info is None else info.username
 
 
 def test_format(member: FakeMember) -> None:
-    """A token is 16 letters, a dot and the index of its entry."""
+    """A token is 16 letters, a dot, and the index just before its entry."""
     member.enable_auth()
     first = member.log_in("root", "rp")
     second = member.log_in("root", "rp")
@@ -42,7 +41,7 @@ def test_format(member: FakeMember) -> None:
 
 def test_sliding_expiry(member: FakeMember) -> None:
     """Each use resets a token's TTL; an unused token expires."""
-    tokens = make(member, ttl_s=300)
+    tokens = make_provider(member, ttl_s=300)
     token = tokens.assign("u", tokens.make_prefix(), 1, 1)
     for _use in range(3):
         member.clock.time += 299
@@ -54,7 +53,7 @@ def test_sliding_expiry(member: FakeMember) -> None:
 
 def test_expired_tokens_are_evicted(member: FakeMember) -> None:
     """Unused tokens do not accumulate, regardless of access order."""
-    tokens = make(member, ttl_s=10)
+    tokens = make_provider(member, ttl_s=10)
     early = tokens.assign("a", "a", 1, 1)
     member.clock.time += 5
     tokens.assign("b", "b", 2, 1)
@@ -67,9 +66,10 @@ def test_expired_tokens_are_evicted(member: FakeMember) -> None:
     assert len(tokens) == 1
 
 
-def test_table_is_bounded(member: FakeMember) -> None:
+def test_table_is_bounded(member: FakeMember, monkeypatch: pytest.MonkeyPatch) -> None:
     """At the limit, the least recently used token is evicted."""
-    tokens = make(member, tokens_max=2)
+    monkeypatch.setattr("revstore.state.auth.tokens.TOKENS_MAX", 2)
+    tokens = make_provider(member)
     one, two = (tokens.assign("u", prefix, 1, 1) for prefix in "ab")
     assert owner(tokens, one) == "u"
     three = tokens.assign("u", "c", 1, 1)
@@ -84,38 +84,29 @@ def test_token_uses_current_revision(member: FakeMember) -> None:
     assert info == member.info("root")
 
 
-@pytest.mark.parametrize(
-    ("name", "form"),
-    [
-        ("token", "{}"),
-        ("token", "Bearer {}"),
-        ("authorization", "{}"),
-        ("authorization", "Bearer {}"),
-    ],
-)
-def test_token_metadata_keys(member: FakeMember, name: str, form: str) -> None:
+@pytest.mark.parametrize("name", ["token", "authorization"])
+def test_token_metadata_keys(member: FakeMember, name: str) -> None:
     """Both metadata keys work, with and without the Bearer prefix."""
     token = member.enable_auth()
-    info = member.auth.authenticate({name: form.format(token)})
-    assert info == member.info("root")
+    for value in (token, f"Bearer {token}"):
+        assert member.auth.authenticate({name: value}) == member.info("root")
 
 
 def test_token_overrides_authorization() -> None:
     """If both are sent, ``token`` wins; a missing token differs from an empty one."""
-    assert token_of({"token": "a", "authorization": "b"}) == "a"
-    assert token_of({"token": ""}) == ""
-    assert token_of({}) is None
+    assert get_token({"token": "a", "authorization": "b"}) == "a"
+    assert get_token({"token": ""}) == ""
+    assert get_token({}) is None
 
 
-def test_unknown_and_absent(member: FakeMember) -> None:
+def test_unknown_and_missing_tokens(member: FakeMember) -> None:
     """An unknown token is an error; without a token or auth, a client is anonymous."""
     assert member.auth.authenticate({"token": "x"}) is None
     member.enable_auth()
     assert member.auth.authenticate({}) is None
     for token in ("x", ""):
-        with pytest.raises(ApiError) as caught:
-            member.auth.authenticate({"token": token})
-        assert caught.value == errors.INVALID_AUTH_TOKEN
+        error = outcome(member.auth.authenticate, {"token": token})
+        assert error == errors.INVALID_AUTH_TOKEN
 
 
 def test_certificate_identifies_user(member: FakeMember) -> None:
@@ -123,23 +114,15 @@ def test_certificate_identifies_user(member: FakeMember) -> None:
 
     A token takes precedence, and proxied requests do not get the gateway's identity.
     """
-    cert_metadata = {":client-common-name": "alice"}
+    cert, authenticate = {":client-common-name": "alice"}, member.auth.authenticate
     token = member.enable_auth()
-    assert member.auth.authenticate(cert_metadata) is None
+    assert authenticate(cert) is None
     member.auth._certificate_users = True
-    info = member.auth.authenticate(cert_metadata)
-    assert info is not None
-    assert (info.username, info.revision) == ("alice", member.auth.revision)
-    assert member.auth.authenticate({**cert_metadata, "token": token}) == member.info(
-        "root"
-    )
-    with pytest.raises(ApiError) as caught:
-        member.auth.authenticate({**cert_metadata, "token": "x"})
-    assert caught.value == errors.INVALID_AUTH_TOKEN
-    assert (
-        member.auth.authenticate({**cert_metadata, "grpcgateway-accept": "*/*"}) is None
-    )
-    assert member.auth.authenticate({":client-common-name": ""}) is None
+    assert authenticate(cert) == member.info("alice")
+    assert authenticate(cert | {"token": token}) == member.info("root")
+    assert outcome(authenticate, cert | {"token": "x"}) == errors.INVALID_AUTH_TOKEN
+    assert authenticate(cert | {"grpcgateway-accept": "*/*"}) is None
+    assert authenticate({":client-common-name": ""}) is None
 
 
 def test_token_invalidation(member: FakeMember) -> None:
@@ -162,15 +145,13 @@ def test_token_invalidation(member: FakeMember) -> None:
 @pytest.mark.parametrize(
     "spec", ["", "fancy", "simple,ttl=5", "jwt", "jwt,sign-method=none", "jwt,a,b"]
 )
-def test_unusable_kinds(member: FakeMember, spec: str) -> None:
-    """An unavailable token type is a configuration error."""
+def test_invalid_spec(member: FakeMember, spec: str) -> None:
+    """An invalid ``--auth-token`` value is a configuration error."""
     with pytest.raises(ConfigError, match="auth-token"):
         make_tokens(spec, member.clock, Random(1), 300, lambda: 0.0)
 
 
-def test_invalid_ttl_and_capacity(member: FakeMember) -> None:
-    """The TTL and table size must be positive."""
+def test_invalid_ttl(member: FakeMember) -> None:
+    """The TTL must be positive."""
     with pytest.raises(ConfigError):
-        make(member, ttl_s=0)
-    with pytest.raises(ConfigError):
-        make(member, tokens_max=0)
+        make_provider(member, ttl_s=0)

@@ -1,1 +1,1 @@
-"""Tests of leases."""
+"""Tests for leases."""

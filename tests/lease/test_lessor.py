@@ -1,14 +1,188 @@
-"""Lease expiry on the primary."""
+"""Lease grants, revocations and checkpoints, and expiry on the primary."""
 
 from __future__ import annotations
 
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 
+from revstore import errors
+from revstore.common.steps import finish
+from revstore.proto import rpc_pb2
+from revstore.proto.lease_pb2 import Lease as LeaseRow
 from revstore.state.lease import lessor as lessor_module
+from revstore.state.lease.apply import apply_checkpoint, apply_grant, apply_revoke
 from revstore.state.lease.lessor import Lessor
-from tests.lease.support import Leases
+from revstore.state.mvcc.tables import LEASE
+from revstore.types import ApplyResult
+from tests.support.clock import ManualClock
+from tests.support.store import memory_store, outcome, put
+
+
+class Leases:
+    """A store and a primary lessor, with requests applied immediately."""
+
+    def __init__(self, *, checkpoints: bool = False) -> None:
+        self.store = memory_store()
+        self.clock = ManualClock()
+        self.checkpoints = checkpoints
+        self.lessor = self.open_lessor()
+        self.lessor.promote(0)
+
+    def open_lessor(self) -> Lessor:
+        """Open a new lessor on the same rows, as a restart or a new leader would."""
+        return Lessor(
+            self.store, self.clock, random=Random(1), checkpoints=self.checkpoints
+        )
+
+    def grant(self, lease_id: int, ttl: int) -> int:
+        """Grant a lease and return the granted TTL."""
+        request = rpc_pb2.LeaseGrantRequest(ID=lease_id, TTL=ttl)
+        result = apply_grant(self.store, self.lessor, request)
+        response = rpc_pb2.LeaseGrantResponse.FromString(result.body)
+        assert lease_id == response.ID
+        return response.TTL
+
+    def grant_many(self, count: int, ttl: int) -> None:
+        for lease_id in range(1, count + 1):
+            self.grant(lease_id, ttl)
+
+    def revoke(self, lease_id: int) -> ApplyResult:
+        request = rpc_pb2.LeaseRevokeRequest(ID=lease_id)
+        return finish(apply_revoke(self.store, self.lessor, request))
+
+    def checkpoint(self, *pairs: tuple[int, int]) -> ApplyResult:
+        request = rpc_pb2.LeaseCheckpointRequest()
+        for lease_id, remaining in pairs:
+            request.checkpoints.add(ID=lease_id, remaining_TTL=remaining)
+        return apply_checkpoint(self.store, self.lessor, request)
+
+    def put(self, key: bytes, lease_id: int) -> None:
+        put(self.store, key, b"", lease_id)
+
+    def rows(self) -> dict[int, tuple[int, int]]:
+        """Return the stored TTL and remaining TTL by lease ID."""
+        rows = [LeaseRow.FromString(row) for _, row in self.store.system_scan(LEASE)]
+        return {row.ID: (row.TTL, row.RemainingTTL) for row in rows}
+
+    def advance(self, seconds: float) -> None:
+        self.clock.time += seconds
+
+    def expired_after(self, seconds: float) -> list[int]:
+        self.advance(seconds)
+        return self.lessor.expired()
+
+    def checkpoints_after(self, seconds: float) -> list[tuple[int, int]]:
+        self.advance(seconds)
+        return [(c.ID, c.remaining_TTL) for c in self.lessor.checkpoints()]
+
+
+@pytest.fixture
+def leases() -> Leases:
+    return Leases()
+
+
+def test_grant_is_stored_without_new_revision(leases: Leases) -> None:
+    """A grant stores the lease and its TTL without changing the revision."""
+    assert leases.grant(42, 100) == 100
+    assert leases.rows() == {42: (100, 0)}
+    assert leases.store.revision == 1
+    assert leases.store.lease_exists(42)
+
+
+@pytest.mark.parametrize("requested", [0, -5, 1, 2])
+def test_minimum_ttl(leases: Leases, requested: int) -> None:
+    """A TTL below the minimum, including zero or negative, is raised to the minimum."""
+    assert leases.grant(1, requested) == 2
+    assert leases.rows() == {1: (2, 0)}
+
+
+def test_negative_ids(leases: Leases) -> None:
+    """Negative IDs work in rows, keys and responses (etcd 14239)."""
+    assert leases.grant(-3, 100) == 100
+    leases.put(b"a", -3)
+    assert leases.store.lease_keys(-3) == [b"a"]
+    assert leases.lessor.renew(-3) == 100
+    assert leases.open_lessor().leases() == [-3]
+    leases.revoke(-3)
+    assert leases.store.get(b"a") is None
+    assert not leases.store.lease_exists(-3)
+
+
+def test_rejected_grants_change_nothing(leases: Leases) -> None:
+    """ID 0, a duplicate ID and an excessive TTL each get a distinct error."""
+    leases.grant(1, 100)
+    for lease_id, ttl, error in (
+        (0, 100, errors.LEASE_NOT_FOUND),
+        (1, 100, errors.LEASE_EXIST),
+        (2, 9_000_000_001, errors.LEASE_TTL_TOO_LARGE),
+        (1, 9_000_000_001, errors.LEASE_TTL_TOO_LARGE),
+    ):
+        assert outcome(leases.grant, lease_id, ttl) == error
+    assert leases.rows() == {1: (100, 0)}
+    assert leases.grant(2, 9_000_000_000) == 9_000_000_000
+
+
+def test_revocation_deletes_its_keys_in_order(leases: Leases) -> None:
+    """All keys are deleted in order in one revision, together with the lease row.
+
+    etcd 13205: leases leaked when the row and keys were not changed atomically.
+    """
+    leases.grant_many(2, 100)
+    for key in (b"c", b"a", b"b"):
+        leases.put(key, 1)
+    leases.put(b"other", 2)
+    leases.put(b"b", 2)
+    leases.store.drain_events()
+    assert leases.revoke(1).revision == 7
+    events = [
+        (e.key, e.revision, e.sub, e.deleted) for e in leases.store.drain_events()
+    ]
+    assert events == [(b"a", 7, 0, True), (b"c", 7, 1, True)]
+    assert leases.rows() == {2: (100, 0)}
+    assert leases.store.lease_keys(2) == [b"b", b"other"]
+    assert leases.lessor.time_to_live(1) is None
+
+
+def test_revoking_empty_lease_keeps_revision(leases: Leases) -> None:
+    """Revoking a lease with no keys creates no revision, and frees its ID."""
+    leases.grant(1, 100)
+    leases.revoke(1)
+    assert leases.store.revision == 1
+    assert leases.rows() == {}
+    assert outcome(leases.revoke, 1) == errors.LEASE_NOT_FOUND
+    leases.grant(1, 50)
+    assert leases.lessor.time_to_live(1) == (50, 50)
+
+
+def test_checkpoint_is_stored(leases: Leases) -> None:
+    """The remaining TTL survives a restart and is used by a new primary.
+
+    A value of 0 clears it, and unknown leases are skipped. See etcd 13508, 13491.
+    """
+    leases.grant(1, 1000)
+    for remaining, expected in ((400, 400), (0, 1000)):
+        leases.checkpoint((99, 5), (1, remaining))
+        assert leases.rows() == {1: (1000, remaining)}
+        other = leases.open_lessor()
+        other.promote(0)
+        assert other.time_to_live(1) == (expected, 1000)
+
+
+def test_followers_store_same_rows(leases: Leases) -> None:
+    """Deadlines are not stored, so a follower ends up with the same rows."""
+    other = Leases()
+    other.lessor.demote()
+    for member in (leases, other):
+        member.grant_many(2, 10)
+        member.put(b"a", 1)
+    assert leases.expired_after(1000) == [1, 2]
+    for member in (leases, other):
+        member.checkpoint((2, 3))
+        member.revoke(1)
+    assert leases.rows() == other.rows() == {2: (10, 3)}
+    assert leases.store.hash_kv() == other.store.hash_kv()
 
 
 def drain(leases: Leases) -> list[int]:
@@ -22,17 +196,17 @@ def drain(leases: Leases) -> list[int]:
         deadline = leases.lessor.next_deadline()
         if deadline is None or deadline > leases.clock.time:
             return revoked
-    raise AssertionError("expiry never comes to an end")
+    raise AssertionError("expiry did not finish")
 
 
 def test_remaining_time_is_rounded_down(leases: Leases) -> None:
     """A 100 s lease reports 99 s remaining right after the grant."""
     leases.grant(1, 100)
-    leases.pass_time(0.001)
+    leases.advance(0.001)
     assert leases.lessor.time_to_live(1) == (99, 100)
-    leases.pass_time(99.5)
+    leases.advance(99.5)
     assert leases.lessor.time_to_live(1) == (0, 100)
-    leases.pass_time(50)
+    leases.advance(50)
     assert leases.lessor.time_to_live(1) == (0, 100)
     assert leases.lessor.time_to_live(9) is None
 
@@ -41,10 +215,8 @@ def test_lease_expires_at_deadline(leases: Leases) -> None:
     """A lease never expires early, and is reported only once."""
     leases.grant(1, 10)
     assert leases.lessor.next_deadline() == 1010.0
-    leases.pass_time(9.999)
-    assert leases.lessor.expired() == []
-    leases.pass_time(0.001)
-    assert leases.lessor.expired() == [1]
+    assert leases.expired_after(9.999) == []
+    assert leases.expired_after(0.001) == [1]
     assert leases.lessor.expired() == []
     assert leases.lessor.next_deadline() is None
 
@@ -52,13 +224,11 @@ def test_lease_expires_at_deadline(leases: Leases) -> None:
 def test_renewal_resets_ttl(leases: Leases) -> None:
     """A renewed lease gets its full TTL again."""
     leases.grant(1, 10)
-    leases.pass_time(9)
+    leases.advance(9)
     assert leases.lessor.renew(1) == 10
-    leases.pass_time(9)
-    assert leases.lessor.expired() == []
+    assert leases.expired_after(9) == []
     assert leases.lessor.next_deadline() == 1019.0
-    leases.pass_time(1)
-    assert leases.lessor.expired() == [1]
+    assert leases.expired_after(1) == [1]
 
 
 def test_dead_lease_cannot_be_renewed(leases: Leases) -> None:
@@ -68,7 +238,7 @@ def test_dead_lease_cannot_be_renewed(leases: Leases) -> None:
     """
     assert leases.lessor.renew(1) == 0
     leases.grant(1, 10)
-    leases.pass_time(10)
+    leases.advance(10)
     assert leases.lessor.renew(1) == 0
     assert leases.lessor.expired() == [1]
     assert leases.lessor.renew(1) == 0
@@ -81,13 +251,11 @@ def test_dead_lease_cannot_be_renewed(leases: Leases) -> None:
 def test_failed_revocation_is_retried(leases: Leases) -> None:
     """The retry is delayed by three seconds."""
     leases.grant(1, 10)
-    leases.pass_time(10)
-    assert leases.lessor.expired() == [1]
+    assert leases.expired_after(10) == [1]
     leases.lessor.revoke_failed(1)
     leases.lessor.revoke_failed(1)
     assert leases.lessor.expired() == []
-    leases.pass_time(3)
-    assert leases.lessor.expired() == [1]
+    assert leases.expired_after(3) == [1]
     leases.revoke(1)
     leases.lessor.revoke_failed(1)
     assert leases.lessor.next_deadline() is None
@@ -95,9 +263,8 @@ def test_failed_revocation_is_retried(leases: Leases) -> None:
 
 def test_concurrent_revocations_are_limited(leases: Leases) -> None:
     """At most 16 revocations are in flight; each completion frees a slot."""
-    for lease_id in range(1, 41):
-        leases.grant(lease_id, 10)
-    leases.pass_time(10)
+    leases.grant_many(40, 10)
+    leases.advance(10)
     first = leases.lessor.expired(500)
     assert len(first) == 16
     assert leases.lessor.expired(500) == []
@@ -110,29 +277,27 @@ def test_concurrent_revocations_are_limited(leases: Leases) -> None:
 
 def test_revocations_are_rate_limited(leases: Leases) -> None:
     """At most 500 revocations start per half second, however fast they complete."""
-    for lease_id in range(1, 1202):
-        leases.grant(lease_id, 10)
-    leases.pass_time(10)
+    leases.grant_many(1201, 10)
+    leases.advance(10)
     counts = []
     while leases.rows():
         counts.append(len(drain(leases)))
         deadline = leases.lessor.next_deadline()
         if deadline is not None:
             assert deadline == pytest.approx(leases.clock.time + 0.5)
-        leases.pass_time(0.5)
+        leases.advance(0.5)
     assert counts == [500, 500, 201]
 
 
 def test_renewing_does_not_fill_the_queue(leases: Leases) -> None:
     """Repeated renewals keep many leases alive in bounded memory."""
-    for lease_id in range(1, 101):
-        leases.grant(lease_id, 10)
+    leases.grant_many(100, 10)
     for _ in range(500):
-        leases.pass_time(1)
+        leases.advance(1)
         for lease_id in range(1, 101):
             assert leases.lessor.renew(lease_id) == 10
         assert leases.lessor.expired() == []
-    assert len(leases.lessor._queue) == 100
+    assert len(leases.lessor._queue._heap) == 100
 
 
 def test_lease_churn_does_not_fill_queue(leases: Leases) -> None:
@@ -140,24 +305,18 @@ def test_lease_churn_does_not_fill_queue(leases: Leases) -> None:
     for _ in range(2000):
         leases.grant(1, 100_000)
         leases.revoke(1)
-    assert len(leases.lessor._queue) < 100
+    assert len(leases.lessor._queue._heap) < 100
     leases.grant(1, 10)
     leases.revoke(1)
     leases.grant(1, 20)
-    leases.pass_time(15)
-    assert leases.lessor.expired() == []
-    leases.pass_time(5)
-    assert leases.lessor.expired() == [1]
+    assert leases.expired_after(15) == []
+    assert leases.expired_after(5) == [1]
 
 
 def test_only_primary_expires_leases(leases: Leases) -> None:
-    """A demoted member stops revoking and renewing immediately (etcd 15247).
-
-    It also drops its in-flight revocations.
-    """
-    leases.grant(1, 10)
-    leases.grant(2, 10)
-    leases.pass_time(10)
+    """A demoted member drops its revocations and stops renewing (etcd 15247)."""
+    leases.grant_many(2, 10)
+    leases.advance(10)
     assert leases.lessor.expired(1) == [1]
     leases.lessor.demote()
     assert leases.lessor.expired() == []
@@ -166,23 +325,20 @@ def test_only_primary_expires_leases(leases: Leases) -> None:
     assert leases.lessor.time_to_live(2) == (10, 10)
     leases.lessor.revoke_failed(1)
     leases.grant(3, 10)
-    leases.pass_time(1000)
-    assert leases.lessor.expired() == []
+    assert leases.expired_after(1000) == []
 
 
 def test_new_primary_extends_leases(leases: Leases) -> None:
     """A leader change can extend a lease but never shortens it."""
     leases.grant(1, 10)
     leases.grant(2, 60)
-    leases.pass_time(9)
+    leases.advance(9)
     leases.lessor.promote(1.5)
     assert leases.lessor.time_to_live(1) == (11, 10)
     assert leases.lessor.renew(1) == 10
     assert leases.lessor.time_to_live(1) == (11, 10)
-    leases.pass_time(11.4)
-    assert leases.lessor.expired() == []
-    leases.pass_time(0.2)
-    assert leases.lessor.expired() == [1]
+    assert leases.expired_after(11.4) == []
+    assert leases.expired_after(0.2) == [1]
     leases.lessor.promote(1.5)
     assert leases.lessor.renew(1) == 10
 
@@ -207,58 +363,44 @@ def test_leases_are_listed_by_expiry(leases: Leases) -> None:
     leases.grant(1, 30)
     leases.grant(2, 10)
     leases.grant(3, 20)
-    leases.pass_time(5)
+    leases.advance(5)
     leases.lessor.renew(2)
     assert leases.lessor.leases() == [2, 3, 1]
-    leases.pass_time(9)
+    leases.advance(9)
     leases.lessor.renew(2)
     assert leases.lessor.leases() == [3, 2, 1]
 
 
-@pytest.mark.parametrize(("count", "spread"), [(998, False), (1500, True)])
-def test_mass_expiry_is_staggered(leases: Leases, count: int, spread: bool) -> None:
-    """A new primary spreads a burst of expiries to 750 per second, only by delaying."""
-    for lease_id in range(1, count + 1):
-        leases.grant(lease_id, 10)
+@pytest.mark.parametrize(("count", "staggered"), [(998, False), (1500, True)])
+def test_mass_expiry_is_staggered(leases: Leases, count: int, staggered: bool) -> None:
+    """A new primary delays a burst of expirations to at most 750 per second."""
+    leases.grant_many(count, 10)
     leases.grant(count + 1, 100)
     leases.lessor.promote(1)
     deadlines = sorted(lease.deadline for lease in leases.lessor._leases.values())
     assert deadlines[0] == 1011.0
     assert deadlines[-1] == 1101.0
-    piled = deadlines[:-1]
-    if not spread:
-        assert set(piled) == {1011.0}
-        return
-    for start in range(0, count - 751, 50):
-        assert piled[start + 750] - piled[start] == pytest.approx(1.0)
+    assert staggered or set(deadlines[:-1]) == {1011.0}
+    for start in range(0, count - 751, 50) if staggered else ():
+        assert deadlines[start + 750] - deadlines[start] == pytest.approx(1.0)
 
 
 def test_ids_are_positive_and_unused(leases: Leases) -> None:
     """Generated IDs fit in 63 bits, and are nonzero and unused."""
-
-    responses = [0, 7, 8]
-
-    class Scripted(Random):
-        def getrandbits(self, bits: int, /) -> int:
-            assert bits == 63
-            return responses.pop(0)
-
+    random = Mock(getrandbits=Mock(side_effect=[0, 7, 8]))
     leases.grant(7, 10)
-    lessor = Lessor(leases.store, leases.clock, random=Scripted())
-    assert lessor.make_id() == 8
+    assert Lessor(leases.store, leases.clock, random=random).make_id() == 8
+    random.getrandbits.assert_called_with(63)
 
 
-def test_work_per_call_is_bounded(
-    leases: Leases, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_work_is_bounded(leases: Leases, monkeypatch: pytest.MonkeyPatch) -> None:
     """Stale deadlines are handled in batches; the next deadline signals more work."""
     monkeypatch.setattr(lessor_module, "EXAMINED_MAX", 10)
-    for lease_id in range(1, 26):
-        leases.grant(lease_id, 10)
-    leases.pass_time(5)
+    leases.grant_many(25, 10)
+    leases.advance(5)
     for lease_id in range(1, 25):
         leases.lessor.renew(lease_id)
-    leases.pass_time(5)
+    leases.advance(5)
     expired = []
     for _ in range(2):
         expired += leases.lessor.expired()
@@ -269,141 +411,104 @@ def test_work_per_call_is_bounded(
     assert expired == [25]
 
 
-# Checkpoints.
-
-
-def test_long_leases_are_checkpointed(checkpointed: Leases) -> None:
-    """Long leases save their remaining TTL, rounded up, every five minutes.
-
-    Short leases are never checkpointed.
-    """
-    leases = checkpointed
+def test_long_leases_are_checkpointed() -> None:
+    """Every five minutes, only long leases save their remaining TTL, rounded up."""
+    leases = Leases(checkpoints=True)
     leases.grant(1, 1000)
     leases.grant(2, 300)
     assert leases.lessor.checkpoints() == []
     assert leases.lessor.next_deadline() == 1300.0
-    leases.pass_time(300.25)
-    (expired,) = leases.lessor.checkpoints()
-    assert (expired.ID, expired.remaining_TTL) == (1, 700)
-    assert leases.lessor.checkpoints() == []
-    leases.pass_time(300)
-    (expired,) = leases.lessor.checkpoints()
-    assert (expired.ID, expired.remaining_TTL) == (1, 400)
+    assert leases.checkpoints_after(300.25) == [(1, 700)]
+    assert leases.checkpoints_after(0) == []
+    assert leases.checkpoints_after(300) == [(1, 400)]
 
 
-def test_checkpoints_resume_after_renewal(checkpointed: Leases) -> None:
-    """A lease that was nearly over and is renewed is checkpointed again later."""
-    leases = checkpointed
+def test_checkpoints_resume_after_renewal() -> None:
+    """A lease keeps being checkpointed after each renewal."""
+    leases = Leases(checkpoints=True)
     leases.grant(1, 600)
     for _ in range(5):
-        leases.pass_time(299)
+        leases.advance(299)
         assert leases.lessor.renew(1) == 600
-        leases.pass_time(1)
-        (expired,) = leases.lessor.checkpoints()
-        assert expired.remaining_TTL == 599
+        assert leases.checkpoints_after(1) == [(1, 599)]
 
 
 def test_checkpoints_are_off_by_default(leases: Leases) -> None:
-    """Without the option nothing is ever due."""
+    """Unless checkpoints are enabled, none are ever due."""
     leases.grant(1, 1000)
-    leases.pass_time(400)
-    assert leases.lessor.checkpoints() == []
+    assert leases.checkpoints_after(400) == []
     assert leases.lessor.next_deadline() == 2000.0
 
 
-def test_checkpoints_are_batched(checkpointed: Leases) -> None:
+def test_checkpoints_are_batched() -> None:
     """Each request holds a limited number of checkpoints."""
-    leases = checkpointed
-    for lease_id in range(1, 26):
-        leases.grant(lease_id, 1000)
-    leases.pass_time(300)
+    leases = Leases(checkpoints=True)
+    leases.grant_many(25, 1000)
+    leases.advance(300)
     assert [len(leases.lessor.checkpoints(10)) for _ in range(4)] == [10, 10, 5, 0]
 
 
-def test_renewal_waits_for_its_checkpoint(checkpointed: Leases) -> None:
+def test_renewal_waits_for_its_checkpoint() -> None:
     """A renewal waits until a checkpoint of 0 is applied.
 
     Otherwise an older checkpoint, applied or in flight, would shorten the renewed lease
     on the next primary.
     """
-    leases = checkpointed
+    leases = Leases(checkpoints=True)
     leases.grant(1, 1000)
     assert not leases.lessor.must_checkpoint(1)
-    leases.pass_time(300)
-    (expired,) = leases.lessor.checkpoints()
+    (checkpoint,) = leases.checkpoints_after(300)
     assert leases.lessor.must_checkpoint(1)
-    leases.checkpoint((1, expired.remaining_TTL))
+    leases.checkpoint(checkpoint)
     assert leases.lessor.must_checkpoint(1)
     leases.checkpoint((1, 0))
     assert not leases.lessor.must_checkpoint(1)
     assert not leases.lessor.must_checkpoint(99)
 
 
-# Randomized test.
-
-
 @pytest.mark.parametrize("seed", range(20))
 def test_leases_expire_on_time(seed: int) -> None:
-    """A lease expires soon after a full TTL since its last renewal or promotion.
-
-    It never expires earlier, under random grants, renewals, failures and leader
-    changes.
-    """
+    """Leases expire, but never early, despite random failures and leader changes."""
     random = Random(seed)
     leases = Leases(checkpoints=random.random() < 0.5)
     lessor = leases.lessor
-    lessor.promote(0)
     earliest: dict[int, float] = {}
     ttls: dict[int, int] = {}
-    out: set[int] = set()
-    next_id = 1
-    note = f"replay: pytest -n 0 tests/lease/test_lessor.py -k 'on_time and {seed}'"
-    for _ in range(600):
+    for next_id in range(1, 601):
         now = leases.clock.time
         action = random.random()
         if action < 0.25:
             ttl = random.choice((2, 5, 30, 400, 1000))
             leases.grant(next_id, ttl)
             ttls[next_id], earliest[next_id] = ttl, now + ttl
-            next_id += 1
         elif action < 0.55 and ttls:
             lease_id = random.choice(list(ttls))
             if lessor.must_checkpoint(lease_id):
                 leases.checkpoint((lease_id, 0))
-            if lessor.renew(lease_id):
-                assert now < earliest[lease_id], note
-                assert lease_id not in out, note
+            renewed = lessor.renew(lease_id)
+            assert bool(renewed) == (now < earliest[lease_id])
+            if renewed:
                 earliest[lease_id] = max(earliest[lease_id], now + ttls[lease_id])
-            else:
-                assert now >= earliest[lease_id], note
         elif action < 0.6:
-            for checkpoint in lessor.checkpoints():
-                leases.checkpoint((checkpoint.ID, checkpoint.remaining_TTL))
+            leases.checkpoint(*leases.checkpoints_after(0))
         elif action < 0.62:
             remaining = {lease: rest for lease, (_, rest) in leases.rows().items()}
             lessor.promote(1.0)
-            out.clear()
             for lease_id, ttl in ttls.items():
-                again = now + 1.0 + (remaining[lease_id] or ttl)
-                assert again >= earliest[lease_id] - 1e-9, note
-                earliest[lease_id] = again
+                deadline = now + 1.0 + (remaining[lease_id] or ttl)
+                assert deadline >= earliest[lease_id] - 1e-9
+                earliest[lease_id] = deadline
         else:
-            leases.pass_time(random.choice((0.1, 1.0, 5.0, 100.0)))
-        for lease_id in lessor.expired():
-            assert leases.clock.time >= earliest[lease_id], note
-            assert lease_id not in out, note
-            out.add(lease_id)
-        for lease_id in list(out):
+            leases.advance(random.choice((0.1, 1.0, 5.0, 100.0)))
+        expired = lessor.expired()
+        assert len(set(expired)) == len(expired)
+        for lease_id in expired:
+            assert leases.clock.time >= earliest[lease_id]
             if random.random() < 0.5:
                 leases.revoke(lease_id)
                 del ttls[lease_id], earliest[lease_id]
             else:
                 lessor.revoke_failed(lease_id)
-            out.remove(lease_id)
-    leases.pass_time(10_000)
-    for _ in range(2000):
-        for lease_id in lessor.expired():
-            leases.revoke(lease_id)
-        leases.pass_time(1)
-    assert leases.rows() == {}, note
-    leases.store.close()
+    assert leases.checkpoints_after(10_000) == []
+    drain(leases)
+    assert leases.rows() == {}

@@ -1,1 +1,1 @@
-"""Tests of watches."""
+"""Tests for watches."""

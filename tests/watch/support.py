@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from random import Random
-from typing import cast
+from typing import Any
 
 from revstore.common.steps import Steps
 from revstore.proto import rpc_pb2
@@ -15,13 +15,16 @@ from revstore.state.watch.stream import WatchStream
 from revstore.types import Event
 from revstore_memory.backend import MemoryBackend
 from tests.support.clock import ManualClock
+from tests.support.store import finish_compaction
 
 Op = tuple[bytes, bytes | None]
-"""Key and new value; None deletes."""
+"""A key and its new value, or None to delete it."""
+NOPUT = rpc_pb2.WatchCreateRequest.NOPUT
+NODELETE = rpc_pb2.WatchCreateRequest.NODELETE
 
 
-class History(Store):
-    """A store that holds the history for the hub."""
+class RecordingStore(Store):
+    """A store that logs every event and counts history reads."""
 
     def __init__(self) -> None:
         super().__init__(MemoryBackend(KEYSPACES))
@@ -52,127 +55,109 @@ class History(Store):
 
     def compact(self, revision: int) -> None:
         super().compact(revision)
-        while self.compaction_pending():
-            self.flush()
-            self.compaction_step()
+        finish_compaction(self)
 
 
 class Sink:
-    """Records responses; accepts up to ``room`` of them, or any number if None."""
+    """Records responses. It is full while ``capacity`` of them are unread."""
 
-    def __init__(self, room: int | None = None) -> None:
-        self.room = room
-        self.got: list[tuple[int, rpc_pb2.WatchResponse]] = []
-        self.taken = 0
-        self.bytes_sent: list[bytes] = []
+    def __init__(self, capacity: int | None = None) -> None:
+        self.capacity = capacity
+        self.responses: list[rpc_pb2.WatchResponse] = []
+        self.read_count = 0
 
     def send(self, header_revision: int, body: bytes) -> None:
-        self.bytes_sent.append(body)
-        self.got.append((header_revision, rpc_pb2.WatchResponse.FromString(body)))
+        self.responses.append(rpc_pb2.WatchResponse.FromString(body))
+        self.responses[-1].header.revision = header_revision
 
     def writable(self) -> bool:
-        return self.room is None or len(self.got) - self.taken < self.room
+        return (
+            self.capacity is None
+            or len(self.responses) - self.read_count < self.capacity
+        )
+
+    @property
+    def revisions(self) -> list[int]:
+        return [response.header.revision for response in self.responses]
 
     def take(self) -> list[rpc_pb2.WatchResponse]:
-        """The responses since the last call."""
-        return [response for _, response in self.take_with_headers()]
+        """Return the unread responses."""
+        unread, self.read_count = self.responses[self.read_count :], len(self.responses)
+        return unread
 
-    def take_with_headers(self) -> list[tuple[int, rpc_pb2.WatchResponse]]:
-        """Like ``take``, but include the header revisions."""
-        taken = self.got[self.taken :]
-        self.taken = len(self.got)
-        return taken
+    def read(self) -> list[str]:
+        return [summarize(response) for response in self.take()]
 
 
 class Member:
     """A store and its hub, driven as a shell would drive them."""
 
-    def __init__(
-        self, history: History, options: WatchOptions | None = None, seed: int = 1
-    ) -> None:
-        self.history = history
-        self.clock = ManualClock()
-        self.hub = WatchHub(history, self.clock, options, random=Random(seed))
-        self.woken = 0
+    def __init__(self, seed: int = 1, **options: Any) -> None:
+        self.store, self.clock = RecordingStore(), ManualClock()
+        settings = WatchOptions(**options)
+        self.hub = WatchHub(self.store, self.clock, settings, random=Random(seed))
+        self.wakeups = 0
         self.hub.on_work = self._wake
 
     def _wake(self) -> None:
-        self.woken += 1
+        self.wakeups += 1
 
     def write(self, *ops: Op) -> None:
         """Apply a transaction and notify the hub."""
-        self.history.write(ops)
+        self.store.write(ops)
         self.notify()
 
-    def put(self, key: bytes, value: bytes = b"") -> None:
-        self.write((key, value))
+    def put(self, key: bytes, value: bytes = b"", times: int = 1) -> None:
+        for _ in range(times):
+            self.write((key, value))
 
     def delete(self, key: bytes) -> None:
         self.write((key, None))
 
     def notify(self) -> None:
         """Notify the hub of all writes since the last call."""
-        self.hub.notify(self.history.drain_events())
+        self.hub.notify(self.store.drain_events())
 
     def run(self) -> int:
-        """Let the hub catch up; returns the number of steps."""
+        """Let the hub catch up, and return the number of steps it took."""
         steps = 1
         while self.hub.step():
             steps += 1
-            assert steps < 10_000, "the hub never comes to an end"
+            assert steps < 10_000, "the hub did not finish"
         return steps
 
-    def open(self, room: int | None = None) -> tuple[WatchStream, Sink]:
-        sink = Sink(room)
-        return self.hub.open_stream(sink), sink
+    def tick(self, seconds: float) -> None:
+        self.clock.time += seconds
+        self.hub.tick()
 
-
-MakeMember = Callable[..., Member]
+    def open(
+        self, *requests: rpc_pb2.WatchCreateRequest, capacity: int | None = None
+    ) -> tuple[WatchStream, Sink]:
+        stream = self.hub.open_stream(sink := Sink(capacity))
+        for request in requests:
+            stream.create(request)
+        return stream, sink
 
 
 def create(
-    key: bytes,
-    end: bytes = b"",
-    start: int = 0,
-    *,
-    watch_id: int = 0,
-    prev_kv: bool = False,
-    fragment: bool = False,
-    progress_notify: bool = False,
-    filters: Sequence[int] = (),
+    key: bytes, end: bytes = b"", start: int = 0, **fields: Any
 ) -> rpc_pb2.WatchCreateRequest:
-    """A create request."""
     return rpc_pb2.WatchCreateRequest(
-        key=key,
-        range_end=end,
-        start_revision=start,
-        watch_id=watch_id,
-        prev_kv=prev_kv,
-        fragment=fragment,
-        progress_notify=progress_notify,
-        filters=cast("list[rpc_pb2.WatchCreateRequest.FilterType]", list(filters)),
+        key=key, range_end=end, start_revision=start, **fields
     )
 
 
-def summarize(responses: Sequence[rpc_pb2.WatchResponse]) -> list[str]:
-    """Summarize responses as ``created``, ``canceled``, ``k@5`` or ``-k@6``."""
-    words = []
-    for response in responses:
-        parts = []
-        if response.watch_id:
-            parts.append(f"#{response.watch_id}")
-        if response.created:
-            parts.append("created")
-        if response.canceled:
-            parts.append("canceled")
-        if response.compact_revision:
-            parts.append(f"compacted@{response.compact_revision}")
-        if response.cancel_reason:
-            parts.append(f"({response.cancel_reason})")
-        for event in response.events:
-            sign = "-" if event.type == event.DELETE else ""
-            parts.append(f"{sign}{event.kv.key.decode()}@{event.kv.mod_revision}")
-        if response.fragment:
-            parts.append("...")
-        words.append(" ".join(parts) or "progress")
-    return words
+def summarize(response: rpc_pb2.WatchResponse) -> str:
+    """Describe a response as ``#1 created``, ``k@5 -k@6`` (put, delete) and so on."""
+    parts = [
+        response.watch_id and f"#{response.watch_id}",
+        response.created and "created",
+        response.canceled and "canceled",
+        response.compact_revision and f"compacted@{response.compact_revision}",
+        response.cancel_reason and f"({response.cancel_reason})",
+    ]
+    for event in response.events:
+        sign = "-" if event.type == event.DELETE else ""
+        parts.append(f"{sign}{event.kv.key.decode()}@{event.kv.mod_revision}")
+    parts.append(response.fragment and "...")
+    return " ".join(str(part) for part in parts if part) or "progress"

@@ -1,4 +1,4 @@
-"""Response bytes, checked with the generated messages."""
+"""The hand-written response encoder, checked against protobuf."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from revstore.proto import kv_pb2, rpc_pb2
 from revstore.state.watch import encode
 from revstore.types import Event
-from tests.watch.support import History
+from tests.watch.support import RecordingStore
 
 IDS = st.integers(-(2**63), 2**63 - 1)
 
@@ -16,16 +16,9 @@ IDS = st.integers(-(2**63), 2**63 - 1)
 @given(IDS, st.integers(1, 2**62), st.text(max_size=200))
 def test_control_fields(watch_id: int, revision: int, reason: str) -> None:
     """Hand-encoded fields round-trip and match protobuf's encoding."""
-    body = b"".join(
-        (
-            encode.id_field(watch_id),
-            encode.CREATED,
-            encode.CANCELED,
-            encode.compact_revision_field(revision),
-            encode.reason_field(reason) if reason else b"",
-            encode.FRAGMENT,
-        )
-    )
+    body = encode.id_field(watch_id) + encode.CREATED + encode.CANCELED
+    body += encode.compact_revision_field(revision)
+    body += (encode.reason_field(reason) if reason else b"") + encode.FRAGMENT
     message = rpc_pb2.WatchResponse(
         watch_id=watch_id,
         created=True,
@@ -52,7 +45,7 @@ PAIRS = st.builds(
 def test_events(
     pair: kv_pb2.KeyValue, previous: kv_pb2.KeyValue | None, deleted: bool
 ) -> None:
-    """An event is encoded as protobuf itself would."""
+    """Events are encoded exactly as protobuf encodes them."""
     if deleted:
         revision = pair.mod_revision
         row = kv_pb2.KeyValue(key=pair.key).SerializeToString()
@@ -60,11 +53,8 @@ def test_events(
     else:
         row = pair.SerializeToString()
     event = Event(pair.mod_revision, 0, pair.key, row, deleted)
-    message = kv_pb2.Event(
-        type=kv_pb2.Event.DELETE if deleted else kv_pb2.Event.PUT,
-        kv=pair,
-        prev_kv=previous,
-    )
+    kind = "DELETE" if deleted else "PUT"
+    message = kv_pb2.Event(type=kind, kv=pair, prev_kv=previous)
     data = encode.event_field(
         event, None if previous is None else previous.SerializeToString()
     )
@@ -85,11 +75,11 @@ def test_pieces_and_fragments(
     Only fragments split a revision, and they stay within the size limit unless a single
     event exceeds it.
     """
-    history = History()
+    store = RecordingStore()
     for sizes in revisions:
-        history.write([(b"k%d" % n, b"x" * size) for n, size in enumerate(sizes)])
-    events = history.drain_events()
-    batch = encode.Batch(events, history)
+        store.write([(b"k%d" % n, b"x" * size) for n, size in enumerate(sizes)])
+    events = store.drain_events()
+    batch = encode.Batch(events, store)
     pieces = batch.pieces(
         range(len(events)),
         previous=False,
@@ -102,15 +92,15 @@ def test_pieces_and_fragments(
     seen: set[int] = set()
     for piece in pieces:
         message = rpc_pb2.WatchResponse.FromString(piece.body)
-        own = [event.kv.mod_revision for event in message.events]
-        assert piece.first == own[0]
-        assert seen.isdisjoint(own)
-        seen.update(own)
+        piece_revisions = [event.kv.mod_revision for event in message.events]
+        assert piece.first == piece_revisions[0]
+        assert seen.isdisjoint(piece_revisions)
+        seen.update(piece_revisions)
         if not fragment:
             assert not piece.fragments
         if not piece.fragments:
             small = len(piece.body) < fragment_bytes
-            assert small or not fragment or len(own) == 1
+            assert small or not fragment or len(piece_revisions) == 1
             continue
         assert b"".join(piece.fragments) == piece.body
         for part in piece.fragments:
@@ -128,6 +118,6 @@ def test_compacted_previous_pair_is_left_out() -> None:
         Event(3, 0, b"a", rows[1], False, rows[0]),
         Event(4, 0, b"a", rows[2], False, None),
     ]
-    batch = encode.Batch(events, History(), floor=3)
+    batch = encode.Batch(events, RecordingStore(), floor=3)
     assert batch.with_previous(0) == batch.plain(0)
     assert batch.with_previous(1) == encode.event_field(events[1], rows[1])

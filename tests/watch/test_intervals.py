@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from random import Random
+from typing import Any
 
 import pytest
 from hypothesis import strategies as st
@@ -19,39 +20,41 @@ class IndexMachine(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.index: IntervalIndex[int] = IntervalIndex(Random(1))
-        self.twin: set[tuple[bytes, bytes | None, int]] = set()
+        self.model: set[tuple[bytes, bytes | None, int]] = set()
 
     @rule(low=KEYS, high=st.none() | KEYS, item=st.integers(0, 3))
     def add(self, low: bytes, high: bytes | None, item: int) -> None:
         self.index.add(low, high, item)
-        self.twin.add((low, high, item))
+        self.model.add((low, high, item))
 
     @rule(data=st.data())
     def remove(self, data: st.DataObject) -> None:
-        if not self.twin:
-            return
-        ordered = sorted(self.twin, key=repr)
-        chosen = data.draw(st.sampled_from(ordered))
-        self.index.remove(*chosen)
-        self.twin.remove(chosen)
+        if self.model:
+            chosen = data.draw(st.sampled_from(sorted(self.model, key=repr)))
+            self.index.remove(*chosen)
+            self.model.remove(chosen)
 
     @rule(key=KEYS)
     def find(self, key: bytes) -> None:
         wanted = sorted(
             item
-            for low, high, item in self.twin
+            for low, high, item in self.model
             if low <= key and (high is None or key < high)
         )
         assert sorted(self.index.find(key)) == wanted
 
     @invariant()
     def same_size(self) -> None:
-        ranges = {(low, high) for low, high, _ in self.twin}
+        ranges = {(low, high) for low, high, _ in self.model}
         assert len(self.index) == len(ranges)
         assert bool(self.index) == bool(ranges)
 
 
 TestIndex = IndexMachine.TestCase
+
+
+def depth(node: Any) -> int:
+    return 0 if node is None else 1 + max(depth(node.left), depth(node.right))
 
 
 @pytest.mark.parametrize("order", ["ascending", "descending", "nested", "random"])
@@ -68,10 +71,10 @@ def test_tree_stays_balanced(order: str) -> None:
     index: IntervalIndex[int] = IntervalIndex(Random(3))
     for number, (low, high) in enumerate(ranges):
         index.add(low, high, number)
-    assert index.depth() < 45
+    assert depth(index._root) < 45
     for number, (low, high) in enumerate(ranges[: count // 2]):
         index.remove(low, high, number)
-    assert index.depth() < 45
+    assert depth(index._root) < 45
     assert len(index) == count // 2
     for number, (low, high) in enumerate(ranges[count // 2 :]):
         index.remove(low, high, number + count // 2)
@@ -79,7 +82,7 @@ def test_tree_stays_balanced(order: str) -> None:
 
 
 def test_removing_missing_interval_is_an_error() -> None:
-    """The caller's book-keeping is checked."""
+    """Removing an item that was never added raises KeyError."""
     index: IntervalIndex[int] = IntervalIndex(Random(1))
     index.add(b"a", b"b", 1)
     for absent in ((b"a", b"c", 1), (b"a", b"b", 2), (b"a", None, 1)):

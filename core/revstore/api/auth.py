@@ -34,10 +34,10 @@ from revstore.replica.replica import Replica
 from revstore.requests import Tag
 from revstore.state.auth import passwords
 from revstore.state.auth.checks import AUTH_STATUS
-from revstore.state.auth.hashing import HashQueue, failure_of
+from revstore.state.auth.hashing import HashQueue, hashing_error
 from revstore.state.auth.info import AuthInfo
 from revstore.state.auth.store import AUTH_APPLY, PasswordCheck
-from revstore.state.auth.tokens import looks_simple, token_of
+from revstore.state.auth.tokens import get_token, looks_simple
 from revstore.types import ApplyResult
 
 SERVICE = "/etcdserverpb.Auth/"
@@ -96,7 +96,7 @@ def _write(tag: int, context: RequestContext, request: Message) -> None:
     try:
         info = context.identify()
     except ApiError as error:
-        token = token_of(context.call.metadata())
+        token = get_token(context.call.metadata())
         if error != errors.INVALID_AUTH_TOKEN or not (token and looks_simple(token)):
             raise
         # This member may not have applied the token's login entry yet.
@@ -206,6 +206,6 @@ def _hash(
 ) -> None:
     def done(result: Any) -> None:
         if not call.cancelled():
-            on_success(call, step)(failure_of(result) or result)
+            on_success(call, step)(hashing_error(result) or result)
 
     hashes.submit(lambda: None if call.cancelled() else work(), done)

@@ -19,7 +19,7 @@ from revstore.interfaces.transport import Method
 from revstore.proto import rpc_pb2
 from revstore.replica.replica import Replica
 from revstore.requests import MemberChange, MemberChangeKind
-from revstore.state.auth.tokens import token_of
+from revstore.state.auth.tokens import get_token
 
 SINGLE_MEMBER = ApiError(
     errors.Code.FAILED_PRECONDITION,
@@ -80,7 +80,7 @@ def _promote(context: RequestContext, request: rpc_pb2.MemberPromoteRequest) -> 
     context.require_admin()
     if not _find_member(context.replica, request.ID).isLearner:
         raise errors.MEMBER_NOT_LEARNER.fresh()
-    token = token_of(context.call.metadata()) or ""
+    token = get_token(context.call.metadata()) or ""
     change = MemberChange(
         kind=MemberChangeKind.PROMOTE, member_id=request.ID, token=token
     )

@@ -90,7 +90,7 @@ class WatchHandler(StreamHandler):
                 key = request.key or b"\0"
                 replica.auth.check_range(info, key, request.range_end)
         except ApiError as exc:
-            self._watch.refuse(status_text(exc))
+            self._watch.reject(status_text(exc))
             return
         self._watch.create(request)
 

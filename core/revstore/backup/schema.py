@@ -32,7 +32,7 @@ from revstore.state.mvcc.transfer import StoreView
 from revstore.types import ConfState
 
 if TYPE_CHECKING:
-    from revstore.state.auth.info import SystemRows
+    from revstore.state.mvcc.store import Store
 
 KEY, META, LEASES, ALARM = b"key", b"meta", b"lease", b"alarm"
 AUTH, USERS, ROLES = b"auth", b"authUsers", b"authRoles"
@@ -55,7 +55,7 @@ def buckets_of(view: StoreView) -> dict[bytes, Rows]:
     Raises:
         StorageError: the engine failed.
     """
-    rows = cast("SystemRows", view)  # The rows are only read here.
+    rows = cast("Store", view)  # The rows are only read here.
     cluster = Cluster(rows)
     auth = AuthState(rows)
     small: dict[bytes, Iterable[Pair]] = {

@@ -31,7 +31,7 @@ from revstore.requests import OnApplied, Tag
 from revstore.state.apply import entries
 from revstore.state.apply.puts import PlainPut, read_entry_put
 from revstore.state.apply.sizes import USER_KEY_BYTES_MAX, size_refusal
-from revstore.state.auth.info import AuthInfo, Identity
+from revstore.state.auth.info import AuthInfo
 from revstore.state.auth.permissions import ROOT
 from revstore.types import Entry, EntryType
 
@@ -54,7 +54,7 @@ class Proposal(msgspec.Struct, eq=False):
     request: Any
     """The parsed request. Without it, the entry would be parsed again to be applied."""
     done: OnApplied
-    info: Identity | None
+    info: AuthInfo | None
     term: int = 0
     """Term of its entry; 0 if it was forwarded to the leader."""
     deadline: float = 0.0
@@ -191,7 +191,7 @@ class Proposer:
         payload: bytes,
         request: Any,
         done: OnApplied,
-        info: Identity | None = None,
+        info: AuthInfo | None = None,
     ) -> None:
         """Propose a request.
 

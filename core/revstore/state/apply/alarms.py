@@ -12,8 +12,8 @@ from revstore import errors
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2
 from revstore.requests import Tag
-from revstore.state.auth.info import SystemRows
 from revstore.state.mvcc import tables
+from revstore.state.mvcc.store import Store
 from revstore.types import ApplyResult
 
 _ROW = Struct(">QI")
@@ -50,7 +50,7 @@ def has_put(ops: rpc_pb2.TxnRequest) -> bool:
 class Alarms:
     """The replicated set of alarms."""
 
-    def __init__(self, store: SystemRows) -> None:
+    def __init__(self, store: Store) -> None:
         self._store = store
         self._raised: set[tuple[int, int]] = set()
         self.reload()

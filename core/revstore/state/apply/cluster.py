@@ -29,8 +29,8 @@ from revstore.interfaces.consensus import (
     ConfChangeType,
 )
 from revstore.proto import membership_pb2, raft_pb2, rpc_pb2
-from revstore.state.auth.info import SystemRows
 from revstore.state.mvcc import tables
+from revstore.state.mvcc.store import Store
 from revstore.types import ConfState, Entry, EntryType
 
 LOG = logs.get(__name__)
@@ -156,7 +156,7 @@ def decode_conf_state(row: bytes) -> ConfState:
 class Cluster:
     """The membership at the applied index."""
 
-    def __init__(self, store: SystemRows) -> None:
+    def __init__(self, store: Store) -> None:
         self._store = store
         self.version = ""
         """The cluster version; empty until it is decided."""

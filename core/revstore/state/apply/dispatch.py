@@ -30,7 +30,7 @@ from revstore.state.apply.puts import PlainPut, PlainPuts
 from revstore.state.apply.requests import PARSERS
 from revstore.state.apply.responses import Applied, DeferredResult
 from revstore.state.apply.sizes import size_refusal
-from revstore.state.auth.info import AuthInfo, Identity
+from revstore.state.auth.info import AuthInfo
 from revstore.state.auth.store import AUTH_APPLY, AuthStore
 from revstore.state.lease import apply as lease_apply
 from revstore.state.lease.lessor import Lessor
@@ -121,7 +121,7 @@ class StateMachine:
         return NOTHING
 
     def apply(
-        self, tag: int, request: Any, info: Identity | None
+        self, tag: int, request: Any, info: AuthInfo | None
     ) -> ApplyResult | ApiError:
         """Apply a request; errors of the request are returned, not raised.
 
@@ -135,7 +135,7 @@ class StateMachine:
             outcome = self.resume(outcome)
         return finish(outcome.steps) if isinstance(outcome, DeferredResult) else outcome
 
-    def begin(self, tag: int, request: Any, info: Identity | None) -> Outcome:
+    def begin(self, tag: int, request: Any, info: AuthInfo | None) -> Outcome:
         """Like ``apply``, but a long request is returned unfinished, for ``resume``."""
         function = self._functions.get(tag)
         if function is None:
@@ -258,7 +258,7 @@ class StateMachine:
         return errors.apply_failed(exc)
 
     def _refusal(
-        self, tag: int, request: Any, info: Identity | None
+        self, tag: int, request: Any, info: AuthInfo | None
     ) -> ApiError | None:
         """Check alarms and permissions (invariant 3). Raises: ApiError."""
         message = request.message() if type(request) is PlainPuts else request

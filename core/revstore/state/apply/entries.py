@@ -21,7 +21,7 @@ from revstore.proto.etcdserver_pb2 import Metadata
 from revstore.proto.opaque import make_opaque
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore.proto.varint import varint
-from revstore.state.auth.info import Identity
+from revstore.state.auth.info import AuthInfo
 
 HEADER_TAG = varint(100 << 3 | 2)
 LOW_BITS = 14
@@ -87,7 +87,7 @@ class RequestEncoder:
         """Return the id that the next ``encode`` will use."""
         return self._high << LOW_BITS | self._low
 
-    def encode(self, tag: int, payload: bytes, info: Identity | None = None) -> bytes:
+    def encode(self, tag: int, payload: bytes, info: AuthInfo | None = None) -> bytes:
         """Encode an entry for a request, with the name of its user if there is one."""
         if info is not None:
             return self._encode_for_user(tag, payload, info)
@@ -105,7 +105,7 @@ class RequestEncoder:
         self._advance()
         return data
 
-    def _encode_for_user(self, tag: int, payload: bytes, info: Identity) -> bytes:
+    def _encode_for_user(self, tag: int, payload: bytes, info: AuthInfo) -> bytes:
         name = info.username.encode()
         header = b"".join(
             (

@@ -1,21 +1,16 @@
 """Permission checks for requests.
 
-Invariants:
+A failed check raises ApiError. In order of precedence, the errors are USER_EMPTY,
+AUTH_OLD_REVISION and PERMISSION_DENIED. Admin checks look up the user's current roles,
+so they accept a stale identity. All checks pass while auth is disabled.
 
-1. All checks pass while auth is disabled.
-2. A check depends only on replicated rows and its arguments, so all members get the
-   same result when they apply an entry.
-3. The order of errors is: no user, outdated token, missing permission. Checks for root
-   skip the second one, because they look up the user's current roles.
-4. A transaction needs the permissions for all its operations, in both branches at every
-   depth. Otherwise the result would reveal which branch was taken, and so data that the
-   user may not read.
-5. Requests with tags that are not listed need the role root.
+Checks depend only on replicated state, so every member reaches the same decision when
+it applies an entry.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from google.protobuf.message import Message
@@ -23,15 +18,17 @@ from google.protobuf.message import Message
 from revstore import errors
 from revstore.proto import rpc_pb2
 from revstore.requests import Tag
-from revstore.state.auth.info import AuthInfo, Identity
-from revstore.state.auth.permissions import ROOT, UserPermissions, request_range
+from revstore.state.auth.info import AuthInfo
+from revstore.state.auth.permissions import (
+    RangeSet,
+    UserPermissions,
+    request_range,
+)
 from revstore.state.auth.state import AuthState
 
 RANGE = 3
-"""Field number of a range request in the log; old logs may contain one."""
-
 AUTH_STATUS = 1013
-"""Field number of an AuthStatus request."""
+"""InternalRaftRequest field numbers for reads, which etcd's logs may contain."""
 
 UNCHECKED_TAGS = frozenset(
     {
@@ -42,46 +39,38 @@ UNCHECKED_TAGS = frozenset(
         Tag.DOWNGRADE_INFO_SET,
     }
 )
-"""Entries that members propose themselves. If clients can send such a request, its
-service checks for root first."""
+"""Internal entries. Where clients can trigger one, the service checks for root."""
 
 
 class AuthChecks:
-    """Checks based on the auth state; ``AuthStore`` adds the changes."""
+    """The read-only half of ``AuthStore``."""
 
     def __init__(self, state: AuthState) -> None:
         self._state = state
-        self._by_tag: dict[int, Callable[[Identity | None, Any], None]] = {
+        self._by_tag: dict[int, Callable[[AuthInfo | None, Any], None]] = {
             RANGE: lambda info, req: self.check_range(info, req.key, req.range_end),
             Tag.PUT: self.check_put,
             Tag.DELETE_RANGE: self.check_delete,
             Tag.TXN: self.check_txn,
             Tag.LEASE_GRANT: lambda info, req: self.check_authenticated(info),
             Tag.LEASE_REVOKE: lambda info, req: self.check_lease_revoke(info, req.ID),
-            Tag.AUTHENTICATE: lambda info, req: self.check_not_stale(info),
+            Tag.AUTHENTICATE: lambda info, req: self._check_not_stale(info),
             # Clients send this request before they authenticate.
             AUTH_STATUS: lambda info, req: None,
-            Tag.AUTH_USER_GET: self.check_user_get,
-            Tag.AUTH_ROLE_GET: self.check_role_get,
+            Tag.AUTH_USER_GET: lambda info, req: self._check_user_get(info, req.name),
+            Tag.AUTH_ROLE_GET: lambda info, req: self._check_role_get(info, req.role),
         }
 
     @property
     def enabled(self) -> bool:
-        """True if permissions are enforced."""
         return self._state.enabled
 
     @property
     def revision(self) -> int:
-        """Auth revision; increases with each change of users, roles or ``enabled``."""
+        """The auth revision, which increases whenever users or roles change."""
         return self._state.revision
 
-    def internal_info(self) -> AuthInfo:
-        """Return the identity for requests that a member proposes itself, such as
-        revoking expired leases. It is the user root, which always has its role while
-        auth is enabled."""
-        return AuthInfo(ROOT, self._state.revision)
-
-    def _permissions(self, info: Identity | None) -> UserPermissions:
+    def _permissions(self, info: AuthInfo | None) -> UserPermissions:
         if info is None or not info.username or not info.revision:
             raise errors.USER_EMPTY.fresh()
         if info.revision < self._state.revision:
@@ -91,32 +80,17 @@ class AuthChecks:
             raise errors.PERMISSION_DENIED.fresh()
         return permissions
 
-    def check_authenticated(self, info: Identity | None) -> None:
-        """Check that the user exists.
-
-        Raises:
-            ApiError: USER_EMPTY, AUTH_OLD_REVISION or PERMISSION_DENIED (no such user).
-        """
+    def check_authenticated(self, info: AuthInfo | None) -> None:
+        """Require an existing user."""
         if self._state.enabled:
             self._permissions(info)
 
-    def check_not_stale(self, info: Identity | None) -> None:
-        """Check that the identity, if there is one, is not outdated.
-
-        Raises:
-            ApiError: AUTH_OLD_REVISION.
-        """
-        if not self._state.enabled or info is None or not info.username:
-            return
-        if info.revision < self._state.revision:
+    def _check_not_stale(self, info: AuthInfo | None) -> None:
+        if info is not None and info.username and info.revision < self._state.revision:
             raise errors.AUTH_OLD_REVISION.fresh()
 
-    def check_admin(self, info: Identity | None) -> None:
-        """Check that the user has the role root.
-
-        Raises:
-            ApiError: USER_EMPTY, USER_NOT_FOUND or PERMISSION_DENIED.
-        """
+    def check_admin(self, info: AuthInfo | None) -> None:
+        """Require the root role. An unknown user raises USER_NOT_FOUND."""
         if not self._state.enabled:
             return
         if info is None or not info.username:
@@ -127,72 +101,38 @@ class AuthChecks:
         if not permissions.is_root:
             raise errors.PERMISSION_DENIED.fresh()
 
-    def check_user_get(
-        self, info: Identity | None, request: rpc_pb2.AuthUserGetRequest
-    ) -> None:
-        """Check that the request is for the user itself, or that the user has the role
-        root.
-
-        Raises:
-            ApiError: USER_EMPTY, USER_NOT_FOUND or PERMISSION_DENIED.
-        """
-        if info is None or not info.username or info.username != request.name:
+    def _check_user_get(self, info: AuthInfo | None, name: str) -> None:
+        if info is None or not info.username or info.username != name:
             self.check_admin(info)
 
-    def check_role_get(
-        self, info: Identity | None, request: rpc_pb2.AuthRoleGetRequest
-    ) -> None:
-        """Check that the user has the requested role, or the role root.
-
-        Raises:
-            ApiError: USER_EMPTY, USER_NOT_FOUND or PERMISSION_DENIED.
-        """
+    def _check_role_get(self, info: AuthInfo | None, role: str) -> None:
         user = None if info is None else self._state.users.get(info.username)
-        if user is None or request.role not in user.roles:
+        if user is None or role not in user.roles:
             self.check_admin(info)
 
-    def check_range(self, info: Identity | None, key: bytes, range_end: bytes) -> None:
-        """Check for read permission on the whole range, which is in etcd's form.
-
-        Raises:
-            ApiError: USER_EMPTY, AUTH_OLD_REVISION or PERMISSION_DENIED.
-        """
+    def check_range(self, info: AuthInfo | None, key: bytes, range_end: bytes) -> None:
+        """Require read access to the whole range."""
         if self._state.enabled:
-            _need_read(self._permissions(info), key, range_end)
+            _require_read(self._permissions(info), key, range_end)
 
-    def check_put(self, info: Identity | None, request: rpc_pb2.PutRequest) -> None:
-        """Check the permissions for a put.
-
-        It needs write permission on the key, and on all keys of the lease if one is
-        given. It needs read permission if the previous pair is requested.
-
-        Raises:
-            ApiError: USER_EMPTY, AUTH_OLD_REVISION or PERMISSION_DENIED.
-        """
+    def check_put(self, info: AuthInfo | None, request: rpc_pb2.PutRequest) -> None:
+        """Require write access to the key and its lease, and read for ``prev_kv``."""
         if self._state.enabled:
             self._put(self._permissions(info), request)
 
     def check_delete(
-        self, info: Identity | None, request: rpc_pb2.DeleteRangeRequest
+        self, info: AuthInfo | None, request: rpc_pb2.DeleteRangeRequest
     ) -> None:
-        """Check for write permission on the range, and read if previous pairs are
-        requested.
-
-        Raises:
-            ApiError: USER_EMPTY, AUTH_OLD_REVISION or PERMISSION_DENIED.
-        """
+        """Require write access to the whole range, and read for ``prev_kv``."""
         if self._state.enabled:
-            _need_delete(self._permissions(info), request)
+            _require_delete(self._permissions(info), request)
 
-    def check_txn(self, info: Identity | None, request: rpc_pb2.TxnRequest) -> None:
-        """Check the permissions for all compares and operations, in both branches.
+    def check_txn(self, info: AuthInfo | None, request: rpc_pb2.TxnRequest) -> None:
+        """Check every comparison and operation, in both branches and at every depth.
 
-        An empty transaction needs no permission.
-
-        Raises:
-            ApiError: USER_EMPTY, AUTH_OLD_REVISION or PERMISSION_DENIED.
+        Checking only the branch taken would leak the result of the comparisons.
         """
-        if self._state.enabled and _names_keys(request):
+        if self._state.enabled and _touches_keys(request):
             permissions = self._permissions(info)
             if not permissions.is_root:
                 self._txn(permissions, request)
@@ -205,89 +145,48 @@ class AuthChecks:
         if request.prev_kv and not permissions.read.covers_key(request.key):
             raise errors.PERMISSION_DENIED.fresh()
         if request.lease:
-            self._lease_write(permissions, request.lease)
+            # Attaching a key to a lease requires the right to revoke that lease.
+            self._require_lease(permissions.write, request.lease)
 
     def _txn(self, permissions: UserPermissions, request: rpc_pb2.TxnRequest) -> None:
         for compare in request.compare:
-            _need_read(permissions, compare.key, compare.range_end)
-        self._ops(permissions, request.success)
-        self._ops(permissions, request.failure)
-
-    def _ops(
-        self, permissions: UserPermissions, ops: Iterable[rpc_pb2.RequestOp]
-    ) -> None:
-        for op in ops:
+            _require_read(permissions, compare.key, compare.range_end)
+        for op in (*request.success, *request.failure):
             kind = op.WhichOneof("request")
             if kind == "request_range":
-                _need_read(
-                    permissions, op.request_range.key, op.request_range.range_end
-                )
+                read = op.request_range
+                _require_read(permissions, read.key, read.range_end)
             elif kind == "request_put":
                 self._put(permissions, op.request_put)
             elif kind == "request_delete_range":
-                _need_delete(permissions, op.request_delete_range)
+                _require_delete(permissions, op.request_delete_range)
             elif kind == "request_txn":
                 self._txn(permissions, op.request_txn)
 
-    def _lease_write(self, permissions: UserPermissions, lease_id: int) -> None:
-        """Check for write permission on all keys of a lease. A user who attaches a key
-        to a lease may also revoke it, which deletes all of them."""
-        for key in self._state.keys_of_lease(lease_id):
-            if not permissions.write.covers_key(key):
-                raise errors.PERMISSION_DENIED.fresh()
+    def _require_lease(self, allowed: RangeSet, lease_id: int) -> None:
+        if not all(map(allowed.covers_key, self._state.store.lease_keys(lease_id))):
+            raise errors.PERMISSION_DENIED.fresh()
 
-    def check_lease_revoke(self, info: Identity | None, lease_id: int) -> None:
-        """Check for the role root, or write permission on every key of the lease.
+    def check_lease_revoke(self, info: AuthInfo | None, lease_id: int) -> None:
+        """Require root, or write access to all the lease's keys."""
+        if self._state.enabled and not self._is_admin(info):
+            self._require_lease(self._permissions(info).write, lease_id)
 
-        Also used for renewals.
+    def check_leases(self, info: AuthInfo | None, lease_ids: Sequence[int]) -> None:
+        """Require root, or read access to all keys attached to these leases."""
+        if self._state.enabled and not self._is_admin(info):
+            readable = self._permissions(info).read
+            for lease_id in lease_ids:
+                self._require_lease(readable, lease_id)
 
-        Raises:
-            ApiError: USER_EMPTY, AUTH_OLD_REVISION or PERMISSION_DENIED.
-        """
-        if not self._state.enabled or self._is_admin(info):
-            return
-        self._lease_write(self._permissions(info), lease_id)
-
-    def check_lease_ttl(self, info: Identity | None, lease_id: int) -> None:
-        """Check for read permission on every key of the lease.
-
-        This is for responses that list the keys; for others use
-        ``check_authenticated``.
-
-        Raises:
-            ApiError: USER_EMPTY, AUTH_OLD_REVISION or PERMISSION_DENIED.
-        """
-        self.check_leases(info, (lease_id,))
-
-    def check_leases(self, info: Identity | None, lease_ids: Sequence[int]) -> None:
-        """Check for the role root, or read permission on every key of all these leases.
-
-        Raises:
-            ApiError: USER_EMPTY, AUTH_OLD_REVISION or PERMISSION_DENIED.
-        """
-        if not self._state.enabled or self._is_admin(info):
-            return
-        permissions = self._permissions(info)
-        for lease_id in lease_ids:
-            for key in self._state.keys_of_lease(lease_id):
-                if not permissions.read.covers_key(key):
-                    raise errors.PERMISSION_DENIED.fresh()
-
-    def _is_admin(self, info: Identity | None) -> bool:
-        if info is None:
-            return False
-        permissions = self._state.permissions(info.username)
+    def _is_admin(self, info: AuthInfo | None) -> bool:
+        permissions = None if info is None else self._state.permissions(info.username)
         return permissions is not None and permissions.is_root
 
-    def check_apply(self, info: Identity | None, tag: int, request: Message) -> None:
-        """Check a committed entry before it is applied.
+    def check_apply(self, info: AuthInfo | None, tag: int, request: Message) -> None:
+        """Check a committed entry before it is applied. Unknown tags require root.
 
-        ``info`` has the user and the auth revision from the entry's header. None or an
-        empty name means that the client was not authenticated.
-
-        Raises:
-            ApiError: USER_EMPTY, AUTH_OLD_REVISION or PERMISSION_DENIED, the same on
-                all members.
+        ``info`` comes from the entry's header; None or an empty name means anonymous.
         """
         if not self._state.enabled:
             return
@@ -298,23 +197,23 @@ class AuthChecks:
             self.check_admin(info)
 
 
-def _names_keys(request: rpc_pb2.TxnRequest) -> bool:
+def _touches_keys(request: rpc_pb2.TxnRequest) -> bool:
     """Return whether a transaction has any comparison or operation, at any depth."""
     return bool(request.compare) or any(
-        op.WhichOneof("request") != "request_txn" or _names_keys(op.request_txn)
+        op.WhichOneof("request") != "request_txn" or _touches_keys(op.request_txn)
         for branch in (request.success, request.failure)
         for op in branch
     )
 
 
-def _need_read(permissions: UserPermissions, key: bytes, range_end: bytes) -> None:
+def _require_read(permissions: UserPermissions, key: bytes, range_end: bytes) -> None:
     if permissions.is_root:
         return
     if not permissions.read.covers(*request_range(key, range_end)):
         raise errors.PERMISSION_DENIED.fresh()
 
 
-def _need_delete(
+def _require_delete(
     permissions: UserPermissions, request: rpc_pb2.DeleteRangeRequest
 ) -> None:
     if permissions.is_root:

@@ -1,11 +1,7 @@
-"""A queue for password hashing in the worker thread.
+"""A bounded queue that feeds password hashes to the worker thread one at a time.
 
-Invariants:
-
-1. Only one hash at a time is in the worker thread's queue. So work of the storage
-   engine waits for at most one hash, however many clients authenticate.
-2. The queue is bounded. If it is full, a request is rejected at once instead of timing
-   out.
+Storage work shares that thread, and so waits for at most one hash no matter how many
+clients are logging in.
 """
 
 from __future__ import annotations
@@ -20,50 +16,39 @@ from revstore.errors import ApiError
 HASHES_WAITING_MAX = 128
 """About eight seconds of work at the default cost, a bit over the request timeout."""
 
-RunInThread = Callable[[Callable[[], Any], Callable[[Any], None]], None]
-"""``run_in_thread(work, done)``; ``done`` gets the result or exception, on the loop."""
-
-Finished = Callable[[Any], None]
+Work = Callable[[], Any]
+OnResult = Callable[[Any], None]
+"""Called on the loop with the result or the exception."""
 
 
 class HashQueue:
-    """Runs hashing jobs in a thread, in the order of their arrival."""
+    """Runs hashing jobs in FIFO order."""
 
-    def __init__(self, run_in_thread: RunInThread) -> None:
+    def __init__(self, run_in_thread: Callable[[Work, OnResult], None]) -> None:
         self._run_in_thread = run_in_thread
-        self._waiting: deque[tuple[Callable[[], Any], Finished]] = deque()
-        self._busy = False
+        self._jobs: deque[tuple[Work, OnResult]] = deque()
+        """The running job, followed by the waiting ones."""
 
-    def submit(self, work: Callable[[], Any], done: Finished) -> None:
-        """Run ``work`` in the thread; ``done`` gets its result or exception.
-
-        Raises:
-            ApiError: TOO_MANY_REQUESTS, and ``done`` is never called.
-        """
-        if len(self._waiting) >= HASHES_WAITING_MAX:
+    def submit(self, work: Work, done: OnResult) -> None:
+        """Queue a job, or raise TOO_MANY_REQUESTS rather than let it time out."""
+        if len(self._jobs) > HASHES_WAITING_MAX:
             raise errors.TOO_MANY_REQUESTS.fresh()
-        self._waiting.append((work, done))
-        if not self._busy:
-            self._busy = True
-            self._next()
+        self._jobs.append((work, done))
+        if len(self._jobs) == 1:
+            self._run_in_thread(work, self._on_result)
 
-    def _next(self) -> None:
-        work, done = self._waiting.popleft()
-
-        def finished(result: Any) -> None:
-            try:
-                done(result)
-            finally:
-                if self._waiting:
-                    self._next()
-                else:
-                    self._busy = False
-
-        self._run_in_thread(work, finished)
+    def _on_result(self, result: Any) -> None:
+        _, done = self._jobs[0]
+        try:
+            done(result)
+        finally:
+            self._jobs.popleft()
+            if self._jobs:
+                self._run_in_thread(self._jobs[0][0], self._on_result)
 
 
-def failure_of(result: object) -> ApiError | None:
-    """Return the error for the client if hashing has failed, else None."""
+def hashing_error(result: object) -> ApiError | None:
+    """Return an error that is safe to show the client, or None if hashing worked."""
     if isinstance(result, Exception):
         return ApiError(errors.Code.INTERNAL, "revstore: password hashing failed")
     return None

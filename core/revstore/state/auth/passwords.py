@@ -1,64 +1,35 @@
-"""Password hashes: bcrypt, in etcd's format.
+"""bcrypt password hashes, in etcd's format.
 
-Invariants:
-
-1. Hashing takes tens of milliseconds, so these functions must not run on the loop.
-2. Passwords and hashes must not appear in logs or error messages.
-3. A replicated request contains the hash in base64 (etcd's ``hashedPassword``). The
-   member that receives the request computes it, because the salt is random.
+Hashing takes about 60 ms at cost 10, so it must not run on the loop. The salt is
+random, so the member that receives a request hashes the password and replicates the
+hash. Never put passwords or hashes in log or error messages.
 """
 
 from __future__ import annotations
 
 import base64
-import binascii
 import re
 
 import bcrypt
-
-from revstore.errors import ConfigError
 
 COST_MIN = 4
 COST_MAX = 31
 COST_DEFAULT = 10
 
 PASSWORD_BYTES_MAX = 72
-"""Number of bytes that bcrypt uses; longer new passwords are rejected."""
+"""bcrypt ignores anything beyond this, so longer new passwords are rejected."""
 
 _HASH = re.compile(rb"\$2[abxy]\$(\d\d)\$[./A-Za-z0-9]{53}")
 
 
-def check_cost(cost: int) -> int:
-    """Return the cost if bcrypt supports it.
-
-    Raises:
-        ConfigError: it is outside 4..31.
-    """
-    if not COST_MIN <= cost <= COST_MAX:
-        raise ConfigError(
-            f"bcrypt cost {cost} is outside {COST_MIN}..{COST_MAX}; "
-            f"use {COST_DEFAULT} unless there is a reason"
-        )
-    return cost
-
-
 def hash_password(password: str, cost: int) -> bytes:
-    """Hash a password. Takes about 60 ms at cost 10, and twice as long for each step.
-
-    Raises:
-        ValueError: the password is longer than 72 bytes.
-    """
     return bcrypt.hashpw(password.encode(), bcrypt.gensalt(cost, prefix=b"2a"))
 
 
 def verify_password(password: str, hashed: bytes) -> bool:
-    """Return whether a password matches a hash. As slow as ``hash_password``.
-
-    An invalid hash matches no password.
-    """
-    if not is_hash(hashed):
-        return False
-    return bcrypt.checkpw(password.encode()[:PASSWORD_BYTES_MAX], hashed)
+    """Check a password against a hash. An invalid hash matches nothing."""
+    truncated = password.encode()[:PASSWORD_BYTES_MAX]
+    return is_hash(hashed) and bcrypt.checkpw(truncated, hashed)
 
 
 def is_hash(hashed: bytes) -> bool:
@@ -68,19 +39,18 @@ def is_hash(hashed: bytes) -> bool:
 
 
 def decoy_hash(cost: int) -> bytes:
-    """Return a hash that matches no password. Verifying it for unknown users takes the
-    same time as for known ones."""
+    """Return an unmatchable hash, so that unknown users take as long to reject."""
     return b"$2a$%02d$" % cost + b"." * 53
 
 
 def to_wire(hashed: bytes) -> str:
-    """Encode a hash for a request."""
+    """Encode a hash for a request's ``hashedPassword`` field."""
     return base64.b64encode(hashed).decode()
 
 
 def from_wire(text: str) -> bytes | None:
-    """Decode a request's hash; empty if there is none, None if it is not base64."""
+    """Decode a ``hashedPassword`` field, or return None if it is not base64."""
     try:
         return base64.b64decode(text, validate=True)
-    except (binascii.Error, ValueError):
+    except ValueError:
         return None

@@ -1,13 +1,4 @@
-"""The key ranges that a user may read and write.
-
-Invariants:
-
-1. Ranges are half-open; None as an end means no upper bound. A single key ``k`` is the
-   range from ``k`` to its successor ``k + NUL``.
-2. A request is allowed if the union of all granted ranges covers its whole range. A
-   range without an upper bound is covered only by another one.
-3. The result depends only on the rows, not on a clock or the order of insertion.
-"""
+"""The key ranges that a user may read and write."""
 
 from __future__ import annotations
 
@@ -17,19 +8,20 @@ from collections.abc import Iterable
 from revstore.proto.auth_pb2 import Permission
 
 ROOT = "root"
-"""Name of the user and the role that have all permissions."""
+"""The name of both the superuser and its role."""
 
 OPEN_END = b"\0"
-"""etcd's range end for all keys from the start key on."""
+"""etcd's range end for "no upper bound"."""
 
 Range = tuple[bytes, bytes | None]
+"""A half-open range; an end of None means unbounded."""
 
 
 def request_range(key: bytes, range_end: bytes) -> Range:
-    """Return the range for which a request needs permission.
+    """Return the range that a request needs access to.
 
-    A request whose end is not after its key affects no keys. It needs permission for
-    the key itself, so that no request is allowed without any permission.
+    An empty range still requires access to its start key, so that no request succeeds
+    without some permission.
     """
     if range_end == OPEN_END:
         return key, None
@@ -39,16 +31,9 @@ def request_range(key: bytes, range_end: bytes) -> Range:
 
 
 def granted_range(permission: Permission) -> Range | None:
-    """Return the range that a permission grants; None if it grants nothing.
-
-    Logs of old etcd versions may contain permissions whose end is before their key.
-    """
+    """Return the granted range, or None if it is empty, as old etcd versions allow."""
     key, end = permission.key, permission.range_end
-    if end == OPEN_END:
-        return key, None
-    if not end:
-        return key, key + b"\0"
-    return (key, end) if end > key else None
+    return request_range(key, end) if end in (b"", OPEN_END) or end > key else None
 
 
 def is_grantable(permission: Permission) -> bool:
@@ -61,7 +46,7 @@ def is_grantable(permission: Permission) -> bool:
 
 
 class RangeSet:
-    """The union of ranges, stored as disjoint ranges that do not touch."""
+    """A union of ranges, with overlapping and adjacent ones merged."""
 
     __slots__ = ("_ends", "_starts")
 
@@ -69,22 +54,16 @@ class RangeSet:
         self._starts: list[bytes] = []
         self._ends: list[bytes | None] = []
         for start, end in sorted(ranges, key=lambda item: item[0]):
-            self._append(start, end)
-
-    def _append(self, start: bytes, end: bytes | None) -> None:
-        if self._ends:
-            last = self._ends[-1]
-            if last is None:
-                return
-            if start <= last:
-                if end is None or end > last:
-                    self._ends[-1] = end
-                return
-        self._starts.append(start)
-        self._ends.append(end)
+            if not self._ends or (
+                self._ends[-1] is not None and start > self._ends[-1]
+            ):
+                self._starts.append(start)
+                self._ends.append(end)
+            elif (last := self._ends[-1]) is not None:
+                self._ends[-1] = None if end is None else max(last, end)
 
     def covers(self, start: bytes, end: bytes | None) -> bool:
-        """Return whether the union contains the whole range, which is not empty."""
+        """Return whether the set contains all of a non-empty range."""
         position = bisect_right(self._starts, start) - 1
         if position < 0:
             return False
@@ -92,7 +71,6 @@ class RangeSet:
         return last is None or (end is not None and end <= last)
 
     def covers_key(self, key: bytes) -> bool:
-        """Return whether the union contains a key."""
         position = bisect_right(self._starts, key) - 1
         if position < 0:
             return False
@@ -101,7 +79,7 @@ class RangeSet:
 
 
 class UserPermissions:
-    """All permissions of one user."""
+    """The combined permissions of a user's roles."""
 
     __slots__ = ("is_root", "read", "write")
 

@@ -1,44 +1,43 @@
-"""The auth part of the state machine: applies changes to users, roles and permissions.
+"""The auth state machine: applies committed changes to users, roles and permissions.
 
-Invariants:
-
-1. ``apply_*`` functions run when an entry is committed. They are deterministic: the
-   same entries write the same rows on every member, and raise the same errors.
-2. Errors are raised before the first change.
-3. The permission for a change was checked before (``check_apply``).
-4. Tokens are in this member's memory; no replicated data depends on them.
-5. Responses are bodies without a header; revision 0 stands for the store's current one.
+The ``apply_*`` methods run after ``check_apply``. They are deterministic, and raise any
+ApiError before making a change. Tokens live only in this member's memory, and no
+replicated state depends on them.
 """
 
 from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Mapping
+from copy import copy
 from random import Random
 from typing import Any, NamedTuple
+
+from google.protobuf.message import Message
 
 from revstore import errors
 from revstore.interfaces.ports import Clock
 from revstore.proto import raft_internal_pb2, rpc_pb2
 from revstore.proto.auth_pb2 import Permission, Role, User, UserAddOptions
 from revstore.requests import Tag
+from revstore.state.auth import passwords
 from revstore.state.auth.checks import AUTH_STATUS, AuthChecks
-from revstore.state.auth.info import AuthInfo, SystemRows
-from revstore.state.auth.passwords import COST_DEFAULT, check_cost, from_wire, is_hash
+from revstore.state.auth.info import AuthInfo
 from revstore.state.auth.permissions import OPEN_END, ROOT, is_grantable
 from revstore.state.auth.state import AuthState
 from revstore.state.auth.token_kinds import make_tokens
-from revstore.state.auth.tokens import TOKEN_TTL_S, TokenProvider, token_of
+from revstore.state.auth.tokens import TOKEN_TTL_S, get_token
+from revstore.state.mvcc.store import Store
 from revstore.types import ApplyResult
 
 CERTIFICATE_NAME = ":client-common-name"
-"""Metadata that a transport adds: the common name of the client's verified certificate.
-Clients cannot send it themselves (``interfaces.transport.Call.metadata``)."""
-GATEWAY_MARK = "grpcgateway-accept"
-"""Metadata of calls that a JSON gateway forwards."""
+"""Metadata key for the common name in a verified client certificate. Only transports
+can set it (see ``Call.metadata``)."""
+GATEWAY_HEADER = "grpcgateway-accept"
+"""Metadata key present on calls forwarded by a JSON gateway."""
 
 DONE = ApplyResult(0)
-"""A response with only a header."""
+"""An empty response at the store's current revision."""
 
 
 class PasswordCheck(NamedTuple):
@@ -51,107 +50,83 @@ class PasswordCheck(NamedTuple):
 
 
 class AuthStore(AuthChecks):
-    """Users, roles, permissions and tokens of one member."""
+    """A member's users, roles, permissions and tokens."""
 
     def __init__(
         self,
-        store: SystemRows,
+        store: Store,
         *,
         clock: Clock,
         random: Random,
         token_ttl_s: float = TOKEN_TTL_S,
-        bcrypt_cost: int = COST_DEFAULT,
+        bcrypt_cost: int = passwords.COST_DEFAULT,
         auth_token: str = "simple",
         certificate_users: bool = False,
         wall_now: Callable[[], float] = time.time,
     ) -> None:
         """Load the state; see ``make_tokens`` for the token arguments.
 
-        With ``certificate_users``, the common name of a client's certificate is its
-        user if it sends no token.
-
-        Raises:
-            ConfigError: an invalid cost, token kind or TTL.
-            StorageError: the rows cannot be read.
+        With ``certificate_users``, a client that sends no token is identified by its
+        certificate's common name (etcd's ``--client-cert-auth``).
         """
-        self.bcrypt_cost = check_cost(bcrypt_cost)
+        low, high = passwords.COST_MIN, passwords.COST_MAX
+        if not low <= bcrypt_cost <= high:
+            raise errors.ConfigError(
+                f"bcrypt cost {bcrypt_cost} is not in {low}..{high}"
+            )
+        self.bcrypt_cost = bcrypt_cost
         self._certificate_users = certificate_users
-        self._tokens = make_tokens(auth_token, clock, random, token_ttl_s, wall_now)
+        self.tokens = make_tokens(auth_token, clock, random, token_ttl_s, wall_now)
         super().__init__(AuthState(store))
 
     @property
-    def tokens(self) -> TokenProvider:
-        """The provider that creates and verifies tokens."""
-        return self._tokens
-
-    @property
     def users(self) -> list[str]:
-        """Names of all users, ordered by their bytes."""
-        return _sorted_names(self._state.users)
+        # Code point order is the same as the UTF-8 byte order that etcd uses.
+        return sorted(self._state.users)
 
     @property
     def roles(self) -> list[str]:
-        """Names of all roles, ordered by their bytes."""
-        return _sorted_names(self._state.roles)
+        return sorted(self._state.roles)
 
-    def reload(self, store: SystemRows | None = None) -> None:
-        """Rebuild the cache, for example after a snapshot was installed.
+    def reload(self) -> None:
+        """Rebuild the cache after a snapshot install.
 
-        Tokens of users who were deleted or have a new password are invalidated. The
-        entries that would have done so are part of the snapshot.
-
-        Raises:
-            StorageError: the rows cannot be read.
+        Also invalidates tokens as the entries covered by the snapshot would have.
         """
-        before = {name: user.password for name, user in self._state.users.items()}
-        if store is None:
-            self._state.load()
-        else:
-            self._state.replace_rows(store)
+        old, self._state = self._state, AuthState(self._state.store)
         if not self._state.enabled:
-            self._tokens.clear()
+            self.tokens.clear()
             return
-        for name, password in before.items():
+        for name, old_user in old.users.items():
             user = self._state.users.get(name)
-            if user is None or user.password != password:
-                self._tokens.invalidate_user(name)
+            if user is None or user.password != old_user.password:
+                self.tokens.invalidate_user(name)
 
     def authenticate(self, metadata: Mapping[str, str]) -> AuthInfo | None:
-        """Return the user of a request; None if auth is disabled or there are no
-        credentials.
-
-        The certificate of a gateway is ignored, because it forwards requests of other
-        users.
+        """Identify a request's user; None if auth is disabled or it is anonymous.
 
         Raises:
-            ApiError: INVALID_AUTH_TOKEN, or AUTH_OLD_REVISION for a signed token that
-                is older than the last change.
+            ApiError: INVALID_AUTH_TOKEN, or AUTH_OLD_REVISION for a stale JWT.
         """
         if not self._state.enabled:
             return None
-        token = token_of(metadata)
+        token = get_token(metadata)
         if token is None:
             return self._certificate_user(metadata)
-        info = self._tokens.find(token, self._state.revision)
+        info = self.tokens.find(token, self._state.revision)
         if info is None:
             raise errors.INVALID_AUTH_TOKEN.fresh()
         return info
 
     def _certificate_user(self, metadata: Mapping[str, str]) -> AuthInfo | None:
-        """Return the user of a verified certificate (etcd: ``--client-cert-auth``)."""
         name = metadata.get(CERTIFICATE_NAME)
-        if not self._certificate_users or not name or GATEWAY_MARK in metadata:
+        # A gateway's certificate says nothing about the users behind it.
+        if not self._certificate_users or not name or GATEWAY_HEADER in metadata:
             return None
         return AuthInfo(name, self._state.revision)
 
     def password_check(self, username: str) -> PasswordCheck:
-        """Return the hash to verify a password, and the current auth revision.
-
-        The caller must compare the revision again afterwards.
-
-        Raises:
-            ApiError: AUTH_NOT_ENABLED, or NO_PASSWORD_USER.
-        """
+        """Look up a user's hash. Recheck the revision after verifying against it."""
         if not self._state.enabled:
             raise errors.AUTH_NOT_ENABLED.fresh()
         user = self._state.users.get(username)
@@ -162,11 +137,6 @@ class AuthStore(AuthChecks):
         return PasswordCheck(user.password, self._state.revision)
 
     def apply_enable(self, request: rpc_pb2.AuthEnableRequest) -> ApplyResult:
-        """Enable auth; no effect if it is enabled.
-
-        Raises:
-            ApiError: ROOT_USER_NOT_EXIST, ROOT_ROLE_NOT_EXIST.
-        """
         if self._state.enabled:
             return DONE
         root = self._state.users.get(ROOT)
@@ -178,45 +148,29 @@ class AuthStore(AuthChecks):
         return DONE
 
     def apply_disable(self, request: rpc_pb2.AuthDisableRequest) -> ApplyResult:
-        """Disable auth; no effect if it is disabled."""
         if self._state.enabled:
             self._state.set_enabled(False)
             self._state.bump()
-            self._tokens.clear()
+            self.tokens.clear()
         return DONE
 
     def apply_status(self, request: rpc_pb2.AuthStatusRequest) -> ApplyResult:
-        """Return whether auth is enabled, and the auth revision."""
-        body = rpc_pb2.AuthStatusResponse(
-            enabled=self._state.enabled, authRevision=self._state.revision
+        enabled, revision = self._state.enabled, self._state.revision
+        return _reply(
+            rpc_pb2.AuthStatusResponse(enabled=enabled, authRevision=revision)
         )
-        return ApplyResult(0, body.SerializeToString())
 
     def apply_authenticate(
         self, request: raft_internal_pb2.InternalAuthenticateRequest
     ) -> ApplyResult:
-        """Create a token. The password was verified before the request was proposed.
-
-        Raises:
-            ApiError: AUTH_NOT_ENABLED, AUTH_FAILED (no such user) or NO_PASSWORD_USER.
-        """
+        """Issue a token. The proposer has already verified the password."""
         if self.password_check(request.name).hashed is None:
             raise errors.AUTH_FAILED.fresh()
-        token = self._tokens.assign(
-            request.name,
-            request.simple_token,
-            self._state.applied_index(),
-            self._state.revision,
-        )
-        body = rpc_pb2.AuthenticateResponse(token=token)
-        return ApplyResult(0, body.SerializeToString())
+        index, revision = self._state.store.applied_index, self._state.revision
+        token = self.tokens.assign(request.name, request.simple_token, index, revision)
+        return _reply(rpc_pb2.AuthenticateResponse(token=token))
 
     def apply_user_add(self, request: rpc_pb2.AuthUserAddRequest) -> ApplyResult:
-        """Create a user without roles.
-
-        Raises:
-            ApiError: USER_EMPTY, USER_ALREADY_EXIST, INVALID_AUTH_MGMT (no valid hash).
-        """
         if not request.name:
             raise errors.USER_EMPTY.fresh()
         if request.name in self._state.users:
@@ -229,64 +183,35 @@ class AuthStore(AuthChecks):
         return DONE
 
     def apply_user_delete(self, request: rpc_pb2.AuthUserDeleteRequest) -> ApplyResult:
-        """Delete a user and invalidate its tokens.
-
-        Raises:
-            ApiError: INVALID_AUTH_MGMT (root while auth is enabled), USER_NOT_FOUND.
-        """
         if self._state.enabled and request.name == ROOT:
             raise errors.INVALID_AUTH_MGMT.fresh()
         self._user(request.name)
         self._state.delete_user(request.name)
         self._state.bump()
-        self._tokens.invalidate_user(request.name)
+        self.tokens.invalidate_user(request.name)
         return DONE
 
     def apply_user_get(self, request: rpc_pb2.AuthUserGetRequest) -> ApplyResult:
-        """Return the roles of a user.
-
-        Raises:
-            ApiError: USER_NOT_FOUND.
-        """
-        body = rpc_pb2.AuthUserGetResponse(roles=self._user(request.name).roles)
-        return ApplyResult(0, body.SerializeToString())
+        return _reply(rpc_pb2.AuthUserGetResponse(roles=self._user(request.name).roles))
 
     def apply_user_list(self, request: rpc_pb2.AuthUserListRequest) -> ApplyResult:
-        """Return the names of all users, sorted."""
-        body = rpc_pb2.AuthUserListResponse(users=self.users)
-        return ApplyResult(0, body.SerializeToString())
+        return _reply(rpc_pb2.AuthUserListResponse(users=self.users))
 
     def apply_user_change_password(
         self, request: rpc_pb2.AuthUserChangePasswordRequest
     ) -> ApplyResult:
-        """Change a user's password and invalidate its tokens.
-
-        A user that was created without a password still has none.
-
-        Raises:
-            ApiError: USER_NOT_FOUND, INVALID_AUTH_MGMT (no valid hash).
-        """
-        old = self._user(request.name)
-        password = b"" if old.options.no_password else _replicated_hash(request)
-        changed = User()
-        changed.CopyFrom(old)
-        changed.password = password
-        self._state.put_user(changed)
+        user = copy(self._user(request.name))
+        user.password = b"" if user.options.no_password else _replicated_hash(request)
+        self._state.put_user(user)
         self._state.bump()
-        self._tokens.invalidate_user(request.name)
+        self.tokens.invalidate_user(request.name)
         return DONE
 
     def apply_user_grant_role(
         self, request: rpc_pb2.AuthUserGrantRoleRequest
     ) -> ApplyResult:
-        """Grant a role to a user; no effect if the user has it.
-
-        The role root can be granted even if it was not created.
-
-        Raises:
-            ApiError: USER_NOT_FOUND, ROLE_NOT_FOUND.
-        """
         user = self._user(request.user)
+        # The root role can be granted without being created first.
         if request.role != ROOT and request.role not in self._state.roles:
             raise errors.ROLE_NOT_FOUND.fresh()
         if request.role not in user.roles:
@@ -297,12 +222,6 @@ class AuthStore(AuthChecks):
     def apply_user_revoke_role(
         self, request: rpc_pb2.AuthUserRevokeRoleRequest
     ) -> ApplyResult:
-        """Revoke a role from a user.
-
-        Raises:
-            ApiError: INVALID_AUTH_MGMT (root from root while auth is enabled),
-                USER_NOT_FOUND, ROLE_NOT_GRANTED.
-        """
         if self._state.enabled and request.name == request.role == ROOT:
             raise errors.INVALID_AUTH_MGMT.fresh()
         user = self._user(request.name)
@@ -313,11 +232,6 @@ class AuthStore(AuthChecks):
         return DONE
 
     def apply_role_add(self, request: rpc_pb2.AuthRoleAddRequest) -> ApplyResult:
-        """Create a role without permissions.
-
-        Raises:
-            ApiError: ROLE_EMPTY, ROLE_ALREADY_EXIST.
-        """
         if not request.name:
             raise errors.ROLE_EMPTY.fresh()
         if request.name in self._state.roles:
@@ -327,11 +241,6 @@ class AuthStore(AuthChecks):
         return DONE
 
     def apply_role_delete(self, request: rpc_pb2.AuthRoleDeleteRequest) -> ApplyResult:
-        """Delete a role, and revoke it from all users.
-
-        Raises:
-            ApiError: INVALID_AUTH_MGMT (root while auth is enabled), ROLE_NOT_FOUND.
-        """
         if self._state.enabled and request.role == ROOT:
             raise errors.INVALID_AUTH_MGMT.fresh()
         self._role(request.role)
@@ -344,40 +253,25 @@ class AuthStore(AuthChecks):
         return DONE
 
     def apply_role_get(self, request: rpc_pb2.AuthRoleGetRequest) -> ApplyResult:
-        """Return the permissions of a role, by key; the role root has all permissions.
-
-        Raises:
-            ApiError: ROLE_NOT_FOUND.
-        """
-        role = self._role(request.role)
-        perms: Iterable[Permission] = role.keyPermission
+        perms: Iterable[Permission] = self._role(request.role).keyPermission
         if request.role == ROOT:
             perms = [Permission(permType=Permission.READWRITE, range_end=OPEN_END)]
-        body = rpc_pb2.AuthRoleGetResponse(perm=perms)
-        return ApplyResult(0, body.SerializeToString())
+        return _reply(rpc_pb2.AuthRoleGetResponse(perm=perms))
 
     def apply_role_list(self, request: rpc_pb2.AuthRoleListRequest) -> ApplyResult:
-        """Return the names of all roles, sorted."""
-        body = rpc_pb2.AuthRoleListResponse(roles=self.roles)
-        return ApplyResult(0, body.SerializeToString())
+        return _reply(rpc_pb2.AuthRoleListResponse(roles=self.roles))
 
     def apply_role_grant_permission(
         self, request: rpc_pb2.AuthRoleGrantPermissionRequest
     ) -> ApplyResult:
-        """Grant a permission to a role, or change the type of the one with the same
-        range.
-
-        Raises:
-            ApiError: PERMISSION_NOT_GIVEN, INVALID_AUTH_MGMT (an empty range, no key,
-                or an unknown type), ROLE_NOT_FOUND.
-        """
+        """Grant a permission, replacing any existing one for the same range."""
         if not request.HasField("perm"):
             raise errors.PERMISSION_NOT_GIVEN.fresh()
         new = request.perm
         if not is_grantable(new):
             raise errors.INVALID_AUTH_MGMT.fresh()
         role = self._role(request.name)
-        kept = [perm for perm in role.keyPermission if not _same_range(perm, new)]
+        kept = _other_ranges(role, new.key, new.range_end)
         perms = sorted([*kept, new], key=lambda perm: (perm.key, perm.range_end))
         self._state.put_role(Role(name=role.name, keyPermission=perms))
         self._state.bump()
@@ -386,13 +280,8 @@ class AuthStore(AuthChecks):
     def apply_role_revoke_permission(
         self, request: rpc_pb2.AuthRoleRevokePermissionRequest
     ) -> ApplyResult:
-        """Revoke the permission with exactly this range from a role.
-
-        Raises:
-            ApiError: ROLE_NOT_FOUND, PERMISSION_NOT_GRANTED.
-        """
         role = self._role(request.role)
-        kept = [perm for perm in role.keyPermission if not _same_range(perm, request)]
+        kept = _other_ranges(role, request.key, request.range_end)
         if len(kept) == len(role.keyPermission):
             raise errors.PERMISSION_NOT_GRANTED.fresh()
         self._state.put_role(Role(name=role.name, keyPermission=kept))
@@ -412,40 +301,30 @@ class AuthStore(AuthChecks):
         return role
 
     def _set_roles(self, user: User, roles: list[str]) -> None:
-        changed = User()
-        changed.CopyFrom(user)
-        del changed.roles[:]
-        changed.roles.extend(_sorted_names(roles))
-        self._state.put_user(changed)
+        user = copy(user)
+        user.roles[:] = sorted(roles)
+        self._state.put_user(user)
 
 
-def _sorted_names(names: Iterable[str]) -> list[str]:
-    """Sort names by their UTF-8 bytes, like the rows."""
-    return sorted(names, key=str.encode)
+def _reply(response: Message) -> ApplyResult:
+    return ApplyResult(0, response.SerializeToString())
 
 
-def _same_range(
-    perm: Permission, other: Permission | rpc_pb2.AuthRoleRevokePermissionRequest
-) -> bool:
-    return perm.key == other.key and perm.range_end == other.range_end
+def _other_ranges(role: Role, key: bytes, end: bytes) -> list[Permission]:
+    return [p for p in role.keyPermission if (p.key, p.range_end) != (key, end)]
 
 
 def _replicated_hash(
     request: rpc_pb2.AuthUserAddRequest | rpc_pb2.AuthUserChangePasswordRequest,
 ) -> bytes:
-    """Return the hash from the request.
-
-    A plain password cannot be hashed here, because each member would use another salt.
-    """
-    hashed = from_wire(request.hashedPassword)
-    if hashed is None or not is_hash(hashed):
+    # We cannot hash a plaintext password here: each member would pick its own salt.
+    hashed = passwords.from_wire(request.hashedPassword)
+    if hashed is None or not passwords.is_hash(hashed):
         raise errors.INVALID_AUTH_MGMT.fresh()
     return hashed
 
 
-AuthFunction = Callable[[AuthStore, Any], ApplyResult]
-
-AUTH_APPLY: dict[int, AuthFunction] = {
+AUTH_APPLY: dict[int, Callable[[AuthStore, Any], ApplyResult]] = {
     Tag.AUTH_ENABLE: AuthStore.apply_enable,
     Tag.AUTH_DISABLE: AuthStore.apply_disable,
     Tag.AUTHENTICATE: AuthStore.apply_authenticate,
@@ -464,4 +343,4 @@ AUTH_APPLY: dict[int, AuthFunction] = {
     Tag.AUTH_ROLE_GRANT_PERMISSION: AuthStore.apply_role_grant_permission,
     Tag.AUTH_ROLE_REVOKE_PERMISSION: AuthStore.apply_role_revoke_permission,
 }
-"""Apply functions by field number in InternalRaftRequest."""
+"""Handlers, keyed by InternalRaftRequest field number."""

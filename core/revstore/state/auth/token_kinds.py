@@ -1,10 +1,4 @@
-"""Creates the token provider for ``--auth-token``.
-
-Invariants:
-
-1. The setting is validated completely: unknown kinds and options are errors.
-2. The library for signed tokens is optional, and imported only if needed.
-"""
+"""Parses ``--auth-token`` and creates the token provider."""
 
 from __future__ import annotations
 
@@ -16,63 +10,42 @@ from revstore.errors import ConfigError
 from revstore.interfaces.ports import Clock
 from revstore.state.auth.tokens import SimpleTokens, TokenProvider
 
-KINDS = "'simple' or 'jwt,sign-method=METHOD,pub-key=FILE,priv-key=FILE,ttl=5m'"
+USAGE = "'simple' or 'jwt,sign-method=METHOD,pub-key=FILE,priv-key=FILE,ttl=5m'"
+SIMPLE = ("simple", "simple,")
 
 
 def make_tokens(
-    spec: str,
-    clock: Clock,
-    random: Random,
-    ttl_s: float,
-    wall_now: Callable[[], float],
+    spec: str, clock: Clock, random: Random, ttl_s: float, wall_now: Callable[[], float]
 ) -> TokenProvider:
-    """Create the provider for a setting (etcd's ``--auth-token``).
+    """Create the provider that ``spec`` describes, or raise ConfigError.
 
-    ``clock``, ``random`` and ``ttl_s`` are for simple tokens. ``random`` must be
-    unpredictable (``random.SystemRandom()``), except in tests. Signed tokens contain
-    times of ``wall_now``, and have their own option ``ttl``.
-
-    Raises:
-        ConfigError: an unknown kind or option, invalid keys, or a missing library.
+    Simple tokens use ``clock``, ``ttl_s`` and ``random``, which must be a
+    ``SystemRandom`` outside of tests. JWTs use ``wall_now`` and their own TTL option.
     """
-    kind, _comma, rest = spec.partition(",")
-    if kind == "simple" and not rest:
+    if spec in SIMPLE:
         return SimpleTokens(clock, random, ttl_s=ttl_s)
-    if kind != "jwt":
-        raise ConfigError(f"auth-token {spec!r} is not known; use {KINDS}")
-    try:
-        from revstore.state.auth.signed_tokens import SignedTokens
-    except ImportError as exc:
-        raise ConfigError(
-            "auth-token 'jwt' needs the package PyJWT, for other methods than HS* with "
-            "the package cryptography; run: pip install 'pyjwt[crypto]', "
-            "or use auth-token 'simple'"
-        ) from exc
-    return SignedTokens.from_options(_options(rest), wall_now)
+    return _make_jwt(spec, wall_now)
 
 
 def check_tokens(spec: str) -> None:
-    """Check that a setting is valid, including the files that it names.
-
-    Raises:
-        ConfigError: as ``make_tokens``.
-    """
-    make_tokens(spec, _NoClock(), Random(0), 1.0, time.time)
+    """Validate ``spec`` and any key files it refers to."""
+    if spec not in SIMPLE:
+        _make_jwt(spec, time.time)
 
 
-class _NoClock:
-    """A dummy clock for tokens that are never used."""
-
-    def now(self) -> float:
-        return 0.0
-
-
-def _options(text: str) -> dict[str, str]:
-    """Parse ``a=b,c=d``."""
+def _make_jwt(spec: str, wall_now: Callable[[], float]) -> TokenProvider:
+    kind, _, text = spec.partition(",")
+    if kind != "jwt":
+        raise ConfigError(f"unknown auth-token {spec!r}; use {USAGE}")
+    try:
+        from revstore.state.auth.signed_tokens import SignedTokens
+    except ImportError as exc:
+        message = "auth-token 'jwt' requires PyJWT: pip install 'pyjwt[crypto]'"
+        raise ConfigError(message) from exc
     options: dict[str, str] = {}
     for part in text.split(",") if text else ():
         name, equals, value = part.partition("=")
         if not equals or not name or name in options:
-            raise ConfigError(f"auth-token option {part!r} is not usable; use {KINDS}")
+            raise ConfigError(f"invalid auth-token option {part!r}; use {USAGE}")
         options[name] = value
-    return options
+    return SignedTokens(options, wall_now)

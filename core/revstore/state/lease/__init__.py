@@ -1,1 +1,1 @@
-"""Leases: applying their requests, and expiry on the leader."""
+"""Leases: replicated grants and revocations, and expiry on the leader."""

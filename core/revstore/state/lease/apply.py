@@ -1,11 +1,7 @@
 """Applies lease requests from the log.
 
-Invariants:
-
-1. Results depend only on the store and the request, never on a clock or on the lessor's
-   deadlines.
-2. Errors are raised before the first change.
-3. The row and the keys of a lease change in the same atomic batch.
+Results never depend on a clock or on the lessor's deadlines, and any ApiError is raised
+before making a change. A lease's row and its keys change in the same atomic batch.
 """
 
 from __future__ import annotations
@@ -23,12 +19,7 @@ from revstore.types import ApplyResult
 def apply_grant(
     store: Store, lessor: Lessor, request: rpc_pb2.LeaseGrantRequest
 ) -> ApplyResult:
-    """Create a lease; a TTL below the minimum is raised to it.
-
-    Raises:
-        ApiError: LEASE_NOT_FOUND (id 0), LEASE_TTL_TOO_LARGE or LEASE_EXIST.
-        StorageError: the store failed.
-    """
+    """Create a lease, rounding its TTL up to the minimum if necessary."""
     lease_id = request.ID
     if lease_id == 0:
         raise errors.LEASE_NOT_FOUND.fresh()
@@ -40,19 +31,14 @@ def apply_grant(
     row = LeaseRow(ID=lease_id, TTL=ttl)
     store.system_put(LEASE, lease_key_prefix(lease_id), row.SerializeToString())
     lessor.granted(lease_id, ttl)
-    answer = rpc_pb2.LeaseGrantResponse(ID=lease_id, TTL=ttl)
-    return ApplyResult(0, answer.SerializeToString())
+    response = rpc_pb2.LeaseGrantResponse(ID=lease_id, TTL=ttl)
+    return ApplyResult(0, response.SerializeToString())
 
 
 def apply_revoke(
     store: Store, lessor: Lessor, request: rpc_pb2.LeaseRevokeRequest
 ) -> Steps[ApplyResult]:
-    """Revoke a lease and delete its keys, in order, in one revision.
-
-    Raises:
-        ApiError: LEASE_NOT_FOUND.
-        StorageError: the store failed.
-    """
+    """Revoke a lease and delete its keys, in order, in one revision."""
     lease_id = request.ID
     if not store.lease_exists(lease_id):
         raise errors.LEASE_NOT_FOUND.fresh()
@@ -67,12 +53,8 @@ def apply_revoke(
 def apply_checkpoint(
     store: Store, lessor: Lessor, request: rpc_pb2.LeaseCheckpointRequest
 ) -> ApplyResult:
-    """Store the remaining time of leases; unknown leases are ignored.
-
-    Raises:
-        StorageError: the store failed.
-    """
-    done: list[tuple[int, int]] = []
+    """Record each lease's remaining TTL, ignoring unknown leases."""
+    applied: list[tuple[int, int]] = []
     for checkpoint in request.checkpoints:
         key = lease_key_prefix(checkpoint.ID)
         data = store.system_get(LEASE, key)
@@ -81,6 +63,6 @@ def apply_checkpoint(
         row = LeaseRow.FromString(data)
         row.RemainingTTL = checkpoint.remaining_TTL
         store.system_put(LEASE, key, row.SerializeToString())
-        done.append((checkpoint.ID, checkpoint.remaining_TTL))
-    lessor.checkpointed(done)
+        applied.append((checkpoint.ID, checkpoint.remaining_TTL))
+    lessor.checkpointed(applied)
     return ApplyResult(0)

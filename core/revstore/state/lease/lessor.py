@@ -1,49 +1,49 @@
-"""The leases of one member, and on the primary their deadlines.
+"""Tracks a member's leases and, on the primary, their deadlines.
 
-Leases expire only on the primary, which is the leader's lessor. A lease may live longer
-than its TTL, but never shorter.
+Only the primary (the leader's lessor) expires leases. A lease may outlive its TTL, but
+never expires early.
 
 Invariants:
 
-1. Replicated state (id, TTL, remaining time at the last checkpoint) is in the store's
-   rows. It changes only through ``granted``, ``revoked`` and ``checkpointed``, which
-   ``revstore.state.lease.apply`` calls. Deadlines are local to this member.
-2. A renewal can only extend a lease. After its deadline this primary never renews it.
-3. A renewal only writes the new deadline to the lease. The queue keeps the old one, and
-   requeues the lease when that has passed.
+1. The ID, TTL and checkpointed remaining TTL are replicated, and change only through
+   ``granted``, ``revoked`` and ``checkpointed``. Deadlines are local.
+2. A renewal never shortens a lease, and a primary never renews an expired one.
+3. A renewal does not touch the queue. When the old deadline comes up, the lease is
+   requeued at its new one.
 """
 
 from __future__ import annotations
 
 import heapq
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
+from dataclasses import dataclass
+from operator import attrgetter
 from random import Random
-from typing import Protocol
 
 from revstore.interfaces.ports import Clock
 from revstore.proto.lease_pb2 import Lease as LeaseRow
 from revstore.proto.rpc_pb2 import LeaseCheckpoint
+from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import LEASE
 
 TTL_MAX_S = 9_000_000_000
-"""Maximum TTL of a request (etcd's limit)."""
+"""etcd's limit."""
 
 ROUND_S = 0.5
-"""Length of a round; ``ROUND_LEASES_MAX`` applies to each."""
 ROUND_LEASES_MAX = 500
 """Maximum number of leases to revoke per round."""
 PENDING_MAX = 16
-"""Maximum number of revocations at a time."""
+"""Maximum number of revocations in flight."""
 RETRY_S = 3.0
-"""Time after which a failed revocation is retried."""
+"""Delay before retrying a failed revocation."""
 EXAMINED_MAX = 5_000
-"""Maximum number of queue entries that one call examines."""
+"""Maximum number of queue entries examined per call."""
 
-SPREAD_COUNT = 2 * ROUND_LEASES_MAX
-"""Number of leases from which ``promote`` spreads deadlines that are close together."""
-SPREAD_PER_S = 750
-"""Deadlines per second after spreading: 3/4 of the maximum revocation rate."""
+STAGGER_THRESHOLD = 2 * ROUND_LEASES_MAX
+"""``promote`` staggers deadlines once there are this many leases."""
+STAGGERED_PER_S = 750
+"""Staggered deadlines per second: 3/4 of the maximum revocation rate."""
 
 CHECKPOINT_INTERVAL_S = 300.0
 CHECKPOINTS_MAX = 1_000
@@ -51,66 +51,40 @@ CHECKPOINTS_MAX = 1_000
 
 NEVER = math.inf
 
-_ROWS_END = b"\xff" * 9
 
-
-class LeaseRows(Protocol):
-    """The method of a store that the lessor uses."""
-
-    def system_scan(
-        self, keyspace: str, lo: bytes, hi: bytes
-    ) -> Sequence[tuple[bytes, bytes]]:
-        """Return the rows in [lo, hi). Raises: StorageError."""
-        ...
-
-
+@dataclass(slots=True, eq=False)
 class Lease:
-    """One lease.
+    """A lease's in-memory state.
 
-    Invariant: while the member is primary, a lease that is not ``revoking`` is in the
-    queue exactly once, at a time no later than ``deadline``.
+    On the primary, a lease that is not ``revoking`` is queued exactly once, no later
+    than its ``deadline``.
     """
 
-    __slots__ = (
-        "alive",
-        "checkpointing",
-        "deadline",
-        "lease_id",
-        "remaining",
-        "revoking",
-        "ttl",
-    )
+    lease_id: int
+    ttl: int
+    remaining: int = 0
+    """Seconds left at the last checkpoint; 0 if none, or renewed since."""
+    deadline: float = NEVER
+    revoking: bool = False
+    checkpointing: bool = False
+    """True while a checkpoint has been proposed but not applied."""
+    alive: bool = True
 
-    def __init__(self, lease_id: int, ttl: int, remaining: int = 0) -> None:
-        self.lease_id = lease_id
-        self.ttl = ttl
-        self.remaining = remaining
-        """Seconds left at the last checkpoint; 0 if none, or renewed since."""
-        self.deadline = NEVER
-        self.revoking = False
-        """True if ``expired`` has returned the lease."""
-        self.checkpointing = False
-        """True while a checkpoint from ``checkpoints`` is not applied yet."""
-        self.alive = True
-
-    def rearm_s(self) -> int:
-        """Return the time that a new primary gives the lease, in seconds."""
+    def effective_ttl(self) -> int:
+        """Return the lifetime that a new primary gives this lease."""
         return self.remaining or self.ttl
 
 
 class _Queue:
-    """Leases by time, earliest first. Revoked leases are removed lazily."""
+    """A priority queue of leases. Revoked leases are removed lazily."""
 
     def __init__(self) -> None:
         self._heap: list[tuple[float, int, Lease]] = []
-        self._number = 0
-
-    def __len__(self) -> int:
-        return len(self._heap)
+        self._sequence = 0
 
     def push(self, time: float, lease: Lease) -> None:
-        self._number += 1
-        heapq.heappush(self._heap, (time, self._number, lease))
+        self._sequence += 1
+        heapq.heappush(self._heap, (time, self._sequence, lease))
 
     def pop_due(self, now: float) -> Lease | None:
         """Remove and return the first lease if it is due; it may have been revoked."""
@@ -122,7 +96,7 @@ class _Queue:
         return self._heap[0][0] if self._heap else NEVER
 
     def shrink(self, alive: int) -> None:
-        """Remove the revoked leases if they are the majority."""
+        """Purge revoked leases once they make up most of the heap."""
         if len(self._heap) > 2 * alive + 64:
             self._heap = [entry for entry in self._heap if entry[2].alive]
             heapq.heapify(self._heap)
@@ -132,18 +106,18 @@ class _Queue:
 
 
 class Lessor:
-    """All leases of one member. Not thread-safe."""
+    """All of a member's leases. Not thread-safe."""
 
     def __init__(
         self,
-        store: LeaseRows,
+        store: Store,
         clock: Clock,
         *,
         min_ttl_s: int = 2,
         random: Random,
         checkpoints: bool = False,
     ) -> None:
-        """Load the leases; the lessor is not primary yet. Raises: StorageError.
+        """Load the leases, starting out as a non-primary.
 
         ``min_ttl_s`` is 1.5 times the election timeout, rounded up. With
         ``checkpoints``, long leases keep their remaining time when the leader changes.
@@ -166,41 +140,34 @@ class Lessor:
         return len(self._leases)
 
     def reload(self) -> None:
-        """Load all leases again, after the store was replaced; the lessor is not
-        primary then.
-
-        Raises: StorageError.
-        """
+        """Step down and reload all leases, as needed after a snapshot install."""
         self.demote()
         self._leases = {}
-        for _, row in self._store.system_scan(LEASE, b"", _ROWS_END):
+        for _, row in self._store.system_scan(LEASE):
             lease = LeaseRow.FromString(row)
             self._leases[lease.ID] = Lease(lease.ID, lease.TTL, lease.RemainingTTL)
-
-    # ----- primary
 
     def promote(self, extend_s: float) -> None:
         """Become primary, and give every lease a deadline.
 
-        A lease gets its full TTL, or the remaining time of its checkpoint, plus
-        ``extend_s`` (an election timeout). Deadlines that are close together are
-        spread, so that revocations do not use up the member's capacity.
+        Each lease gets its full or checkpointed TTL plus ``extend_s`` (an election
+        timeout). Deadlines are staggered so that a mass expiry cannot swamp the member.
         """
         self.demote()
         self.is_primary = True
         now = self._clock.now()
-        leases = sorted(self._leases.values(), key=Lease.rearm_s)
-        spread = len(leases) >= SPREAD_COUNT
+        leases = sorted(self._leases.values(), key=Lease.effective_ttl)
+        stagger = len(leases) >= STAGGER_THRESHOLD
         earliest = -NEVER
         for lease in leases:
-            lease.deadline = now + extend_s + lease.rearm_s()
-            if spread:
+            lease.deadline = now + extend_s + lease.effective_ttl()
+            if stagger:
                 lease.deadline = max(lease.deadline, earliest)
-                earliest = lease.deadline + 1 / SPREAD_PER_S
+                earliest = lease.deadline + 1 / STAGGERED_PER_S
             self._arm(lease, now)
 
     def demote(self) -> None:
-        """Stop being primary; leases do not expire here any more."""
+        """Step down as primary and stop expiring leases."""
         self.is_primary = False
         self._queue.clear()
         self._checkpoint_queue.clear()
@@ -217,7 +184,7 @@ class Lessor:
             self._checkpoint_queue.push(now + CHECKPOINT_INTERVAL_S, lease)
 
     def make_id(self) -> int:
-        """Return an unused positive id."""
+        """Return an unused positive ID."""
         while True:
             lease_id = self._random.getrandbits(63)
             if lease_id and lease_id not in self._leases:
@@ -240,49 +207,37 @@ class Lessor:
         return lease.ttl
 
     def must_checkpoint(self, lease_id: int) -> bool:
-        """Return whether a checkpoint of 0 must be applied before a renewal is
-        reported.
+        """Return whether a renewal has to wait for a checkpoint of 0 to be applied.
 
-        Otherwise a new primary would use the remaining time of an old checkpoint, which
-        may even be applied after the renewal.
+        Without one, the next primary would use the remaining TTL from an earlier
+        checkpoint, which might even be applied after the renewal.
         """
         lease = self._leases.get(lease_id)
         return lease is not None and (lease.remaining > 0 or lease.checkpointing)
 
     def time_to_live(self, lease_id: int) -> tuple[int, int] | None:
-        """Return the remaining whole seconds and the granted TTL; None for an unknown
-        lease.
+        """Return the remaining and granted TTL, or None for an unknown lease.
 
-        A member that is not primary does not know the remaining time. It returns the
-        time that a new primary would give the lease.
+        A non-primary has no deadlines, so it reports what a new primary would grant.
         """
         lease = self._leases.get(lease_id)
         if lease is None:
             return None
         if not self.is_primary:
-            return lease.rearm_s(), lease.ttl
-        left = lease.deadline - self._clock.now()
-        return max(0, math.floor(left)), lease.ttl
+            return lease.effective_ttl(), lease.ttl
+        return max(0, math.floor(lease.deadline - self._clock.now())), lease.ttl
 
     def leases(self) -> list[int]:
-        """Return all ids, ordered by deadline."""
-        ordered = sorted(
-            self._leases.values(), key=lambda one: (one.deadline, one.lease_id)
-        )
+        """Return all lease IDs, ordered by deadline."""
+        ordered = sorted(self._leases.values(), key=attrgetter("deadline", "lease_id"))
         return [lease.lease_id for lease in ordered]
 
-    def exists(self, lease_id: int) -> bool:
-        """Return whether the lease exists."""
-        return lease_id in self._leases
-
     def expired(self, limit: int = PENDING_MAX) -> list[int]:
-        """Return up to ``limit`` leases to revoke, each only once.
+        """Return up to ``limit`` newly expired leases, subject to the rate limits.
 
-        Before the call, the caller must confirm that this member is still the leader.
-        It must propose the revocations on this member only, because a former leader
-        must not forward them to the new one. It reports failures to ``revoke_failed``.
-        At most PENDING_MAX leases are being revoked at a time, and at most
-        ROUND_LEASES_MAX per round.
+        The caller must first confirm that this member is still the leader, must never
+        forward the revocations to a new leader, and must report any failures through
+        ``revoke_failed``.
         """
         now = self._clock.now()
         if not self.is_primary:
@@ -290,17 +245,11 @@ class Lessor:
         if now >= self._round_end:
             self._round_end = now + ROUND_S
             self._round_count = 0
-        room = min(
-            limit,
-            PENDING_MAX - self._revoking,
-            ROUND_LEASES_MAX - self._round_count,
-        )
+        limit = min(limit, PENDING_MAX - self._revoking)
+        limit = min(limit, ROUND_LEASES_MAX - self._round_count)
         expired_ids: list[int] = []
         for _ in range(EXAMINED_MAX):
-            if len(expired_ids) >= room:
-                break
-            lease = self._queue.pop_due(now)
-            if lease is None:
+            if len(expired_ids) >= limit or (lease := self._queue.pop_due(now)) is None:
                 break
             if not lease.alive:
                 continue
@@ -315,7 +264,7 @@ class Lessor:
         return expired_ids
 
     def revoke_failed(self, lease_id: int) -> None:
-        """Schedule another attempt for a revocation that failed."""
+        """Schedule a retry for a failed revocation."""
         lease = self._leases.get(lease_id)
         if lease is not None and lease.revoking:
             lease.revoking = False
@@ -323,30 +272,21 @@ class Lessor:
             self._queue.push(self._clock.now() + RETRY_S, lease)
 
     def checkpoints(self, limit: int = CHECKPOINTS_MAX) -> list[LeaseCheckpoint]:
-        """Return the content of the next checkpoint request; may be empty."""
+        """Return the checkpoints that are due."""
         now = self._clock.now()
-        checkpoints: list[LeaseCheckpoint] = []
-        while len(checkpoints) < limit:
-            lease = self._checkpoint_queue.pop_due(now)
-            if lease is None:
-                break
+        due: list[LeaseCheckpoint] = []
+        while len(due) < limit and (lease := self._checkpoint_queue.pop_due(now)):
             if not lease.alive or lease.deadline <= now:
                 continue
             self._checkpoint_queue.push(now + CHECKPOINT_INTERVAL_S, lease)
             remaining = math.ceil(lease.deadline - now)
             if remaining < lease.ttl:
                 lease.checkpointing = True
-                checkpoints.append(
-                    LeaseCheckpoint(ID=lease.lease_id, remaining_TTL=remaining)
-                )
-        return checkpoints
+                due.append(LeaseCheckpoint(ID=lease.lease_id, remaining_TTL=remaining))
+        return due
 
     def next_deadline(self) -> float | None:
-        """Return when ``expired`` or ``checkpoints`` may have results again.
-
-        None means that something else must happen first, such as a grant or a
-        revocation.
-        """
+        """Return when to call ``expired`` and ``checkpoints`` next, or None if idle."""
         if not self.is_primary:
             return None
         deadline = NEVER
@@ -357,19 +297,14 @@ class Lessor:
         deadline = min(deadline, self._checkpoint_queue.first())
         return None if deadline == NEVER else deadline
 
-    # ----- applied changes
-
     def granted(self, lease_id: int, ttl: int) -> None:
-        """Add a lease that was granted."""
-        lease = Lease(lease_id, ttl)
-        self._leases[lease_id] = lease
+        lease = self._leases[lease_id] = Lease(lease_id, ttl)
         if self.is_primary:
             now = self._clock.now()
             lease.deadline = now + ttl
             self._arm(lease, now)
 
     def revoked(self, lease_id: int) -> None:
-        """Remove a lease that was revoked."""
         lease = self._leases.pop(lease_id, None)
         if lease is None:
             return
@@ -380,7 +315,7 @@ class Lessor:
         self._checkpoint_queue.shrink(len(self._leases))
 
     def checkpointed(self, checkpoints: Iterable[tuple[int, int]]) -> None:
-        """Update the remaining times from applied checkpoints; 0 means the full TTL."""
+        """Record applied (ID, remaining TTL) checkpoints; 0 means the full TTL."""
         for lease_id, remaining in checkpoints:
             lease = self._leases.get(lease_id)
             if lease is not None:

@@ -1,1 +1,1 @@
-"""Watches: one hub serves all streams of a member."""
+"""Watches. One hub serves all of a member's streams."""

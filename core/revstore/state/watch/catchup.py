@@ -1,10 +1,7 @@
-"""Schedules the watchers that read history.
+"""Scheduling for watchers that are catching up from history.
 
-Invariants:
-
-1. Each step reads one chunk of history, for a bounded number of watchers.
-2. Positions in history take turns, so a watcher that is far behind does not delay
-   others. Watchers whose next revision is in the same chunk are served with it.
+Each step reads one chunk and serves a bounded number of the watchers within it. Start
+revisions are served round-robin, so a watcher that is far behind cannot starve others.
 """
 
 from __future__ import annotations
@@ -20,8 +17,8 @@ from revstore.state.watch.encode import Batch
 from revstore.state.watch.watcher import DELETES, PUTS, Spec, Watcher
 
 
-class Waiting:
-    """Watchers by the next revision that they need, in the order of their turns."""
+class CatchUpQueue:
+    """A round-robin queue of watchers, grouped by the next revision they need."""
 
     def __init__(self) -> None:
         self._by_revision: OrderedDict[int, dict[Watcher, None]] = OrderedDict()
@@ -33,25 +30,22 @@ class Waiting:
         return sum(map(len, self._by_revision.values()))
 
     def add(self, watcher: Watcher) -> None:
-        """Add a watcher at the end of the queue."""
         self._by_revision.setdefault(watcher.next_revision, {})[watcher] = None
 
     def remove(self, watcher: Watcher) -> None:
-        """Remove a watcher. Raises: KeyError: it is not in the queue."""
         group = self._by_revision[watcher.next_revision]
         del group[watcher]
         if not group:
             del self._by_revision[watcher.next_revision]
 
     def first(self) -> int:
-        """Return the revision to serve next. Raises: StopIteration: there is none."""
+        """Return the revision to serve next. The queue must not be empty."""
         return next(iter(self._by_revision))
 
-    def turn(self, first: int, last: int, count_max: int) -> list[Watcher]:
-        """Return watchers whose next revision is in [first, last], those at ``first``
-        first.
+    def pick(self, first: int, last: int, count_max: int) -> list[Watcher]:
+        """Pick the watchers waiting in [first, last], lowest revision first.
 
-        They stay in the queue, with ``first`` at its end.
+        They remain queued, but revision ``first`` moves to the back.
         """
         by_revision = self._by_revision
         if first not in by_revision:
@@ -59,26 +53,20 @@ class Waiting:
         by_revision.move_to_end(first)
         chosen = list(islice(by_revision[first], count_max))
         if last > first and len(chosen) < count_max:
-            for revision in sorted(
-                candidate for candidate in by_revision if first < candidate <= last
-            ):
+            for revision in sorted(r for r in by_revision if first < r <= last):
                 chosen += islice(by_revision[revision], count_max - len(chosen))
         return chosen
 
 
 class Chunk:
-    """Some revisions of history, with their events by key.
-
-    Contains all events with a revision in [first, next_revision).
-    """
+    """All events with a revision in [first, next_revision), indexed by key."""
 
     __slots__ = ("_by_key", "_keys", "batch", "first", "next_revision")
 
     def __init__(self, first: int, next_revision: int, batch: Batch) -> None:
         if next_revision <= first:
             raise InvariantViolation(
-                f"history stands still: asked for revision {first},"
-                f" got up to {next_revision}"
+                f"history read at {first} ended at {next_revision}"
             )
         self.first = first
         self.next_revision = next_revision
@@ -87,7 +75,7 @@ class Chunk:
         self._keys: list[bytes] = []
 
     def index(self, step_events: int) -> Steps[None]:
-        """Index the events by key, which ``positions`` requires."""
+        """Build the index. Must finish before ``positions`` is called."""
         for position, event in enumerate(self.batch.events):
             self._by_key.setdefault(event.key, []).append(position)
             if position and not position % step_events:
@@ -106,20 +94,13 @@ class Chunk:
             if high - low == len(self._keys):
                 matches = range(len(self.batch.events))
             else:
-                matches = sorted(
-                    position
-                    for event_key in self._keys[low:high]
-                    for position in self._by_key[event_key]
-                )
+                keys = self._keys[low:high]
+                matches = sorted(i for k in keys for i in self._by_key[k])
         if spec.kinds != PUTS | DELETES:
-            deletes = spec.kinds == DELETES
-            events = self.batch.events
-            matches = (
-                [at for at in matches if events[at].deleted == deletes]
-                if spec.kinds
-                else ()
-            )
+            events, kinds = self.batch.events, spec.kinds
+            matches = [
+                i for i in matches if kinds & (DELETES if events[i].deleted else PUTS)
+            ]
         if next_revision > self.first:
-            start = bisect_left(self.batch.revisions, next_revision)
-            matches = matches[bisect_left(matches, start) :]
+            return self.batch.since(matches, next_revision)
         return matches

@@ -1,10 +1,7 @@
-"""Encodes watch responses, without their header field.
+"""Encodes watch responses, except for the header.
 
-Invariants:
-
-1. An event is encoded at most once per batch and variant (plain, with the previous
-   pair). All watchers share the bytes.
-2. Events of one revision are never split over several responses, except into fragments.
+Each event is encoded at most once per batch and variant (with or without its previous
+pair), and all watchers share the bytes. Only fragmentation ever splits a revision.
 """
 
 from __future__ import annotations
@@ -12,16 +9,17 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from itertools import accumulate
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from revstore import errors
 from revstore.errors import ApiError
 from revstore.proto.kv_pb2 import KeyValue
 from revstore.proto.varint import varint
+from revstore.state.mvcc.store import Store
 from revstore.types import Event
 
 NO_WATCH_ID = -1
-"""Watch id of responses that belong to no watcher."""
+"""The watch ID for responses that are not tied to a watcher."""
 
 CREATED = b"\x18\x01"
 CANCELED = b"\x20\x01"
@@ -29,23 +27,20 @@ FRAGMENT = b"\x38\x01"
 
 
 def id_field(watch_id: int) -> bytes:
-    """Encode the field ``watch_id``; it is omitted for 0."""
     return b"\x10" + varint(watch_id) if watch_id else b""
 
 
 def compact_revision_field(revision: int) -> bytes:
-    """Encode the field ``compact_revision``."""
     return b"\x28" + varint(revision)
 
 
 def reason_field(reason: str) -> bytes:
-    """Encode the field ``cancel_reason``."""
     text = reason.encode()
     return b"\x32" + varint(len(text)) + text
 
 
 def event_field(event: Event, previous: bytes | None) -> bytes:
-    """Encode an element of the field ``events``: tag, length and mvccpb.Event."""
+    """Encode one element of ``events``: the tag, length and mvccpb.Event."""
     pair = event.kv
     if event.deleted:
         pair += b"\x18" + varint(event.revision)
@@ -59,16 +54,8 @@ def event_field(event: Event, previous: bytes | None) -> bytes:
     return b"".join((b"\x5a", varint(size), head, pair, tail, previous))
 
 
-class PairReader(Protocol):
-    """Source of previous pairs."""
-
-    def get(self, key: bytes, revision: int = 0) -> bytes | None:
-        """Return the pair at a revision. Raises: ApiError COMPACTED."""
-        ...
-
-
 class Piece(NamedTuple):
-    """One response. It has whole revisions, and no other piece has events of them."""
+    """One response, containing only whole revisions."""
 
     first: int
     """First revision in the piece."""
@@ -79,25 +66,13 @@ class Piece(NamedTuple):
 
 
 class Batch:
-    """Consecutive events and their encoding, which is computed on first use.
+    """Consecutive events, encoded lazily.
 
-    ``revisions`` are the revisions of the events, ascending. Events up to ``floor``,
-    the compact revision, are sent without previous pairs, even if those still exist.
+    Events at or below ``floor``, the compact revision, are sent without their previous
+    pairs even if those still exist.
     """
 
-    __slots__ = (
-        "_before",
-        "_plain",
-        "_previous",
-        "_store",
-        "events",
-        "floor",
-        "revisions",
-    )
-
-    def __init__(
-        self, events: Sequence[Event], store: PairReader, floor: int = 0
-    ) -> None:
+    def __init__(self, events: Sequence[Event], store: Store, floor: int = 0) -> None:
         self.events = events
         self.floor = floor
         self.revisions = [event.revision for event in events]
@@ -106,23 +81,23 @@ class Batch:
         self._previous: list[bytes | None] = []
         self._before: list[int] = []
 
+    def since(self, positions: Sequence[int], revision: int) -> Sequence[int]:
+        """Drop the positions of events before ``revision``."""
+        start = bisect_left(self.revisions, revision)
+        return positions[bisect_left(positions, start) :]
+
     def plain(self, position: int) -> bytes:
-        """Return an event without its previous pair."""
+        """Encode an event without its previous pair."""
         data = self._plain[position]
         if data is None:
-            data = event_field(self.events[position], None)
-            self._plain[position] = data
+            data = self._plain[position] = event_field(self.events[position], None)
         return data
 
     def with_previous(self, position: int) -> bytes:
-        """Return an event with its previous pair.
-
-        There is no previous pair if the event created the key, or if the pair was
-        compacted. Raises: StorageError.
-        """
+        """Encode an event with its previous pair, if that exists and is readable."""
         if not self._previous:
             self._previous = [None] * len(self.events)
-            self._before = _changes_before(self.events)
+            self._before = _predecessors(self.events)
         data = self._previous[position]
         if data is None:
             event = self.events[position]
@@ -139,7 +114,7 @@ class Batch:
         return data
 
     def _look_up(self, event: Event, before: int) -> bytes | None:
-        """Return the pair that an event replaced, if the event does not contain it."""
+        """Find the previous pair for an event that does not carry it."""
         if not event.deleted:
             created = KeyValue.FromString(event.kv).create_revision
             if created == event.revision:
@@ -163,11 +138,10 @@ class Batch:
         piece_bytes: int,
         fragment_bytes: int,
     ) -> list[Piece]:
-        """Encode these events as responses.
+        """Encode the events at ``positions`` as responses.
 
         A piece ends at the first revision boundary after ``piece_bytes``. With
-        ``fragment``, pieces of ``fragment_bytes`` or more are split further. Raises:
-        StorageError.
+        ``fragment``, pieces of ``fragment_bytes`` or more are split further.
         """
         encode = self.with_previous if previous else self.plain
         fields = [encode(position) for position in positions]
@@ -190,9 +164,8 @@ class Batch:
         return pieces
 
 
-def _changes_before(events: Sequence[Event]) -> list[int]:
-    """Return for each event the position of the last event of its key at an earlier
-    revision, or -1."""
+def _predecessors(events: Sequence[Event]) -> list[int]:
+    """For each event, find its key's last event in an earlier revision, or -1."""
     newest: dict[bytes, int] = {}
     before: list[int] = []
     for position, event in enumerate(events):

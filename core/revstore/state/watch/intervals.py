@@ -1,47 +1,35 @@
-"""An interval index that finds the watched ranges which contain a key.
+"""An interval index for finding the watched ranges that contain a key.
 
-Bounded ranges are nodes of a treap ordered by (low, high). Each node has the maximum
-high end of its subtree, so a search visits only branches that can contain the key
-(Cormen et al., "Introduction to Algorithms", section on interval trees; Seidel and
-Aragon, "Randomized Search Trees", 1996). Ranges without a high end are in a sorted
-list.
+Bounded ranges form a treap ordered by (low, high) and augmented with each subtree's
+highest endpoint (Cormen et al., "Introduction to Algorithms", on interval trees; Seidel
+and Aragon, "Randomized Search Trees", 1996). Unbounded ranges are in a sorted list.
 
-Invariants:
-
-1. Adding and removing take O(log n), whatever the ranges are. A search takes O(log n),
-   and at most that again for each range that it finds.
-2. Priorities are random numbers, so a client cannot choose ranges that make the tree
-   deep.
+Updates take O(log n), and a search takes O(log n) per match. Priorities are random, so
+clients cannot pick ranges that unbalance the tree.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Hashable
+from dataclasses import dataclass, field
 from random import Random
 from typing import Generic, TypeVar
 
 Item = TypeVar("Item", bound=Hashable)
 
 
+@dataclass(slots=True, eq=False)
 class _Node(Generic[Item]):
-    """A distinct range and its items.
-
-    Invariants: ``top`` is the maximum ``high`` in the subtree; no child has a greater
-    ``priority``; (low, high) is smaller in the left subtree and greater in the right
-    one.
-    """
-
-    __slots__ = ("high", "items", "left", "low", "priority", "right", "top")
-
-    def __init__(self, low: bytes, high: bytes, priority: float) -> None:
-        self.low = low
-        self.high = high
-        self.top = high
-        self.priority = priority
-        self.items: dict[Item, None] = {}
-        self.left: _Node[Item] | None = None
-        self.right: _Node[Item] | None = None
+    low: bytes
+    high: bytes
+    top: bytes
+    """The maximum ``high`` in this subtree."""
+    priority: float
+    """Never lower than a child's priority."""
+    items: dict[Item, None] = field(default_factory=dict)
+    left: _Node[Item] | None = None
+    right: _Node[Item] | None = None
 
     def refresh(self) -> None:
         """Recompute ``top`` after a child has changed."""
@@ -71,14 +59,11 @@ class IntervalIndex(Generic[Item]):
         return self._root is not None or bool(self._open_lows)
 
     def __len__(self) -> int:
-        """Number of distinct ranges."""
+        """Return the number of distinct ranges."""
         return len(self._nodes) + len(self._open_lows)
 
     def add(self, low: bytes, high: bytes | None, item: Item) -> None:
-        """Add an item under [low, high); None means no upper bound.
-
-        An empty range (high <= low) is allowed and never found.
-        """
+        """Add an item under [low, high), which may be empty. None means unbounded."""
         if high is None:
             items = self._open_items.get(low)
             if items is None:
@@ -88,17 +73,13 @@ class IntervalIndex(Generic[Item]):
             return
         node = self._nodes.get((low, high))
         if node is None:
-            node = _Node(low, high, self._random.random())
+            node = _Node(low, high, top=high, priority=self._random.random())
             self._nodes[low, high] = node
             self._root = _insert(self._root, node)
         node.items[item] = None
 
     def remove(self, low: bytes, high: bytes | None, item: Item) -> None:
-        """Remove an item from a range.
-
-        Raises:
-            KeyError: the item is not there.
-        """
+        """Remove an item from a range, or raise KeyError if it is absent."""
         if high is None:
             items = self._open_items[low]
             del items[item]
@@ -113,40 +94,26 @@ class IntervalIndex(Generic[Item]):
             self._root = _remove(self._root, low, high)
 
     def find(self, key: bytes) -> list[Item]:
-        """Return the items of all ranges that contain the key, in any order."""
+        """Return the items whose range contains the key, in no particular order."""
         matches: list[Item] = []
         lows = self._open_lows
         if lows:
             for low in lows[: bisect_right(lows, key)]:
                 matches += self._open_items[low]
         node = self._root
-        later: list[_Node[Item]] = []
+        stack: list[_Node[Item]] = []
         while True:
             if node is None or node.top <= key:
-                if not later:
+                if not stack:
                     return matches
-                node = later.pop()
+                node = stack.pop()
                 continue
             if node.low <= key:
                 if key < node.high:
                     matches += node.items
                 if node.right is not None:
-                    later.append(node.right)
+                    stack.append(node.right)
             node = node.left
-
-    def depth(self) -> int:
-        """Return the depth of the tree, for tests."""
-        longest = 0
-        level = [] if self._root is None else [self._root]
-        while level:
-            longest += 1
-            level = [
-                child
-                for node in level
-                for child in (node.left, node.right)
-                if child is not None
-            ]
-        return longest
 
 
 def _insert(root: _Node[Item] | None, new: _Node[Item]) -> _Node[Item]:
@@ -182,7 +149,7 @@ def _remove(root: _Node[Item] | None, low: bytes, high: bytes) -> _Node[Item] | 
 
 
 def _join(left: _Node[Item] | None, right: _Node[Item] | None) -> _Node[Item] | None:
-    """Join two trees; all ranges of the left one must be smaller."""
+    """Join two trees. Every range in ``left`` must sort before those in ``right``."""
     if left is None:
         return right
     if right is None:

@@ -1,21 +1,13 @@
-"""Watchers, grouped by the events that they request.
-
-Invariants:
-
-1. Watchers with equal requests share a Selection. Events are matched and encoded once
-   for all of them.
-2. A watcher is in exactly one place, which is in ``place``. The hub counts the watchers
-   of each stream that are not live.
-"""
+"""Watchers, grouped so that identical requests are matched and encoded only once."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 from enum import IntEnum
 from random import Random
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
-from revstore.state.watch.encode import id_field
 from revstore.state.watch.intervals import IntervalIndex
 from revstore.types import Event
 
@@ -27,104 +19,74 @@ DELETES = 2
 
 
 class WatchSink(Protocol):
-    """Sends the responses of one stream; called only by the hub.
+    """The outgoing side of a watch stream.
 
     The methods must not raise. ``send`` may cancel watchers or close the stream, and
     may call ``on_writable``.
     """
 
     def send(self, header_revision: int, body: bytes) -> None:
-        """Send a response, given its header's revision and all other fields.
-
-        Revision 0 means a header without a revision.
-        """
-        ...
+        """Send ``body`` with a header. A revision of 0 is omitted from the header."""
 
     def writable(self) -> bool:
-        """Return whether events may be sent. After returning False, call the stream's
-        ``on_writable`` when that changes."""
-        ...
+        """Return whether events may be sent; if not, call ``on_writable`` later."""
 
 
 class Spec(NamedTuple):
-    """The request of a watcher; equal specs get equal responses."""
+    """What a watcher asked for. Equal specs get identical responses."""
 
     key: bytes
     end: bytes | None
-    """Exclusive end; empty: only ``key``; None: all keys from ``key`` on."""
+    """The exclusive end. Empty for a single key, and None for no upper bound."""
     kinds: int
-    """Bitwise or of PUTS and DELETES."""
+    """A bit mask of PUTS and DELETES."""
     previous: bool
     fragment: bool
     notify: bool
     """True to send progress notifications while the watcher is idle."""
 
 
-class Place(IntEnum):
-    """State of a watcher."""
-
-    GONE = 0
-    """Canceled; nothing is sent any more."""
+class WatcherState(IntEnum):
+    DETACHED = 0
+    """Canceled, or in transition between two other states."""
     LIVE = 1
-    """Has all events up to the hub's revision, and gets new ones at once."""
+    """Caught up, and receiving events as they are applied."""
     BEHIND = 2
-    """Reads history from ``next_revision`` on."""
+    """Reading history, starting at ``next_revision``."""
     BLOCKED = 3
-    """Waits until its stream is writable, then reads history."""
+    """CatchUpQueue for its stream to become writable."""
     FUTURE = 4
-    """Waits until the store reaches ``next_revision``."""
+    """CatchUpQueue for the store to reach ``next_revision``."""
 
 
+@dataclass(slots=True, eq=False)
 class Watcher:
-    """One watcher of a stream.
+    """A single watch on a stream."""
 
-    Invariant: all matching events below ``next_revision`` were sent, or are excluded by
-    the start revision. ``next_revision`` never decreases. While the watcher is LIVE it
-    is only a lower bound, because the hub's revision applies.
-    """
-
-    __slots__ = (
-        "idle",
-        "next_revision",
-        "place",
-        "prefix",
-        "selection",
-        "send",
-        "spec",
-        "stream",
-        "watch_id",
-        "writable",
-    )
-
-    def __init__(
-        self, watch_id: int, stream: WatchStream, spec: Spec, sink: WatchSink
-    ) -> None:
-        self.watch_id = watch_id
-        self.stream = stream
-        self.spec = spec
-        self.prefix = id_field(watch_id)
-        self.send: Callable[[int, bytes], None] = sink.send
-        self.writable: Callable[[], bool] = sink.writable
-        self.next_revision = 0
-        self.place = Place.GONE
-        self.selection: Selection | None = None
-        self.idle = True
-        """True if nothing was sent since the last progress notification was due."""
+    watch_id: int
+    stream: WatchStream
+    spec: Spec
+    prefix: bytes
+    """The encoded ``watch_id`` field."""
+    send: Callable[[int, bytes], None]
+    writable: Callable[[], bool]
+    next_revision: int = 0
+    """All requested events before this revision have been sent. It never decreases,
+    and is only a lower bound while LIVE, when the hub's position applies instead."""
+    state: WatcherState = WatcherState.DETACHED
+    selection: Selection | None = None
+    idle: bool = True
+    """True if nothing has been sent during the current progress interval."""
 
 
+@dataclass(slots=True, eq=False)
 class Selection:
-    """All live watchers with one spec.
+    """The live watchers that share a spec."""
 
-    ``floor`` is at least the maximum ``next_revision`` of the watchers when they were
-    added. From that revision on all of them get the same events.
-    """
-
-    __slots__ = ("floor", "spec", "watchers")
-
-    def __init__(self, spec: Spec) -> None:
-        self.spec = spec
-        self.watchers: dict[Watcher, None] = {}
-        self.floor = 0
+    spec: Spec
+    watchers: dict[Watcher, None] = field(default_factory=dict)
+    floor: int = 0
+    """From this revision onward, all the watchers need the same events."""
 
 
 class Selections:
@@ -139,15 +101,9 @@ class Selections:
         return bool(self._by_spec)
 
     def watchers(self) -> list[Watcher]:
-        """Return all live watchers."""
-        return [
-            watcher
-            for selection in self._by_spec.values()
-            for watcher in selection.watchers
-        ]
+        return [w for selection in self._by_spec.values() for w in selection.watchers]
 
     def add(self, watcher: Watcher) -> None:
-        """Add a watcher that is live from its ``next_revision`` on."""
         spec = watcher.spec
         selection = self._by_spec.get(spec)
         if selection is None:
@@ -161,7 +117,6 @@ class Selections:
         watcher.selection = selection
 
     def remove(self, watcher: Watcher) -> None:
-        """Remove a watcher. Raises: KeyError: it is not live."""
         spec = watcher.spec
         selection = self._by_spec[spec]
         del selection.watchers[watcher]
@@ -180,7 +135,7 @@ class Selections:
     def match(
         self, events: Sequence[Event], first: int = 0
     ) -> dict[Selection, list[int]]:
-        """Match events to selections; return their positions relative to ``first``."""
+        """Return each selection's matching event positions, numbered from ``first``."""
         hits: dict[Selection, list[int]] = {}
         by_key = self._by_key
         by_range = self._by_range if self._by_range else None
