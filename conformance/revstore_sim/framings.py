@@ -9,8 +9,8 @@ from collections.abc import Callable, Mapping
 from typing import Protocol
 
 from revstore.errors import TransportError
-from revstore_grpc.lanes.limits import PEER_FRAME_BYTES_MAX
-from revstore_grpc.lanes.wire import LANE_PATH, Inbox, Outbox, Ping, read_lane
+from revstore_grpc.peer_wire import PEER_FRAME_BYTES_MAX
+from revstore_grpc.peer_wire import LANE_PATH, Inbox, Outbox, Ping, read_lane
 from revstore_http2.client import ClientConnection
 from revstore_http2.connection import Connection
 from revstore_http2.events import MessageReceived, Route, StreamStarted
@@ -22,8 +22,8 @@ from revstore_tcp.framing import (
     FrameReader,
     FrameWriter,
     RecordType,
-    cut,
-    records_of,
+    split,
+    parse_records,
 )
 
 PEER_LIMITS = Limits(
@@ -65,7 +65,7 @@ class TcpFraming:
         self._assembler = Assembler()
 
     def add(self, payload: bytes) -> None:
-        for record in cut(_MESSAGE, 0, payload):
+        for record in split(_MESSAGE, 0, payload):
             self._writer.add(record)
 
     def take(self) -> bytes:
@@ -76,12 +76,12 @@ class TcpFraming:
     def feed(self, data: bytes) -> list[bytes]:
         payloads = []
         for body in self._reader.feed(data):
-            for kind, flags, stream, part in records_of(body):
+            for kind, flags, stream, part in parse_records(body):
                 if kind != _MESSAGE:
                     raise TransportError(f"unexpected record type {kind}")
                 message = self._assembler.add(kind, flags, stream, part)
                 if message is not None:
-                    payloads.append(message[3])
+                    payloads.append(message)
         return payloads
 
 

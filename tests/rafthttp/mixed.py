@@ -1,7 +1,8 @@
-"""Clusters whose members are etcd servers and revstore servers."""
+"""Clusters with both etcd and revstore members."""
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -27,11 +28,9 @@ class MixedMember(MemberProcess):
 
     @property
     def address(self) -> str:
-        """See ``ServerProcess``; the address is fixed."""
         return self.client_url.partition("://")[2]
 
     def start(self, timeout_s: float = READY_S) -> None:
-        """See ``ServerProcess``."""
         if self.backend != ETCD:
             super().start(timeout_s)
             return
@@ -40,7 +39,7 @@ class MixedMember(MemberProcess):
 
 
 class MixedCluster(Cluster):
-    """Members by name; see ``Cluster``."""
+    """A ``Cluster`` that uses etcd's peer protocol."""
 
     def __init__(self, path: Path, backends: tuple[str, ...], *flags: str) -> None:
         """``flags`` are passed to every member."""
@@ -51,7 +50,6 @@ class MixedCluster(Cluster):
             member.command = self.command(member)
 
     def command(self, member: MemberProcess, *flags: str) -> list[str]:
-        """See ``Cluster``."""
         command = super().command(member, "--peer-transport=etcd", *flags)
         if member.backend != ETCD:
             return command
@@ -71,13 +69,12 @@ class MixedCluster(Cluster):
         ]
 
     def start(self) -> None:
-        """See ``Cluster``."""
         for member in self.members.values():
             member.spawn()
         for member in self.members.values():
-            wait_for(lambda m=member: self.serves(m), f"{member.name} serves")  # type: ignore[misc] # mypy cannot infer a lambda's default
+            wait_for(partial(self.is_ready, member), f"{member.name} to start")
 
-    def serves(self, member: MemberProcess) -> bool:
+    def is_ready(self, member: MemberProcess) -> bool:
         """Return True once the member logs that it is ready; fail if it exited."""
         assert member.returncode is None, member.run_log_text[-4000:]
         return (READY if member.backend == ETCD else "ready to") in member.run_log_text
@@ -93,7 +90,7 @@ class MixedCluster(Cluster):
             self.promote(member)
         return member
 
-    def id_of(self, member: MemberProcess) -> str:
+    def hex_id(self, member: MemberProcess) -> str:
         """Look up the member's hexadecimal id in the member list."""
         # Query the leader, because a learner would not respond.
         lines = self.ctl("member", "list", on=self.leader()).splitlines()
@@ -103,7 +100,7 @@ class MixedCluster(Cluster):
         self, learner: MemberProcess, through: MemberProcess | None = None
     ) -> None:
         """See ``Cluster``; also works for etcd learners."""
-        member_id = self.id_of(learner)
+        member_id = self.hex_id(learner)
 
         def promoted() -> bool:
             target = through or self.leader()
@@ -115,13 +112,13 @@ class MixedCluster(Cluster):
 
     def leave(self, member: MemberProcess) -> None:
         """Remove a member and stop its process."""
-        member_id = self.id_of(member)
+        member_id = self.hex_id(member)
         others = [peer for peer in self.members.values() if peer is not member]
         self.ctl("member", "remove", member_id, on=others)
         member.kill()  # It would exit anyway, but etcd waits for its clients.
         del self.members[member.name]
 
-    def lead(self, member: MemberProcess) -> None:
+    def make_leader(self, member: MemberProcess) -> None:
         """Transfer leadership to a member."""
         if self.leader() is not member:
-            self.ctl("move-leader", self.id_of(member), on=self.leader())
+            self.ctl("move-leader", self.hex_id(member), on=self.leader())

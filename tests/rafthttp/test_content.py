@@ -28,12 +28,12 @@ def assert_converged(writer: Api, reader: Api) -> None:
     ("first", "second", "flags"),
     [(ETCD, "lmdb", ()), (ETCD, "memory", SHORT_LOG), ("rocksdb", ETCD, SHORT_LOG)],
 )
-def test_content_is_equal(
+def test_members_converge(
     first: str, second: str, flags: tuple[str, ...], tmp_path: Path
 ) -> None:
     """A new member gets history, leases, users and roles from the log or a snapshot.
 
-    Both members still assert_converged after it becomes the leader.
+    Both members still agree after it becomes the leader.
     """
     with MixedCluster(tmp_path, (first,), "--bcrypt-cost=4", *flags) as cluster:
         cluster.start()
@@ -46,7 +46,7 @@ def test_content_is_equal(
             new = cluster.join("b", second)
             with Api(new.address) as new_api:
                 assert_converged(old_api, new_api)
-                cluster.lead(new)
+                cluster.make_leader(new)
                 new_api.do("Lease/LeaseRevoke", r.LeaseRevokeRequest(ID=600))
                 new_api.do("Auth/AuthEnable", r.AuthEnableRequest())
                 old_api.log_in()

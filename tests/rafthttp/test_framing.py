@@ -10,7 +10,8 @@ from revstore.interfaces.consensus import Message, MessageType
 from revstore.proto import raft_pb2
 from revstore.replica.peers.codec import decode_message, encode_message
 from revstore.types import Entry
-from revstore_etcd.framing import NUMBER, AppendStream, FramingError, MessageStream
+from revstore_etcd.framing import UINT64, AppendStream, MessageStream
+from revstore_net.errors import ProtocolError
 
 LOCAL, REMOTE, TERM, LIMIT = 0xA, 0xB, 7, 10_000
 
@@ -25,13 +26,19 @@ def append(index: int, commit: int, *data: bytes) -> Message:
     )
 
 
+def feed(reader: MessageStream, data: bytes, size: int) -> list[bytes]:
+    """Decode ``data`` in chunks of ``size`` bytes."""
+    chunks = (data[start : start + size] for start in range(0, len(data), size))
+    return [payload for chunk in chunks for payload in reader.feed(chunk)]
+
+
 def encode_compact(message: Message) -> bytes:
     """Encode a message in etcd's compact form (type 1) for consecutive appends."""
-    parts = [b"\x01", NUMBER.pack(len(message.entries))]
+    parts = [b"\x01", UINT64.pack(len(message.entries))]
     for entry in message.entries:
         row = raft_pb2.Entry(Term=entry.term, Index=entry.index, Data=entry.data)
-        parts += [NUMBER.pack(row.ByteSize()), row.SerializeToString()]
-    return b"".join((*parts, NUMBER.pack(message.commit)))
+        parts += [UINT64.pack(row.ByteSize()), row.SerializeToString()]
+    return b"".join((*parts, UINT64.pack(message.commit)))
 
 
 @given(
@@ -51,15 +58,10 @@ def test_compact_appends_are_expanded(
         index += len(data)
         sent.append(message)
         encoded = AppendStream.frame(encode_message(message))
-        stream += (
-            encode_compact(message) if number else encoded
-        ) + AppendStream.heartbeat
+        stream += encode_compact(message) if number else encoded
+        stream += AppendStream.heartbeat
     reader = AppendStream(LOCAL, REMOTE, LIMIT)
-    received = [
-        decode_message(payload)
-        for start in range(0, len(stream), chunk_size)
-        for payload in reader.feed(stream[start : start + chunk_size])
-    ]
+    received = list(map(decode_message, feed(reader, stream, chunk_size)))
     assert received == sent
 
 
@@ -70,11 +72,7 @@ def test_message_stream_round_trip(payloads: list[bytes], chunk_size: int) -> No
         MessageStream.frame(data) + MessageStream.heartbeat for data in payloads
     )
     reader = MessageStream(LOCAL, REMOTE, LIMIT)
-    received = [
-        payload
-        for start in range(0, len(stream), chunk_size)
-        for payload in reader.feed(stream[start : start + chunk_size])
-    ]
+    received = feed(reader, stream, chunk_size)
     assert received == [data for data in payloads if data != b"\x08\x08"]
 
 
@@ -82,13 +80,13 @@ def test_message_stream_round_trip(payloads: list[bytes], chunk_size: int) -> No
     "data",
     [
         b"\x03",
-        b"\x02" + NUMBER.pack(LIMIT + 1),
-        b"\x02" + NUMBER.pack(1) + b"\xff\x01" + NUMBER.pack(0),
-        b"\x01" + NUMBER.pack(1) + NUMBER.pack(LIMIT + 1),
+        b"\x02" + UINT64.pack(LIMIT + 1),
+        b"\x02" + UINT64.pack(1) + b"\xff\x01" + UINT64.pack(0),
+        b"\x01" + UINT64.pack(1) + UINT64.pack(LIMIT + 1),
     ],
     ids=["type", "size", "message before entries", "entry"],
 )
 def test_invalid_input_is_rejected(data: bytes) -> None:
-    """Input that etcd would never send raises ``FramingError``."""
-    with pytest.raises(FramingError):
+    """Input that etcd would never send raises ``ProtocolError``."""
+    with pytest.raises(ProtocolError):
         AppendStream(LOCAL, REMOTE, LIMIT).feed(data)

@@ -20,8 +20,8 @@ pytestmark = NEEDS_ETCD
 
 WRITES = {"Put", "DeleteRange", "Txn", "Compact", "LeaseGrant", "LeaseRevoke", "Alarm"}
 OPS, OPS_LONG = 800, 10_000
-TURNS = 4
-"""Number of leadership turns per run."""
+ROUNDS = 4
+"""Number of leadership changes per run."""
 
 
 def test_every_request_has_the_same_effect(tmp_path: Path, long_run: bool) -> None:
@@ -37,10 +37,10 @@ def test_every_request_has_the_same_effect(tmp_path: Path, long_run: bool) -> No
         cluster.start()
         members = [cluster.members["a"], cluster.join("b", "lmdb")]
         with Api(members[0].address) as etcd, Api(members[1].address) as revstore:
-            for turn in range(TURNS):
-                cluster.lead(members[turn % 2])
+            for turn in range(ROUNDS):
+                cluster.make_leader(members[turn % 2])
                 done = 0
-                while done < (OPS_LONG if long_run else OPS) // TURNS:
+                while done < (OPS_LONG if long_run else OPS) // ROUNDS:
                     for op in generator.next():
                         if isinstance(op, Unary) and op.name in WRITES:
                             send(random.choice((etcd, revstore)), op, generator)

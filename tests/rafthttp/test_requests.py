@@ -23,7 +23,7 @@ def test_followers_forward_to_leader(tmp_path: Path) -> None:
         cluster.ctl("lease", "grant", "600", on=first)
         lease = cluster.ctl("lease", "list", on=first).split()[-1]
         for leader, follower in ((first, second), (second, first)):
-            cluster.lead(leader)
+            cluster.make_leader(leader)
             for member in (leader, follower):
                 output = cluster.ctl("lease", "keep-alive", "--once", lease, on=member)
                 assert "keepalived with TTL(600)" in output
@@ -39,8 +39,8 @@ def test_promotion_with_auth(tmp_path: Path) -> None:
     with MixedCluster(tmp_path, (ETCD, "lmdb"), "--bcrypt-cost=4") as cluster:
         cluster.start()
         learner = cluster.join("c", "memory", voter=False)
-        member_id = int(cluster.id_of(learner), 16)
-        cluster.lead(cluster.members["a"])
+        member_id = int(cluster.hex_id(learner), 16)
+        cluster.make_leader(cluster.members["a"])
         leader = Api(cluster.members["a"].address)
         with Api(cluster.members["b"].address) as api, leader:
             fill(api)

@@ -3,28 +3,30 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from tests.transports.certificates import Authority
-from tests.transports.grpc_peers_support import LOCAL, quiet_library
-from tests.transports.peers_support import members
+from tests.transports.support import Logs
 
-from revstore_conformance.transport.members import Cluster
-from revstore_grpc.transport import GrpcTransport
+from revstore_conformance.transport.members import captured_logs
 
 
 @pytest.fixture
-def cluster() -> Iterator[Cluster]:
-    """Yield a gRPC cluster and check that grpcio logs no warnings."""
-    with quiet_library():
-        yield members(GrpcTransport, LOCAL)
+def logs() -> Iterator[Logs]:
+    """Capture the test's log records."""
+    with captured_logs() as records:
+        yield records
 
 
-@pytest.fixture(scope="module")
-def certificates(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Create a CA, a localhost server certificate and a client certificate for ann."""
+@pytest.fixture(scope="session")
+def ca(tmp_path_factory: pytest.TempPathFactory) -> Authority:
+    """A CA with server, client and peer certificates. Tests must not modify them."""
     authority = Authority(tmp_path_factory.mktemp("certificates"))
     authority.sign("server", "server", "DNS:localhost,IP:127.0.0.1")
-    authority.sign("client", "ann")
-    return authority.folder
+    authority.sign("ann", "ann", "DNS:ann.example")
+    authority.sign("two_cns", "root/CN=ann", "DNS:ann")
+    authority.sign("member", "member", "IP:127.0.0.1,DNS:localhost")
+    authority.sign("remote", "stranger", "IP:192.0.2.1")
+    authority.sign("impostor", "stranger", "IP:127.0.0.1,DNS:member")
+    authority.sign("wildcard", "x", "DNS:*.cluster.example")
+    return authority

@@ -1,99 +1,97 @@
-"""Helpers for testing the "tcp" transport: a server and raw connections."""
+"""Raw connections for testing the "tcp" transport."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
 from typing import Any
-from urllib.parse import urlsplit
 
-from tests.transports.server_support import ServerFactory
+from tests.transports.support import open_socket
 
-from revstore.interfaces.transport import Method
 from revstore_conformance.transport.clients import TIMEOUT_S
 from revstore_tcp.framing import (
     MAGIC,
+    Flag,
     FrameReader,
     Record,
     RecordType,
     frame,
+    parse_records,
     record,
-    records_of,
 )
-from revstore_tcp.messages import Hello, Role, write_hello
-from revstore_tcp.transport import TcpServer, TcpTransport
-
-LOCAL = "tcp://127.0.0.1:0"
-HELLO = MAGIC + frame(record(RecordType.HELLO, 0, write_hello(Hello(Role.CLIENT))))
-
-
-@asynccontextmanager
-async def serving(*methods: Method, **options: Any) -> AsyncIterator[TcpServer]:
-    """Serve the given methods."""
-    async with ServerFactory(TcpTransport, "tcp").serving(
-        *methods, **options
-    ) as server:
-        assert isinstance(server, TcpServer)
-        yield server
+from revstore_tcp.messages import (
+    GoAway,
+    Hello,
+    Role,
+    read_end,
+    read_goaway,
+    write_hello,
+    write_open,
+)
 
 
+def greeting(hello: Hello) -> bytes:
+    return MAGIC + frame(record(RecordType.HELLO, 0, write_hello(hello)))
+
+
+HELLO = greeting(Hello(Role.CLIENT))
+
+
+def open_record(stream: int, path: str = "", message: bytes | None = None) -> bytes:
+    payload = write_open(path.encode(), b"", 0, message or b"")
+    return record(RecordType.OPEN, stream, payload, 0 if message is None else Flag.BODY)
+
+
+@dataclass
 class RawConnection:
-    """A raw connection that can send arbitrary records."""
+    """A connection that can send arbitrary records."""
 
-    def __init__(
-        self,
-        reader: asyncio.StreamReader,
-        writer: asyncio.StreamWriter,
-        greeting: bool = False,
-    ) -> None:
-        self._reader = reader
-        self.writer = writer
-        self._frames = FrameReader(greeting=greeting)
-        self.records: list[Record] = []
-
-    async def until(self, kind: RecordType) -> bytes:
-        """Return the payload of the next record of this type."""
-        return (await self._next(kind))[3]
-
-    async def stream_of(self, kind: RecordType) -> int:
-        """Return the stream id of the next record of this type."""
-        return (await self._next(kind))[2]
-
-    async def _next(self, kind: RecordType) -> Record:
-        while True:
-            while self.records:
-                received = self.records.pop(0)
-                if received[0] == kind:
-                    return received
-            data = await asyncio.wait_for(self._reader.read(65536), TIMEOUT_S)
-            assert data, f"closed before {kind.name}"
-            for body in self._frames.feed(data):
-                self.records += records_of(body)
-
-    async def closed(self) -> None:
-        """Wait until the other side closes the connection."""
-        with contextlib.suppress(ConnectionError):
-            while await asyncio.wait_for(self._reader.read(65536), TIMEOUT_S):
-                pass
+    reader: asyncio.StreamReader
+    writer: asyncio.StreamWriter
+    frames: FrameReader = field(default_factory=FrameReader)
+    records: deque[Record] = field(default_factory=deque)
 
     def send(self, *records: bytes) -> None:
         """Send records in one frame."""
         self.writer.write(frame(b"".join(records)))
 
+    async def next_record(self, kind: RecordType) -> Record:
+        """Return the next record of this type, skipping any others."""
+        while True:
+            while self.records:
+                if (received := self.records.popleft())[0] == kind:
+                    return received
+            data = await asyncio.wait_for(self.reader.read(1 << 20), TIMEOUT_S)
+            assert data, f"closed before {kind.name}"
+            for body in self.frames.feed(data):
+                self.records += parse_records(body)
+
+    async def expect(self, kind: RecordType) -> bytes:
+        """Like ``next_record``, but return only the payload."""
+        return (await self.next_record(kind))[3]
+
+    async def expect_end(self) -> Any:
+        return read_end(await self.expect(RecordType.END))
+
+    async def expect_goaway(self, code: GoAway = GoAway.PROTOCOL) -> str:
+        """Wait for a GOAWAY and the disconnect that follows it. Return the reason."""
+        actual, reason = read_goaway(await self.expect(RecordType.GOAWAY))
+        assert actual == code
+        await self.wait_closed()
+        return reason
+
+    async def wait_closed(self) -> None:
+        with contextlib.suppress(ConnectionError):
+            await asyncio.wait_for(self.reader.read(), TIMEOUT_S)
+
 
 @asynccontextmanager
-async def raw(
-    server: TcpServer, greeting: bytes = HELLO
-) -> AsyncIterator[RawConnection]:
-    """Open a raw connection and send the greeting."""
-    parts = urlsplit(server.addresses()[0])
-    reader, writer = await asyncio.open_connection(parts.hostname, parts.port)
-    writer.write(greeting)
-    try:
+async def raw(url: str, data: bytes = HELLO) -> AsyncIterator[RawConnection]:
+    """Open a raw connection and send ``data``."""
+    async with open_socket(url) as (reader, writer):
+        writer.write(data)
         yield RawConnection(reader, writer)
-    finally:
-        writer.close()
-        with contextlib.suppress(ConnectionError):
-            await writer.wait_closed()

@@ -6,7 +6,12 @@ from typing import Any
 
 import pytest
 
-from revstore_net.certificates import common_name, not_allowed, not_from, valid_for
+from revstore_net.certificates import (
+    address_error,
+    allow_list_error,
+    common_name,
+    valid_for,
+)
 
 
 def certificate(*alt_names: str, names: tuple[str, ...] = ("member",)) -> Any:
@@ -49,16 +54,16 @@ def test_last_common_name_wins() -> None:
 def test_allow_lists_are_independent() -> None:
     """Common names and host names are not interchangeable."""
     member = certificate("DNS:node.example")
-    assert not not_allowed(member, (), ())
-    assert not not_allowed(member, ("member",), ())
-    assert not not_allowed(member, (), ("node.example",))
-    assert "common name" in not_allowed(member, ("node.example",), ())
-    assert "host name" in not_allowed(member, (), ("member",))
+    assert not allow_list_error(member, (), ())
+    assert not allow_list_error(member, ("member",), ())
+    assert not allow_list_error(member, (), ("node.example",))
+    assert "common name" in allow_list_error(member, ("node.example",), ())
+    assert "host name" in allow_list_error(member, (), ("member",))
 
 
 def test_callers_without_alternative_names() -> None:
     """A certificate without SANs is accepted from any address."""
-    assert not not_from(certificate(), ["10.0.0.1"])
-    assert not not_from(certificate("IP Address:10.0.0.1"), ["a", "10.0.0.1"])
-    assert not_from(certificate("IP Address:10.0.0.1"), ["10.0.0.2"])
-    assert not_from(certificate("IP Address:10.0.0.1"), [])
+    assert not address_error(certificate(), ["10.0.0.1"])
+    assert not address_error(certificate("IP Address:10.0.0.1"), ["a", "10.0.0.1"])
+    assert address_error(certificate("IP Address:10.0.0.1"), ["10.0.0.2"])
+    assert address_error(certificate("IP Address:10.0.0.1"), [])

@@ -25,7 +25,7 @@ from revstore_grpc.transport import GrpcTransport
 from revstore_grpcio.transport import GrpcioTransport
 
 
-class Crossed:
+class CrossHarness:
     """Pairs one transport's server with another transport's client."""
 
     def __init__(self, server: type[Transport], client: type[Transport]) -> None:
@@ -85,10 +85,7 @@ class DirectClient(Channel):
     ) -> bytes:
         done = asyncio.Event()
 
-        def on_done(_: DirectCall) -> None:
-            done.set()
-
-        call = self._server.invoke(path, message, metadata, on_done)
+        call = self._server.invoke(path, message, metadata, lambda _: done.set())
         if call.outcome is None:
             await done.wait()
         return call.result()
@@ -124,17 +121,17 @@ class DirectHarness:
 
 
 HARNESSES: dict[str, Harness] = {
-    "grpc-grpcio": Crossed(GrpcTransport, GrpcioTransport),
-    "grpcio-grpc": Crossed(GrpcioTransport, GrpcTransport),
+    "grpc-grpcio": CrossHarness(GrpcTransport, GrpcioTransport),
+    "grpcio-grpc": CrossHarness(GrpcioTransport, GrpcTransport),
     "inprocess": DirectHarness(),
 }
 
 
 @pytest.mark.parametrize("check", CHECKS, ids=short_name)
-@pytest.mark.parametrize("ends", HARNESSES)
-async def test_contract(ends: str, check: Check) -> None:
+@pytest.mark.parametrize("harness", HARNESSES)
+async def test_contract(harness: str, check: Check) -> None:
     """Every clause of the contract holds."""
-    await check(HARNESSES[ends])
+    await check(HARNESSES[harness])
 
 
 def test_pending_call_has_no_result() -> None:

@@ -1,4 +1,4 @@
-"""gRPC peers: hostile callers and servers, invalid input and shutdown.
+"""gRPC peers: hostile callers, hostile servers and invalid input.
 
 The transport contract itself is tested in ``tests/conformance``.
 """
@@ -8,28 +8,37 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
-import socket
-from pathlib import Path
+from collections.abc import Iterator
 from typing import Any
-from urllib.parse import urlsplit
 
 import grpc
 import grpc.aio
 import msgspec
 import pytest
+from google_crc32c import value as crc32c
 from tests.transports.grpc_peers_support import (
     FAKE,
     STRANGER,
-    assert_undisturbed,
-    calling,
+    VALID_HELLO,
+    assert_unaffected,
     fake_peer,
     hang,
     make_hello,
+    raw_call,
+    raw_stream,
 )
-from tests.transports.peers_support import connected_pair
+from tests.transports.support import (
+    Logs,
+    assert_no_library_warnings,
+    assert_read_fails,
+    connected_pair,
+    exchange,
+    make_cluster,
+)
 
-from revstore.errors import TransportError
+from revstore.errors import ApiError, Code, TransportError
 from revstore.interfaces.peers import Lane
+from revstore_conformance.transport.clients import until
 from revstore_conformance.transport.members import (
     DEFAULT_CLUSTER,
     TIMEOUT_S,
@@ -37,40 +46,48 @@ from revstore_conformance.transport.members import (
     captured_logs,
     was_logged,
 )
-from revstore_grpc.lanes.limits import PEER_FRAME_BYTES_MAX
-from revstore_grpc.lanes.wire import (
+from revstore_grpc.peer_wire import (
+    META_BYTES_MAX,
+    PEER_FRAME_BYTES_MAX,
+    STREAM_PATH,
+    Accepted,
+    Credit,
+    Finish,
     Messages,
     Metadata,
     Open,
     Part,
     Ping,
+    Pong,
+    Rejected,
     encode,
     read_pong,
+    read_response,
     write_welcome,
 )
 from revstore_grpcio.client import GrpcioClient
+from revstore_http2.codes import PREFACE
 
-SEED = 20261122
+NO_SENDER = tuple(pair for pair in VALID_HELLO if pair[0] != "revstore-sender")
+BAD_SENDER = "revstore-sender is missing or not a number"
+
+
+@pytest.fixture
+def cluster(logs: Logs) -> Iterator[Cluster]:
+    yield make_cluster("grpc")
+    assert_no_library_warnings(logs)
 
 
 async def test_garbage_on_the_port(cluster: Cluster) -> None:
     """P-13: invalid HTTP/2 closes only its own connection."""
-    rng = random.Random(SEED)
-    preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+    rng = random.Random(20261122)
     settings = b"\x00\x00\x00\x04\x00\x00\x00\x00\x00"
-    prefixes = (b"", b"PRI * HTTP/2.0\r\n", preface, preface + settings)
     _, m2 = await connected_pair(cluster)
-    parts = urlsplit(m2.peers.addresses()[0])
-    for prefix in prefixes:
-        for _ in range(10):
-            data = prefix + rng.randbytes(rng.choice((30, 300, 20_000)))
-            reader, writer = await asyncio.open_connection(parts.hostname, parts.port)
-            writer.write(data)
-            with contextlib.suppress(OSError):
-                writer.write_eof()
-                await asyncio.wait_for(reader.read(), TIMEOUT_S)
-            writer.close()
-    await assert_undisturbed(cluster)
+    for prefix in (b"", b"PRI * HTTP/2.0\r\n", PREFACE, PREFACE + settings) * 10:
+        data = prefix + rng.randbytes(rng.choice((30, 300, 20_000)))
+        with contextlib.suppress(OSError):
+            await exchange(m2.peers.addresses()[0], data, eof=True)
+    await assert_unaffected(cluster)
 
 
 @pytest.mark.parametrize(
@@ -79,44 +96,29 @@ async def test_garbage_on_the_port(cluster: Cluster) -> None:
         ((), "does not speak protocol 1"),
         ((("revstore-protocol", "2"),), "does not speak protocol 1"),
         ((("revstore-protocol", "1"),), "revstore-lane is missing or not a number"),
-        ((("revstore-protocol", "1"), ("revstore-lane", "7")), "there is no lane 7"),
-        (
-            (*make_hello(9, 2)[:2], *make_hello(9, 2)[3:]),
-            "revstore-sender is missing or not a number",
-        ),
-        (
-            (*make_hello(9, 2)[:2], *make_hello(9, 2)[3:], ("revstore-sender", "-")),
-            "revstore-sender is missing or not a number",
-        ),
-        (
-            (
-                *make_hello(9, 2)[:2],
-                *make_hello(9, 2)[3:],
-                ("revstore-sender", "f" * 17),
-            ),
-            "revstore-sender is missing or not a number",
-        ),
+        ((("revstore-protocol", "1"), ("revstore-lane", "7")), "unknown lane 7"),
+        (NO_SENDER, BAD_SENDER),
+        ((*NO_SENDER, ("revstore-sender", "-")), BAD_SENDER),
+        ((*NO_SENDER, ("revstore-sender", "f" * 17)), BAD_SENDER),
     ],
 )
 async def test_invalid_hello(cluster: Cluster, hello: Metadata, reason: str) -> None:
     """A caller that fails to identify itself is rejected and logged."""
     _, m2 = await connected_pair(cluster)
     with captured_logs() as lines:
-        async with calling(m2, hello) as caller:
-            code, details = await caller.end()
-    assert code is grpc.StatusCode.INVALID_ARGUMENT
-    assert reason in details
+        async with raw_call(m2, hello) as caller:
+            await caller.expect_status(Code.INVALID_ARGUMENT, reason)
     assert was_logged(lines, "connection ended", reason)
-    await assert_undisturbed(cluster)
+    await assert_unaffected(cluster)
 
 
 @pytest.mark.parametrize(
     ("hello", "reason"),
     [
-        (make_hello(STRANGER, 2, cluster_id=0xBAD), "cluster id mismatch"),
-        (make_hello(STRANGER, 3), "member id mismatch"),
-        (make_hello(2, 2), "claims to be member 2"),
-        (make_hello(0, 2), "claims to be member 0"),
+        (make_hello(cluster_id=0xBAD), "cluster id mismatch"),
+        (make_hello(to=3), "member id mismatch"),
+        (make_hello(sender=2), "claims to be member 2"),
+        (make_hello(sender=0), "claims to be member 0"),
     ],
 )
 @pytest.mark.parametrize("path", ["/revstore.Peers/Lane", "/revstore.Peers/Stream"])
@@ -126,21 +128,18 @@ async def test_wrong_identity(
     """P-07: both lanes and streams reject and log a wrong cluster or member id."""
     _, m2 = await connected_pair(cluster)
     with captured_logs() as lines:
-        async with calling(m2, hello, path) as caller:
-            code, details = await caller.end()
-    assert code is grpc.StatusCode.FAILED_PRECONDITION
-    assert reason in details
+        async with raw_call(m2, hello, path) as caller:
+            await caller.expect_status(Code.FAILED_PRECONDITION, reason)
     assert was_logged(lines, "rejected a member", reason)
-    await assert_undisturbed(cluster)
+    await assert_unaffected(cluster)
 
 
 async def test_client_calls_peer_url(cluster: Cluster) -> None:
     """A client that calls a peer URL gets an error that says so."""
     m2 = await cluster.start(2)
-    client = GrpcioClient(m2.peers.addresses()[0])
-    with pytest.raises(Exception, match="this is a peer URL"):
-        await client.unary("/etcdserverpb.KV/Range", b"")
-    await client.close()
+    async with GrpcioClient(m2.peers.addresses()[0]) as client:
+        with pytest.raises(ApiError, match="this is a peer URL"):
+            await client.unary("/etcdserverpb.KV/Range", b"")
 
 
 BAD_LANE_FRAMES = [
@@ -154,7 +153,7 @@ BAD_LANE_FRAMES = [
     (encode(Messages([b"x"])) + b"more", "invalid frame"),
     (encode(Part(1 << 40, b"x")), "over the limit"),
     (encode(Part(4, b"")), "does not belong"),
-    (encode(Part(4, b"12345")), "longer than the whole"),
+    (encode(Part(4, b"12345")), "longer than announced"),
 ]
 
 
@@ -163,14 +162,12 @@ async def test_garbage_on_a_lane(cluster: Cluster, data: bytes, reason: str) -> 
     """P-13: an invalid frame is logged and ends the lane; earlier messages arrive."""
     _, m2 = await connected_pair(cluster)
     with captured_logs() as lines:
-        async with calling(m2, make_hello(STRANGER, 2)) as caller:
+        async with raw_call(m2) as caller:
             await caller.send(Messages([b"good"]), data)
-            code, details = await caller.end()
-    assert code is grpc.StatusCode.INVALID_ARGUMENT
-    assert reason in details
+            await caller.expect_status(Code.INVALID_ARGUMENT, reason)
     assert was_logged(lines, "connection ended", reason)
     assert (STRANGER, Lane.LOG, b"good") in m2.messages
-    await assert_undisturbed(cluster)
+    await assert_unaffected(cluster)
 
 
 async def test_mismatched_parts(cluster: Cluster) -> None:
@@ -180,31 +177,30 @@ async def test_mismatched_parts(cluster: Cluster) -> None:
         (Messages([b"x"]), "previous one was complete"),
         (Part(6, b"x"), "does not belong"),
     ):
-        async with calling(m2, make_hello(STRANGER, 2)) as caller:
+        async with raw_call(m2) as caller:
             await caller.send(Part(5, b"abc"), second)
-            assert reason in (await caller.end())[1]
-    async with calling(m2, make_hello(STRANGER, 2)) as caller:
+            await caller.expect_status(Code.INVALID_ARGUMENT, reason)
+    async with raw_call(m2) as caller:
         await caller.send(Part(5, b"abc"), Part(5, b"de"), Messages([b"x"]))
-        await cluster.until(lambda: len(m2.messages) == 2, "both messages")
+        await until(lambda: len(m2.messages) == 2, "both messages")
     assert m2.payloads(Lane.LOG) == [b"abcde", b"x"]
 
 
 @pytest.mark.parametrize("size", [PEER_FRAME_BYTES_MAX + 1, 4 * PEER_FRAME_BYTES_MAX])
 async def test_oversized_frame(cluster: Cluster, size: int) -> None:
-    """A frame over the limit ends its call and disturbs no other connection."""
+    """A frame over the limit fails its call without affecting other connections."""
     _, m2 = await connected_pair(cluster)
-    async with calling(m2, make_hello(STRANGER, 2)) as caller:
+    async with raw_call(m2) as caller:
         with contextlib.suppress(grpc.aio.AioRpcError):
             await caller.send(bytes(size))
-        code, _ = await caller.end()
-    assert code is grpc.StatusCode.RESOURCE_EXHAUSTED
-    await assert_undisturbed(cluster)
+        await caller.expect_status(Code.RESOURCE_EXHAUSTED)
+    await assert_unaffected(cluster)
 
 
 async def test_probe_flood(cluster: Cluster) -> None:
     """The latest probe gets a response, and unread responses do not pile up."""
     m2 = await cluster.start(2)
-    async with calling(m2, make_hello(STRANGER, 2)) as caller:
+    async with raw_call(m2) as caller:
         for number in range(2000):
             await caller.send(Ping(number))
         while (await caller.next(read_pong)).number != 1999:
@@ -215,28 +211,28 @@ async def test_reopened_lane_replaces_old_one(cluster: Cluster) -> None:
     """P-01: reopening a lane closes its previous call and no other."""
     m2 = await cluster.start(2)
     async with (
-        calling(m2, make_hello(STRANGER, 2)) as older,
-        calling(m2, make_hello(STRANGER, 2, Lane.CONTROL)) as other,
+        raw_call(m2) as older,
+        raw_call(m2, make_hello(lane=Lane.CONTROL)) as other,
     ):
         await older.send(Messages([b"old"]))
         await other.send(Messages([b"other"]))
-        await cluster.until(lambda: len(m2.messages) == 2, "both")
-        async with calling(m2, make_hello(STRANGER, 2)) as newer:
+        await until(lambda: len(m2.messages) == 2, "both")
+        async with raw_call(m2) as newer:
             await newer.send(Messages([b"new"]))
-            assert "newer connection" in (await older.end())[1]
+            await older.expect_status(Code.UNAVAILABLE, "newer connection")
             await other.send(Messages([b"still"]))
             await newer.send(Messages([b"too"]))
-            await cluster.until(lambda: len(m2.messages) == 5, "the others")
+            await until(lambda: len(m2.messages) == 5, "the others")
     assert m2.payloads(Lane.LOG) == [b"old", b"new", b"too"]
 
 
 async def test_half_closed_lane(cluster: Cluster) -> None:
     """A lane ends promptly once the caller half-closes it."""
     m2 = await cluster.start(2)
-    async with calling(m2, make_hello(STRANGER, 2)) as caller:
+    async with raw_call(m2) as caller:
         await caller.send(Messages([b"last"]))
         await caller.call.done_writing()
-        assert "half-closed" in (await caller.end())[1]
+        await caller.expect_status(Code.INVALID_ARGUMENT, "half-closed")
     assert m2.payloads(Lane.LOG) == [b"last"]
 
 
@@ -250,12 +246,10 @@ async def test_one_connection_per_lane(cluster: Cluster) -> None:
         peers[metadata["revstore-lane"]] = context.peer()
         await hang(context)
 
-    async with fake_peer(record) as urls:
-        m1.peers.set_peer(FAKE, urls)
+    async with fake_peer(m1, record):
         m1.peers.send(FAKE, Lane.BULK, b"x")
-        await cluster.until(lambda: len(peers) == 3, "three lanes")
+        await until(lambda: len(peers) == 3, "three lanes")
         assert len(set(peers.values())) == 3
-        await m1.peers.close()
 
 
 async def test_probe_timeout(cluster: Cluster) -> None:
@@ -267,35 +261,19 @@ async def test_probe_timeout(cluster: Cluster) -> None:
         await hang(context)
 
     m1 = await cluster.start(1, probe_interval_s=0.01, probe_timeout_s=0.02)
-    async with fake_peer(count) as urls:
+    async with fake_peer(m1, count):
         with captured_logs() as lines:
-            m1.peers.set_peer(FAKE, urls)
-            await cluster.logged(lines, "member cannot be reached", "no probe")
-            await cluster.until(lambda: len(calls) > 4, "other attempts")
+            await cluster.logged(lines, "member cannot be reached", "no probe response")
+            await until(lambda: len(calls) > 4, "more attempts")
         assert FAKE in m1.unreachable
         assert m1.peers.stats(FAKE).round_trip_s is None
-        await m1.peers.close()
-
-
-async def test_connect_timeout(cluster: Cluster) -> None:
-    """A connection attempt that gets no response times out."""
-    m1 = await cluster.start(1, connect_timeout_s=0.05)
-    # The kernel accepts connections, but nothing reads from them.
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        url = f"http://127.0.0.1:{listener.getsockname()[1]}"
-        with captured_logs() as lines:
-            m1.peers.set_peer(FAKE, [url])
-            await cluster.logged(lines, "member cannot be reached", "no answer in time")
-        with pytest.raises(TransportError, match="did not answer"):
-            await cluster.transport.ask(url, b"?", None, 0.05)
-        await m1.peers.close()
 
 
 @pytest.mark.parametrize(
     ("welcome", "reason"),
     [
-        (write_welcome(DEFAULT_CLUSTER, 3), "member 2 of cluster c1 was called, 3 of"),
-        (write_welcome(0xBAD, FAKE), "of bad answered"),
+        (write_welcome(DEFAULT_CLUSTER, 3), "2 in cluster c1, but reached member 3"),
+        (write_welcome(0xBAD, FAKE), "in cluster bad"),
         ((("other", "x"),), "revstore-cluster-id is missing"),
     ],
 )
@@ -310,12 +288,10 @@ async def test_invalid_welcome(
             frames.append(data)
 
     m1 = await cluster.start(1)
-    async with fake_peer(record, welcome) as urls:
+    async with fake_peer(m1, record, welcome):
         with captured_logs() as lines:
-            m1.peers.set_peer(FAKE, urls)
             m1.peers.send(FAKE, Lane.LOG, b"secret")
             await cluster.logged(lines, "member cannot be reached", reason)
-        await m1.peers.close()
     assert not frames
 
 
@@ -327,48 +303,105 @@ async def test_garbage_from_server(cluster: Cluster) -> None:
         await hang(context)
 
     m1 = await cluster.start(1)
-    async with fake_peer(send_garbage) as urls:
+    async with fake_peer(m1, send_garbage):
         with captured_logs() as lines:
-            m1.peers.set_peer(FAKE, urls)
             await cluster.logged(lines, "connection ended", "invalid frame")
-        await m1.peers.close()
 
 
-async def test_rejection_uses_maximum_backoff(cluster: Cluster) -> None:
-    """P-06: a rejected member waits for the maximum back-off before retrying."""
-    m1 = await cluster.start(1, retry_min_s=0.001, retry_max_s=5000.0)
+async def test_stream_without_credit(cluster: Cluster) -> None:
+    """P-09: a writer that exceeds its credit is split off, so memory stays bounded."""
+    m2 = await cluster.start(2, stream_window_bytes=100_000)
+    with captured_logs() as lines:
+        async with raw_stream(m2) as caller:
+            await caller.send(Open(b"meta"))
+            assert (await caller.next(read_response)) == Credit(100_000)
+            await caller.send(*[Messages([bytes(60_000)])] * 3)
+            await caller.expect_status(Code.INVALID_ARGUMENT, "without credit")
+    assert was_logged(lines, "connection ended", "without credit")
+    await assert_read_fails(m2, "without credit")
+
+
+async def test_long_chunk_without_credit(cluster: Cluster) -> None:
+    """P-09: credit for a fragmented chunk is checked at its first part."""
+    m2 = await cluster.start(2, stream_window_bytes=1000)
+    async with raw_stream(m2) as caller:
+        await caller.send(Open(b""), Messages([bytes(1000)]), Part(9000, b"x"))
+        await caller.expect_status(Code.INVALID_ARGUMENT, "without credit")
+
+
+@pytest.mark.parametrize(
+    ("frames", "reason"),
+    [
+        ([Messages([b"x"])], "must start with an Open"),
+        ([Open(b""), Open(b"")], "opened twice"),
+        ([Open(b""), Ping(1)], "invalid frame"),
+        ([Open(b""), Part(5, b"x"), Finish(0, 0)], "mid-chunk"),
+        ([Open(b""), Finish(0, 0), Messages([b"x"])], "after the end"),
+        ([Open(bytes(META_BYTES_MAX + 1))], "too large"),
+    ],
+)
+async def test_garbage_on_a_stream(
+    cluster: Cluster, frames: list[Any], reason: str
+) -> None:
+    """P-13: a protocol violation is logged and ends the stream."""
+    _, m2 = await connected_pair(cluster)
+    with captured_logs() as lines:
+        async with raw_stream(m2) as caller:
+            await caller.send(*frames)
+            await caller.expect_status(Code.INVALID_ARGUMENT, reason)
+    assert was_logged(lines, "connection ended", reason)
+    await assert_unaffected(cluster)
+
+
+async def test_checksum_mismatch(cluster: Cluster) -> None:
+    """P-10: a checksum mismatch fails the stream on both ends."""
     m2 = await cluster.start(2)
-    m2.rejection_reasons[1] = "not now"
-    m1.peers.set_peer(2, m2.peers.addresses())
-    await cluster.until(lambda: len(m1.refused) == 2, "both lanes rejected")
-    await cluster.settle()
-    assert m1.refused == [(2, "not now")] * 2
+    async with raw_stream(m2) as caller:
+        crc = crc32c(b"chunk")
+        await caller.send(Open(b""), Messages([b"chunk"]), Finish(crc ^ 1, 5))
+        assert isinstance(await caller.next(read_response), Credit)
+        result = await caller.next(read_response)
+        assert result == Rejected("checksum or length mismatch")
+        await caller.expect_status(Code.ABORTED)
+    await assert_read_fails(m2, "checksum")
 
 
-async def test_unix_sockets(cluster: Cluster, tmp_path: Path) -> None:
-    """Members on the same host can use Unix sockets."""
-    m1 = await cluster.start(1, urls=[f"unix://{tmp_path}/one"])
-    m2 = await cluster.start(2, urls=[f"unix://{tmp_path}/two"])
-    cluster.introduce()
-    await cluster.reach(m1, m2)
-    await cluster.reach(m2, m1)
+async def test_premature_accept(cluster: Cluster) -> None:
+    """P-10: accepting a stream before it ends is an error."""
+
+    async def accept(context: Any) -> None:
+        metadata = dict(context.invocation_metadata())
+        if metadata["revstore-lane"] == str(int(Lane.BULK)):
+            await context.write(encode(Accepted(b"") if streams else Pong(0)))
+            streams.append(1)
+        await hang(context)
+
+    streams: list[int] = []
+    m1 = await cluster.start(1)
+    async with fake_peer(m1, accept):
+        writer = await m1.peers.open_stream(FAKE, b"")
+        with pytest.raises(TransportError, match="prematurely"):
+            await asyncio.wait_for(writer.write(b"x"), TIMEOUT_S)
 
 
-async def test_member_churn(cluster: Cluster) -> None:
-    """P-12: closing members mid-traffic leaks no tasks and logs no warnings."""
-    tasks = asyncio.all_tasks()
-    for turn in range(8):
-        m1, m2 = await cluster.pair()
-        if turn % 2:
-            await cluster.reach(m1, m2)
-            writer = await m1.peers.open_stream(2, b"")
-            with contextlib.suppress(TransportError):
-                await asyncio.wait_for(writer.write(bytes(1_000_000)), TIMEOUT_S)
-        for lane in Lane:
-            m1.peers.send(2, lane, bytes(500_000))
-        first, second = (m1, m2) if turn % 4 < 2 else (m2, m1)
-        await asyncio.sleep(0.001 * turn)
-        await first.peers.close()
-        await second.peers.close()
-        cluster.members.clear()
-    await cluster.until(lambda: asyncio.all_tasks() <= tasks, "no tasks")
+async def test_stream_ends_with_its_lane(cluster: Cluster) -> None:
+    """P-10: a stream requires its connection's bulk lane and ends with it.
+
+    This is how a reader learns that the writer abandoned a stalled connection.
+    """
+    m2 = await cluster.start(2)
+    older = make_hello(lane=Lane.BULK, link=1)
+    newer = make_hello(lane=Lane.BULK, link=2)
+    async with raw_call(m2, older, STREAM_PATH) as orphan:
+        await orphan.expect_status(Code.UNAVAILABLE, "lane is closed")
+    async with raw_call(m2, older) as lane:
+        await lane.call.initial_metadata()
+        async with raw_call(m2, newer, STREAM_PATH) as other:
+            await other.expect_status(Code.UNAVAILABLE, "lane is closed")
+        async with raw_call(m2, older, STREAM_PATH) as caller:
+            await caller.send(Open(b""), Messages([b"x"]))
+            await until(lambda: bool(m2.streams), "the stream")
+            async with raw_call(m2, newer) as replacement:
+                await replacement.call.initial_metadata()
+                await caller.expect_status(Code.UNAVAILABLE, "newer connection")
+                await assert_read_fails(m2, "newer connection")

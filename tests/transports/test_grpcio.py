@@ -2,54 +2,62 @@
 
 from __future__ import annotations
 
+import asyncio
+import sys
+import time
+from unittest.mock import Mock
+
 import grpc
 import pytest
 
-from revstore.errors import PluginError
+from revstore.errors import Code, PluginError
 from revstore.hookspecs import NoOptions
 from revstore.interfaces.transport import ServeOptions
-from revstore_grpcio.addresses import bind_target_of, parse_listen_url, target_of
+from revstore_grpcio.calls import GrpcioStream
 from revstore_grpcio.client import _api_error
 from revstore_grpcio.plugin import make
-from revstore_grpcio.transport import _channel_options
+from revstore_grpcio.transport import _bind_target, _channel_options
+from revstore_net.addresses import parse_listen_url
+from revstore_net.backlog import (
+    STREAM_QUEUE_BYTES_FLOOR,
+    STREAM_QUEUE_BYTES_MAX,
+    STREAMS_BYTES_MAX,
+    Backlog,
+)
 
-LOCAL = "http://127.0.0.1:0"
+MESSAGE = bytes(STREAM_QUEUE_BYTES_FLOOR // 2)
 
 
 def test_ipv6_addresses() -> None:
     """A literal IPv6 address keeps its brackets."""
     address = parse_listen_url("http://[::1]:0")
-    assert bind_target_of(address) == target_of(address) == "[::1]:0"
+    assert _bind_target(address) == "[::1]:0"
     assert address.bound_url(5) == "http://[::1]:5"
 
 
 def test_options_are_passed_to_grpcio() -> None:
     """Limits and keepalive settings are converted to grpcio's units."""
-    options = dict(
-        _channel_options(
-            ServeOptions(
-                urls=[LOCAL],
-                request_bytes_max=1000,
-                concurrent_streams_max=7,
-                keepalive_min_time_s=5.0,
-                keepalive_interval_s=7200.0,
-                keepalive_timeout_s=20.0,
-            )
-        )
+    serve_options = ServeOptions(
+        urls=(),
+        concurrent_streams_max=7,
+        keepalive_min_time_s=5.0,
+        keepalive_interval_s=7200.0,
+        keepalive_timeout_s=20.0,
     )
+    options = dict(_channel_options(serve_options))
     assert options["grpc.so_reuseport"] == 0
     assert options["grpc.max_concurrent_streams"] == 7
     assert options["grpc.keepalive_time_ms"] == 7_200_000
     assert options["grpc.keepalive_timeout_ms"] == 20_000
     assert options["grpc.http2.min_ping_interval_without_data_ms"] == 5000
-    unbounded = dict(_channel_options(ServeOptions(urls=[LOCAL])))
+    unbounded = dict(_channel_options(ServeOptions(urls=())))
     assert "grpc.max_concurrent_streams" not in unbounded
 
 
-def test_missing_driver_names_the_extra(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_grpcio_suggests_extra(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without grpcio the error says what to install."""
-    monkeypatch.delitem(__import__("sys").modules, "revstore_grpcio.transport")
-    monkeypatch.setitem(__import__("sys").modules, "grpc", None)
+    monkeypatch.delitem(sys.modules, "revstore_grpcio.transport")
+    monkeypatch.setitem(sys.modules, "grpc", None)
     with pytest.raises(PluginError, match=r"revstore\[grpc\]"):
         make(NoOptions())
 
@@ -59,9 +67,74 @@ def test_broken_connection_is_unavailable() -> None:
 
     A client that mistook it for a server error would not try another member.
     """
-    from grpc.aio import AioRpcError, Metadata
+    code, empty = grpc.StatusCode.INTERNAL, grpc.aio.Metadata()
+    error = grpc.aio.AioRpcError(code, empty, empty, "Internal error from Core")
+    assert _api_error(error).code == Code.UNAVAILABLE
 
-    error = AioRpcError(
-        grpc.StatusCode.INTERNAL, Metadata(), Metadata(), "Internal error from Core"
-    )
-    assert _api_error(error).code == grpc.StatusCode.UNAVAILABLE.value[0]
+
+class SlowContext:
+    """A client that reads one message for each permit."""
+
+    def __init__(self) -> None:
+        self.permits = asyncio.Semaphore(0)
+
+    async def write(self, _message: bytes) -> None:
+        await self.permits.acquire()
+
+
+def fill(stream: GrpcioStream) -> int:
+    """Send until the stream is full and return the message count."""
+    sent = 0
+    while stream.writable():
+        stream.send(MESSAGE)
+        sent += 1
+    return sent
+
+
+def test_unread_streams_share_a_limit() -> None:
+    """The per-stream limit drops to a floor when many streams are unread.
+
+    Regression: 200 stalled watchers held 300 MB.
+    """
+    backlog = Backlog(time.monotonic)
+    streams = [GrpcioStream(SlowContext(), backlog) for _ in range(500)]
+    sent = [fill(stream) for stream in streams]
+    assert sent[0] >= STREAM_QUEUE_BYTES_MAX // len(MESSAGE)
+    assert sent[-1] == STREAM_QUEUE_BYTES_FLOOR // len(MESSAGE)
+    floors = len(streams) * (STREAM_QUEUE_BYTES_FLOOR + len(MESSAGE))
+    assert backlog.total < STREAMS_BYTES_MAX + floors
+
+
+async def test_active_stream_progresses_among_stalled_ones() -> None:
+    """A stream that is being read becomes writable even if all others are stalled."""
+    backlog = Backlog(time.monotonic)
+    for _ in range(100):
+        fill(GrpcioStream(SlowContext(), backlog))
+    context, writable = SlowContext(), asyncio.Event()
+    stream = GrpcioStream(context, backlog)
+    stream.handler = Mock(on_writable=writable.set)
+    fill(stream)
+    writer = asyncio.create_task(stream.write_loop())
+    for _ in range(3):
+        writable.clear()
+        context.permits.release()
+        await writable.wait()
+        assert fill(stream) >= 1
+    writer.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await writer
+
+
+async def test_closed_stream_releases_backlog() -> None:
+    """A stream's queued bytes stop counting once its writer exits."""
+    backlog = Backlog(time.monotonic)
+    stream = GrpcioStream(SlowContext(), backlog)
+    fill(stream)
+    writer = asyncio.create_task(stream.write_loop())
+    await asyncio.sleep(0)
+    assert backlog.total > 0
+    writer.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await writer
+    stream.send(MESSAGE)
+    assert backlog.total == 0

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import ssl
 from collections.abc import Iterator
 from http.client import HTTPException, HTTPSConnection
 from pathlib import Path
@@ -12,13 +11,10 @@ from typing import Any
 import pytest
 from tests.support.etcd import NO_TOOLS, free_ports, start_etcd, tool
 from tests.transports.certificates import Authority
-from tests.transports.peers_support import members, peer_tls
+from tests.transports.support import make_cluster
 
 from revstore.errors import TransportError
-from revstore.interfaces.peers import PeerTransport
 from revstore_conformance.transport.members import TIMEOUT_S
-from revstore_grpc.transport import GrpcTransport
-from revstore_tcp.transport import TcpTransport
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 
@@ -27,11 +23,11 @@ CALLERS = {
     "other": ("other", "IP:127.0.0.1"),
     "host": ("other", "DNS:member,IP:127.0.0.1"),
     "wildcard": ("other", "DNS:*.example,IP:127.0.0.1"),
-    "two": ("member/CN=other", "IP:127.0.0.1"),
-    "owt": ("other/CN=member", "IP:127.0.0.1"),
-    "far": ("member", "DNS:far.invalid,IP:192.0.2.1"),
-    "nowhere": ("member", "DNS:far.invalid"),
-    "plain": ("member", ""),
+    "two_cns": ("member/CN=other", "IP:127.0.0.1"),
+    "reversed": ("other/CN=member", "IP:127.0.0.1"),
+    "remote": ("member", "DNS:remote.invalid,IP:192.0.2.1"),
+    "dns_only": ("member", "DNS:remote.invalid"),
+    "no_sans": ("member", ""),
 }
 """Common name and SANs of each caller's certificate."""
 
@@ -55,10 +51,10 @@ RULES: dict[str, tuple[dict[str, str], dict[str, Any]]] = {
 
 @pytest.fixture(scope="module")
 def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
-    """A CA and the certificates of all callers."""
+    """A CA and a certificate for each caller."""
     ca = Authority(tmp_path_factory.mktemp("certificates"))
-    for name, (subject, alternative) in CALLERS.items():
-        ca.sign(name, subject, alternative)
+    for name, (subject, alt_names) in CALLERS.items():
+        ca.sign(name, subject, alt_names)
     ca.sign("server", "member", "IP:127.0.0.1,DNS:member,DNS:a.example")
     return ca
 
@@ -84,10 +80,8 @@ def accepted_by_etcd(
     }
     with start_etcd(folder / "etcd", binary=binary, **files, **urls, **flags):
         for name in CALLERS:
-            context = ssl.create_default_context(cafile=authority.path("ca.crt"))
-            context.load_cert_chain(
-                authority.path(f"{name}.crt"), authority.path(f"{name}.key")
-            )
+            context = authority.ssl_context()
+            context.load_cert_chain(*authority.key_pair(name))
             connection = HTTPSConnection("127.0.0.1", port, context=context, timeout=20)
             try:
                 connection.request("GET", "/members")
@@ -108,17 +102,13 @@ async def test_same_peers_accepted_as_etcd(
     expected = [*accepted_by_etcd(authority, tmp_path, flags)]
     assert expected
 
-    transports: dict[str, type[PeerTransport]] = {
-        "https": GrpcTransport,
-        "tcps": TcpTransport,
-    }
-    for scheme, transport in transports.items():
-        async with members(transport, f"{scheme}://127.0.0.1:0") as cluster:
-            m1 = await cluster.start(1, tls=peer_tls(authority, "server", **settings))
+    for kind in ("grpc", "tcp"):
+        async with make_cluster(kind, tls=True) as cluster:
+            m1 = await cluster.start(1, tls=authority.peer_tls("server", **settings))
             url, accepted = m1.peers.addresses()[0], []
             for name in CALLERS:
                 with contextlib.suppress(TransportError):
-                    tls = peer_tls(authority, name)
+                    tls = authority.peer_tls(name)
                     await cluster.transport.ask(url, b"?", tls, TIMEOUT_S)
                     accepted.append(name)
             assert accepted == expected

@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
-from typing import cast
+from typing import Any
 
 import pytest
-from tests.transports.loops import LOOPS
+import uvloop
+from tests.transports.support import open_socket
 
 from revstore.common import descriptors
 from revstore_net.addresses import Address
@@ -17,7 +18,7 @@ from revstore_net.listen import Listener
 ANY_PORT = Address("tcp://127.0.0.1:0", "tcp", "127.0.0.1", 0)
 
 
-class ClosesItsListener(asyncio.Protocol):
+class ListenerCloser(asyncio.Protocol):
     """Closes the listener as soon as the connection is established."""
 
     def __init__(self, listener: Listener) -> None:
@@ -27,14 +28,14 @@ class ClosesItsListener(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._listener.close()
-        self.connected.set_result(cast(asyncio.Transport, transport))
+        self.connected.set_result(transport)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.lost.set_result(None)
 
 
-@pytest.mark.parametrize("loop", LOOPS)
-def test_connection_lost_fires_after_listener_closes(loop: str) -> None:
+@pytest.mark.parametrize("loop_factory", [None, uvloop.new_event_loop])
+def test_connection_lost_fires_after_listener_closes(loop_factory: Any) -> None:
     """An established connection outlives its listener.
 
     Regression: it was cancelled too, and servers waited seconds for it to close.
@@ -42,18 +43,16 @@ def test_connection_lost_fires_after_listener_closes(loop: str) -> None:
 
     async def check() -> None:
         listener = Listener()
-        protocol = ClosesItsListener(listener)
-        await listener.open([ANY_PORT], lambda: protocol, None)
-        port = int(listener.urls[0].rpartition(":")[2])
-        reader, writer = await asyncio.open_connection("127.0.0.1", port)
-        transport = await protocol.connected
-        await listener.settle()
-        transport.close()
-        await asyncio.wait_for(protocol.lost, 10)
-        assert await reader.read() == b""
-        writer.close()
+        protocol = ListenerCloser(listener)
+        listener.open([ANY_PORT], lambda: protocol, None)
+        async with open_socket(listener.urls[0]) as (reader, _):
+            transport = await protocol.connected
+            await listener.wait_closed()
+            transport.close()
+            await asyncio.wait_for(protocol.lost, 10)
+            assert await reader.read() == b""
 
-    with asyncio.Runner(loop_factory=LOOPS[loop]) as runner:
+    with asyncio.Runner(loop_factory=loop_factory) as runner:
         runner.run(check())
 
 
@@ -62,14 +61,14 @@ def test_connections_cannot_use_reserved_descriptors(
 ) -> None:
     """Excess connections are closed immediately until others disconnect."""
 
-    async def greeted(port: int) -> asyncio.StreamWriter | None:
+    async def try_connect(port: int) -> asyncio.StreamWriter | None:
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         if await reader.read(1):
             return writer
         writer.close()
         return None
 
-    class Greeting(asyncio.Protocol):
+    class Greeter(asyncio.Protocol):
         def connection_made(self, transport: asyncio.BaseTransport) -> None:
             assert isinstance(transport, asyncio.Transport)
             assert transport.get_extra_info("socket").fileno() < ceiling
@@ -77,18 +76,18 @@ def test_connections_cannot_use_reserved_descriptors(
 
     async def check() -> None:
         listener = Listener()
-        await listener.open([ANY_PORT], Greeting, None)
+        listener.open([ANY_PORT], Greeter, None)
         port = int(listener.urls[0].rpartition(":")[2])
         writers = []
-        while (writer := await greeted(port)) is not None:
+        while (writer := await try_connect(port)) is not None:
             writers.append(writer)
             assert len(writers) < 20
         assert len(writers) > 2
-        assert await greeted(port) is None
+        assert await try_connect(port) is None
         for writer in writers:
             writer.close()
             await writer.wait_closed()
-        last = await greeted(port)
+        last = await try_connect(port)
         assert last is not None
         last.close()
         listener.close()

@@ -1,4 +1,4 @@
-"""Server behavior common to all transports: addresses, TLS, limits and shutdown."""
+"""Behavior common to all transports: addresses, limits, cancellation and shutdown."""
 
 from __future__ import annotations
 
@@ -6,69 +6,75 @@ import asyncio
 import socket
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 import pytest
-from tests.transports.server_support import ECHO, ServerFactory, settled, tls_options
+from tests.transports.support import (
+    ECHO,
+    PARK,
+    STREAM,
+    LocalServer,
+    assert_echoes,
+    every_server,
+    grpc_and_tcp,
+    listen_error,
+    local_url,
+    stable_length,
+)
 
-from revstore.errors import ApiError
-from revstore.interfaces.transport import Stream, StreamHandler
+from revstore.errors import ApiError, Code
+from revstore.interfaces.channel import Channel
 from revstore_conformance.transport.clients import (
     TIMEOUT_S,
+    Recorder,
     bidi,
     expect_failure,
     receive,
     until,
 )
-from revstore_grpc.transport import GrpcTransport
-from revstore_grpcio.transport import GrpcioTransport
-from revstore_tcp.client import TcpChannel
-from revstore_tcp.transport import TcpTransport
-
-FACTORIES = {
-    "grpc": ServerFactory(GrpcTransport),
-    "grpcio": ServerFactory(GrpcioTransport),
-    "tcp": ServerFactory(TcpTransport, "tcp", TcpChannel),
-}
 
 
-@pytest.fixture(params=FACTORIES)
-def factory(request: pytest.FixtureRequest) -> ServerFactory:
-    """Return a server factory for each transport."""
-    return FACTORIES[request.param]
+def connect(server: LocalServer, url: str = "") -> Channel:
+    """Open a channel, using grpcio as an independent client where possible."""
+    return server.channel("tcp" if server.kind == "tcp" else "grpcio", url)
 
 
-async def test_addresses_have_the_real_port(factory: ServerFactory) -> None:
+@every_server
+async def test_addresses_have_the_real_port(kind: str) -> None:
     """Port 0 picks a free port, and every URL is served, including etcd-style ones."""
-    async with factory.serving(urls=[factory.local, "http://localhost:0"]) as server:
-        first, second = server.addresses()
-        assert first != second
-        assert first.startswith(f"{factory.scheme}://127.0.0.1:")
-        assert not first.endswith(":0")
-        assert second.startswith("http://localhost:")
-        for url in (first, second):
-            async with factory.channel(url) as client:
-                assert await client.unary("/t.S/Echo", b"x") == b"x"
+    urls = [local_url(kind), "http://localhost:0"]
+    async with LocalServer(kind, urls=urls) as server:
+        for url, actual in zip(urls, server.impl.addresses(), strict=True):
+            assert actual != url
+            assert actual.startswith(url.removesuffix("0"))
+            await assert_echoes(connect(server, actual))
 
 
-async def test_unix_socket(factory: ServerFactory, tmp_path: Path) -> None:
+@every_server
+async def test_unix_socket(kind: str, tmp_path: Path) -> None:
     """A Unix socket that is in use is rejected; a stale one is replaced."""
-    url = f"unix://{tmp_path}/socket"
-    async with factory.serving(urls=[url]) as server, factory.channel(url) as client:
-        assert list(server.addresses()) == [url]
-        assert await client.unary("/t.S/Echo", b"x") == b"x"
-        assert "another server" in await factory.listen_error(url)
-    assert not (tmp_path / "socket").exists()
+    urls = [f"unix://{tmp_path}/socket"]
     with socket.socket(socket.AF_UNIX) as stale:
-        stale.bind(f"{tmp_path}/left")
-    async with factory.serving(urls=[f"unix://{tmp_path}/left"]):
-        pass
+        stale.bind(f"{tmp_path}/socket")
+    async with LocalServer(kind, urls=urls) as server:
+        assert list(server.impl.addresses()) == urls
+        await assert_echoes(connect(server))
+        assert "another server" in await listen_error(kind, urls=urls)
+    assert not (tmp_path / "socket").exists()
 
 
-async def test_port_in_use(factory: ServerFactory) -> None:
+@grpc_and_tcp
+async def test_unix_socket_in_missing_directory(kind: str) -> None:
+    """The error for a missing directory includes the URL and the reason."""
+    url = "unix:///no/such/directory/socket"
+    assert f"{url!r}: No such file" in await listen_error(kind, urls=[url])
+
+
+@every_server
+async def test_port_in_use(kind: str) -> None:
     """A port in use is never shared; the error includes the address."""
-    async with factory.serving() as server:
-        url = server.addresses()[0]
-        assert url in await factory.listen_error(url)
+    async with LocalServer(kind) as server:
+        assert server.url in await listen_error(kind, urls=[server.url])
 
 
 @pytest.mark.parametrize(
@@ -79,7 +85,7 @@ async def test_port_in_use(factory: ServerFactory) -> None:
         ("{}://127.0.0.1", "no port"),
         ("{}://:2379", "no host"),
         ("{}://127.0.0.1:99999", "Port"),
-        ("{}://127.0.0.1:2379/path", "more than host and port"),
+        ("{}://127.0.0.1:2379/path", "just a host and port"),
         ("unix://", "no path"),
         ("{}://no..name:2379", "label"),
         ("{}://no-such-host.invalid:2379", "no address"),
@@ -88,148 +94,138 @@ async def test_port_in_use(factory: ServerFactory) -> None:
         ("https://127.0.0.1:0", "certificate"),
     ],
 )
-async def test_bad_urls(factory: ServerFactory, url: str, reason: str) -> None:
+@every_server
+async def test_bad_urls(kind: str, url: str, reason: str) -> None:
     """The error for an invalid listen URL includes the URL and the reason."""
-    url = url.format(factory.scheme)
-    message = await factory.listen_error(url)
+    url = url.format(urlsplit(local_url(kind)).scheme)
+    message = await listen_error(kind, urls=[url])
     assert reason in message
     assert url in message
 
 
-async def test_no_urls(factory: ServerFactory) -> None:
+@every_server
+async def test_no_urls(kind: str) -> None:
     """A server needs at least one URL."""
-    assert "at least one" in await factory.listen_error()
+    assert "at least one" in await listen_error(kind, urls=[])
 
 
-async def test_drained_streams_get_etcds_error(factory: ServerFactory) -> None:
-    """Draining fails open streams with "server stopped"."""
-
-    opened: list[Stream] = []
-
-    def open_stream(stream: Stream) -> StreamHandler:
-        opened.append(stream)
-        return StreamHandler()
-
-    async with (
-        factory.serving(bidi("/t.S/In", open_stream)) as server,
-        factory.channel(server.addresses()[0]) as client,
-    ):
-        stream = await client.bidi_stream("/t.S/In")
+@every_server
+async def test_drain_fails_open_streams(kind: str) -> None:
+    """Draining fails open streams with etcd's "server stopped" error."""
+    async with LocalServer(kind) as server:
+        stream = await connect(server).bidi_stream(STREAM)
         await stream.send(b"x")
-        waiting = asyncio.create_task(expect_failure(stream.receive()))
-        await until(lambda: bool(opened), "the stream")
-        await server.drain(TIMEOUT_S)
-        assert await waiting == ApiError(14, "etcdserver: server stopped")
+        error = asyncio.create_task(expect_failure(stream.receive()))
+        await until(lambda: bool(server.recorders), "the stream")
+        await server.impl.drain(TIMEOUT_S)
+        assert await error == ApiError(14, "etcdserver: server stopped")
 
 
-@pytest.mark.parametrize(
-    ("changes", "reason"),
-    [
-        ({"cert_file": "none.crt"}, "none.crt"),
-        ({"key_file": "none.key"}, "none.key"),
-        ({"key_file": "ca.key"}, "cannot be used together"),
-        ({"trusted_ca_file": "none.crt"}, "none.crt"),
-        ({"trusted_ca_file": "ca.key"}, "contains no certificate"),
-        ({"client_cert_auth": True}, "without a trusted CA file"),
-    ],
-)
-async def test_bad_certificates(
-    factory: ServerFactory, certificates: Path, changes: dict[str, Any], reason: str
-) -> None:
-    """Unusable files are reported before the listener opens."""
-    paths = {
-        name: str(certificates / value) if isinstance(value, str) else value
-        for name, value in changes.items()
-    }
-    message = await factory.listen_error(
-        f"{factory.scheme}s://127.0.0.1:0", tls=tls_options(certificates, **paths)
-    )
-    assert reason in message
+@grpc_and_tcp
+async def test_cancellation_reaches_server(kind: str) -> None:
+    """Cancelled and expired calls are cleaned up on both sides."""
+    async with LocalServer(kind) as server:
+        client: Any = server.channel()
+        call = asyncio.ensure_future(client.unary(PARK, b""))
+        await server.wait_parked()
+        call.cancel()
+        await until(server.parked[0].cancelled, "the cancellation")
+        error = await expect_failure(client.unary(PARK, b"", timeout_s=0.02))
+        assert error == ApiError(4, "context deadline exceeded")
+        await server.wait_parked(2)
+        await until(server.parked[1].cancelled, "the expiry")
+        server.parked[1].reply(b"late")
+        assert await client.unary(ECHO, b"x", timeout_s=10) == b"x"
+        stream = await client.bidi_stream(STREAM)
+        await until(lambda: bool(server.recorders), "the stream")
+        await stream.cancel()
+        await stream.cancel()
+        assert (await expect_failure(stream.receive())).code == Code.CANCELLED
+        await until(server.recorders[0].stream.cancelled, "the stream cancellation")
+        assert client._link.unary == client._link.streams == {}
 
 
-async def test_requests_over_the_limit(factory: ServerFactory) -> None:
+@grpc_and_tcp
+async def test_concurrency_limit_queues_calls(kind: str) -> None:
+    """The client queues calls over the server's concurrency limit, and loses none."""
+    async with LocalServer(kind, concurrent_streams_max=2) as server:
+        client = server.channel()
+        await assert_echoes(client)  # Make sure the client has learned the limit.
+        responses = asyncio.gather(*(client.unary(PARK, b"") for _ in range(7)))
+        await server.wait_parked(2)
+        for i in range(7):
+            await server.wait_parked(i + 1)
+            assert len(server.parked) <= i + 2
+            server.parked[i].reply(b"%d" % i)
+        assert sorted(await responses) == [b"%d" % i for i in range(7)]
+
+
+@every_server
+async def test_requests_over_the_limit(kind: str) -> None:
     """A message at the limit is accepted; a larger one gets gRPC's standard error."""
-    async with (
-        factory.serving(request_bytes_max=1000) as server,
-        factory.channel(server.addresses()[0]) as client,
-    ):
-        assert len(await client.unary("/t.S/Echo", bytes(1000))) == 1000
-        error = await expect_failure(client.unary("/t.S/Echo", bytes(1001)))
+    async with LocalServer(kind, request_bytes_max=1000) as server:
+        client = connect(server)
+        assert len(await client.unary(ECHO, bytes(1000))) == 1000
+        error = await expect_failure(client.unary(ECHO, bytes(1001)))
         text = "grpc: received message larger than max (1001 vs. 1000)"
         assert error == ApiError(8, text)
         for size in (100_000, 5_000_000):
-            error = await expect_failure(client.unary("/t.S/Echo", bytes(size)))
+            error = await expect_failure(client.unary(ECHO, bytes(size)))
             assert error.code == 8
             assert f"larger than max ({size} vs. " in error.message
 
 
 @pytest.mark.parametrize("size", [11, 1_000_000])
-async def test_stream_messages_over_the_limit(
-    factory: ServerFactory, size: int
-) -> None:
+@every_server
+async def test_stream_messages_over_the_limit(kind: str, size: int) -> None:
     """An oversized message ends its stream and cancels the handler."""
-    events: list[str] = []
 
-    class Recorder(StreamHandler):
-        def on_message(self, message: bytes) -> None:
-            events.append(f"message {len(message)}")
-
-        def on_cancel(self) -> None:
-            events.append("cancel")
-
-    method = bidi("/t.S/In", lambda _: Recorder())
-    async with (
-        factory.serving(method, request_bytes_max=10) as server,
-        factory.channel(server.addresses()[0]) as client,
-    ):
-        stream = await client.bidi_stream("/t.S/In")
-        await stream.send(bytes(10))
+    async with LocalServer(kind, request_bytes_max=10) as server:
+        client = connect(server)
+        stream = await client.bidi_stream(STREAM)
+        await stream.send(b"0123456789")
         await stream.send(bytes(size))
         error = await expect_failure(stream.receive())
         assert error.code == 8
         assert f"larger than max ({size} vs. " in error.message
-    assert events == ["message 10", "cancel"]
+    # grpcio may report a half-close before the cancellation.
+    events = [event for event in server.recorders[0].events if event != "half-close"]
+    assert events == ["message 0123456789", "cancel"]
 
 
-async def test_unread_responses_pause_reading(factory: ServerFactory) -> None:
+@every_server
+async def test_unread_responses_pause_reading(kind: str) -> None:
     """A client that only sends is throttled when its queue fills; nothing is lost."""
     seen: list[int] = []
 
-    class Amplify(StreamHandler):
-        def __init__(self, stream: Stream) -> None:
-            self.stream = stream
-
+    class Amplify(Recorder):
         def on_message(self, message: bytes) -> None:
             seen.append(len(message))
             self.stream.send(bytes(200_000))
 
-    async with (
-        factory.serving(bidi("/t.S/Amplify", Amplify)) as server,
-        factory.channel(server.addresses()[0]) as client,
-    ):
+    async with LocalServer(kind, bidi("/t.S/Amplify", Amplify)) as server:
+        client = connect(server)
         stream = await client.bidi_stream("/t.S/Amplify")
 
         async def send_all() -> None:
             for _ in range(200):
                 await stream.send(b"more")
 
-        sending = asyncio.create_task(send_all())
-        assert await settled(seen) < 100
+        sender = asyncio.create_task(send_all())
+        assert await stable_length(seen) < 100
         for count in range(200):
             assert len(await receive(stream) or b"") == 200_000
             assert len(seen) < count + 150
-        await sending
+        await sender
         assert len(seen) == 200
 
 
-async def test_stalled_stream_does_not_block_others(factory: ServerFactory) -> None:
+@every_server
+async def test_stalled_stream_does_not_block_others(kind: str) -> None:
     """Other calls on the connection proceed, and the stalled stream loses nothing."""
     sent: list[int] = []
 
-    class Flood(StreamHandler):
-        def __init__(self, stream: Stream) -> None:
-            self.stream = stream
-
+    class Flood(Recorder):
         def on_message(self, message: bytes) -> None:
             self.on_writable()
 
@@ -240,24 +236,21 @@ async def test_stalled_stream_does_not_block_others(factory: ServerFactory) -> N
                 if len(sent) == 500:
                     self.stream.finish()
 
-    class Talk(StreamHandler):
-        def __init__(self, stream: Stream) -> None:
-            self.on_message = stream.send  # type: ignore[method-assign] # echoes
+    class Chat(Recorder):
+        def on_message(self, message: bytes) -> None:
+            self.stream.send(message)
 
-    async with (
-        factory.serving(
-            bidi("/t.S/Flood", Flood), bidi("/t.S/Talk", Talk), ECHO
-        ) as server,
-        factory.channel(server.addresses()[0]) as client,
-    ):
+    methods = bidi("/t.S/Flood", Flood), bidi("/t.S/Chat", Chat)
+    async with LocalServer(kind, *methods) as server:
+        client = connect(server)
         stalled = await client.bidi_stream("/t.S/Flood")
         await stalled.send(b"begin")
-        assert await settled(sent) < 500, "nothing held the stream back"
-        talk = await client.bidi_stream("/t.S/Talk")
+        assert await stable_length(sent) < 500, "no backpressure"
+        chat = await client.bidi_stream("/t.S/Chat")
         for number in range(20):
-            await talk.send(b"%d" % number)
-            assert await receive(talk) == b"%d" % number
-            assert await client.unary("/t.S/Echo", b"x") == b"x"
+            await chat.send(b"%d" % number)
+            assert await receive(chat) == b"%d" % number
+            await assert_echoes(client)
         for number in range(500):
             assert (await receive(stalled) or b"")[:4] == b"%04d" % number
         assert await receive(stalled) is None

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
+import contextlib
 import ssl
-from collections.abc import Callable
-from pathlib import Path
-from typing import Any
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 
 import hpack
 import pytest
@@ -20,98 +20,78 @@ from tests.http2.wire import (
     settings,
     window,
 )
-from tests.transports.server_support import ServerFactory, tls_options
-from tests.transports.tcp_support import HELLO
+from tests.transports.certificates import Authority
+from tests.transports.support import (
+    SIZED,
+    LocalServer,
+    assert_echoes,
+    grpc_and_tcp,
+    open_socket,
+)
+from tests.transports.tcp_support import HELLO, open_record
 
-from revstore.interfaces.channel import ChannelOptions, ChannelTls
-from revstore.interfaces.transport import Call
-from revstore_conformance.transport.clients import unary, until
-from revstore_grpc import server as grpc_server
-from revstore_grpc.transport import GrpcTransport
+from revstore_conformance.transport.clients import expect_failure, until
 from revstore_http2.codes import PREFACE, WINDOW_MAX, WINDOW_START, FrameType, Setting
-from revstore_net.backlog import Backlog
-from revstore_tcp import framing, messages
-from revstore_tcp import server as tcp_server
-from revstore_tcp.transport import TcpTransport
+from revstore_net.backlog import TOO_SLOW, Backlog
+from revstore_tcp import framing
 
 RESPONSE_BYTES = 20_000_000
 """Larger than the kernel's socket buffers."""
 BYTES_MAX = 3 * RESPONSE_BYTES
 CLIENTS = 10
 
-HTTP2_REQUEST = b"".join(
-    (
-        PREFACE,
-        settings((Setting.INITIAL_WINDOW_SIZE, WINDOW_MAX)),
-        window(0, WINDOW_MAX - WINDOW_START),
-        frame(
-            FrameType.HEADERS,
-            END_HEADERS,
-            1,
-            hpack.Encoder().encode(call_fields("/t.S/Get")),
-        ),
-        data(1, message(b"large"), END),
+
+def large_request(kind: str, size: int, window_bytes: int = WINDOW_MAX) -> bytes:
+    """Encode a handshake followed by a request for ``size`` bytes."""
+    if kind == "tcp":
+        return HELLO + framing.frame(open_record(1, SIZED, b"%d" % size))
+    head = hpack.Encoder().encode(call_fields(SIZED))
+    return (
+        PREFACE
+        + settings((Setting.INITIAL_WINDOW_SIZE, window_bytes))
+        + window(0, WINDOW_MAX - WINDOW_START)
+        + frame(FrameType.HEADERS, END_HEADERS, 1, head)
+        + data(1, message(b"%d" % size), END)
     )
-)
-TCP_REQUEST = HELLO + framing.frame(
-    framing.record(
-        framing.RecordType.OPEN,
-        1,
-        messages.write_open(b"/t.S/Get", b"", 0, b"large"),
-        framing.Flag.BODY,
-    )
-)
-KINDS = {
-    "grpc": (GrpcTransport, grpc_server, "http", "https", HTTP2_REQUEST),
-    "tcp": (TcpTransport, tcp_server, "tcp", "tcps", TCP_REQUEST),
-}
 
 
-@pytest.mark.parametrize("use_tls", [False, True], ids=["plain", "tls"])
-@pytest.mark.parametrize("kind", KINDS)
-async def test_unread_responses(
-    monkeypatch: pytest.MonkeyPatch, certificates: Path, kind: str, use_tls: bool
-) -> None:
-    """The backlog is bounded and freed on disconnect; other clients are served."""
-    transport, server_module, plain, over_tls, request = KINDS[kind]
-    backlogs: list[Backlog] = []
-    requests: list[bytes] = []
-
-    def make_backlog(time: Callable[[], float], **more: Any) -> Backlog:
-        backlogs.append(Backlog(time, BYTES_MAX, **more))
-        return backlogs[-1]
-
-    def respond(call: Call, message: bytes) -> None:
-        requests.append(message)
-        call.reply(bytes(RESPONSE_BYTES if message == b"large" else 10))
-
-    monkeypatch.setattr(server_module, "Backlog", make_backlog)
-    context = None
-    if use_tls:
-        context = ssl.create_default_context(cafile=str(certificates / "ca.crt"))
-        context.set_alpn_protocols(["h2"])
-    url = f"{over_tls if use_tls else plain}://127.0.0.1:0"
-    tls = tls_options(certificates) if use_tls else None
-    factory = ServerFactory(transport)
-    method = unary("/t.S/Get", respond)
-    async with factory.serving(method, urls=[url], tls=tls) as server:
-        backlog = backlogs[0]
-        address = server.addresses()[0]
-        port = int(address.rpartition(":")[2])
-        idle = []
+@asynccontextmanager
+async def stalled_clients(
+    server: LocalServer, request: bytes, context: ssl.SSLContext | None = None
+) -> AsyncIterator[None]:
+    """Send the request from clients that never read; check that memory is freed."""
+    async with contextlib.AsyncExitStack() as stack:
         for _ in range(CLIENTS):
             # A small limit makes the reader pause its socket early.
-            _, writer = await asyncio.open_connection(
-                "127.0.0.1", port, ssl=context, limit=1000
-            )
+            connection = open_socket(server.url, ssl=context, limit=1000)
+            _, writer = await stack.enter_async_context(connection)
             writer.write(request)
-            idle.append(writer)
-        await until(lambda: len(requests) == CLIENTS, "all requests")
-        assert RESPONSE_BYTES // 2 < backlog.total <= BYTES_MAX
-        trusted = ChannelTls(trusted_ca_file=str(certificates / "ca.crt"))
-        options = ChannelOptions(tls=trusted if use_tls else None)
-        async with transport().open_channel(address, options) as channel:
-            assert await channel.unary("/t.S/Get", b"small") == bytes(10)
-        for writer in idle:
-            writer.transport.abort()
-        await until(lambda: backlog.total == 0, "an empty backlog")
+        await until(lambda: len(server.sizes) == CLIENTS, "all requests")
+        yield
+    await until(lambda: server.impl.backlog.total == 0, "an empty backlog")
+
+
+@grpc_and_tcp
+@pytest.mark.parametrize("tls", [False, True], ids=["plain", "tls"])
+async def test_unread_responses(ca: Authority, kind: str, tls: bool) -> None:
+    """The backlog is bounded and freed on disconnect; other clients are served."""
+    context = ca.ssl_context("h2") if tls else None
+    request = large_request(kind, RESPONSE_BYTES)
+    async with LocalServer(kind, tls=ca.server_tls() if tls else None) as server:
+        backlog = server.impl.backlog = Backlog(time.monotonic, BYTES_MAX)
+        async with stalled_clients(server, request, context):
+            assert RESPONSE_BYTES // 2 < backlog.total <= BYTES_MAX
+            await assert_echoes(server.channel(tls=ca.client_tls()))
+
+
+async def test_unread_responses_with_grpcio() -> None:
+    """At the limit, only large responses fail, until the stalled clients disconnect."""
+    size = 600_000
+    async with LocalServer("grpcio") as server:
+        backlog = server.impl.backlog = Backlog(time.monotonic, 5 * size)
+        client = server.channel()
+        async with stalled_clients(server, large_request("grpcio", size, 0)):
+            assert backlog.total == 5 * size
+            await assert_echoes(client)
+            assert await expect_failure(client.unary(SIZED, b"%d" % size)) == TOO_SLOW
+        assert len(await client.unary(SIZED, b"%d" % size)) == size

@@ -1,224 +1,133 @@
-"""The "tcp" client protocol: sizes, flow control, deadlines and hostile clients."""
+"""The "tcp" client protocol: flow control, keepalive, draining and hostile clients."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.transports.server_support import ECHO, run
-from tests.transports.tcp_support import HELLO, raw, serving
+from tests.transports.support import (
+    ECHO,
+    PARK,
+    SIZED,
+    STREAM,
+    LocalServer,
+    assert_echoes,
+    exchange,
+    stable_length,
+)
+from tests.transports.tcp_support import (
+    HELLO,
+    RawConnection,
+    greeting,
+    open_record,
+    raw,
+)
+from tests.transports.virtual import VirtualServer, attach
 
-from revstore.errors import ApiError
-from revstore.interfaces.transport import Call, Stream, StreamHandler
+from revstore.errors import ApiError, Code
+from revstore.interfaces.channel import NotSent
+from revstore.interfaces.transport import Stream
 from revstore_conformance.transport.clients import (
     TIMEOUT_S,
-    bidi,
+    Recorder,
     expect_failure,
     server_stream,
-    unary,
     until,
 )
-from revstore_tcp.calls import CLIENT_NAME_KEY
-from revstore_tcp.client import TcpChannel
-from revstore_tcp.framing import (
-    MAGIC,
-    FrameReader,
-    RecordType,
-    frame,
-    record,
-    records_of,
-)
+from revstore_net.server import CLIENT_NAME_KEY
+from revstore_tcp.framing import MAGIC, RecordType, frame, record
 from revstore_tcp.limits import MESSAGE_COST, STREAM_WINDOW
-from revstore_tcp.messages import (
-    GoAway,
-    Hello,
-    Role,
-    read_end,
-    read_goaway,
-    write_hello,
-    write_number,
-    write_open,
-)
+from revstore_tcp.messages import GoAway, Hello, Role, read_goaway, write_credit
 
 
-async def test_large_messages_round_trip() -> None:
+@pytest.fixture
+def server() -> LocalServer:
+    return LocalServer("tcp")
+
+
+async def open_stream(server: LocalServer, client: RawConnection) -> Stream:
+    """Open stream 1 and return its server side."""
+    client.send(open_record(1, STREAM))
+    await until(lambda: bool(server.recorders), "the stream")
+    return server.recorders[0].stream
+
+
+async def test_large_messages_round_trip(server: LocalServer) -> None:
     """Concurrent messages that span many records arrive intact."""
     sizes = [65_520, 65_536, 1_000_000, 3, 1_999_999]
-    async with serving() as server, TcpChannel(server.addresses()[0]) as client:
-        bodies = [bytes([number]) * size for number, size in enumerate(sizes)]
-        calls = [client.unary("/t.S/Echo", body) for body in bodies]
-        assert await asyncio.gather(*calls) == bodies
+    bodies = [bytes([i]) * size for i, size in enumerate(sizes)]
+    client = server.channel()
+    await asyncio.gather(*(assert_echoes(client, body) for body in bodies))
 
 
-async def test_response_over_client_limit() -> None:
-    """The client rejects an oversized response and stays usable."""
-    async with (
-        serving() as server,
-        TcpChannel(server.addresses()[0], answer_bytes_max=100_000) as client,
-    ):
-        error = await expect_failure(client.unary("/t.S/Echo", bytes(200_000)))
-        assert error.code == 8
-        assert await client.unary("/t.S/Echo", b"x") == b"x"
-
-
-async def test_unread_responses_pause_reading() -> None:
+async def test_unread_responses_pause_reading(server: LocalServer) -> None:
     """A client that never reads is paused before its responses exhaust memory.
 
     Other clients are unaffected, and no response is lost.
     """
-    served: list[int] = []
-
-    def respond(call: Call, message: bytes) -> None:
-        served.append(1)
-        call.reply(bytes(100_000))
-
     count = 2000
-    async with (
-        serving(unary("/t.S/Big", respond), ECHO) as server,
-        raw(server) as client,
-        TcpChannel(server.addresses()[0]) as other,
-    ):
-        payload = write_open(b"/t.S/Big", b"", 0, b"")
-        for number in range(1, count + 1):
-            client.send(record(RecordType.OPEN, number, payload, 2))
-        quiet, before = 0, -1
-        while quiet < 20:
-            quiet = quiet + 1 if len(served) == before else 0
-            before = len(served)
-            assert await other.unary("/t.S/Echo", b"x") == b"x"
-            await asyncio.sleep(0.001)
-        assert len(served) < 200
-        reader = FrameReader()
-        ends = 0
-        while ends < count:
-            data = await asyncio.wait_for(client._reader.read(1 << 20), TIMEOUT_S)
-            assert data
-            for body in reader.feed(data):
-                for kind, flags, _, _ in records_of(body):
-                    ends += kind == RecordType.END and not flags & 1
-        assert len(served) == count
+    async with raw(server.url) as client:
+        for stream in range(1, count + 1):
+            client.send(open_record(stream, SIZED, b"100000"))
+        assert await stable_length(server.sizes) < 200
+        await assert_echoes(server.channel())
+        for _ in range(2 * count):  # Each response has two parts.
+            await client.expect(RecordType.END)
+        assert len(server.sizes) == count
 
 
-async def test_credit_is_enforced() -> None:
+async def test_credit_is_enforced(server: LocalServer) -> None:
     """Sending without credit closes only the offending connection."""
-
-    class Hold(StreamHandler):
-        def __init__(self, stream: Stream) -> None:
-            stream.send(bytes(1_500_000))
-            stream.send(bytes(1_500_000))
-
-    async with (
-        serving(bidi("/t.S/Hold", Hold), ECHO) as server,
-        raw(server) as client,
-        TcpChannel(server.addresses()[0]) as other,
-    ):
-        assert await other.unary("/t.S/Echo", b"x") == b"x"
-        head = write_open(b"/t.S/Hold", b"", 0, b"")
-        client.send(record(RecordType.OPEN, 1, head))
-        # The second response waits for credit, so the messages stay in the inbox.
+    other = server.channel()
+    await assert_echoes(other)
+    async with raw(server.url) as client:
+        stream = await open_stream(server, client)
+        # The second response waits for credit, so our messages stay in the inbox.
+        stream.send(bytes(1_500_000))
+        stream.send(bytes(1_500_000))
         for _ in range(2 + STREAM_WINDOW // 60_000):
             client.send(record(RecordType.MESSAGE, 1, bytes(60_000)))
-        code, reason = read_goaway(await client.until(RecordType.GOAWAY))
-        assert code == GoAway.PROTOCOL
-        assert "without credit" in reason
-        assert await other.unary("/t.S/Echo", b"y") == b"y"
+        assert "without credit" in await client.expect_goaway()
+    await assert_echoes(other)
 
 
-async def test_server_respects_client_credit() -> None:
+async def test_server_respects_client_credit(server: LocalServer) -> None:
     """A stream stops when its credit runs out and resumes when more is granted."""
-
-    class Flood(StreamHandler):
-        def __init__(self, stream: Stream) -> None:
-            self.stream = stream
-            self.send(20)
-
-        def on_message(self, message: bytes) -> None:
-            self.send(60)
-            self.stream.finish()
-
-        def send(self, count: int) -> None:
-            for _ in range(count):
-                self.stream.send(bytes(10_000))
-
-    async with (
-        serving(bidi("/t.S/Flood", Flood), ECHO) as server,
-        raw(server) as client,
-    ):
-        opening = write_open(b"/t.S/Flood", b"", 0, b"")
-        client.send(record(RecordType.OPEN, 1, opening))
-        first = 1 + STREAM_WINDOW // (10_000 + MESSAGE_COST)
-        for number in range(first):
-            await client.until(RecordType.MESSAGE)
-            if number == 15:
-                client.send(record(RecordType.MESSAGE, 1, b"more"))
-        client.send(
-            record(RecordType.OPEN, 2, write_open(b"/t.S/Echo", b"", 0, b"x"), 2)
-        )
-        assert read_end(await client.until(RecordType.END)) == b"x"
+    allowed = 1 + STREAM_WINDOW // (10_000 + MESSAGE_COST)
+    async with raw(server.url) as client:
+        stream = await open_stream(server, client)
+        for batch, expected in ((20, 20), (60, allowed - 20)):
+            for _ in range(batch):
+                stream.send(bytes(10_000))
+            for _ in range(expected):
+                await client.expect(RecordType.MESSAGE)
+        stream.finish()
+        client.send(open_record(2, ECHO, b"x"))
+        assert await client.expect_end() == b"x"
         assert not client.records
-        client.send(record(RecordType.CREDIT, 1, write_number(1_000_000)))
-        for _ in range(80 - first):
-            await client.until(RecordType.MESSAGE)
-        assert read_end(await client.until(RecordType.END)) == b""
+        client.send(record(RecordType.CREDIT, 1, write_credit(1_000_000)))
+        for _ in range(80 - allowed):
+            await client.expect(RecordType.MESSAGE)
+        assert await client.expect_end() == b""
 
 
-async def test_large_responses_are_interleaved() -> None:
+async def test_large_responses_are_interleaved(server: LocalServer) -> None:
     """Two large responses are sent round-robin, so neither blocks the other."""
-    calls: list[Call] = []
-    method = unary("/t.S/Park", lambda call, message: calls.append(call))
-    async with serving(method) as server, raw(server) as client:
-        for number in (1, 2):
-            payload = write_open(b"/t.S/Park", b"", 0, b"")
-            client.send(record(RecordType.OPEN, number, payload, 2))
-        await until(lambda: len(calls) == 2, "both calls")
-        for call in calls:
-            call.reply(bytes(1_000_000))
-        order: list[int] = []
-        while len(order) < 32:
-            order.append(await client.stream_of(RecordType.END))
+    async with raw(server.url) as client:
+        client.send(*(open_record(stream, SIZED, b"1000000") for stream in (1, 2)))
+        order = [(await client.next_record(RecordType.END))[2] for _ in range(32)]
         assert order == [1, 2] * 16
 
 
-async def test_deadline_cancels_the_call() -> None:
-    """An expired call is cancelled on the server, and a late response is dropped."""
-    calls: list[Call] = []
-    method = unary("/t.S/Park", lambda call, message: calls.append(call))
-    async with (
-        serving(method, ECHO) as server,
-        TcpChannel(server.addresses()[0]) as client,
-    ):
-        error = await expect_failure(client.unary("/t.S/Park", b"", timeout_s=0.05))
-        assert error == ApiError(4, "context deadline exceeded")
-        await until(lambda: calls[0].cancelled(), "the cancellation")
-        calls[0].reply(b"late")
-        assert await client.unary("/t.S/Echo", b"x", timeout_s=10) == b"x"
-
-
 async def test_call_limit() -> None:
-    """The client queues calls over the limit; the server rejects any excess."""
-    calls: list[Call] = []
-    method = unary("/t.S/Park", lambda call, message: calls.append(call))
-    async with (
-        serving(method, concurrent_streams_max=3) as server,
-        TcpChannel(server.addresses()[0]) as client,
-        raw(server) as raw_client,
-    ):
-        tasks = [
-            asyncio.ensure_future(client.unary("/t.S/Park", b"")) for _ in range(7)
-        ]
-        for completed in range(7):
-            await until(lambda a=completed: len(calls) > a, "a call")  # type: ignore[misc] # mypy cannot infer a lambda's default
-            assert len(calls) - completed <= 3
-            calls[completed].reply(b"")
-        await asyncio.gather(*tasks)
-        for number in range(1, 5):
-            payload = write_open(b"/t.S/Park", b"", 0, b"")
-            raw_client.send(record(RecordType.OPEN, number, payload, 2))
-        error = read_end(await raw_client.until(RecordType.END))
-        assert isinstance(error, ApiError)
-        assert error.code == 8
+    """The server rejects calls over the concurrency limit."""
+    server = LocalServer("tcp", concurrent_streams_max=3)
+    async with server, raw(server.url) as client:
+        client.send(*(open_record(stream, PARK, b"") for stream in range(1, 5)))
+        assert (await client.expect_end()).code == Code.RESOURCE_EXHAUSTED
 
 
 @pytest.mark.parametrize(
@@ -231,7 +140,7 @@ async def test_call_limit() -> None:
         MAGIC + frame(b"no record"),
         MAGIC + frame(record(RecordType.PING, 0)),
         MAGIC + frame(record(RecordType.HELLO, 0, b"short")),
-        MAGIC + frame(record(RecordType.HELLO, 0, write_hello(Hello(Role.MEMBER)))),
+        greeting(Hello(Role.MEMBER)),
         HELLO + b"\xff" * 8,
         HELLO + frame(record(RecordType.OPEN, 1, b"")),
         HELLO + frame(record(RecordType.OPEN, 1, b"\0\0\0\0\xff\xff\xff\xff")),
@@ -240,71 +149,108 @@ async def test_call_limit() -> None:
         HELLO + frame(record(RecordType.OPEN, 1, b"\0\0", 1)),
     ],
 )
-async def test_protocol_error_closes_only_its_connection(data: bytes) -> None:
+async def test_protocol_error(server: LocalServer, data: bytes) -> None:
     """Invalid input gets a GOAWAY with a reason; other connections are unaffected."""
-    async with serving() as server, TcpChannel(server.addresses()[0]) as other:
-        assert await other.unary("/t.S/Echo", b"x") == b"x"
-        async with raw(server, data) as client:
-            code, reason = read_goaway(await client.until(RecordType.GOAWAY))
-            assert code == GoAway.PROTOCOL
-            assert reason
-            await client.closed()
-        assert await other.unary("/t.S/Echo", b"y") == b"y"
+    other = server.channel()
+    await assert_echoes(other)
+    async with raw(server.url, data) as client:
+        assert await client.expect_goaway()
+    await assert_echoes(other)
 
 
-@settings(max_examples=25, deadline=None)
+@settings(max_examples=25)
 @given(st.lists(st.binary(max_size=80), min_size=1, max_size=5))
-def test_garbage_never_disturbs_others(pieces: list[bytes]) -> None:
+def test_garbage_does_not_affect_others(inputs: list[bytes]) -> None:
     """Random bytes, framed or not, neither break the server nor leak connections."""
 
     async def check() -> None:
-        async with serving() as server, TcpChannel(server.addresses()[0]) as other:
-            for piece in pieces:
-                async with raw(server, HELLO) as client:
-                    if piece:
-                        client.writer.write(frame(piece))
-                    client.writer.write(piece)
-                    client.writer.write_eof()
-                    await client.closed()
-            assert await other.unary("/t.S/Echo", b"x") == b"x"
-            links = server._serving.links
-            await until(lambda: len(links) == 1, "the disconnects")
+        async with LocalServer("tcp") as server:
+            for data in inputs:
+                framed = frame(data) if data else b""
+                with contextlib.suppress(ConnectionError):
+                    await exchange(server.url, HELLO + framed + data, eof=True)
+            await assert_echoes(server.channel())
+            await until(lambda: len(server.impl.links) == 1, "the disconnects")
 
-    run(check())
+    asyncio.run(check())
 
 
 async def test_call_without_message() -> None:
     """A unary or server-streaming call without a message fails individually."""
-    method = server_stream("/t.S/Out", lambda stream: StreamHandler())
-    async with serving(ECHO, method) as server, raw(server) as client:
-        for number, path in enumerate((b"/t.S/Echo", b"/t.S/Out"), 1):
-            client.send(record(RecordType.OPEN, number, write_open(path, b"", 0, b"")))
-            error = read_end(await client.until(RecordType.END))
-            assert isinstance(error, ApiError)
-            assert error.code == 13
+    method = server_stream("/t.S/Out", Recorder)
+    async with LocalServer("tcp", method) as server, raw(server.url) as client:
+        for stream, path in enumerate((ECHO, method.path), 1):
+            client.send(open_record(stream, path))
+            assert (await client.expect_end()).code == Code.INTERNAL
 
 
-async def test_reserved_metadata_is_dropped() -> None:
+async def test_reserved_metadata_is_dropped(server: LocalServer) -> None:
     """A client cannot spoof a certificate identity through metadata."""
-    seen: list[dict[str, str]] = []
-
-    def record_metadata(call: Call, message: bytes) -> None:
-        seen.append(dict(call.metadata()))
-        call.reply(b"")
-
-    async with (
-        serving(unary("/t.S/Note", record_metadata)) as server,
-        TcpChannel(server.addresses()[0]) as client,
-    ):
-        await client.unary("/t.S/Note", b"", {CLIENT_NAME_KEY: "root", "Other": "1"})
-    assert seen == [{"other": "1"}]
+    await server.channel().bidi_stream(STREAM, {CLIENT_NAME_KEY: "root", "Other": "1"})
+    await until(lambda: bool(server.recorders), "the stream")
+    assert server.recorders[0].stream.metadata() == {"other": "1"}
 
 
-async def test_metadata_over_the_limit() -> None:
-    """Oversized metadata fails on the client, with an error that names the limit."""
-    async with serving() as server, TcpChannel(server.addresses()[0]) as client:
-        error = await expect_failure(
-            client.unary("/t.S/Echo", b"", {"a": "b" * 40_000})
-        )
-        assert error.code == 8
-        assert "metadata" in error.message
+async def test_metadata_over_the_limit(server: LocalServer) -> None:
+    """Oversized metadata fails on the client with a descriptive error."""
+    error = await expect_failure(server.channel().unary(ECHO, b"", {"a": "b" * 40_000}))
+    assert error.code == Code.RESOURCE_EXHAUSTED
+    assert "metadata" in error.message
+
+
+async def test_connection_refused(server: LocalServer) -> None:
+    """Calling a closed port fails with an error that includes the URL."""
+    await server.impl.drain(0)
+    with pytest.raises(NotSent, match=server.url):
+        await assert_echoes(server.channel())
+
+
+async def test_drain_lets_running_call_finish(server: LocalServer) -> None:
+    """Running calls finish within the grace period; new ones are rejected."""
+    async with raw(server.url) as other:
+        await other.expect(RecordType.WELCOME)
+        response = asyncio.create_task(server.channel().unary(PARK, b""))
+        await server.wait_parked()
+        drain = asyncio.create_task(server.impl.drain(TIMEOUT_S))
+        goaway = read_goaway(await other.expect(RecordType.GOAWAY))
+        assert goaway == (GoAway.DRAIN, "etcdserver: server stopped")
+        other.send(open_record(1, PARK, b""))
+        assert await other.expect_end() == ApiError(14, "etcdserver: server stopped")
+        server.parked[0].reply(bytes(3_000_000))
+        assert len(await response) == 3_000_000
+        await drain
+
+
+async def test_pings() -> None:
+    """Pings are echoed; too many close the connection, as in gRPC."""
+    server = LocalServer("tcp", keepalive_min_time_s=1000.0)
+    async with server, raw(server.url) as client:
+        client.send(record(RecordType.PING, 0, b"12345678"))
+        assert await client.expect(RecordType.PONG) == b"12345678"
+        client.send(3 * record(RecordType.PING, 0))
+        assert await client.expect_goaway(GoAway.PINGS) == "too_many_pings"
+
+
+@pytest.mark.usefixtures("virtual_time")
+async def test_server_keepalive() -> None:
+    """The server pings idle clients and drops only those that do not respond."""
+    server = VirtualServer("tcp", keepalive_interval_s=10.0)
+    healthy = await server.connect()
+    silent = attach(server.impl.make_link(), HELLO)
+    await asyncio.sleep(100.0)
+    assert [data for _, data in silent.writes] == [frame(record(RecordType.PING, 0))]
+    assert silent.is_closing()
+    assert len(server.impl.links) == 1
+    assert await healthy.call(ECHO, b"x") == b"x"
+
+
+async def test_client_keepalive(server: LocalServer) -> None:
+    """Keepalive lets a client detect an unresponsive server."""
+    client = server.channel(keepalive_s=0.01, keepalive_timeout_s=0.05)
+    call = asyncio.ensure_future(client.unary(PARK, b""))
+    await server.wait_parked()
+    for link in server.impl.links:
+        link.transport.pause_reading()
+    error = await expect_failure(call)
+    assert error.code == Code.UNAVAILABLE
+    assert "not responding to pings" in error.message

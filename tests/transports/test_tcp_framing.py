@@ -2,25 +2,28 @@
 
 from __future__ import annotations
 
+import contextlib
+from collections.abc import Callable
+from random import Random
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from revstore.errors import ApiError
+from revstore_net.errors import ProtocolError
 from revstore_tcp.framing import (
     FRAME,
     MAGIC,
     Assembler,
-    Flag,
     FrameReader,
     FrameWriter,
-    ProtocolError,
     Record,
     RecordType,
-    cut,
+    parse_records,
     record,
-    records_of,
-    total_of,
+    split,
+    total_length,
 )
 from revstore_tcp.limits import (
     FRAME_BODY_MAX,
@@ -33,21 +36,23 @@ from revstore_tcp.messages import (
     Hello,
     Role,
     Welcome,
+    read_credit,
     read_end,
     read_goaway,
     read_hello,
     read_metadata,
-    read_number,
     read_open,
     read_welcome,
+    write_credit,
     write_end,
-    write_goaway,
     write_hello,
     write_metadata,
-    write_number,
     write_open,
+    write_status,
     write_welcome,
 )
+
+Batch = list[tuple[RecordType, int, bytes]]
 
 RECORDS = st.lists(
     st.tuples(
@@ -59,7 +64,7 @@ RECORDS = st.lists(
 )
 
 
-def framed(records: list[tuple[RecordType, int, bytes]]) -> bytes:
+def framed(records: Batch) -> bytes:
     """Encode records into frames."""
     writer = FrameWriter()
     for kind, stream, payload in records:
@@ -69,16 +74,14 @@ def framed(records: list[tuple[RecordType, int, bytes]]) -> bytes:
 
 def read(reader: FrameReader, data: bytes) -> list[Record]:
     """Feed bytes to the reader and return the completed records."""
-    return [item for body in reader.feed(data) for item in records_of(body)]
+    return [item for body in reader.feed(data) for item in parse_records(body)]
 
 
 @settings(max_examples=100)
 @given(st.lists(RECORDS, max_size=4), st.data())
-def test_random_splits(
-    batches: list[list[tuple[RecordType, int, bytes]]], data: st.DataObject
-) -> None:
+def test_random_splits(batches: list[Batch], data: st.DataObject) -> None:
     """The same records are decoded however the input is split."""
-    whole = MAGIC + b"".join(framed(batch) for batch in batches)
+    encoded = MAGIC + b"".join(framed(batch) for batch in batches)
     expected = [
         (kind, 0, stream, payload)
         for batch in batches
@@ -86,49 +89,49 @@ def test_random_splits(
     ]
     reader = FrameReader(greeting=True)
     decoded: list[Record] = []
-    at = 0
-    while at < len(whole):
-        size = data.draw(st.integers(1, len(whole) - at))
-        decoded += read(reader, whole[at : at + size])
-        at += size
+    offset = 0
+    while offset < len(encoded):
+        size = data.draw(st.integers(1, len(encoded) - offset))
+        decoded += read(reader, encoded[offset : offset + size])
+        offset += size
     assert decoded == expected
 
 
 def test_split_at_every_position() -> None:
     """A split never loses a record or yields an incomplete one."""
-    whole = MAGIC + b"".join(
+    encoded = MAGIC + b"".join(
         framed([(RecordType.MESSAGE, number, bytes([number]) * number)])
         for number in range(6)
     )
-    expected = read(FrameReader(greeting=True), whole)
+    expected = read(FrameReader(greeting=True), encoded)
     assert len(expected) == 6
-    for position in range(len(whole) + 1):
+    for position in range(len(encoded) + 1):
         reader = FrameReader(greeting=True)
-        first = read(reader, whole[:position])
+        first = read(reader, encoded[:position])
         assert first == expected[: len(first)]
-        assert first + read(reader, whole[position:]) == expected
+        assert first + read(reader, encoded[position:]) == expected
 
 
 def test_byte_by_byte() -> None:
     """Feeding one byte at a time yields the same records."""
-    whole = framed([(RecordType.OPEN, 1, b"abc"), (RecordType.PING, 0, b"")])
+    encoded = framed([(RecordType.OPEN, 1, b"abc"), (RecordType.PING, 0, b"")])
     reader = FrameReader()
-    decoded = [item for byte in whole for item in read(reader, bytes([byte]))]
-    assert decoded == read(FrameReader(), whole)
+    decoded = [item for byte in encoded for item in read(reader, bytes([byte]))]
+    assert decoded == read(FrameReader(), encoded)
 
 
 @settings(max_examples=150)
 @given(st.data())
 def test_bit_flip_is_detected(data: st.DataObject) -> None:
     """A flipped bit loses the frame or the connection, but never alters a record."""
-    batches: list[list[tuple[RecordType, int, bytes]]] = [
+    batches: list[Batch] = [
         [(RecordType.MESSAGE, 1, b"first"), (RecordType.MESSAGE, 2, b"second")],
         [(RecordType.END, 1, b"third")],
     ]
-    whole = b"".join(framed(batch) for batch in batches)
-    expected = read(FrameReader(), whole)
-    position = data.draw(st.integers(0, len(whole) * 8 - 1))
-    broken = bytearray(whole)
+    encoded = b"".join(framed(batch) for batch in batches)
+    expected = read(FrameReader(), encoded)
+    position = data.draw(st.integers(0, len(encoded) * 8 - 1))
+    broken = bytearray(encoded)
     broken[position // 8] ^= 1 << position % 8
     reader = FrameReader()
     try:
@@ -145,12 +148,10 @@ def test_bit_flip_is_detected(data: st.DataObject) -> None:
 def test_garbage_fails_reader_permanently(data: bytes) -> None:
     """Random bytes are either buffered or raise ProtocolError, which is sticky."""
     reader = FrameReader()
-    try:
+    with contextlib.suppress(ProtocolError):
         read(reader, data)
-    except ProtocolError:
-        pass
     if reader.failed:
-        with pytest.raises(ProtocolError, match="failed before"):
+        with pytest.raises(ProtocolError, match="already failed"):
             reader.feed(framed([(RecordType.PING, 0, b"")]))
 
 
@@ -159,7 +160,7 @@ def test_garbage_fails_reader_permanently(data: bytes) -> None:
 def test_garbage_inside_valid_frame(body: bytes) -> None:
     """A random body raises ProtocolError unless its records fill it exactly."""
     try:
-        decoded = records_of(body)
+        decoded = parse_records(body)
     except ProtocolError:
         return
     assert sum(10 + len(payload) for _, _, _, payload in decoded) == len(body)
@@ -177,7 +178,7 @@ def test_oversized_record() -> None:
     body = record(RecordType.MESSAGE, 1, bytes(RECORD_PAYLOAD_MAX + 1))
     assert len(body) <= FRAME_BODY_MAX
     with pytest.raises(ProtocolError, match="record of"):
-        records_of(body)
+        parse_records(body)
 
 
 @pytest.mark.parametrize(
@@ -203,9 +204,8 @@ def test_records_are_batched() -> None:
     for number in range(10):
         writer.add(record(RecordType.MESSAGE, number, bytes(RECORD_PAYLOAD_MAX)))
     bodies = FrameReader().feed(writer.take())
-    assert [number for body in bodies for _, _, number, _ in records_of(body)] == list(
-        range(10)
-    )
+    streams = [item[2] for body in bodies for item in parse_records(body)]
+    assert streams == list(range(10))
     assert all(FRAME_BODY_TARGET <= len(body) <= FRAME_BODY_MAX for body in bodies)
     assert writer.take() == b""
     assert writer.size == 0
@@ -218,25 +218,23 @@ SIZES = st.sampled_from(
 
 @settings(max_examples=30)
 @given(st.lists(SIZES, min_size=1, max_size=4), st.randoms(use_true_random=False))
-def test_long_payloads_are_reassembled(sizes: list[int], random: object) -> None:
+def test_long_payloads_are_reassembled(sizes: list[int], random: Random) -> None:
     """A payload of any length is reassembled, even when interleaved with others."""
     pending = {
-        stream: list(cut(RecordType.MESSAGE, stream, bytes([stream]) * size))
+        stream: list(split(RecordType.MESSAGE, stream, bytes([stream]) * size))
         for stream, size in enumerate(sizes, 1)
     }
     assembler = Assembler()
     payloads: dict[int, bytes] = {}
     while any(pending.values()):
-        stream = random.choice([key for key, parts in pending.items() if parts])  # type: ignore[attr-defined] # a Random
-        (part,) = records_of(pending[stream].pop(0))
-        whole = assembler.add(*part)
-        if whole is not None:
-            payloads[stream] = whole[3]
-            assert not whole[1] & Flag.MORE
+        stream = random.choice([key for key, parts in pending.items() if parts])
+        (part,) = parse_records(pending[stream].pop(0))
+        if (payload := assembler.add(*part)) is not None:
+            payloads[stream] = payload
     assert payloads == {
         stream: bytes([stream]) * size for stream, size in enumerate(sizes, 1)
     }
-    assert assembler.bytes_held == 0
+    assert assembler.reserved_bytes == 0
 
 
 @pytest.mark.parametrize(
@@ -262,15 +260,15 @@ def test_mismatched_parts(parts: list[tuple[int, int, bytes]], reason: str) -> N
 def test_announced_length_is_counted() -> None:
     """The full length is counted at the first part, so limits apply up front."""
     assembler = Assembler()
-    (first, *_) = cut(RecordType.MESSAGE, 3, bytes(500_000))
-    (part,) = records_of(first)
-    assert total_of(part[3]) == 500_000
+    (first, *_) = split(RecordType.MESSAGE, 3, bytes(500_000))
+    (part,) = parse_records(first)
+    assert total_length(part[3]) == 500_000
     assert assembler.add(*part) is None
-    assert assembler.holds(3)
-    assert assembler.bytes_held == 500_000
+    assert assembler.in_progress(3)
+    assert assembler.reserved_bytes == 500_000
     assembler.drop(3)
     assembler.drop(3)
-    assert assembler.bytes_held == 0
+    assert assembler.reserved_bytes == 0
 
 
 TEXT = st.text(max_size=30)
@@ -284,12 +282,12 @@ def test_open_round_trip(metadata: dict[str, str], message: bytes) -> None:
     payload = write_open(path, write_metadata(metadata), 1500, message)
     head = read_open(payload)
     assert (head.timeout_ms, head.path) == (1500, path)
-    assert payload[head.message_at :] == message
-    kept: dict[str, str] = {}
+    assert payload[head.message_offset :] == message
+    expected: dict[str, str] = {}
     for name, value in metadata.items():
         if not name.startswith(":"):
-            kept.setdefault(name.lower(), value)
-    assert read_metadata(head.metadata) == kept
+            expected.setdefault(name.lower(), value)
+    assert read_metadata(head.metadata) == expected
 
 
 def test_non_utf8_metadata() -> None:
@@ -305,7 +303,7 @@ def test_non_utf8_metadata() -> None:
 def test_end_round_trip(code: int, text: str) -> None:
     """END survives a round trip; an oversized error message is truncated."""
     if code == 0:
-        assert read_end(write_end(None) + b"answer") == b"answer"
+        assert read_end(write_end(None) + b"response") == b"response"
         return
     error = read_end(write_end(ApiError(code, text)))
     assert error == ApiError(code, text[:60_000])
@@ -317,8 +315,8 @@ def test_other_payloads_round_trip() -> None:
     assert read_hello(write_hello(hello) + b"later") == hello
     welcome = Welcome(1, 2**63, 2_000_000, 9)
     assert read_welcome(write_welcome(welcome) + b"later") == welcome
-    assert read_number(write_number(123_456)) == 123_456
-    assert read_goaway(write_goaway(GoAway.DRAIN, "bye")) == (0, "bye")
+    assert read_credit(write_credit(123_456)) == 123_456
+    assert read_goaway(write_status(GoAway.DRAIN, "bye")) == (0, "bye")
 
 
 @pytest.mark.parametrize(
@@ -328,20 +326,20 @@ def test_other_payloads_round_trip() -> None:
         (read_welcome, write_welcome(Welcome())),
         (read_open, write_open(b"/a/b", write_metadata({"a": "b"}), 1, b"")),
         (read_end, write_end(ApiError(5, "gone"))),
-        (read_number, write_number(1)),
-        (read_goaway, write_goaway(GoAway.PINGS, "too many")),
+        (read_credit, write_credit(1)),
+        (read_goaway, write_status(GoAway.PINGS, "too many")),
         (read_metadata, write_metadata({"name": "value"})),
     ],
 )
-def test_truncated_payloads(reader: object, payload: bytes) -> None:
+def test_truncated_payloads(reader: Callable[[bytes], object], payload: bytes) -> None:
     """A payload truncated at any position raises ProtocolError."""
     for size in range(1 if reader is read_metadata else 0, len(payload)):
         with pytest.raises(ProtocolError):
-            reader(payload[:size])  # type: ignore[operator] # one of the read functions
-    reader(payload)  # type: ignore[operator] # one of the read functions
+            reader(payload[:size])
+    reader(payload)
 
 
-def test_oversized_head() -> None:
+def test_oversized_header() -> None:
     """A path and metadata that together exceed the limit are rejected."""
     payload = write_open(b"p", b"m" * HEAD_BYTES_MAX, 0, b"")
     with pytest.raises(ProtocolError, match="over the limit"):

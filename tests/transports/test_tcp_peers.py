@@ -9,53 +9,44 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from pathlib import Path
 from random import Random
-from urllib.parse import urlsplit
+from typing import Any
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.transports.peers_support import members
-from tests.transports.tcp_support import LOCAL, RawConnection
+from tests.transports.support import assert_read_fails, make_cluster
+from tests.transports.tcp_support import RawConnection, greeting, open_record, raw
 
-from revstore.errors import ConfigError, TransportError
+from revstore.errors import ConfigError
 from revstore.interfaces.peers import Lane, LaneLimits, PeerOptions
+from revstore_conformance.transport.clients import until
 from revstore_conformance.transport.members import (
-    TIMEOUT_S,
+    DEFAULT_CLUSTER,
     Cluster,
     Member,
     captured_logs,
     was_logged,
 )
-from revstore_tcp.framing import (
-    MAGIC,
-    RecordType,
-    record,
-)
-from revstore_tcp.limits import PEER_STREAMS_MAX, STREAM_WINDOW
+from revstore_tcp.framing import FrameReader, RecordType, record
+from revstore_tcp.limits import STREAM_WINDOW
 from revstore_tcp.messages import (
     GoAway,
     Hello,
     Role,
     Welcome,
-    read_end,
-    read_goaway,
     read_hello,
-    write_goaway,
-    write_hello,
-    write_open,
+    write_status,
     write_welcome,
 )
 from revstore_tcp.transport import TcpTransport
 
-CLUSTER = 0xC1
+CLUSTER = DEFAULT_CLUSTER
 
 
 @pytest.fixture
 def cluster() -> Cluster:
-    """Return a TCP cluster."""
-    return members(TcpTransport, LOCAL)
+    return make_cluster("tcp")
 
 
 class FakeMember:
@@ -63,28 +54,20 @@ class FakeMember:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self.calls: dict[int, RawConnection] = {}
+        self.lanes: dict[int, RawConnection] = {}
         """The latest connection for each lane."""
         self.count = 0
         self.welcome = Welcome(CLUSTER, 2)
-        self._server: asyncio.Server | None = None
         self._writers: list[asyncio.StreamWriter] = []
 
-    @property
-    def urls(self) -> list[str]:
-        """The listen URLs."""
-        assert self._server is not None
-        return [f"tcp://127.0.0.1:{self._server.sockets[0].getsockname()[1]}"]
-
     async def __aenter__(self) -> FakeMember:
-        # Use a small buffer, so that an unread socket fills quickly.
+        # Use a small buffer so that an unread socket fills quickly.
         self._server = await asyncio.start_server(
             self._accept, "127.0.0.1", 0, limit=2**14
         )
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        assert self._server is not None
         # asyncio leaks a connection that is being accepted while the server closes, so
         # stop the callers first.
         await self._cluster.close()
@@ -95,38 +78,35 @@ class FakeMember:
         await self._server.wait_closed()
         await asyncio.sleep(0.01)
 
+    async def start_caller(self, **options: Any) -> Member:
+        """Start member 1, and wait for it to connect to this fake as member 2."""
+        member = await self._cluster.start(1, **options)
+        port = self._server.sockets[0].getsockname()[1]
+        member.peers.set_peer(2, [f"tcp://127.0.0.1:{port}"])
+        await until(lambda: len(self.lanes) == 2, "two lanes")
+        return member
+
     async def _accept(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         self._writers.append(writer)
-        fake = RawConnection(reader, writer, greeting=True)
-        try:
-            hello = read_hello(await fake.until(RecordType.HELLO))
-        except (AssertionError, ConnectionError):
-            return
-        fake.send(record(RecordType.WELCOME, 0, write_welcome(self.welcome)))
-        self.calls[hello.lane] = fake
-        self.count += 1
+        connection = RawConnection(reader, writer, FrameReader(greeting=True))
+        with contextlib.suppress(AssertionError, ConnectionError):
+            hello = read_hello(await connection.expect(RecordType.HELLO))
+            connection.send(record(RecordType.WELCOME, 0, write_welcome(self.welcome)))
+            self.lanes[hello.lane] = connection
+            self.count += 1
 
 
 @asynccontextmanager
-async def calling(
+async def raw_lane(
     member: Member, lane: Lane = Lane.CONTROL, sender: int = 1
 ) -> AsyncIterator[RawConnection]:
     """Open a raw connection to a member and complete the handshake."""
-    parts = urlsplit(member.peers.addresses()[0])
-    reader, writer = await asyncio.open_connection(parts.hostname, parts.port)
-    fake = RawConnection(reader, writer)
     hello = Hello(Role.MEMBER, lane, CLUSTER, sender, member.member)
-    writer.write(MAGIC)
-    fake.send(record(RecordType.HELLO, 0, write_hello(hello)))
-    try:
-        await fake.until(RecordType.WELCOME)
-        yield fake
-    finally:
-        writer.close()
-        with contextlib.suppress(ConnectionError):
-            await writer.wait_closed()
+    async with raw(member.peers.addresses()[0], greeting(hello)) as connection:
+        await connection.expect(RecordType.WELCOME)
+        yield connection
 
 
 async def test_full_sockets_do_not_delay_heartbeats(cluster: Cluster) -> None:
@@ -137,29 +117,27 @@ async def test_full_sockets_do_not_delay_heartbeats(cluster: Cluster) -> None:
     mib = 1024 * 1024
     limits = LaneLimits(4096, 16 * mib)
     async with FakeMember(cluster) as fake:
-        m1 = await cluster.start(1, limits=(limits, limits, limits))
-        m1.peers.set_peer(2, fake.urls)
+        m1 = await fake.start_caller(limits=(limits, limits, limits))
         assert m1.peers.send(2, Lane.BULK, b"connect")
-        await cluster.until(lambda: len(fake.calls) == 3, "three lanes")
+        await until(lambda: len(fake.lanes) == 3, "three lanes")
         for lane in (Lane.BULK, Lane.LOG):
             count = 0
             while m1.peers.send(2, lane, bytes(mib)):
                 count += 1
                 await asyncio.sleep(0)
-                assert count < 100, "the lane has no bound"
+                assert count < 100, "the lane is unbounded"
         for number in range(50):
             assert m1.peers.send(2, Lane.CONTROL, b"heartbeat %d" % number)
-            payload = await fake.calls[Lane.CONTROL].until(RecordType.MESSAGE)
+            payload = await fake.lanes[Lane.CONTROL].expect(RecordType.MESSAGE)
             assert payload == b"heartbeat %d" % number
-        await cluster.until(lambda: 2 in m1.unreachable, "on_unreachable")
+        await until(lambda: 2 in m1.unreachable, "on_unreachable")
 
 
 async def test_probe_timeout(cluster: Cluster) -> None:
     """A probe timeout closes the connection and triggers a reconnect."""
     async with FakeMember(cluster) as fake:
-        m1 = await cluster.start(1, probe_interval_s=0.01, probe_timeout_s=0.05)
-        m1.peers.set_peer(2, fake.urls)
-        await cluster.until(lambda: fake.count >= 4, "a second connection")
+        m1 = await fake.start_caller(probe_interval_s=0.01, probe_timeout_s=0.05)
+        await until(lambda: fake.count >= 4, "a second connection")
         assert 2 in m1.unreachable
         assert m1.peers.stats(2).send_failures >= 1
 
@@ -167,17 +145,15 @@ async def test_probe_timeout(cluster: Cluster) -> None:
 async def test_probes_measure_the_round_trip(cluster: Cluster) -> None:
     """Only the PONG for the latest control lane probe sets the round-trip time."""
     async with FakeMember(cluster) as fake:
-        m1 = await cluster.start(1)
-        m1.peers.set_peer(2, fake.urls)
-        await cluster.until(lambda: len(fake.calls) == 2, "two lanes")
-        probe = await fake.calls[Lane.LOG].until(RecordType.PING)
-        fake.calls[Lane.LOG].send(record(RecordType.PONG, 0, probe))
-        probe = await fake.calls[Lane.CONTROL].until(RecordType.PING)
-        fake.calls[Lane.CONTROL].send(record(RecordType.PONG, 0, b"another"))
+        m1 = await fake.start_caller()
+        probe = await fake.lanes[Lane.LOG].expect(RecordType.PING)
+        fake.lanes[Lane.LOG].send(record(RecordType.PONG, 0, probe))
+        probe = await fake.lanes[Lane.CONTROL].expect(RecordType.PING)
+        fake.lanes[Lane.CONTROL].send(record(RecordType.PONG, 0, b"another"))
         await cluster.settle()
         assert m1.peers.stats(2).round_trip_s is None
-        fake.calls[Lane.CONTROL].send(record(RecordType.PONG, 0, probe))
-        await cluster.until(
+        fake.lanes[Lane.CONTROL].send(record(RecordType.PONG, 0, probe))
+        await until(
             lambda: m1.peers.stats(2).round_trip_s is not None, "the round-trip time"
         )
         assert (m1.peers.stats(2).round_trip_s or 0) > 0
@@ -188,44 +164,21 @@ async def test_invalid_welcome(cluster: Cluster, welcome: Welcome) -> None:
     """A peer whose WELCOME has the wrong cluster or member id is sent nothing."""
     async with FakeMember(cluster) as fake:
         fake.welcome = welcome
-        m1 = await cluster.start(1)
         with captured_logs() as lines:
-            m1.peers.set_peer(2, fake.urls)
-            await cluster.until(lambda: fake.count >= 3, "a second attempt")
-        assert was_logged(lines, "connection ended", "answered")
+            m1 = await fake.start_caller()
+            await until(lambda: fake.count >= 3, "a second attempt")
+        assert was_logged(lines, "connection ended", "but reached")
         assert not m1.peers.stats(2).connected
-
-
-async def test_unexpected_dial_error(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """P-06: any exception while connecting is logged, and the attempt is retried."""
-    raised: list[int] = []
-
-    async def broken(*_: object) -> None:
-        raised.append(1)
-        raise RuntimeError("unexpected")
-
-    m1, m2 = await cluster.start(1), await cluster.start(2)
-    with captured_logs() as lines, monkeypatch.context() as patch:
-        patch.setattr("revstore_tcp.outbound.dial", broken)
-        m1.peers.set_peer(2, m2.peers.addresses())
-        await cluster.until(lambda: len(raised) > 4, "another attempt")
-    assert was_logged(lines, "unhandled exception in a peer connection", "")
-    m2.peers.set_peer(1, m1.peers.addresses())
-    await cluster.reach(m1, m2)
 
 
 async def test_rejection_uses_maximum_backoff(cluster: Cluster) -> None:
     """A rejection is reported to the member and triggers the maximum back-off."""
     async with FakeMember(cluster) as fake:
-        m1 = await cluster.start(1, retry_min_s=0.001, retry_max_s=1000.0)
-        m1.peers.set_peer(2, fake.urls)
-        await cluster.until(lambda: len(fake.calls) == 2, "two lanes")
+        m1 = await fake.start_caller(retry_min_s=0.001, retry_max_s=1000.0)
         for lane in (Lane.CONTROL, Lane.LOG):
-            goaway = write_goaway(GoAway.REFUSED, "you were removed")
-            fake.calls[lane].send(record(RecordType.GOAWAY, 0, goaway))
-        await cluster.until(lambda: len(m1.refused) == 2, "two rejections")
+            goaway = write_status(GoAway.REFUSED, "you were removed")
+            fake.lanes[lane].send(record(RecordType.GOAWAY, 0, goaway))
+        await until(lambda: len(m1.refused) == 2, "two rejections")
         assert set(m1.refused) == {(2, "you were removed")}
         await cluster.settle()
         assert fake.count == 2
@@ -234,21 +187,21 @@ async def test_rejection_uses_maximum_backoff(cluster: Cluster) -> None:
 async def test_new_connection_replaces_old_one(cluster: Cluster) -> None:
     """Only the newest connection per sender and lane is kept, to preserve order."""
     m2 = await cluster.start(2)
-    async with calling(m2) as first, calling(m2) as second:
-        await first.closed()
+    async with raw_lane(m2) as first, raw_lane(m2) as second:
+        await first.wait_closed()
         second.send(record(RecordType.MESSAGE, 0, b"x"))
-        await cluster.until(lambda: len(m2.messages) == 1, "the message")
-        async with calling(m2, Lane.LOG) as third:
+        await until(lambda: len(m2.messages) == 1, "the message")
+        async with raw_lane(m2, Lane.LOG) as third:
             third.send(record(RecordType.MESSAGE, 0, b"y"))
             second.send(record(RecordType.MESSAGE, 0, b"z"))
-            await cluster.until(lambda: len(m2.messages) == 3, "both lanes")
+            await until(lambda: len(m2.messages) == 3, "both lanes")
 
 
 @pytest.mark.parametrize(
     ("hello", "code", "reason"),
     [
-        (Hello(Role.CLIENT), GoAway.PROTOCOL, "a client called"),
-        (Hello(Role.MEMBER, 7, CLUSTER, 1, 2), GoAway.PROTOCOL, "a client called"),
+        (Hello(Role.CLIENT), GoAway.PROTOCOL, "a client connected"),
+        (Hello(Role.MEMBER, 7, CLUSTER, 1, 2), GoAway.PROTOCOL, "a client connected"),
         (Hello(Role.MEMBER, 0, 5, 1, 2), GoAway.CLUSTER, "cluster id mismatch"),
         (Hello(Role.MEMBER, 0, CLUSTER, 1, 3), GoAway.MEMBER, "member id mismatch"),
         (Hello(Role.MEMBER, 0, CLUSTER, 2, 2), GoAway.MEMBER, "claims to be"),
@@ -260,24 +213,16 @@ async def test_invalid_hello(
 ) -> None:
     """An invalid HELLO gets a GOAWAY with a code and a reason."""
     m2 = await cluster.start(2)
-    parts = urlsplit(m2.peers.addresses()[0])
-    reader, writer = await asyncio.open_connection(parts.hostname, parts.port)
-    fake = RawConnection(reader, writer)
-    writer.write(MAGIC)
     with captured_logs() as lines:
-        fake.send(record(RecordType.HELLO, 0, write_hello(hello)))
-        goaway = read_goaway(await fake.until(RecordType.GOAWAY))
-    assert goaway[0] == code
-    assert reason in goaway[1]
+        async with raw(m2.peers.addresses()[0], greeting(hello)) as caller:
+            assert reason in await caller.expect_goaway(code)
     assert was_logged(lines, "rejected a member", reason)
-    await fake.closed()
-    writer.close()
 
 
 HOSTILE = [
-    (Lane.LOG, record(RecordType.OPEN, 1, write_open(b"", b"", 0, b""))),
+    (Lane.LOG, open_record(1)),
     (Lane.BULK, record(RecordType.OPEN, 1, b"")),
-    (Lane.BULK, record(RecordType.OPEN, 0, write_open(b"", b"", 0, b""))),
+    (Lane.BULK, open_record(0)),
     (Lane.BULK, record(RecordType.MESSAGE, 0, b"", 1)),
     (Lane.CONTROL, record(RecordType.MESSAGE, 0, b"\xff\xff\xff\xffx", 1)),
 ]
@@ -287,37 +232,35 @@ HOSTILE = [
 async def test_protocol_violations(cluster: Cluster, lane: Lane, data: bytes) -> None:
     """A protocol violation closes only the offending member's connection."""
     m2 = await cluster.start(2)
-    async with calling(m2, Lane.CONTROL, sender=9) as other:
-        async with calling(m2, lane) as fake:
+    async with raw_lane(m2, Lane.CONTROL, sender=9) as other:
+        async with raw_lane(m2, lane) as fake:
             with captured_logs() as lines:
                 fake.send(data)
-                code, _ = read_goaway(await fake.until(RecordType.GOAWAY))
-            assert code == GoAway.PROTOCOL
+                await fake.expect_goaway()
             assert was_logged(lines, "connection ended", "")
-            await fake.closed()
         other.send(record(RecordType.MESSAGE, 0, b"still here"))
-        await cluster.until(lambda: len(m2.messages) == 1, "the other member")
+        await until(lambda: len(m2.messages) == 1, "the other member")
 
 
-@settings(max_examples=20, deadline=None)
+@settings(max_examples=20)
 @given(st.sampled_from(Lane), st.lists(st.binary(max_size=60), max_size=4))
-def test_garbage_from_a_member(lane: Lane, pieces: list[bytes]) -> None:
+def test_garbage_from_a_member(lane: Lane, inputs: list[bytes]) -> None:
     """Random bytes from an accepted peer, framed or not, do not affect others."""
 
     async def check() -> None:
-        async with members(TcpTransport, LOCAL) as cluster:
+        async with make_cluster("tcp") as cluster:
             m2 = await cluster.start(2)
-            async with calling(m2, Lane.CONTROL, sender=9) as other:
-                async with calling(m2, lane) as fake:
-                    for piece in pieces:
-                        if piece:
-                            fake.send(piece)
-                    fake.writer.write(b"".join(pieces))
+            async with raw_lane(m2, Lane.CONTROL, sender=9) as other:
+                async with raw_lane(m2, lane) as fake:
+                    for data in inputs:
+                        if data:
+                            fake.send(data)
+                    fake.writer.write(b"".join(inputs))
                     fake.writer.write_eof()
-                    await fake.closed()
+                    await fake.wait_closed()
                 message = (9, Lane.CONTROL, b"still here")
                 other.send(record(RecordType.MESSAGE, 0, message[2]))
-                await cluster.until(lambda: message in m2.messages, "the other")
+                await until(lambda: message in m2.messages, "the other member")
 
     asyncio.run(check())
 
@@ -325,78 +268,48 @@ def test_garbage_from_a_member(lane: Lane, pieces: list[bytes]) -> None:
 async def test_chunk_without_credit(cluster: Cluster) -> None:
     """Exceeding the stream window closes the connection and fails the reader."""
     m2 = await cluster.start(2, stream_window_bytes=STREAM_WINDOW)
-    async with calling(m2, Lane.BULK) as fake:
-        fake.send(record(RecordType.OPEN, 1, write_open(b"", b"", 0, b"meta")))
+    async with raw_lane(m2, Lane.BULK) as fake:
+        fake.send(open_record(1))
         for _ in range(2 + STREAM_WINDOW // 60_000):
             fake.send(record(RecordType.MESSAGE, 1, bytes(60_000)))
-        _, reason = read_goaway(await fake.until(RecordType.GOAWAY))
-        assert "without credit" in reason
-    (stream,) = m2.streams
-    await cluster.settle()
-    with pytest.raises(TransportError, match="connection lost"):
-        [chunk async for chunk in stream.chunks()]
+        assert "without credit" in await fake.expect_goaway()
+    await assert_read_fails(m2, "connection lost")
 
 
 async def test_chunk_part_after_finish(cluster: Cluster) -> None:
     """P-10: no data can be added to a stream after its checksum is verified."""
     m2 = await cluster.start(2)
-    async with calling(m2, Lane.BULK) as fake:
+    async with raw_lane(m2, Lane.BULK) as fake:
         fake.send(
-            record(RecordType.OPEN, 1, write_open(b"", b"", 0, b"meta")),
+            open_record(1),
             record(RecordType.MESSAGE, 1, (5).to_bytes(4, "big") + b"ch", 1),
             record(RecordType.FINISH, 1, bytes(12)),
             record(RecordType.MESSAGE, 1, b"unk"),
         )
-        _, reason = read_goaway(await fake.until(RecordType.GOAWAY))
-        assert "after the end" in reason
+        assert "after the end" in await fake.expect_goaway()
 
 
 async def test_checksum_mismatch(cluster: Cluster) -> None:
     """P-10: a checksum mismatch fails the stream on both ends."""
     m2 = await cluster.start(2)
-    async with calling(m2, Lane.BULK) as fake:
+    async with raw_lane(m2, Lane.BULK) as fake:
         fake.send(
-            record(RecordType.OPEN, 1, write_open(b"", b"", 0, b"meta")),
+            open_record(1),
             record(RecordType.MESSAGE, 1, b"chunk"),
             record(RecordType.FINISH, 1, b"\0\0\0\1" + (5).to_bytes(8, "big")),
         )
-        error = read_end(await fake.until(RecordType.END))
-        assert "not what was written" in str(error)
-        (stream,) = m2.streams
-        with pytest.raises(TransportError, match="not what was written"):
-            [chunk async for chunk in stream.chunks()]
-
-
-async def test_too_many_streams(cluster: Cluster) -> None:
-    """Only the stream that exceeds the per-member limit is rejected."""
-    m1, m2 = await cluster.pair()
-    await cluster.reach(m1, m2)
-    writers = [await m1.peers.open_stream(2, b"") for _ in range(PEER_STREAMS_MAX + 1)]
-    with pytest.raises(TransportError, match="streams at once"):
-        await asyncio.wait_for(writers[-1].finish(), TIMEOUT_S)
-    assert len(m2.streams) == PEER_STREAMS_MAX
-    for writer in writers:
-        writer.abort()
-
-
-async def test_unix_sockets(cluster: Cluster, tmp_path: Path) -> None:
-    """Members on the same host can use Unix sockets."""
-    m1 = await cluster.start(1, urls=[f"unix://{tmp_path}/one"])
-    m2 = await cluster.start(2, urls=[f"unix://{tmp_path}/two"])
-    cluster.introduce()
-    await cluster.reach(m1, m2)
-    await cluster.reach(m2, m1)
+        assert "checksum" in (await fake.expect_end()).message
+        await assert_read_fails(m2, "checksum")
 
 
 async def test_bad_options(cluster: Cluster) -> None:
     """Missing URLs or certificates are rejected up front with a helpful error."""
 
-    def options(*urls: str) -> PeerOptions:
-        return PeerOptions(CLUSTER, 1, urls, Random(1))
-
     for urls, reason in (((), "at least one"), (("tcps://127.0.0.1:0",), "tcps://")):
         with pytest.raises(ConfigError, match=reason):
-            await TcpTransport().join(options(*urls), Member(1))
+            await TcpTransport().join(
+                PeerOptions(CLUSTER, 1, urls, Random(1)), Member(1)
+            )
     m1 = await cluster.start(1)
     with pytest.raises(ConfigError, match="requires TLS"):
         m1.peers.set_peer(2, ["tcps://127.0.0.1:1"])

@@ -1,127 +1,133 @@
-"""In-memory connections for tests that run in virtual time."""
+"""In-memory connections and servers for tests that run in virtual time."""
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
-from typing import Any
+from collections.abc import Callable
+from functools import partial
+from typing import Any, cast
+
+from tests.transports.support import SIZED, Service
+
+from revstore.interfaces.channel import ChannelOptions
+from revstore.interfaces.transport import ServeOptions
+from revstore_grpc import client as grpc_client
+from revstore_grpc.server import GrpcServer, connection_limits
+from revstore_http2.limits import Limits
+from revstore_net.addresses import Address
+from revstore_net.backlog import Backlog
+from revstore_net.server import LinkServer
+from revstore_tcp import client as tcp_client
+from revstore_tcp.server import TcpServer
+
+BACKLOG_BYTES = 4_000_000
+ADDRESS = Address("http://x:1", "http", "x", 1)
 
 
 class Pipe(asyncio.Transport):
-    """One end of a connection; writes are delivered in the next loop iteration."""
+    """One end of a connection. Writes arrive in the next event loop iteration.
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, to: asyncio.Protocol) -> None:
+    Without a ``remote`` end, writes pile up as if nothing were reading them.
+    """
+
+    def __init__(self, protocol: asyncio.Protocol) -> None:
         super().__init__()
-        self.written = 0
-        """Bytes that this end has sent."""
-        self.other: Pipe | None = None
-        self.reading = True
-        """False while reading is paused."""
-        self._sent: deque[bytes] = deque()
-        """Data in flight to the other end."""
-        self._loop = loop
-        self._to = to
+        self.remote: Pipe | None = None
+        self.writes: list[tuple[float, bytes]] = []
+        """Undelivered writes and their timestamps."""
+        self._protocol = protocol
+        self._loop = asyncio.get_running_loop()
+        self._inbox: deque[bytes] = deque()
+        self._reading = True
         self._closed = False
+        self._high = 0
 
-    def set_write_buffer_limits(
-        self, high: int | None = None, low: int | None = None
-    ) -> None:
-        """There is no buffer."""
+    def set_write_buffer_limits(self, high: Any = None, low: Any = None) -> None:
+        self._high = high
 
     def get_write_buffer_size(self) -> int:
-        """Return 0, since there is no buffer."""
-        return 0
-
-    def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """Return the default."""
-        return default
+        return sum(len(data) for _, data in self.writes)
 
     def write(self, data: Any) -> None:
-        """Send to the other end."""
-        self.written += len(data)
-        self._sent.append(bytes(data))
-        self._loop.call_soon(self._deliver)
+        if self.remote is not None:
+            self.remote._inbox.append(bytes(data))
+            self._loop.call_soon(self.remote._deliver)
+            return
+        before = self.get_write_buffer_size()
+        self.writes.append((self._loop.time(), bytes(data)))
+        if before <= self._high < before + len(data):
+            self._protocol.pause_writing()
 
     def _deliver(self) -> None:
-        if self._sent and (self.other is None or self.other.reading):
-            self._to.data_received(self._sent.popleft())
+        while self._inbox and self._reading:
+            self._protocol.data_received(self._inbox.popleft())
 
     def pause_reading(self) -> None:
-        """Stop receiving from the other end."""
-        self.reading = False
+        self._reading = False
 
     def resume_reading(self) -> None:
-        """Deliver the data that was sent while paused."""
-        self.reading = True
-        assert self.other is not None
-        for _ in self.other._sent:
-            self._loop.call_soon(self.other._deliver)
+        self._reading = True
+        self._loop.call_soon(self._deliver)
 
     def is_closing(self) -> bool:
-        """Return True if this end is closed."""
         return self._closed
 
     def close(self) -> None:
-        """Close both ends."""
         if not self._closed:
             self._closed = True
-            self._loop.call_soon(self._to.connection_lost, None)
+            self._loop.call_soon(self._protocol.connection_lost, None)
+            if self.remote is not None:
+                self.remote.close()
 
     abort = close
 
 
-def join(
-    loop: asyncio.AbstractEventLoop, client: asyncio.Protocol, server: asyncio.Protocol
-) -> tuple[Pipe, Pipe]:
-    """Connect a client and a server, and return their transports."""
-    ends = Pipe(loop, server), Pipe(loop, client)
-    ends[0].other, ends[1].other = ends[1], ends[0]
-    server.connection_made(ends[1])
-    client.connection_made(ends[0])
-    return ends
+def attach(link: asyncio.Protocol, data: bytes) -> Pipe:
+    """Connect ``link`` to a remote side that sends ``data`` and then goes silent."""
+    pipe = Pipe(link)
+    link.connection_made(pipe)
+    link.data_received(data)
+    pipe.writes.clear()
+    return pipe
 
 
-class Stuck(Pipe):
-    """The server's end of a connection whose client reads nothing."""
+class VirtualServer(Service):
+    """A "grpc" or "tcp" server with in-memory connections and low memory limits."""
 
-    def __init__(
-        self,
-        loop: asyncio.AbstractEventLoop,
-        to: asyncio.Protocol,
-        server: asyncio.Protocol,
-    ) -> None:
-        super().__init__(loop, to)
-        self._server = server
-        self._high = 0
+    def __init__(self, kind: str, **settings: Any) -> None:
+        super().__init__()
+        options = ServeOptions(urls=(), **settings)
+        self.impl: LinkServer[Any]
+        self._make_client: Callable[[], Any]
+        if kind == "grpc":
+            self.impl = GrpcServer(self.table, connection_limits(options))
+            limits = Limits(message_bytes_max=2 * BACKLOG_BYTES)
+            self._make_client = partial(grpc_client.ClientLink, ADDRESS, limits)
+        else:
+            self.impl = TcpServer(self.table, options)
+            self._make_client = partial(tcp_client.ClientLink, "x", ChannelOptions())
+        self.backlog = self.impl.backlog = Backlog(self.impl.loop.time, BACKLOG_BYTES)
+        self.impl.partial_requests = Backlog(self.impl.loop.time, BACKLOG_BYTES)
 
-    def set_write_buffer_limits(
-        self, high: int | None = None, low: int | None = None
-    ) -> None:
-        """Set the high-water mark at which the server is paused."""
-        self._high = high or 0
+    async def connect(self, *, reads: bool = True) -> Any:
+        """Return a new client connection."""
+        client, server = self._make_client(), self.impl.make_link()
+        client_end, server_end = Pipe(client), Pipe(server)
+        client_end.remote, server_end.remote = server_end, client_end if reads else None
+        server.connection_made(server_end)
+        client.connection_made(client_end)
+        await asyncio.sleep(0.001)
+        return client
 
-    def get_write_buffer_size(self) -> int:
-        """Return the total written, since nothing is ever read."""
-        return self.written
+    async def call_and_stall(self, path: str, size: int = 0) -> Pipe:
+        """Start a call from a client that never reads. Return the server's end."""
+        client = await self.connect(reads=False)
+        client.start(path, b"%d" % size, {})
+        await asyncio.sleep(0.001)
+        return cast(Pipe, client.transport.remote)
 
-    def write(self, data: Any) -> None:
-        """Count the data as buffered."""
-        before, self.written = self.written, self.written + len(data)
-        if before <= self._high < self.written:
-            self._server.pause_writing()
-
-    def abort(self) -> None:
-        """Disconnect the client."""
-        if not self._closed:
-            self._closed = True
-            self._loop.call_soon(self._server.connection_lost, None)
-
-
-def join_stuck(
-    loop: asyncio.AbstractEventLoop, client: asyncio.Protocol, server: asyncio.Protocol
-) -> Stuck:
-    """Connect a client that sends requests but never reads."""
-    stuck = Stuck(loop, client, server)
-    server.connection_made(stuck)
-    client.connection_made(Pipe(loop, server))
-    return stuck
+    async def fetch(self, size: int) -> None:
+        """Request ``size`` bytes on a new connection. Raises: ApiError."""
+        client = await self.connect()
+        assert len(await client.call(SIZED, b"%d" % size)) == size

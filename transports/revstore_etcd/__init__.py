@@ -1,1 +1,1 @@
-"""The "etcd" transport: etcd's peer protocol, to form clusters with etcd servers."""
+"""The "etcd" transport: etcd's peer protocol, for clusters that include etcd."""

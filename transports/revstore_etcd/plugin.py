@@ -1,4 +1,4 @@
-"""Registers the transport plugin "etcd"."""
+"""Registers the "etcd" transport plugin."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def make(options: NoOptions) -> Transport:
         from revstore_etcd.transport import EtcdTransport
     except ModuleNotFoundError as exc:
         raise PluginError(
-            "the transport 'etcd' needs aiohttp; install it with: "
+            "the 'etcd' transport requires aiohttp; install it with: "
             "pip install 'revstore[etcd]'"
         ) from exc
     return EtcdTransport()
@@ -25,11 +25,10 @@ def make(options: NoOptions) -> Transport:
 
 @hookimpl
 def revstore_register_transport(register: Callable[[TransportPlugin], None]) -> None:
-    """Register "etcd"."""
     register(
         TransportPlugin(
             name="etcd",
-            summary="etcd's own protocol between members: joins a cluster of etcd.",
+            summary="etcd's native peer protocol, for joining an etcd cluster.",
             capabilities=CAPABILITIES,
             factory=make,
         )

@@ -1,8 +1,7 @@
-"""Transfer of snapshots: POST /raft/snapshot with a Raft message and a database.
+"""Snapshot transfer via POST /raft/snapshot (rafthttp/snapshot_sender.go).
 
-The body contains the length of the message (8 bytes), the message, and the database
-(rafthttp/snapshot_sender.go). The response is sent when the receiver has passed the
-message to its consensus.
+The body is a length-prefixed Raft message followed by the database. The receiver
+responds once it has passed the message to Raft.
 """
 
 from __future__ import annotations
@@ -15,36 +14,38 @@ from aiohttp import ClientError, StreamReader
 
 from revstore.errors import TransportError, UsageError
 from revstore.interfaces.peers import IncomingStream, OutgoingStream
-from revstore_etcd.framing import NUMBER
+from revstore_etcd.framing import UINT64
+from revstore_net.errors import size_error
+from revstore_net.peers.streams import SENDER_GONE
 
 if TYPE_CHECKING:
-    from revstore_etcd.peers import EtcdPeer
+    from revstore_etcd.peers import RaftHttpPeers
 
 PATH = "/raft/snapshot"
-GONE = "aborted by its sender, or the connection is lost"
 
 
 class SnapshotUpload(OutgoingStream):
-    """The writing end."""
+    """The sending end."""
 
-    def __init__(self, peer: EtcdPeer, meta: bytes) -> None:
-        self._peer = peer
+    def __init__(self, owner: RaftHttpPeers, member: int, meta: bytes) -> None:
+        self._owner = owner
+        self._member = member
         self._chunks: asyncio.Queue[bytes | None] = asyncio.Queue(1)
-        self._chunks.put_nowait(NUMBER.pack(len(meta)) + meta)
+        self._chunks.put_nowait(UINT64.pack(len(meta)) + meta)
         self._reason = ""
-        self.task = peer.owner.loop.create_task(self._run())
+        self.task = owner.track(self._run())
 
     async def write(self, chunk: bytes) -> None:
-        putting = asyncio.ensure_future(self._chunks.put(chunk))
-        await asyncio.wait([putting, self.task], return_when=asyncio.FIRST_COMPLETED)
+        put = asyncio.ensure_future(self._chunks.put(chunk))
+        await asyncio.wait([put, self.task], return_when=asyncio.FIRST_COMPLETED)
         if self.task.done():
-            putting.cancel()
+            put.cancel()
             raise self._failure()
 
     async def finish(self) -> bytes:
-        putting = asyncio.ensure_future(self._chunks.put(None))
+        put = asyncio.ensure_future(self._chunks.put(None))
         await asyncio.wait([self.task])
-        putting.cancel()
+        put.cancel()
         if self._reason:
             raise self._failure()
         return b""
@@ -53,22 +54,20 @@ class SnapshotUpload(OutgoingStream):
         self.fail("aborted by this member")
 
     def fail(self, reason: str) -> None:
-        """Close the connection."""
+        """Abort the request."""
         self._reason = self._reason or reason
         self.task.cancel()
 
     def _failure(self) -> TransportError:
-        reason = self._reason or "the response came before the end"
-        return TransportError(f"stream to member {self._peer.member:x}: {reason}")
+        reason = self._reason or "accepted prematurely"
+        return TransportError(f"stream to member {self._member:x}: {reason}")
 
     async def _run(self) -> None:
         try:
-            reply = await self._peer.owner.request(
-                self._peer.member, "POST", PATH, self._body()
-            )
+            reply = await self._owner.request(self._member, "POST", PATH, self._body())
             if reply.status != 204:
                 text = reply.body.decode(errors="replace").strip()
-                self._reason = f"refused with HTTP status {reply.status}: {text}"
+                self._reason = f"rejected with HTTP status {reply.status}: {text}"
         except TransportError as exc:
             self._reason = f"{exc}"
 
@@ -79,24 +78,24 @@ class SnapshotUpload(OutgoingStream):
 
 
 class SnapshotDownload(IncomingStream):
-    """The reading end."""
+    """The receiving end."""
 
     def __init__(
         self, loop: asyncio.AbstractEventLoop, sender: int, content: StreamReader
     ) -> None:
         self._sender = sender
         self._content = content
-        self._read = False
+        self._eof = False
         self._meta = b""
-        self.refusal: asyncio.Future[str] = loop.create_future()
+        self.rejection: asyncio.Future[str] = loop.create_future()
         """The reader's rejection reason, or empty if it accepted the stream."""
 
     async def read_meta(self, bytes_max: int) -> None:
-        """Read the message before the database. Raises: TransportError."""
+        """Read the Raft message that precedes the database. Raises: TransportError."""
         try:
-            size = NUMBER.unpack(await self._content.readexactly(NUMBER.size))[0]
+            size = UINT64.unpack(await self._content.readexactly(UINT64.size))[0]
             if size > bytes_max:
-                raise TransportError(f"a message of {size} bytes is over the limit")
+                raise size_error("message", size, bytes_max)
             self._meta = await self._content.readexactly(size)
         except asyncio.IncompleteReadError as exc:
             raise TransportError("the request's message is truncated") from exc
@@ -112,21 +111,23 @@ class SnapshotDownload(IncomingStream):
     async def chunks(self) -> AsyncIterator[bytes]:
         try:
             async for chunk in self._content.iter_any():
-                if self.refusal.done():
-                    raise TransportError(f"refused: {self.refusal.result()}")
+                if self.rejection.done():
+                    raise TransportError(f"rejected: {self.rejection.result()}")
                 yield chunk
         except (OSError, ClientError) as exc:
-            raise TransportError(f"stream of member {self._sender:x}: {GONE}") from exc
-        self._read = True
+            raise TransportError(
+                f"stream from member {self._sender:x}: {SENDER_GONE}"
+            ) from exc
+        self._eof = True
 
     def accept(self, answer: bytes = b"") -> None:
-        if not self._read and not self.refusal.done():
+        if not self._eof and not self.rejection.done():
             raise UsageError("a stream must be read to the end before it is accepted")
-        self._end("")
+        self._complete("")
 
     def refuse(self, reason: str) -> None:
-        self._end(reason or "refused")
+        self._complete(reason or "rejected")
 
-    def _end(self, refusal: str) -> None:
-        if not self.refusal.done():
-            self.refusal.set_result(refusal)
+    def _complete(self, rejection: str) -> None:
+        if not self.rejection.done():
+            self.rejection.set_result(rejection)

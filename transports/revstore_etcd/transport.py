@@ -1,4 +1,4 @@
-"""The "etcd" transport; it connects members, but does not serve clients."""
+"""Entry points for the "etcd" transport, which is for peers only."""
 
 from __future__ import annotations
 
@@ -16,10 +16,9 @@ from revstore.interfaces.peers import (
 from revstore.interfaces.transport import ClientServer, ServeOptions, ServiceTable
 from revstore.proto import rpc_pb2
 from revstore_etcd import identity
-from revstore_etcd.peers import MemberLinks, client_session, parse_address
+from revstore_etcd.peers import RaftHttpPeers, client_session, parse_address
 from revstore_etcd.plugin import CAPABILITIES
-from revstore_net.peers.asking import asking
-from revstore_net.tls import peer_contexts
+from revstore_net.peers.dialer import query_dialer
 
 
 class EtcdTransport(PeerTransport):
@@ -30,55 +29,51 @@ class EtcdTransport(PeerTransport):
     async def serve_clients(
         self, table: ServiceTable, options: ServeOptions
     ) -> ClientServer:
-        raise ConfigError(
-            "the transport 'etcd' is for members; serve clients with 'grpc'"
-        )
+        raise ConfigError("the 'etcd' transport cannot serve clients; use 'grpc'")
 
     async def join(self, options: PeerOptions, handler: PeerHandler) -> Peers:
-        peers = MemberLinks(options, handler)
-        await peers.listen()
-        return peers
+        return await RaftHttpPeers(options, handler).listen()
 
     async def ask(
         self, url: str, question: bytes, tls: PeerTls | None, timeout_s: float
     ) -> bytes:
-        """Return the member list, regardless of the request (E-04)."""
-        address = parse_address(url)
-        async with asking(address, question, tls, timeout_s) as used:
-            context = None if used is None else peer_contexts(used)[1]
-            async with client_session(context, used) as session:
-                try:
-                    async with session.get(f"{url}/members") as response:
-                        cluster = response.headers.get(identity.CLUSTER, "")
-                        return _member_list(await response.read(), cluster)
-                except ClientError as exc:
-                    raise TransportError(f"{url!r} cannot be reached: {exc}") from exc
+        """Return the member list, regardless of the query (E-04)."""
+        try:
+            async with (
+                query_dialer(parse_address(url), question, tls, timeout_s) as dialer,
+                client_session(dialer) as session,
+                session.get(f"{url}/members") as response,
+            ):
+                cluster = response.headers.get(identity.CLUSTER, "")
+                return _member_list(await response.read(), cluster)
+        except ClientError as exc:
+            raise TransportError(f"{url!r} cannot be reached: {exc}") from exc
 
 
 class _Member(msgspec.Struct):
     """A member in etcd's JSON format."""
 
     id: int
-    peerURLs: list[str] | None = None  # noqa: N815 - the name in JSON
+    peerURLs: list[str] | None = None  # noqa: N815 - JSON field name
     name: str = ""
-    clientURLs: list[str] | None = None  # noqa: N815 - the name in JSON
-    isLearner: bool = False  # noqa: N815 - the name in JSON
+    clientURLs: list[str] | None = None  # noqa: N815 - JSON field name
+    isLearner: bool = False  # noqa: N815 - JSON field name
 
 
 def _member_list(body: bytes, cluster: str) -> bytes:
     """Convert etcd's response to a MemberListResponse. Raises: TransportError."""
-    answer = rpc_pb2.MemberListResponse()
-    answer.header.cluster_id = identity.read_id(cluster)
+    response = rpc_pb2.MemberListResponse()
+    response.header.cluster_id = identity.parse_id(cluster)
     try:
-        listed = msgspec.json.decode(body, type=list[_Member])
+        members = msgspec.json.decode(body, type=list[_Member])
     except msgspec.MsgspecError as exc:
         raise TransportError(f"the response is not a member list: {exc}") from exc
-    for member in listed:
-        answer.members.add(
+    for member in members:
+        response.members.add(
             ID=member.id,
             name=member.name,
             peerURLs=member.peerURLs,
             clientURLs=member.clientURLs,
             isLearner=member.isLearner,
         )
-    return answer.SerializeToString()
+    return response.SerializeToString()

@@ -1,1 +1,1 @@
-"""The "grpc" transport: gRPC on asyncio, based on revstore_http2."""
+"""The "grpc" transport: gRPC on asyncio, built on revstore_http2."""

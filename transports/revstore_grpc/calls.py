@@ -1,280 +1,210 @@
-"""The call objects that services use.
+"""Server-side call objects.
 
 Invariants:
 
 1. Everything runs on the connection's event loop (T-06), so there are no locks.
-2. A unary call that completes immediately has no table entry and no timer.
-3. The HTTP/2 connection queues a stream's output, and holds its input while the output
-   exceeds its limit. So a client that sends requests without reading the responses
-   cannot exhaust memory.
-4. The output of all streams of a server together is limited, too. Above that limit,
-   only streams with little queued output may queue more. So many streams that are not
-   read neither exhaust memory nor block the others.
+2. A unary call that completes immediately needs no table entry or timer.
+3. A stream's input is paused while its output is done the limit, so a client that sends
+   requests without reading the responses cannot exhaust memory.
+4. That limit drops when the server's total backlog is high, so many stalled streams can
+   neither exhaust memory nor starve the rest.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from math import inf
 from typing import TYPE_CHECKING
 
-from revstore.common import logs
 from revstore.errors import ApiError, Code
-from revstore.interfaces.transport import Call, Stream, StreamHandler
-from revstore.interfaces.transport_tools import INTERNAL_ERROR
+from revstore.interfaces.transport import Call
 from revstore_grpc.limits import UNREAD_MESSAGE_BYTES_MAX
 from revstore_http2.events import RequestHead
-from revstore_net.backlog import (
-    SMALL_ANSWER_BYTES,
-    STREAM_QUEUE_BYTES_FLOOR,
-    TOO_SLOW,
-)
+from revstore_net.backlog import SMALL_MESSAGE_BYTES, STREAM_QUEUE_BYTES_FLOOR, TOO_SLOW
+from revstore_net.server import NULL_HANDLER, ServerStream
 
 if TYPE_CHECKING:
     from revstore_grpc.server import ServerLink
 
-_log = logs.get(__name__)
-
-CLIENT_NAME_KEY = ":client-common-name"
-"""Metadata name for the common name of a verified client certificate.
-
-Clients cannot send it: HTTP/2 reserves names that start with a colon.
-"""
-
-_NOBODY = StreamHandler()
-
 
 class UnaryCall(Call):
-    """A unary call; ``over`` is set once it completes or is cancelled."""
+    """A unary call; ``done`` is set once it completes or is cancelled."""
 
-    __slots__ = ("_cancelled", "_head", "expires", "id", "link", "over", "size")
+    __slots__ = ("_cancelled", "_head", "done", "expires", "id", "link", "size")
 
     def __init__(self, link: ServerLink, stream_id: int, head: RequestHead) -> None:
         self.link = link
         self._head = head
         self._cancelled = False
         self.id = stream_id
-        self.over = False
+        self.done = False
         self.size = 0
         """Request size, if it counts toward the memory limit."""
         self.expires = inf
-        """Event loop time at which the call expires; unset if it completes at once."""
+        """Event loop time at which the call expires."""
 
     def metadata(self) -> Mapping[str, str]:
         link = self.link
-        return link.metadata_of(self._head) if link.client_name else self._head.metadata
+        return (
+            link.call_metadata(self._head) if link.client_name else self._head.metadata
+        )
 
     def peer(self) -> str:
         return self.link.peer_name
 
     def reply(self, message: bytes) -> None:
-        if self.over:
+        if self.done:
             return
         link = self.link
         size = len(message)
-        if size > SMALL_ANSWER_BYTES and not link.serving.backlog.has_room(size):
+        if size > SMALL_MESSAGE_BYTES and not link.server.backlog.has_room(size):
             self.fail(TOO_SLOW)
             return
-        self.over = True
+        self.done = True
         self._head.route.counts.succeeded += 1
         link.calls.pop(self.id, None)
         if self.size:
-            link.request_ended(self.size)
+            link.release_request(self.size)
         link.connection.reply(self.id, message)
-        if not link.awake:
-            link.wake()
+        if not link.flush_scheduled:
+            link.schedule_flush()
 
     def fail(self, error: ApiError) -> None:
-        if self.over:
-            return
-        self.over = True
-        self._head.route.counts.fail(error.code)
-        link = self.link
-        link.calls.pop(self.id, None)
-        if self.size:
-            link.request_ended(self.size)
-        link.connection.fail(self.id, error.code, error.message)
-        link.wake()
+        if not self.done:
+            self._unregister(error.code)
+            self.link.connection.fail(self.id, error.code, error.message)
+            self.link.schedule_flush()
 
     def cancelled(self) -> bool:
         return self._cancelled
 
     def cancel(self, error: ApiError | None = None) -> None:
-        """End the call for a reason outside the service."""
-        if self.over:
+        """Cancel the call, and send ``error`` to the client if given."""
+        if self.done:
             return
         self._cancelled = True
-        if error is not None:
-            self.fail(error)
+        if error is None:
+            self._unregister(Code.CANCELLED)
         else:
-            self.over = True
-            self._head.route.counts.fail(Code.CANCELLED)
-            self.link.calls.pop(self.id, None)
-            if self.size:
-                self.link.request_ended(self.size)
+            self.fail(error)
+
+    def _unregister(self, code: int) -> None:
+        self.done = True
+        self._head.route.counts.fail(code)
+        self.link.calls.pop(self.id, None)
+        if self.size:
+            self.link.release_request(self.size)
 
 
-class GrpcStream(Stream):
+class GrpcStream(ServerStream):
     """A streaming call."""
 
-    __slots__ = (
-        "_cancelled",
-        "_congested",
-        "_head",
-        "_held",
-        "_queued",
-        "_unread",
-        "expires",
-        "handler",
-        "id",
-        "link",
-        "over",
-    )
-
     def __init__(self, link: ServerLink, stream_id: int, head: RequestHead) -> None:
+        super().__init__()
         self.link = link
-        self._head = head
-        self._cancelled = False
-        self._congested = False
-        self._held = False
-        """True while the HTTP/2 connection holds the input."""
-        self._unread: list[bytes] = []
-        """Small messages that the connection had passed on before it was held."""
-        self._queued = 0
-        """Bytes queued after the last message; an upper limit for the current value."""
         self.id = stream_id
-        self.over = False
-        """True if the service or the client has ended the stream. Invariant: afterwards
-        the handler gets nothing except for at most one ``on_cancel``.
-        """
         self.expires = inf
-        self.handler = StreamHandler()
+        self._head = head
+        self._congested = False
+        self._paused = False
+        self._unread: list[bytes] = []
+        """Small messages that were already decoded when the input was paused."""
+        self._queued = 0
+        """An upper bound on the queued bytes, as of the last send."""
 
     def metadata(self) -> Mapping[str, str]:
-        return self.link.metadata_of(self._head)
+        return self.link.call_metadata(self._head)
 
     def peer(self) -> str:
         return self.link.peer_name
 
-    def reply(self, message: bytes) -> None:
-        self.send(message)
-        self.finish()
-
     def send(self, message: bytes) -> None:
-        if self.over:
+        if self.done:
             return
         link = self.link
         self._queued = link.connection.send(self.id, message)
         if self._queued > 0:
             link.on_backlog(link.connection.queued_bytes)
-        if not link.awake:
-            link.wake()
-
-    def send_head(self, pairs: Sequence[tuple[str, str]]) -> None:
-        """Send metadata before the first message."""
-        if not self.over:
-            self.link.connection.send_head(self.id, pairs)
-            self.link.wake()
-
-    def finish(self) -> None:
-        if not self.over:
-            self._head.route.counts.succeeded += 1
-            self._forget()
-            self.part()
-            self.link.connection.finish(self.id)
-            self.link.wake()
-
-    def fail(self, error: ApiError) -> None:
-        if not self.over:
-            self._head.route.counts.fail(error.code)
-            self._forget()
-            self.part()
-            self.link.connection.fail(self.id, error.code, error.message)
-            self.link.wake()
-
-    def cancelled(self) -> bool:
-        return self._cancelled
+        if not link.flush_scheduled:
+            link.schedule_flush()
 
     def writable(self) -> bool:
-        if self._queued < STREAM_QUEUE_BYTES_FLOOR or self.over:
+        if self._queued < STREAM_QUEUE_BYTES_FLOOR or self.done:
             return True
         link = self.link
         queued = self._queued = link.connection.waiting(self.id)
-        if link.serving.backlog.is_writable(queued):
+        if link.server.backlog.is_writable(queued):
             return True
         self._congested = True
         return False
 
     # Called by the connection.
 
-    def take_message(self, message: bytes) -> None:
-        """Pass a message to the service."""
-        if self.over:
+    def on_message(self, message: bytes) -> None:
+        if self.done:
             return
-        if self._held:
-            # One read can have thousands of small requests with large responses.
+        if self._paused:
+            # One read can contain thousands of small requests with large responses.
             self._unread.append(message)
             if len(message) > UNREAD_MESSAGE_BYTES_MAX:
                 self._deliver_unread(force=True)
             return
-        self.guard("on_message", message)
-        if not self.over and not self.writable():
-            self._held = True
+        self.notify("on_message", message)
+        if not self.done and not self.writable():
+            self._paused = True
             self.link.connection.hold(self.id)
 
     def _deliver_unread(self, *, force: bool) -> None:
         count = 0
         for message in self._unread:
-            if self.over or not (force or self.writable()):
+            if self.done or not (force or self.writable()):
                 break
-            self.guard("on_message", message)
+            self.notify("on_message", message)
             count += 1
         del self._unread[:count]
 
-    def half_close(self) -> None:
-        """Pass the end of the input to the service."""
-        # The connection reports it again when a held stream is released.
-        if not self._held:
-            self.guard("on_half_close")
+    def on_half_close(self) -> None:
+        # The connection repeats this event when a paused stream resumes.
+        if not self._paused:
+            self.notify("on_half_close")
 
-    def room(self) -> None:
-        """Called when the output queue has drained."""
-        if self.over:
+    def on_writable(self) -> None:
+        if self.done:
             return
         self._queued = self.link.connection.waiting(self.id)
         if self._congested:
             self._congested = False
-            self.guard("on_writable")
+            self.notify("on_writable")
         self._deliver_unread(force=False)
-        if self._held and not self.over and self.writable():
-            self._held = False
-            self.link.handle(self.link.connection.release(self.id))
+        if self._paused and not self.done and self.writable():
+            self._paused = False
+            self.link.dispatch(self.link.connection.release(self.id))
 
     def cancel(self, error: ApiError | None = None) -> None:
-        """End the stream for a reason outside the service."""
-        if self.over:
+        """Cancel the stream, and send ``error`` to the client if given."""
+        if self.done:
             return
-        self._cancelled = True
-        self._head.route.counts.fail(Code.CANCELLED if error is None else error.code)
-        self._forget()
-        if error is not None:
-            self.link.connection.fail(self.id, error.code, error.message)
-            self.link.wake()
-        self.guard("on_cancel")
-        self.part()
-
-    def guard(self, step: str, *arguments: bytes) -> None:
-        """Run a callback; an exception ends the stream (T-05)."""
-        try:
-            getattr(self.handler, step)(*arguments)
-        except Exception:
-            _log.exception("unhandled exception in a stream handler", step=step)
-            self.fail(INTERNAL_ERROR)
-
-    def _forget(self) -> None:
-        self.over = True
+        self._cancelled = self.done = True
         self.link.streams.pop(self.id, None)
+        if error is None:
+            self._head.route.counts.fail(Code.CANCELLED)
+        else:
+            self._send_status(error)
+        self.notify("on_cancel")
+        self.handler = NULL_HANDLER
 
-    def part(self) -> None:
-        """Drop the reference to the handler, to break a reference cycle."""
-        self.handler = _NOBODY
+    def _end(self, error: ApiError | None) -> None:
+        if not self.done:
+            self.done = True
+            self.link.streams.pop(self.id, None)
+            self.handler = NULL_HANDLER  # Break the reference cycle.
+            self._send_status(error)
+
+    def _send_status(self, error: ApiError | None) -> None:
+        if error is None:
+            self._head.route.counts.succeeded += 1
+            self.link.connection.finish(self.id)
+        else:
+            self._head.route.counts.fail(error.code)
+            self.link.connection.fail(self.id, error.code, error.message)
+        self.link.schedule_flush()

@@ -1,34 +1,24 @@
-"""The "grpc" client: requests and responses as bytes, errors as ApiError.
+"""The "grpc" client.
 
 Invariants:
 
-1. At most one connection of a channel accepts new calls. It is opened when a call needs
-   it, and replaced by the first call after it broke or the server asked to leave. A
-   call is never sent twice.
-2. A call that the server definitely did not process (after its GOAWAY, or a refused
-   stream) fails as not sent. All other calls on a broken connection may or may not have
-   been executed.
-3. The connection is always read. If the messages of a stream are not taken, only that
-   stream is held.
+1. A call is never sent twice. It fails with NotSent if the server definitely did not
+   process it (GOAWAY or a refused stream). Any other call on a broken connection may or
+   may not have run.
+2. We never stop reading from the socket. A stream that is not being consumed is paused
+   individually.
 """
 
 from __future__ import annotations
 
 import asyncio
-import ssl
-from collections import deque
 from collections.abc import Mapping
-from typing import Protocol
+from dataclasses import dataclass
+from functools import partial
+from math import inf
 
 from revstore.errors import ApiError, Code, Unavailable, UsageError
-from revstore.interfaces.channel import (
-    NO_METADATA,
-    ChannelOptions,
-    ChannelStream,
-    ChannelTls,
-    NotSent,
-)
-from revstore_grpc.addresses import parse_url
+from revstore.interfaces.channel import NO_METADATA, ChannelOptions, NotSent
 from revstore_grpc.limits import INBOX_BYTES_MAX, MESSAGE_COST_BYTES
 from revstore_grpc.link import Link
 from revstore_http2.client import ClientConnection
@@ -46,82 +36,67 @@ from revstore_http2.events import (
 )
 from revstore_http2.limits import Limits
 from revstore_net import deadlines
-from revstore_net.addresses import Address
-from revstore_net.channels import LinkChannel
-from revstore_net.closing import INTERRUPTS
-from revstore_net.dial import dial
-from revstore_net.tls import channel_context, client_context
+from revstore_net.addresses import Address, host_port, parse_http_url
+from revstore_net.channels import (
+    CHANNEL_CLOSED,
+    BufferedStream,
+    ChannelLink,
+    LinkChannel,
+)
+from revstore_net.link import INTERRUPTS, close_all, dial, fail_future, wake
 
 MESSAGE_BYTES_MAX = 2**32 - 1
-"""Responses can have any length that gRPC supports: a client trusts its server."""
-
-_CANCELLED = ApiError(Code.CANCELLED, "context canceled")
-
-
-class _Unary:
-    """A unary call in progress."""
-
-    __slots__ = ("future", "message")
-
-    def __init__(self, future: asyncio.Future[bytes]) -> None:
-        self.future = future
-        self.message = b""
+"""The largest size that gRPC supports. The client trusts the server."""
+ALPN = ("h2",)
 
 
-class ClientCall(Protocol):
-    """A streaming call, as its connection sees it."""
-
-    def head(self, pairs: Pairs) -> None:
-        """Handle the initial headers, with the server's metadata."""
-        ...
-
-    def take(self, message: bytes) -> None:
-        """Handle a message."""
-        ...
-
-    def room(self) -> None:
-        """Called when more can be sent."""
-        ...
-
-    def end(self, error: ApiError | None) -> None:
-        """Handle the end of the call."""
-        ...
+@dataclass(slots=True)
+class _PendingCall:
+    future: asyncio.Future[bytes]
+    message: bytes = b""
 
 
-class ClientLink(Link):
-    """A client's connection and its calls."""
+class StreamObserver:
+    """Receives a streaming call's events. The default methods do nothing."""
 
-    def __init__(
-        self,
-        loop: asyncio.AbstractEventLoop,
-        url: str,
-        authority: str,
-        scheme: str,
-        limits: Limits,
-    ) -> None:
-        self.connection = ClientConnection(
-            authority, limits, now=loop.time(), scheme=scheme
-        )
-        super().__init__(loop, self.connection)
-        self.url = url
-        self.unary: dict[int, _Unary] = {}
-        self.streams: dict[int, ClientCall] = {}
-        self.leaving = False
-        """True if the server accepts no new calls on this connection."""
-        self.reason = f"connection to {url} lost"
-        self._room: asyncio.Future[None] | None = None
+    def on_headers(self, pairs: Pairs) -> None:
+        """Called with the server's initial metadata."""
+
+    def on_message(self, message: bytes) -> None:
+        """Called for each response message."""
+
+    def on_writable(self) -> None:
+        """Called when the output queue has drained."""
+
+    def on_end(self, error: ApiError | None) -> None:
+        """Called with the final status; None means OK."""
+
+
+class ClientLink(Link, ChannelLink):
+    """A client connection and its calls."""
+
+    connection: ClientConnection
+
+    def __init__(self, address: Address, limits: Limits) -> None:
+        host = "localhost" if address.path else host_port(address.host, address.port)
+        scheme = "https" if address.tls else "http"
+        now = asyncio.get_running_loop().time()
+        super().__init__(ClientConnection(host, limits, now=now, scheme=scheme))
+        self.url = address.url
+        self.reason = f"connection to {self.url} lost"
+        self.unary: dict[int, _PendingCall] = {}
+        self.streams: dict[int, StreamObserver] = {}
+        self._slot_freed = asyncio.Event()
 
     @property
     def usable(self) -> bool:
-        """True if new calls can be made, now or soon."""
-        return not self.closing and not self.leaving and not self.connection.over
+        return not self.closing and not self.draining and not self.connection.over
 
-    async def wait_for_room(self) -> None:
-        """Wait until a call can be made or the connection becomes unusable."""
+    async def wait_for_slot(self) -> None:
+        """Wait until a call can be started or the connection becomes unusable."""
         while self.usable and not self.connection.can_call:
-            if self._room is None or self._room.done():
-                self._room = self.loop.create_future()
-            await asyncio.wait([self._room])
+            self._slot_freed.clear()
+            await self._slot_freed.wait()
 
     def start(
         self,
@@ -130,20 +105,20 @@ class ClientLink(Link):
         metadata: Mapping[str, str],
         timeout_s: float | None = None,
     ) -> int:
-        """Start a call; return its id. Raises: NotSent; ApiError: invalid metadata."""
+        """Start a call and return its stream id. Raises: NotSent, ApiError."""
         if self.closing:
             raise NotSent(self.reason)
         try:
-            number = self.connection.call(
+            stream_id = self.connection.call(
                 path, message, timeout_s=timeout_s, pairs=metadata.items()
             )
         except Unavailable as error:
-            raise NotSent(f"{self.url} takes no new calls: {error}") from error
-        except UsageError as error:
+            raise NotSent(f"{self.url} is not accepting new calls: {error}") from error
+        except UsageError as error:  # Invalid metadata.
             raise ApiError(Code.INTERNAL, str(error)) from error
-        if not self.awake:
-            self.wake()
-        return number
+        if not self.flush_scheduled:
+            self.schedule_flush()
+        return stream_id
 
     async def call(
         self,
@@ -153,17 +128,16 @@ class ClientLink(Link):
         timeout_s: float | None = None,
     ) -> bytes:
         """Make a unary call. Raises: NotSent, ApiError."""
-        number = self.start(path, message, metadata, timeout_s)
+        stream_id = self.start(path, message, metadata, timeout_s)
         future: asyncio.Future[bytes] = self.loop.create_future()
-        self.unary[number] = _Unary(future)
+        self.unary[stream_id] = _PendingCall(future)
         timer = None
         if timeout_s is not None:
-            timer = self.loop.call_later(timeout_s, self.expire, number)
+            timer = self.loop.call_later(timeout_s, self._expire, stream_id)
         try:
             return await future
         except asyncio.CancelledError:
-            if self.unary.pop(number, None) is not None:
-                self.give_up(number)
+            self.cancel(stream_id)
             raise
         finally:
             # Avoid a reference cycle: the future's exception refers to this frame.
@@ -171,28 +145,36 @@ class ClientLink(Link):
             if timer is not None:
                 timer.cancel()
 
-    def give_up(self, number: int) -> None:
-        """Cancel an abandoned call."""
-        self.connection.reset(number, ErrorCode.CANCEL)
-        self.wake()
+    def cancel(self, stream_id: int) -> None:
+        """Reset a call if it is still in flight."""
+        if self.unary.pop(stream_id, None) or self.streams.pop(stream_id, None):
+            self.connection.reset(stream_id, ErrorCode.CANCEL)
+            self.schedule_flush()
 
-    def expire(self, number: int) -> None:
-        """End a unary call at its deadline."""
-        call = self.unary.pop(number, None)
-        if call is not None:
-            self.give_up(number)
-            if not call.future.done():
-                call.future.set_exception(deadlines.PASSED.fresh())
+    def shutdown(self) -> None:
+        """Fail all calls, send GOAWAY and close the connection."""
+        error = ApiError(Code.CANCELLED, CHANNEL_CLOSED)
+        while self.unary:
+            fail_future(self.unary.popitem()[1].future, error.fresh())
+        while self.streams:
+            self.streams.popitem()[1].on_end(error)
+        self.connection.close()
+        self.close()
 
-    # The connection.
-
-    def on_made(self) -> None:
+    def on_connect(self) -> None:
         self.flush()
+        super().on_connect()
+
+    def on_disconnect(self, reason: str) -> None:
+        super().on_disconnect(reason)
+        if not self.draining:
+            self.reason = f"{self.reason}: {reason}"
+        self._slot_freed.set()
 
     def data_received(self, data: bytes) -> None:
         if self.closing:
             return
-        self.awake = True
+        self.flush_scheduled = True
         unary = self.unary
         try:
             for event in self.connection.receive(data, self.loop.time()):
@@ -208,186 +190,128 @@ class ClientLink(Link):
     def on_event(self, event: Event) -> None:
         match event:
             case MessageReceived():
-                stream = self.streams.get(event.stream_id)
-                if stream is not None:
-                    stream.take(event.message)
+                if stream := self.streams.get(event.stream_id):
+                    stream.on_message(event.message)
             case ResponseStarted():
-                stream = self.streams.get(event.stream_id)
-                if stream is not None:
-                    stream.head(event.pairs)
+                if stream := self.streams.get(event.stream_id):
+                    stream.on_headers(event.pairs)
             case CallEnded():
-                self._ended(event)
+                self._on_call_ended(event)
             case Writable():
-                stream = self.streams.get(event.stream_id)
-                if stream is not None:
-                    stream.room()
+                if stream := self.streams.get(event.stream_id):
+                    stream.on_writable()
             case CallsAllowed():
-                self._make_room()
+                self._slot_freed.set()
             case GoingAway():
-                self.leaving = True
-                self.reason = f"{self.url} goes away: {event.reason or event.code}"
-                self._make_room()
+                self.draining = True
+                self.reason = f"{self.url} sent GOAWAY: {event.reason or event.code}"
+                self._slot_freed.set()
                 self._close_if_idle()
             case ConnectionFailed():
                 self.reason = f"connection to {self.url} failed: {event.reason}"
-                self.note(event)
+                super().on_event(event)
             case _:
-                self.note(event)
+                super().on_event(event)
 
-    def on_lost(self, reason: str) -> None:
-        if not self.leaving:
-            self.reason = f"{self.reason}: {reason}"
-        self._make_room()
-
-    def _ended(self, event: CallEnded) -> None:
+    def _on_call_ended(self, event: CallEnded) -> None:
         error: ApiError | None = None
         if event.unprocessed:
             error = NotSent(event.text)
         elif event.code:
             error = ApiError(event.code, event.text)
-        call = self.unary.pop(event.stream_id, None)
-        if call is not None:
-            if not call.future.done():
-                if error is None:
-                    call.future.set_result(call.message)
-                else:
-                    call.future.set_exception(error)
-        else:
-            stream = self.streams.pop(event.stream_id, None)
-            if stream is not None:
-                stream.end(error)
-        if self.leaving:
+        if call := self.unary.pop(event.stream_id, None):
+            if error is not None:
+                fail_future(call.future, error)
+            elif not call.future.done():
+                call.future.set_result(call.message)
+        elif stream := self.streams.pop(event.stream_id, None):
+            stream.on_end(error)
+        if self.draining:
             self._close_if_idle()
+
+    def _expire(self, stream_id: int) -> None:
+        if call := self.unary.get(stream_id):
+            self.cancel(stream_id)
+            fail_future(call.future, deadlines.PASSED.fresh())
 
     def _close_if_idle(self) -> None:
         if not self.unary and not self.streams and not self.closing:
             self.connection.close()
-            self.wake()
-
-    def _make_room(self) -> None:
-        wake(self._room)
+            self.schedule_flush()
 
 
-class GrpcClientStream(ChannelStream):
-    """The client's end of a streaming call; one task reads, one writes."""
+class GrpcClientStream(BufferedStream, StreamObserver):
+    """The client side of a streaming call."""
 
-    def __init__(self, link: ClientLink, number: int) -> None:
+    def __init__(self, link: ClientLink, stream_id: int) -> None:
+        super().__init__(link.loop, MESSAGE_COST_BYTES)
         self._link = link
-        self._number = number
-        self._inbox: deque[bytes] = deque()
-        self._inbox_bytes = 0
-        self._held = False
-        """True while the HTTP/2 connection holds the input."""
-        self._over = False
-        self._error: ApiError | None = None
+        self._id = stream_id
+        self._received = 0
+        self._paused = False
         self._congested = False
-        self._reader: asyncio.Future[None] | None = None
-        self._writer: asyncio.Future[None] | None = None
+        link.streams[stream_id] = self
 
     async def send(self, message: bytes) -> None:
-        link = self._link
-        while self._congested and not self._over:
-            self._writer = link.loop.create_future()
+        while self._congested and not self._done:
+            self._writer = self._loop.create_future()
             await self._writer
-        if self._over:
-            if self._error is not None:
-                raise self._error.fresh()
+        if self._done:
+            self._raise_if_failed()
             return
-        queued = link.connection.send(self._number, message)
-        self._congested = queued >= link.connection.limits.stream_high_bytes
-        link.wake()
+        connection = self._link.connection
+        queued = connection.send(self._id, message)
+        self._congested = queued >= connection.limits.stream_high_bytes
+        self._link.schedule_flush()
 
     async def half_close(self) -> None:
-        if not self._over:
-            self._link.connection.half_close(self._number)
-            self._link.wake()
+        if not self._done:
+            self._link.connection.half_close(self._id)
+            self._link.schedule_flush()
 
-    async def receive(self) -> bytes | None:
-        inbox = self._inbox
-        while not inbox:
-            if self._over:
-                if self._error is not None:
-                    raise self._error.fresh()
-                return None
-            self._reader = self._link.loop.create_future()
-            await self._reader
-        message = inbox.popleft()
-        self._inbox_bytes -= len(message) + MESSAGE_COST_BYTES
-        if self._held and self._inbox_bytes < INBOX_BYTES_MAX // 2:
-            self._held = False
-            self._link.handle(self._link.connection.release(self._number))
-        return message
-
-    async def cancel(self) -> None:
-        if self._over:
-            return
-        self._link.streams.pop(self._number, None)
-        self._link.give_up(self._number)
-        self._inbox.clear()
-        self.end(_CANCELLED)
-
-    # Called by the connection.
-
-    def head(self, pairs: Pairs) -> None:
-        """Handle the initial headers."""
-
-    def take(self, message: bytes) -> None:
-        """Handle a message."""
+    def on_message(self, message: bytes) -> None:
         self._inbox.append(message)
-        self._inbox_bytes += len(message) + MESSAGE_COST_BYTES
-        if self._inbox_bytes >= INBOX_BYTES_MAX and not self._held:
-            self._held = True
-            self._link.connection.hold(self._number)
+        self._received += len(message) + MESSAGE_COST_BYTES
+        if not self._paused and self._received - self._consumed >= INBOX_BYTES_MAX:
+            self._paused = True
+            self._link.connection.hold(self._id)
+        if self._paused:
+            self._refill_at = self._received - INBOX_BYTES_MAX // 2
         wake(self._reader)
 
-    def room(self) -> None:
-        """Called when more can be sent."""
+    def on_writable(self) -> None:
         self._congested = False
         wake(self._writer)
 
-    def end(self, error: ApiError | None) -> None:
-        """Handle the end of the stream; queued messages can still be received."""
-        self._over = True
-        self._error = error
-        wake(self._reader)
-        wake(self._writer)
+    def _refill(self) -> None:
+        self._paused, self._refill_at = False, inf
+        self._link.dispatch(self._link.connection.release(self._id))
+
+    def _send_cancel(self) -> None:
+        self._link.cancel(self._id)
 
 
 class GrpcChannel(LinkChannel[ClientLink]):
-    """A channel to one server; see ``Channel``."""
+    """A gRPC channel to one server."""
 
-    def __init__(
-        self,
-        url: str,
-        tls: ssl.SSLContext | None = None,
-        *,
-        server_name: str = "",
-        options: ChannelOptions | None = None,
-    ) -> None:
-        super().__init__()
-        options = options or ChannelOptions()
-        self._address = parse_url(url)
-        self._tls = tls
-        self._server_name = server_name
-        self._connect_timeout_s = options.connect_timeout_s
+    def __init__(self, url: str, options: ChannelOptions | None = None) -> None:
+        super().__init__(parse_http_url(url), options, ALPN)
         self._limits = Limits(
             message_bytes_max=MESSAGE_BYTES_MAX,
             unfinished_bytes_max=2 * MESSAGE_BYTES_MAX,
-            keepalive_interval_s=options.keepalive_s,
-            keepalive_timeout_s=options.keepalive_timeout_s,
+            keepalive_interval_s=self._options.keepalive_s,
+            keepalive_timeout_s=self._options.keepalive_timeout_s,
         )
 
     async def connect(self) -> None:
-        await self._ready()
+        await self._get_ready_link()
 
     async def close(self) -> None:
-        await self._stop_connecting()
+        await super().close()
         links, self._links = self._links, set()
         for link in links:
-            _end_calls(link)
-            link.connection.close()
-            link.close()
-        await asyncio.gather(*(link.wait_closed() for link in links))
+            link.shutdown()
+        await close_all(*links)
 
     async def unary(
         self,
@@ -398,110 +322,34 @@ class GrpcChannel(LinkChannel[ClientLink]):
     ) -> bytes:
         link = self._link
         if link is None or not link.usable or not link.connection.can_call:
-            if timeout_s is None:
-                link = await self._ready()
-            else:
-                began = asyncio.get_running_loop().time()
-                try:
-                    async with asyncio.timeout(timeout_s):
-                        link = await self._ready()
-                except TimeoutError:
-                    raise deadlines.PASSED.fresh() from None
-                timeout_s -= link.loop.time() - began
+            start = asyncio.get_running_loop().time()
+            try:
+                async with asyncio.timeout(timeout_s):
+                    link = await self._get_ready_link()
+            except TimeoutError:
+                raise deadlines.PASSED.fresh() from None
+            if timeout_s is not None:
+                timeout_s -= link.loop.time() - start
         return await link.call(path, message, metadata, timeout_s)
 
     async def server_stream(
         self, path: str, message: bytes, metadata: Mapping[str, str] = NO_METADATA
     ) -> GrpcClientStream:
-        return self._open(await self._ready(), path, message, metadata)
+        link = await self._get_ready_link()
+        return GrpcClientStream(link, link.start(path, message, metadata))
 
     async def bidi_stream(
         self, path: str, metadata: Mapping[str, str] = NO_METADATA
     ) -> GrpcClientStream:
-        return self._open(await self._ready(), path, None, metadata)
+        link = await self._get_ready_link()
+        return GrpcClientStream(link, link.start(path, None, metadata))
 
-    def _open(
-        self,
-        link: ClientLink,
-        path: str,
-        message: bytes | None,
-        metadata: Mapping[str, str],
-    ) -> GrpcClientStream:
-        number = link.start(path, message, metadata)
-        stream = link.streams[number] = GrpcClientStream(link, number)
-        return stream
+    async def _get_ready_link(self) -> ClientLink:
+        """Return a connection that has a free stream slot. Raises: NotSent."""
+        while not (link := await self._get_link()).connection.can_call:
+            await link.wait_for_slot()
+        return link
 
-    async def _ready(self) -> ClientLink:
-        """Return a connection that accepts a call. Raises: NotSent."""
-        while True:
-            link = await self._connected()
-            if link.connection.can_call:
-                return link
-            await link.wait_for_room()
-
-    async def _connect(self) -> ClientLink:
-        address = self._address
-        try:
-            async with asyncio.timeout(self._connect_timeout_s):
-                return await connect_link(
-                    address, self._limits, self._context(), self._server_name
-                )
-        except (OSError, TimeoutError) as error:
-            reason = str(error) or "no answer in time"
-            raise NotSent(f"cannot connect to {address.url}: {reason}") from error
-
-    def _context(self) -> ssl.SSLContext | None:
-        if not self._address.tls:
-            return None
-        return self._tls if self._tls is not None else client_context()
-
-
-async def connect_link(
-    address: Address,
-    limits: Limits,
-    context: ssl.SSLContext | None,
-    server_name: str = "",
-) -> ClientLink:
-    """Connect to an address.
-
-    Raises:
-        OSError: the connection or the TLS handshake failed.
-    """
-    loop = asyncio.get_running_loop()
-    host = f"[{address.host}]" if ":" in address.host else address.host
-    authority = "localhost" if address.path else f"{host}:{address.port}"
-    scheme = "https" if address.tls else "http"
-
-    def make() -> ClientLink:
-        return ClientLink(loop, address.url, authority, scheme, limits)
-
-    return await dial(address, make, context, server_name)
-
-
-def open_channel(url: str, options: ChannelOptions) -> GrpcChannel:
-    """Open a channel with TLS from PEM files. Raises: ConfigError."""
-    context = None
-    name = ""
-    if parse_url(url).tls:
-        tls = options.tls or ChannelTls()
-        name = tls.server_name
-        context = channel_context(tls)
-        context.set_alpn_protocols(["h2"])
-    return GrpcChannel(url, context, server_name=name, options=options)
-
-
-def _end_calls(link: ClientLink) -> None:
-    error = ApiError(Code.CANCELLED, "the channel was closed")
-    calls, link.unary = link.unary, {}
-    for call in calls.values():
-        if not call.future.done():
-            call.future.set_exception(error.fresh())
-    streams, link.streams = link.streams, {}
-    for stream in streams.values():
-        stream.end(error)
-
-
-def wake(future: asyncio.Future[None] | None) -> None:
-    """Wake the task waiting on a future, if any."""
-    if future is not None and not future.done():
-        future.set_result(None)
+    async def _dial(self) -> ClientLink:
+        factory = partial(ClientLink, self._address, self._limits)
+        return await dial(self._address, factory, self._context, self._tls.server_name)

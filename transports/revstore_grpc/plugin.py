@@ -1,4 +1,4 @@
-"""Registers the transport plugin "grpc"."""
+"""Registers the "grpc" transport plugin."""
 
 from __future__ import annotations
 
@@ -26,11 +26,10 @@ def make(options: NoOptions) -> Transport:
 
 @hookimpl
 def revstore_register_transport(register: Callable[[TransportPlugin], None]) -> None:
-    """Register "grpc"."""
     register(
         TransportPlugin(
             name="grpc",
-            summary="gRPC on the built-in HTTP/2 stack: fast, without grpcio.",
+            summary="gRPC on the built-in HTTP/2 stack; fast and needs no grpcio.",
             capabilities=CAPABILITIES,
             factory=make,
         )

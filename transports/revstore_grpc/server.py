@@ -1,19 +1,19 @@
-"""A client's connection to the server: passes calls to the service table.
+"""The gRPC server, which dispatches incoming calls to the service table.
 
 Invariants:
 
-1. A call is a plain function call while received bytes are processed, without a task.
-2. Responses made while received bytes are processed are sent together afterwards.
-3. Whatever a client does can only end its call or its own connection.
-4. Deadlines cost one comparison per call: each connection has one timer for the
-   earliest one, and checks all open calls when it fires. It fires well after the
-   deadline, because the client enforces that itself (``revstore_net.deadlines``).
+1. Methods are called directly from ``data_received``, without creating a task, and any
+   responses they produce are flushed together afterward.
+2. A misbehaving client can only break its own call or connection.
+3. A deadline costs one comparison per call. Each connection has a single timer for its
+   earliest expiry, and scans its open calls when that fires. Calls expire well after
+   their deadline (see ``revstore_net.deadlines``).
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from math import inf
 from typing import Any
 
@@ -27,29 +27,20 @@ from revstore.interfaces.transport import (
     ServiceTable,
     Traffic,
 )
-from revstore.interfaces.transport_tools import (
-    INTERNAL_ERROR,
-    services_of,
-    unimplemented,
-)
-from revstore_grpc.calls import (
-    CLIENT_NAME_KEY,
-    GrpcStream,
-    UnaryCall,
-)
-from revstore_grpc.http1 import Http1, is_secure
-from revstore_grpc.http2 import Http2Answer
+from revstore.interfaces.transport_tools import INTERNAL_ERROR, unimplemented
+from revstore_grpc.calls import GrpcStream, UnaryCall
 from revstore_grpc.limits import (
-    DEADLINE_GRAIN_S,
+    DEADLINE_RESOLUTION_S,
     HEADER_BLOCK_BYTES_MAX,
     HTTP_BODY_BYTES_MAX,
-    JSON_GROWTH,
+    JSON_EXPANSION,
     OUTPUT_BYTES_MAX,
+    PING_DELAY_S,
     STREAM_QUEUE_BYTES_RESUME,
     UNFINISHED_BYTES_MAX,
 )
 from revstore_grpc.link import Link
-from revstore_grpc.pings import PingResponses
+from revstore_grpc.plain_http import Http1, Http2Response
 from revstore_http2.codes import FRAME_BYTES_LEAST, PREFACE
 from revstore_http2.events import (
     Cancelled,
@@ -68,58 +59,67 @@ from revstore_http2.events import (
 from revstore_http2.limits import Limits
 from revstore_http2.server import ServerConnection
 from revstore_net import deadlines
-from revstore_net.backlog import (
-    NEVER_FINISHED,
-    SMALL_ANSWER_BYTES,
-    STREAM_QUEUE_BYTES_FLOOR,
-    Backlog,
-)
+from revstore_net.backlog import SMALL_MESSAGE_BYTES, STREAM_QUEUE_BYTES_FLOOR
 from revstore_net.certificates import common_name
-from revstore_net.requests import UNCOUNTED_BYTES, OpenRequests, RequestTotal
+from revstore_net.link import CLOSE_S, log_violation, wait_all
+from revstore_net.requests import UNTRACKED_BYTES_MAX, InflightRequests
+from revstore_net.server import CLIENT_NAME_KEY, LinkServer
 
 _log = logs.get(__name__)
 
 
-class Serving:
-    """State shared by all connections of one server."""
+class GrpcServer(LinkServer["ServerLink"]):
+    """Serves gRPC, as well as plain HTTP if given a handler for it."""
 
     def __init__(
         self,
         table: ServiceTable,
         limits: Limits,
-        http: HttpHandler | None,
-        time: Callable[[], float],
+        http: HttpHandler | None = None,
         traffic: Traffic | None = None,
     ) -> None:
-        self.traffic = traffic or Traffic()
-        self.http = http
-        """Handles plain HTTP requests; without it, only HTTP/2 is accepted."""
+        super().__init__(table)
         self.limits = limits
-        self.links: set[ServerLink] = set()
-        self.backlog = Backlog(time)
-        self.unfinished = Backlog(time, reason=NEVER_FINISHED)
-        """Sizes of incomplete requests by connection."""
-        self.requests = RequestTotal()
-        self.pings = PingResponses()
-        self.draining = False
-        self._services = services_of(table)
+        self.http = http
+        self.traffic = traffic or Traffic()
         self._routes = {path: _route(method) for path, method in table.items()}
+        self._pending_acks: list[ServerLink] = []
+
+    def make_link(self) -> ServerLink:
+        return ServerLink(self)
 
     def route(self, path: str) -> Route:
-        """Return the route for a path."""
         route = self._routes.get(path)
         if route is None:
-            error = unimplemented(self._services, path)
+            error = unimplemented(self.services, path)
             route = Route(refusal=(error.code, error.message))
         return route
 
+    def schedule_ping_ack(self, link: ServerLink) -> None:
+        """Acknowledge the connection's pings in the next server-wide batch."""
+        if not self._pending_acks:
+            self.loop.call_later(PING_DELAY_S, self._ack_pings)
+        self._pending_acks.append(link)
 
-def limits_of(options: ServeOptions) -> Limits:
-    """Return the limits of each connection."""
+    def _ack_pings(self) -> None:
+        for link in self._pending_acks:
+            link.connection.answer_pings()
+            link.schedule_flush()
+        self._pending_acks.clear()
+
+    async def _drain_links(self, grace_s: float) -> None:
+        if self.http is not None:
+            self.http.drain()
+        busy = [link.closed for link in tuple(self.links) if link.drain()]
+        await wait_all(busy, max(grace_s, CLOSE_S / 10))
+
+
+def connection_limits(options: ServeOptions) -> Limits:
+    """Return the HTTP/2 limits for client connections."""
     streams_max = options.concurrent_streams_max
-    more: dict[str, Any] = {}
+    extra: dict[str, Any] = {}
     if streams_max:
-        more = {"streams_max": streams_max, "tell_streams_max": True}
+        extra = {"streams_max": streams_max, "tell_streams_max": True}
     return Limits(
         message_bytes_max=options.request_bytes_max,
         unfinished_bytes_max=max(UNFINISHED_BYTES_MAX, 2 * options.request_bytes_max),
@@ -127,7 +127,7 @@ def limits_of(options: ServeOptions) -> Limits:
         header_block_bytes_max=HEADER_BLOCK_BYTES_MAX,
         continuations_max=HEADER_BLOCK_BYTES_MAX // FRAME_BYTES_LEAST + 1,
         body_bytes_max=max(
-            HTTP_BODY_BYTES_MAX, JSON_GROWTH * options.request_bytes_max
+            HTTP_BODY_BYTES_MAX, JSON_EXPANSION * options.request_bytes_max
         ),
         stream_high_bytes=STREAM_QUEUE_BYTES_FLOOR,
         stream_low_bytes=STREAM_QUEUE_BYTES_RESUME,
@@ -135,7 +135,7 @@ def limits_of(options: ServeOptions) -> Limits:
         ping_min_interval_s=options.keepalive_min_time_s,
         keepalive_interval_s=options.keepalive_interval_s,
         keepalive_timeout_s=options.keepalive_timeout_s,
-        **more,
+        **extra,
     )
 
 
@@ -147,59 +147,50 @@ def _route(method: Method) -> Route:
 
 
 class ServerLink(Link):
-    """One client's connection."""
+    """The server side of a connection."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, serving: Serving) -> None:
-        self.connection = ServerConnection(
-            serving.route, serving.limits, now=loop.time()
+    connection: ServerConnection
+
+    def __init__(self, server: GrpcServer) -> None:
+        self._time = server.loop.time
+        super().__init__(
+            ServerConnection(server.route, server.limits, now=self._time())
         )
-        super().__init__(loop, self.connection)
-        self.serving = serving
-        self.traffic = serving.traffic
+        self.server = server
+        self.traffic = server.traffic
         self.calls: dict[int, UnaryCall] = {}
-        """Unary calls awaiting a response."""
         self.streams: dict[int, GrpcStream] = {}
-        self.pages: dict[int, Http2Answer] = {}
-        """Plain HTTP requests whose response is not complete."""
-        self.drained: asyncio.Future[None] = loop.create_future()
+        self.responses: dict[int, Http2Response] = {}
+        self.requests = InflightRequests(server.requests)
+        self.client_name = ""
+        """The common name from the client's verified certificate."""
         self._http1: Http1 | None = None
         self._preface_bytes_left = len(PREFACE)
-        """Bytes still needed to detect the client's protocol. Nothing is sent before,
-        because an HTTP/1.1 client could not read it.
+        """Bytes still needed to detect the protocol. We send nothing until then,
+        because HTTP/2 frames would confuse an HTTP/1.1 client.
         """
-        self.client_name = ""
-        """Common name of a verified client certificate."""
-        self._time: Callable[[], float] = loop.time
-        self.requests = OpenRequests(serving.requests)
-        self._choked = False
-        """True if reading is paused because the client is not reading responses."""
-        self._busy = False
-        """True if reading is paused because too many requests are in progress."""
+        self._output_full = False
+        self._requests_full = False
         self._reading = True
-        self._is_unfinished = False
-        """True if incomplete requests of this connection are counted."""
+        self._has_partial = False
         self._deadline_timer: asyncio.TimerHandle | None = None
         self._deadline = inf
-        """When the deadline timer fires. Invariant: no call expires earlier, except for
-        rounding.
-        """
+        """When the deadline timer fires. Rounding aside, no call expires earlier."""
 
-    # The connection.
-
-    def on_made(self) -> None:
-        assert self.transport is not None
-        self.client_name = common_name(self.transport.get_extra_info("peercert"))
-        self.serving.links.add(self)
+    def on_connect(self) -> None:
+        self.client_name = common_name(self.certificate())
+        self.server.links.add(self)
+        super().on_connect()
 
     def data_received(self, data: bytes) -> None:
         if self.closing:
             return
         if self._http1 is not None:
-            self._receive_http1(data)
+            self._receive_http1(self._http1, data)
             return
         self.traffic.received += len(data)
         now = self._time()
-        self.awake = True
+        self.flush_scheduled = True
         calls = self.calls
         for event in self.connection.receive(data, now):
             if type(event) is Request:
@@ -215,10 +206,10 @@ class ServerLink(Link):
                 except Exception:
                     _log.exception("unhandled exception in a call", path=head.path)
                     call.fail(INTERNAL_ERROR)
-                if not call.over:
+                if not call.done:
                     calls[event.stream_id] = call
                     size = len(event.message)
-                    if size > UNCOUNTED_BYTES:
+                    if size > UNTRACKED_BYTES_MAX:
                         call.size = size
                         self.requests.add(size)
                     timeout_s = event.timeout_s
@@ -231,133 +222,111 @@ class ServerLink(Link):
         if self._preface_bytes_left > 0:
             self._preface_bytes_left -= len(data)
             if self._preface_bytes_left > 0:
-                self.awake = False
+                self.flush_scheduled = False
                 return
         self.flush()
         if self._paused and self.connection.queued_bytes > OUTPUT_BYTES_MAX:
-            self._choked = True
-            self._set_reading()
-        if self.requests.count and self.requests.are_too_many():
-            self._busy = True
-            self._set_reading()
-        if self._is_unfinished or self.connection.kept_bytes > SMALL_ANSWER_BYTES:
-            self._count_unfinished()
+            self._output_full = True
+            self._update_reading()
+        if self.requests.count and self.requests.should_pause():
+            self._requests_full = True
+            self._update_reading()
+        if self._has_partial or self.connection.kept_bytes > SMALL_MESSAGE_BYTES:
+            self._track_partial(self.connection.kept_bytes)
 
     def pause_writing(self) -> None:
         if self._http1 is not None:
-            self._http1.pause()
+            self._http1.paused = True
         super().pause_writing()
 
     def resume_writing(self) -> None:
         if self._http1 is not None:
-            self._http1.resume()
-        if self._choked:
-            self._choked = False
-            self._set_reading()
+            self._http1.on_writable()
+        if self._output_full:
+            self._output_full = False
+            self._update_reading()
         super().resume_writing()
 
-    def request_ended(self, size: int) -> None:
-        """Called when a counted request is finished."""
+    def release_request(self, size: int) -> None:
+        """Stop counting a completed request toward the memory limit."""
         self.requests.add(-size)
-        if self._busy and self.requests.are_few():
-            self._busy = False
-            self._set_reading()
+        if self._requests_full and self.requests.can_resume():
+            self._requests_full = False
+            self._update_reading()
 
-    def on_backlog(self, waiting: int) -> None:
-        self.is_behind = waiting > 0
-        self.serving.backlog.set(self, waiting)
+    def on_backlog(self, queued_bytes: int) -> None:
+        self._backlogged = queued_bytes > 0
+        self.server.backlog.set(self, queued_bytes)
 
-    def on_over(self) -> None:
-        # The HTTP/2 connection also ends when the client uses HTTP/1.1.
-        if self._http1 is None:
+    def on_http2_closed(self) -> None:
+        if self._http1 is None:  # Otherwise we have merely switched protocols.
             self.close()
 
-    def on_lost(self, reason: str) -> None:
+    def on_disconnect(self, reason: str) -> None:
+        super().on_disconnect(reason)
         if self._deadline_timer is not None:
             self._deadline_timer.cancel()
         if self._http1 is not None:
-            self._http1.lost()
-        self.serving.links.discard(self)
-        self.serving.backlog.set(self, 0)
-        self.serving.unfinished.set(self, 0)
-        if not self.drained.done():
-            self.drained.set_result(None)
+            self._http1.cancel()
+            self._http1 = None  # Break the reference cycle.
+        self.server.links.discard(self)
+        self.server.backlog.set(self, 0)
+        self.server.partial_requests.set(self, 0)
 
-    def close(self) -> None:
-        if self._preface_bytes_left > 0:
-            # This output is for HTTP/2 clients only.
-            self.connection.output()
-        super().close()
+    def drain(self) -> bool:
+        """Stop accepting calls and cancel all streams.
 
-    def drain(self) -> None:
-        """Accept no new calls.
-
-        ``drained`` is done when the last call has ended and the connection is closed,
-        or if no HTTP/2 client is connected.
+        Return True if the connection will close itself once its calls complete, or
+        False if there is nothing to wait for.
         """
-        if self._http1 is not None and self._http1.finish():
-            return
-        if self._http1 is not None or self._preface_bytes_left > 0 or self.closing:
-            # There is no call to wait for.
-            if not self.drained.done():
-                self.drained.set_result(None)
-            return
-        self.connection.drain(self._time())
-        self.set_tick()
-        self.wake()
+        if self._http1 is not None:
+            return self._http1.drain()
+        active = self._preface_bytes_left <= 0 and not self.closing
+        if active:
+            self.connection.drain(self._time())
+            self._schedule_tick()
+            self.schedule_flush()
+        for stream in tuple(self.streams.values()):
+            stream.cancel(STOPPED)
+        return active
 
-    # Called by the calls.
-
-    def certificate(self) -> Mapping[str, Any] | None:
-        """Return the client's certificate; None without TLS."""
-        assert self.transport is not None
-        certificate: Mapping[str, Any] | None = self.transport.get_extra_info(
-            "peercert"
-        )
-        return certificate
-
-    def host(self) -> str:
-        """Return the client's address; empty if it has none."""
-        assert self.transport is not None
-        peername = self.transport.get_extra_info("peername")
-        return str(peername[0]).partition("%")[0] if isinstance(peername, tuple) else ""
-
-    def metadata_of(self, head: RequestHead) -> Mapping[str, str]:
-        """Return the metadata that a service sees."""
+    def call_metadata(self, head: RequestHead) -> Mapping[str, str]:
+        """Return the request metadata, plus the client's certificate name if any."""
         if not self.client_name:
             return head.metadata
         return {**head.metadata, CLIENT_NAME_KEY: self.client_name}
 
-    # Events.
-
     def on_event(self, event: Event) -> None:
         match event:
             case MessageReceived():
-                stream = self.streams.get(event.stream_id)
-                if stream is not None:
-                    stream.take_message(event.message)
+                if stream := self.streams.get(event.stream_id):
+                    stream.on_message(event.message)
             case StreamStarted():
                 self._open(event.stream_id, event.head, event.timeout_s, None)
             case HalfClosed():
-                stream = self.streams.get(event.stream_id)
-                if stream is not None:
-                    stream.half_close()
+                if stream := self.streams.get(event.stream_id):
+                    stream.on_half_close()
             case Cancelled():
-                self._cancel(event.stream_id)
+                for calls in (self.calls, self.streams, self.responses):
+                    if call := calls.get(event.stream_id):
+                        call.cancel()
             case Writable():
-                waiting = self.streams.get(event.stream_id) or self.pages.get(
-                    event.stream_id
-                )
-                if waiting is not None:
-                    waiting.room()
+                for writers in (self.streams, self.responses):
+                    if writer := writers.get(event.stream_id):
+                        writer.on_writable()
             case PingReceived():
-                self.serving.pings.delay(self)
+                self.server.schedule_ping_ack(self)
             case HttpRequest():
-                self._http(event)
+                request = event.method, event.path, event.headers, event.body
+                Http2Response(self, event.stream_id).serve(request)
+            case OtherProtocol() if self.server.http is not None:
+                self._http1 = Http1(self)
+                self._receive_http1(self._http1, event.data)
             case OtherProtocol():
-                self._other_protocol(event.data)
+                log_violation(self.peer_name, "the client does not speak HTTP/2")
+                self.close()
             case _:
-                self.note(event)
+                super().on_event(event)
 
     def _open(
         self,
@@ -368,7 +337,7 @@ class ServerLink(Link):
     ) -> None:
         head.route.counts.started += 1
         stream = GrpcStream(self, stream_id, head)
-        if self.serving.draining:
+        if self.server.draining:
             stream.fail(STOPPED)
             return
         self.streams[stream_id] = stream
@@ -376,77 +345,32 @@ class ServerLink(Link):
             stream.expires = expires = self._time() + deadlines.lifetime_s(timeout_s)
             if expires < self._deadline:
                 self._set_deadline(expires)
-        method: Method = head.route.target
-        assert method.stream is not None
-        try:
-            stream.handler = method.stream(stream)
-        except Exception:
-            _log.exception("unhandled exception while opening a stream", path=head.path)
-            stream.fail(INTERNAL_ERROR)
-        if stream.over:
-            stream.part()
-        elif message is not None:
-            stream.take_message(message)
+        stream.open(head.route.target)
+        if message is not None:
+            stream.on_message(message)
 
-    def _cancel(self, stream_id: int) -> None:
-        call = (
-            self.calls.get(stream_id)
-            or self.streams.get(stream_id)
-            or self.pages.get(stream_id)
-        )
-        if call is not None:
-            call.cancel()
+    def _final_output(self) -> bytes:
+        return b"" if self._preface_bytes_left > 0 else super()._final_output()
 
-    def _http(self, request: HttpRequest) -> None:
-        assert self.serving.http is not None, "asked for by the limits"
-        answer = Http2Answer(self, request.stream_id)
-        answer.give_up = self.serving.http.serve(
-            request.method,
-            request.path,
-            request.headers,
-            request.body,
-            answer,
-            secure=is_secure(self.transport),
-        )
+    def _receive_http1(self, http1: Http1, data: bytes) -> None:
+        http1.receive(data)
+        self._track_partial(http1.buffered_bytes)
 
-    def _other_protocol(self, data: bytes) -> None:
-        assert self.transport is not None
-        if self.serving.http is None:
-            _log.warn("connection ended", peer=self.peer_name, reason="no HTTP/2")
-            self.close()
-            return
-        self._http1 = Http1(
-            self.loop,
-            self.transport,
-            self.serving.http,
-            self.serving.limits.body_bytes_max,
-        )
-        self._receive_http1(data)
-
-    def _receive_http1(self, data: bytes) -> None:
-        assert self._http1 is not None
-        self._http1.receive(data)
-        kept = self._http1.kept_bytes
-        self.serving.unfinished.set(self, kept if kept > SMALL_ANSWER_BYTES else 0)
-
-    def _set_reading(self) -> None:
-        reading = not (self._choked or self._busy)
-        if reading == self._reading or self.transport is None or self.closing:
+    def _update_reading(self) -> None:
+        reading = not (self._output_full or self._requests_full)
+        if reading == self._reading or self.closing:
             return
         self._reading = reading
         if reading:
             self.transport.resume_reading()
         else:
             self.transport.pause_reading()
-        self._count_unfinished()
+        self._track_partial(self.connection.kept_bytes)
 
-    def _count_unfinished(self) -> None:
+    def _track_partial(self, size: int) -> None:
         """Account for the memory held by partially received requests."""
-        kept = self.connection.kept_bytes if self._reading else 0
-        self._is_unfinished = kept > SMALL_ANSWER_BYTES
-        self.serving.unfinished.set(self, kept if self._is_unfinished else 0)
-
-    # Time.
+        self._has_partial = self._reading and size > SMALL_MESSAGE_BYTES
+        self.server.partial_requests.set(self, size if self._has_partial else 0)
 
     def _set_deadline(self, expires: float) -> None:
         if self._deadline_timer is not None:
@@ -455,7 +379,7 @@ class ServerLink(Link):
         self._deadline_timer = self.loop.call_at(expires, self._expire)
 
     def _expire(self) -> None:
-        """End expired calls, and set the timer for the next deadline."""
+        """Fail expired calls and rearm the timer."""
         self._deadline_timer = None
         self._deadline = earliest = inf
         now = self._time()
@@ -467,4 +391,4 @@ class ServerLink(Link):
             elif call.expires < earliest:
                 earliest = call.expires
         if earliest < self._deadline:
-            self._set_deadline(max(earliest, now + DEADLINE_GRAIN_S))
+            self._set_deadline(max(earliest, now + DEADLINE_RESOLUTION_S))

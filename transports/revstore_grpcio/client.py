@@ -1,19 +1,20 @@
-"""A client on grpcio: requests and responses as bytes, API errors as ApiError.
+"""The "grpcio" client.
 
-A call is passed to grpcio only when the connection is established. So a call that fails
-earlier was certainly not sent, which grpcio's own UNAVAILABLE does not tell.
+grpcio's UNAVAILABLE does not say whether a call was sent. We therefore wait for the
+connection before starting a call, so that any earlier failure is known to be NotSent.
 """
 
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 import grpc
 import grpc.aio
 
-from revstore.errors import ApiError, ConfigError
+from revstore.errors import ApiError, Code, ConfigError
 from revstore.interfaces.channel import (
     NO_METADATA,
     Channel,
@@ -22,12 +23,14 @@ from revstore.interfaces.channel import (
     ChannelTls,
     NotSent,
 )
+from revstore_net import deadlines
+from revstore_net.channels import CHANNEL_CLOSED
 from revstore_net.tls import read_pem
 
 CONNECT_TIMEOUT_S = 5.0
 RECONNECT_MIN_MS = 100
 RECONNECT_MAX_MS = 1000
-RETRIED_WITHIN_S = 2 * RECONNECT_MAX_MS / 1000
+RECONNECT_WAIT_S = 2 * RECONNECT_MAX_MS / 1000
 
 _UNBOUNDED = (
     ("grpc.max_receive_message_length", -1),
@@ -35,30 +38,21 @@ _UNBOUNDED = (
 )
 _READY = grpc.ChannelConnectivity.READY
 _FAILED = grpc.ChannelConnectivity.TRANSIENT_FAILURE
-_DEADLINE_EXCEEDED = grpc.StatusCode.DEADLINE_EXCEEDED.value[0]
 
 
 _BROKEN = "Internal error from Core"
-"""Message of grpcio's INTERNAL error for a call that starts while its connection
-breaks. It does not come from the server.
-"""
+"""The INTERNAL error that grpcio raises locally if a connection breaks mid-call."""
 
 
 def _api_error(error: grpc.aio.AioRpcError) -> ApiError:
     details = error.details() or ""
     if details == _BROKEN:
-        return ApiError(
-            grpc.StatusCode.UNAVAILABLE.value[0], f"connection lost: {details}"
-        )
+        return ApiError(Code.UNAVAILABLE, f"connection lost: {details}")
     return ApiError(error.code().value[0], details)
 
 
-def _pairs(metadata: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
-    return tuple(metadata.items())
-
-
 class GrpcioClientStream(ChannelStream):
-    """The client's end of a streaming call."""
+    """The client side of a streaming call."""
 
     def __init__(self, call: Any) -> None:
         self._call = call
@@ -69,7 +63,7 @@ class GrpcioClientStream(ChannelStream):
         except grpc.aio.AioRpcError as error:
             raise _api_error(error) from error
         except asyncio.InvalidStateError as error:
-            raise await self._outcome() from error
+            raise await self._status() from error
 
     async def half_close(self) -> None:
         await self._call.done_writing()
@@ -81,15 +75,15 @@ class GrpcioClientStream(ChannelStream):
             raise _api_error(error) from error
         if message is not grpc.aio.EOF:
             return bytes(message)
-        outcome = await self._outcome()
-        if outcome.code:
-            raise outcome
+        status = await self._status()
+        if status.code:
+            raise status
         return None
 
     async def cancel(self) -> None:
         self._call.cancel()
 
-    async def _outcome(self) -> ApiError:
+    async def _status(self) -> ApiError:
         code = await self._call.code()
         return ApiError(code.value[0], await self._call.details() or "")
 
@@ -119,39 +113,38 @@ class GrpcioClient(Channel):
 
     async def connect(self) -> None:
         if self._closed:
-            raise NotSent("the channel was closed")
+            raise NotSent(CHANNEL_CLOSED)
         if self._channel.get_state(try_to_connect=True) is _READY:
             return
         try:
             async with asyncio.timeout(self._connect_timeout_s):
-                await self._until_ready()
+                await self._wait_ready()
         except TimeoutError:
-            text = f"cannot connect to {self._url}: no answer in time"
-            raise NotSent(text) from None
+            raise NotSent(f"cannot connect to {self._url}: timed out") from None
 
-    async def _until_ready(self) -> None:
+    async def _wait_ready(self) -> None:
         channel = self._channel
-        nothing = f"cannot connect to {self._url}: nothing answers"
-        begun = False
+        unreachable = f"cannot connect to {self._url}: the server is unreachable"
+        attempted = False
         while True:
             try:
                 state = channel.get_state(try_to_connect=True)
                 if state is _READY:
                     return
                 if state is not _FAILED:
-                    begun = True
+                    attempted = True
                     await channel.wait_for_state_change(state)
                     continue
-                if begun:
-                    raise NotSent(nothing)
-                # This failure is old: grpcio is already reconnecting, and only reports
-                # when it succeeds.
-                async with asyncio.timeout(RETRIED_WITHIN_S):
+                if attempted:
+                    raise NotSent(unreachable)
+                # This failure is stale. grpcio is already reconnecting, but only
+                # changes state if it succeeds.
+                async with asyncio.timeout(RECONNECT_WAIT_S):
                     await channel.wait_for_state_change(state)
             except TimeoutError:
-                raise NotSent(nothing) from None
+                raise NotSent(unreachable) from None
             except grpc.aio.UsageError as error:
-                raise NotSent("the channel was closed") from error
+                raise NotSent(CHANNEL_CLOSED) from error
 
     async def close(self) -> None:
         self._closed = True
@@ -165,46 +158,38 @@ class GrpcioClient(Channel):
         timeout_s: float | None = None,
     ) -> bytes:
         if self._closed or self._channel.get_state() is not _READY:
-            timeout_s = await self._connect_within(timeout_s)
+            start = time.monotonic()
+            try:
+                async with asyncio.timeout(timeout_s):
+                    await self.connect()
+            except TimeoutError:
+                raise deadlines.PASSED.fresh() from None
+            if timeout_s is not None:
+                timeout_s = max(timeout_s - (time.monotonic() - start), 0.001)
         method: Any = self._channel.unary_unary(path)
         try:
-            call = method(message, metadata=_pairs(metadata), timeout=timeout_s)
+            call = method(message, metadata=tuple(metadata.items()), timeout=timeout_s)
             return bytes(await call)
         except grpc.aio.AioRpcError as error:
             raise _api_error(error) from error
-
-    async def _connect_within(self, timeout_s: float | None) -> float | None:
-        """Connect; return the remaining time of a call."""
-        if timeout_s is None:
-            await self.connect()
-            return None
-        clock = asyncio.get_running_loop().time
-        deadline = clock() + timeout_s
-        try:
-            async with asyncio.timeout(timeout_s):
-                await self.connect()
-        except TimeoutError:
-            text = "context deadline exceeded"
-            raise ApiError(_DEADLINE_EXCEEDED, text) from None
-        return max(deadline - clock(), 0.001)
 
     async def server_stream(
         self, path: str, message: bytes, metadata: Mapping[str, str] = NO_METADATA
     ) -> GrpcioClientStream:
         await self.connect()
         method: Any = self._channel.unary_stream(path)
-        return GrpcioClientStream(method(message, metadata=_pairs(metadata)))
+        return GrpcioClientStream(method(message, metadata=tuple(metadata.items())))
 
     async def bidi_stream(
         self, path: str, metadata: Mapping[str, str] = NO_METADATA
     ) -> GrpcioClientStream:
         await self.connect()
         method: Any = self._channel.stream_stream(path)
-        return GrpcioClientStream(method(metadata=_pairs(metadata)))
+        return GrpcioClientStream(method(metadata=tuple(metadata.items())))
 
 
 def open_channel(url: str, options: ChannelOptions) -> GrpcioClient:
-    """Open a channel with TLS from PEM files. Raises: ConfigError."""
+    """Create a channel from ``ChannelOptions``. Raises: ConfigError."""
     settings: list[tuple[str, Any]] = [
         ("grpc.use_local_subchannel_pool", 1),
         ("grpc.initial_reconnect_backoff_ms", RECONNECT_MIN_MS),
@@ -229,8 +214,8 @@ def open_channel(url: str, options: ChannelOptions) -> GrpcioClient:
 def _credentials(tls: ChannelTls) -> grpc.ChannelCredentials:
     if tls.insecure_skip_verify:
         raise ConfigError(
-            "grpcio always verifies the server's certificate; name the CA file that "
-            "signed it instead of skipping the verification"
+            "grpcio always verifies the server's certificate; specify a CA file "
+            "instead of skipping verification"
         )
     if bool(tls.cert_file) != bool(tls.key_file):
         raise ConfigError("a client certificate and its key must be set together")

@@ -1,4 +1,4 @@
-"""Registers the transport plugin "grpcio"."""
+"""Registers the "grpcio" transport plugin."""
 
 from __future__ import annotations
 
@@ -21,15 +21,13 @@ def make(options: NoOptions) -> Transport:
         if error.name is None or error.name.partition(".")[0] != "grpc":
             raise
         raise PluginError(
-            'the transport "grpcio" needs the package grpcio: '
-            'pip install "revstore[grpc]"'
+            'the "grpcio" transport requires grpcio: pip install "revstore[grpc]"'
         ) from error
     return GrpcioTransport()
 
 
 @hookimpl
 def revstore_register_transport(register: Callable[[TransportPlugin], None]) -> None:
-    """Register "grpcio"."""
     register(
         TransportPlugin(
             name="grpcio",

@@ -1,84 +1,91 @@
-"""Server credentials from PEM files, which are checked before the server listens.
+"""TLS credentials and client certificates for the grpcio server.
 
-Certificates can be replaced without a restart: each handshake uses the current files.
+Certificates can be rotated without a restart: each handshake uses the current files.
 If they are invalid, the old certificate stays in use.
 """
 
 from __future__ import annotations
 
+from functools import lru_cache
+from typing import Any
+
 import grpc
 
 from revstore.common.extras import x509_package
 from revstore.errors import ConfigError
-from revstore.interfaces.transport import TlsLimits, TlsOptions
+from revstore.interfaces.transport import TlsOptions
+from revstore_net.certificates import Certificate
 from revstore_net.tls import CertificateFiles, read_pem, server_context
 
 
 def server_credentials(options: TlsOptions) -> grpc.ServerCredentials:
-    """Make the credentials of a listener.
+    """Create the server credentials. Raises: ConfigError.
 
-    A trusted CA makes client certificates mandatory, as in etcd.
-
-    Raises:
-        ConfigError: a file is missing or invalid; the message names it.
+    As in etcd, a trusted CA makes client certificates mandatory.
     """
-    check_limits(options.limits)
-    # Check the files first: grpcio has no useful error messages for them.
-    server_context(options)
-    if options.trusted_ca_file:
-        x509_package("a client certificate with transport grpcio")
-    certificate = read_pem("certificate file", options.cert_file)
-    key = read_pem("key file", options.key_file)
-    authority = None
-    if options.trusted_ca_file:
-        authority = read_pem("trusted CA file", options.trusted_ca_file)
-    configuration = grpc.ssl_server_certificate_configuration(
-        [(key, certificate)], root_certificates=authority
-    )
-    return grpc.dynamic_ssl_server_credentials(
-        configuration,
-        _Fetcher(options, authority),  # type: ignore[arg-type] # None: no change
-        require_client_authentication=authority is not None,
-    )
-
-
-def check_limits(limits: TlsLimits) -> None:
-    """Check that grpcio supports the limits.
-
-    Raises:
-        ConfigError: it does not.
-    """
+    limits = options.limits
     if (
         limits.min_version == "TLS1.3"
         or limits.max_version == "TLS1.2"
         or limits.cipher_suites
     ):
         raise ConfigError(
-            "grpcio cannot restrict TLS versions and cipher suites; leave out "
+            "grpcio cannot restrict TLS versions or cipher suites; remove "
             "tls-min-version, tls-max-version and cipher-suites, or use another "
             "transport"
         )
+    # Validate the files first, because grpcio's own error messages are unhelpful.
+    server_context(options)
+    ca = None
+    if options.trusted_ca_file:
+        x509_package("a client certificate with the grpcio transport")
+        ca = read_pem("trusted CA file", options.trusted_ca_file)
+    files = CertificateFiles(options.cert_file, options.key_file)
 
+    def load() -> grpc.ServerCertificateConfiguration:
+        certificate = read_pem("certificate file", files.cert_file)
+        key = read_pem("key file", files.key_file)
+        return grpc.ssl_server_certificate_configuration([(key, certificate)], ca)
 
-class _Fetcher:
-    """Called before each handshake; returns the files if they have changed.
-
-    grpcio calls it on its own threads, one call at a time.
-    """
-
-    def __init__(self, options: TlsOptions, authority: bytes | None) -> None:
-        self._files = CertificateFiles(options.cert_file, options.key_file)
-        self._authority = authority
-
-    def __call__(self) -> grpc.ServerCertificateConfiguration | None:
-        files = self._files
-        if not files.replaced():
-            return None
+    def reload() -> grpc.ServerCertificateConfiguration | None:
+        # grpcio calls this before each handshake, serially, on its own threads.
         try:
-            certificate = read_pem("certificate file", files.cert_file)
-            key = read_pem("key file", files.key_file)
+            return load() if files.changed() else None
         except ConfigError:
-            return None  # The files were replaced again in between.
-        return grpc.ssl_server_certificate_configuration(
-            [(key, certificate)], root_certificates=self._authority
-        )
+            return None  # The files changed again in the meantime.
+
+    return grpc.dynamic_ssl_server_credentials(
+        load(),
+        reload,  # type: ignore[arg-type] # None means no change
+        require_client_authentication=ca is not None,
+    )
+
+
+def client_certificate(context: Any) -> Certificate:
+    """Return the caller's verified certificate, or {} if there is none."""
+    # grpcio exposes only one common name and omits SAN types, so parse it ourselves.
+    pems = context.auth_context().get("x509_pem_cert")
+    return _parse_certificate(pems[0]) if pems else {}
+
+
+@lru_cache(maxsize=1000)  # Parsing a certificate takes longer than a whole call.
+def _parse_certificate(pem: bytes) -> Certificate:
+    """Convert a certificate to the ``ssl`` module's format, or {} if malformed."""
+    x509: Any = x509_package("a certificate")
+    try:
+        certificate = x509.load_pem_x509_certificate(pem)
+        common = certificate.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
+        names: Any = ()
+        for extension in certificate.extensions:
+            if isinstance(extension.value, x509.SubjectAlternativeName):
+                names = extension.value
+    except ValueError:
+        return {}
+    kinds = {x509.DNSName: "DNS", x509.IPAddress: "IP Address"}
+    return {
+        "serialNumber": f"{certificate.serial_number:X}",
+        "subject": [[("commonName", str(cn.value))] for cn in common],
+        "subjectAltName": [
+            (kinds.get(type(name), "other"), str(name.value)) for name in names
+        ],
+    }

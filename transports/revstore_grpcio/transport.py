@@ -1,22 +1,22 @@
-"""The "grpcio" transport: the service table on grpc.aio, with messages as bytes.
+"""The "grpcio" transport, which serves the service table on grpc.aio.
 
-This is the reference implementation, written for clarity instead of speed.
+This is the reference implementation, written for clarity rather than speed.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 import time
-from collections.abc import Awaitable, Callable, Sequence
-from typing import Any
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Self
 
 import grpc
 import grpc.aio
 
-from revstore.common import descriptors
-from revstore.errors import STOPPED, ApiError, Code, message_too_large
+from revstore.common import descriptors, logs
+from revstore.errors import STOPPED, ApiError, Code, ConfigError, message_too_large
 from revstore.interfaces.channel import Channel, ChannelOptions
 from revstore.interfaces.transport import (
     ClientServer,
@@ -24,228 +24,162 @@ from revstore.interfaces.transport import (
     MethodKind,
     ServeOptions,
     ServiceTable,
-    StreamFunction,
     Transport,
-    UnaryFunction,
 )
 from revstore.interfaces.transport_tools import (
     INTERNAL_ERROR,
     services_of,
     unimplemented,
 )
-from revstore_grpcio.addresses import parse_listen_url
-from revstore_grpcio.calls import (
-    Context,
-    GrpcStream,
-    UnaryCall,
-    abort,
-)
-from revstore_grpcio.certificates import certificate_of_caller
-from revstore_grpcio.limits import LIBRARY_RECEIVE_FACTOR
-from revstore_grpcio.listen import bind
+from revstore_grpcio.calls import Context, GrpcioStream, UnaryCall, abort
 from revstore_grpcio.plugin import CAPABILITIES
-from revstore_grpcio.tls import server_credentials
+from revstore_grpcio.tls import client_certificate, server_credentials
 from revstore_net import deadlines
-from revstore_net.backlog import SMALL_ANSWER_BYTES, TOO_SLOW, Backlog
-from revstore_net.certificates import Certificate
-from revstore_net.listen import client_addresses
-from revstore_net.tls import client_objection
+from revstore_net.addresses import Address, host_port, numeric_host, parse_listen_url
+from revstore_net.backlog import SMALL_MESSAGE_BYTES, TOO_SLOW, Backlog
+from revstore_net.listen import check_unix_socket_unused, client_addresses
+from revstore_net.tls import client_verifier
 
-_log = logging.getLogger(__name__)
+_log = logs.get(__name__)
 
-Handler = Callable[[Any, Context], Awaitable[Any]]
-UnaryHandler = Callable[[bytes, Context], Awaitable[bytes]]
+LIBRARY_RECEIVE_FACTOR = 4
+"""grpcio's own receive limit, as a multiple of ours.
+
+Below it we reject oversized messages ourselves, with etcd's error message. Above it
+clients get grpcio's message instead, which keeps memory bounded.
+"""
+
+_HANDLER_FACTORIES: dict[MethodKind, Callable[[Any], Any]] = {
+    MethodKind.UNARY: grpc.unary_unary_rpc_method_handler,
+    MethodKind.SERVER_STREAM: grpc.unary_stream_rpc_method_handler,
+    MethodKind.BIDI_STREAM: grpc.stream_stream_rpc_method_handler,
+}
 
 
-class TableHandler(grpc.GenericRpcHandler):
-    """Serves one table; handlers are created once per method, not per call."""
+class GrpcioServer(ClientServer, grpc.GenericRpcHandler):
+    """A grpc.aio server."""
 
-    def __init__(
-        self,
-        table: ServiceTable,
-        request_bytes_max: int,
-        objection: Callable[[Certificate], str] | None = None,
-    ) -> None:
-        self.streams: set[GrpcStream] = set()
-        self._backlog = Backlog(time.monotonic)
+    def __init__(self, table: ServiceTable, options: ServeOptions) -> None:
+        self.backlog = Backlog(time.monotonic)
+        self._addresses, tls = client_addresses(options, parse_listen_url)
+        self._credentials = None if tls is None else server_credentials(tls)
+        self._verifier = None if tls is None else client_verifier(tls)
+        self._urls: Sequence[str] = ()
+        self._streams: set[GrpcioStream] = set()
         self._services = services_of(table)
-        self._request_bytes_max = request_bytes_max
-        self._objection = objection
-        self._handlers: dict[str, Any] = {
-            path: self._handler(method) for path, method in table.items()
+        self._size_max = options.request_bytes_max
+        self._handlers = {
+            path: _HANDLER_FACTORIES[method.kind](partial(self._handle, method))
+            for path, method in table.items()
         }
+        self._server: Any = grpc.aio.server(options=_channel_options(options))
+        self._server.add_generic_rpc_handlers((self,))
+
+    async def listen(self) -> Self:
+        """Start accepting connections. Raises: ConfigError."""
+        try:
+            self._urls = tuple(self._bind(address) for address in self._addresses)
+        except BaseException:
+            await self._server.stop(None)
+            raise
+        await self._server.start()
+        return self
+
+    def addresses(self) -> Sequence[str]:
+        return self._urls
+
+    async def drain(self, grace_s: float) -> None:
+        stop = asyncio.create_task(self._server.stop(grace_s))
+        # Streams could run forever, so only unary calls get the grace period. Yield
+        # first so that the server is already rejecting new ones.
+        await asyncio.sleep(0)
+        for stream in tuple(self._streams):
+            stream.cancel(STOPPED)
+        await stop
 
     def service(self, handler_call_details: Any) -> Any:
-        """Return the handler of a call; unknown paths get one that returns an error."""
+        """Return grpcio's handler for a call."""
         path = handler_call_details.method
-        handler = self._handlers.get(path)
-        return handler if handler is not None else self._reject(path)
+        if path in self._handlers:
+            return self._handlers[path]
 
-    def _handler(self, method: Method) -> Any:
-        if method.kind is MethodKind.UNARY:
-            assert method.unary is not None
-            return grpc.unary_unary_rpc_method_handler(
-                self._with_metrics(method, self._unary(method.path, method.unary))
-            )
-        assert method.stream is not None
-        if method.kind is MethodKind.SERVER_STREAM:
-            return grpc.unary_stream_rpc_method_handler(
-                self._with_metrics(
-                    method, self._server_stream(method.path, method.stream)
-                )
-            )
-        return grpc.stream_stream_rpc_method_handler(
-            self._with_metrics(method, self._bidi_stream(method.path, method.stream))
-        )
+        async def reject(_requests: Any, context: Context) -> None:
+            await abort(context, unimplemented(self._services, path))
 
-    def _with_metrics(self, method: Method, handle: Handler) -> Handler:
-        """Wrap a handler to count its calls."""
-        counts, checked = method.counts, self._with_certificate_check(handle)
+        return grpc.stream_stream_rpc_method_handler(reject)
 
-        async def counted(request: Any, context: Context) -> Any:
-            counts.started += 1
-            try:
-                response = await checked(request, context)
-            except BaseException:
-                counts.fail(_status_code(context))
-                raise
-            if context.cancelled():
-                counts.fail(Code.CANCELLED)
+    def _bind(self, address: Address) -> str:
+        target = _bind_target(address)
+        try:
+            if address.tls:
+                port = self._server.add_secure_port(target, self._credentials)
             else:
-                counts.succeeded += 1
-            return response
+                port = self._server.add_insecure_port(target)
+        except RuntimeError as error:
+            raise ConfigError(
+                f"cannot listen on {address.url!r}: the address is in use or not local"
+            ) from error
+        return address.bound_url(port)
 
-        return counted
-
-    def _with_certificate_check(self, handle: Handler) -> Handler:
-        """Wrap a handler to check the client's certificate.
-
-        grpcio cannot reject a certificate that it has verified, so this happens per
-        call.
-        """
-        objection = self._objection
-        if objection is None:
-            return handle
-
-        async def judge(request: Any, context: Context) -> Any:
-            reason = objection(certificate_of_caller(context) or {})
-            if reason:
+    async def _handle(self, method: Method, request: Any, context: Context) -> Any:
+        serve = self._unary if method.kind is MethodKind.UNARY else self._stream
+        method.counts.started += 1
+        try:
+            # grpcio cannot reject a CA-signed certificate during the handshake.
+            verify = self._verifier
+            if verify and (reason := verify(client_certificate(context))):
                 text = f"revstore: certificate rejected: {reason}"
                 await abort(context, ApiError(Code.UNAUTHENTICATED, text))
-            return await handle(request, context)
+            if isinstance(request, bytes) and len(request) > self._size_max:
+                await abort(context, message_too_large(len(request), self._size_max))
+            response = await serve(method, request, context)
+        except BaseException:
+            method.counts.fail(_status_code(context))
+            raise
+        if context.cancelled():
+            method.counts.fail(Code.CANCELLED)
+        else:
+            method.counts.succeeded += 1
+        return response
 
-        return judge
+    async def _unary(self, method: Method, request: bytes, context: Context) -> bytes:
+        if context.time_remaining() == 0:
+            # Don't start an expired call, because some clients will retry it.
+            await abort(context, deadlines.PASSED)
+        assert method.unary is not None
+        call = UnaryCall(context)
+        try:
+            method.unary(call, request)
+        except Exception:
+            _log.exception("unhandled exception in a call", path=method.path)
+            call.fail(INTERNAL_ERROR)
+        result = await call.result()
+        if isinstance(result, ApiError):
+            await abort(context, result)
+        if (size := len(result)) > SMALL_MESSAGE_BYTES:
+            if not self.backlog.has_room(size):
+                await abort(context, TOO_SLOW)
+            self.backlog.add(size)
+            context.add_done_callback(lambda _: self.backlog.add(-size))
+        return result
 
-    def _unary(self, path: str, function: UnaryFunction) -> UnaryHandler:
-        size_max, backlog = self._request_bytes_max, self._backlog
-
-        async def handle(request: bytes, context: Context) -> bytes:
-            if len(request) > size_max:
-                await abort(context, message_too_large(len(request), size_max))
-            if context.time_remaining() == 0:
-                # Some clients retry a call after its deadline. Do not start it.
-                await abort(context, deadlines.PASSED)
-            call = UnaryCall(context)
-            try:
-                function(call, request)
-            except Exception:
-                _log.exception("unhandled exception in the handler of %s", path)
-                call.fail(INTERNAL_ERROR)
-            outcome = call.outcome
-            if outcome is None:
-                outcome = await call.wait()
-            if isinstance(outcome, bytes):
-                size = len(outcome)
-                if size <= SMALL_ANSWER_BYTES:
-                    return outcome
-                if backlog.has_room(size):
-                    backlog.add(size)
-                    context.add_done_callback(lambda _: backlog.add(-size))
-                    return outcome
-                outcome = TOO_SLOW
-            await abort(context, outcome)
-            raise AssertionError("abort does not return")
-
-        return handle
-
-    def _server_stream(
-        self, path: str, function: StreamFunction
-    ) -> Callable[[bytes, Context], Awaitable[None]]:
-        size_max = self._request_bytes_max
-
-        async def handle(request: bytes, context: Context) -> None:
-            if len(request) > size_max:
-                await abort(context, message_too_large(len(request), size_max))
-            stream = self._open(path, function, context)
-            try:
-                if not stream.over:
-                    stream.guard("on_message", request)
-                await stream.write_out()
-            finally:
-                self.streams.discard(stream)
-
-        return handle
-
-    def _bidi_stream(
-        self, path: str, function: StreamFunction
-    ) -> Callable[[Any, Context], Awaitable[None]]:
-        size_max = self._request_bytes_max
-
-        async def handle(_requests: Any, context: Context) -> None:
-            stream = self._open(path, function, context)
-            reader = asyncio.create_task(stream.read_in(size_max))
-            try:
-                await stream.write_out()
-            finally:
-                self.streams.discard(stream)
+    async def _stream(self, method: Method, request: Any, context: Context) -> None:
+        stream = GrpcioStream(context, self.backlog)
+        self._streams.add(stream)
+        stream.open(method)
+        reader = None
+        if method.kind is MethodKind.BIDI_STREAM:
+            reader = asyncio.create_task(stream.read_loop(self._size_max))
+        elif not stream.done:
+            stream.notify("on_message", request)
+        try:
+            await stream.write_loop()
+        finally:
+            self._streams.discard(stream)
+            if reader is not None:
                 reader.cancel()
                 with contextlib.suppress(asyncio.CancelledError):
                     await reader
-
-        return handle
-
-    def _open(
-        self, path: str, function: StreamFunction, context: Context
-    ) -> GrpcStream:
-        stream = GrpcStream(context, self._backlog)
-        self.streams.add(stream)
-        try:
-            stream.handler = function(stream)
-        except Exception:
-            _log.exception("unhandled exception while opening a stream of %s", path)
-            stream.fail(INTERNAL_ERROR)
-        return stream
-
-    def _reject(self, path: str) -> Any:
-        error = unimplemented(self._services, path)
-
-        async def handle(_requests: Any, context: Context) -> None:
-            await abort(context, error)
-
-        return grpc.stream_stream_rpc_method_handler(handle)
-
-
-class GrpcioServer(ClientServer):
-    """A running grpc.aio server."""
-
-    def __init__(
-        self, server: Any, handler: TableHandler, addresses: Sequence[str]
-    ) -> None:
-        self._server = server
-        self._handler = handler
-        self._addresses = tuple(addresses)
-
-    def addresses(self) -> Sequence[str]:
-        return self._addresses
-
-    async def drain(self, grace_s: float) -> None:
-        stopping = asyncio.create_task(self._server.stop(grace_s))
-        # Streams last as long as their clients want, so only unary calls get the grace
-        # period. Streams end at once, after the listener has begun to reject new ones.
-        await asyncio.sleep(0)
-        for stream in tuple(self._handler.streams):
-            stream.cancel(STOPPED)
-        await stopping
 
 
 class GrpcioTransport(Transport):
@@ -256,19 +190,7 @@ class GrpcioTransport(Transport):
     async def serve_clients(
         self, table: ServiceTable, options: ServeOptions
     ) -> GrpcioServer:
-        addresses, tls = client_addresses(options, parse_listen_url)
-        credentials = None if tls is None else server_credentials(tls)
-        objection = None if tls is None else client_objection(tls)
-        handler = TableHandler(table, options.request_bytes_max, objection)
-        server = grpc.aio.server(options=_channel_options(options))
-        server.add_generic_rpc_handlers((handler,))
-        try:
-            urls = [bind(server, address, credentials) for address in addresses]
-        except BaseException:
-            await server.stop(None)
-            raise
-        await server.start()
-        return GrpcioServer(server, handler, urls)
+        return await GrpcioServer(table, options).listen()
 
     def open_channel(self, url: str, options: ChannelOptions) -> Channel:
         from revstore_grpcio.client import open_channel
@@ -276,8 +198,17 @@ class GrpcioTransport(Transport):
         return open_channel(url, options)
 
 
+def _bind_target(address: Address) -> str:
+    if address.path:
+        check_unix_socket_unused(address)  # grpcio would silently replace it.
+        return f"unix:{address.path}"
+    # Given a host name, grpcio succeeds if it can bind any of its addresses, which
+    # would hide "already in use" errors.
+    return host_port(numeric_host(address), address.port)
+
+
 def _status_code(context: Context) -> int:
-    """Return the status of a finished call; CANCELLED if the client ended it."""
+    """Return a finished call's status, or CANCELLED if the client aborted it."""
     code = context.code()
     return int(code.value[0]) if isinstance(code, grpc.StatusCode) else Code.CANCELLED
 

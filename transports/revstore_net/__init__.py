@@ -1,1 +1,1 @@
-"""Connections, TLS and links between members; shared by all transports."""
+"""Connection, TLS and peer management shared by all transports."""

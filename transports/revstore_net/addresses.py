@@ -1,15 +1,18 @@
-"""Parses URLs to listen on and to connect to."""
+"""URL parsing and address helpers."""
 
 from __future__ import annotations
 
 import socket
 from collections.abc import Mapping
+from functools import partial
 from urllib.parse import urlsplit
 
 import msgspec
 
 from revstore.common.paths import absolute_path
 from revstore.errors import ConfigError
+
+HTTP_SCHEMES = {"http": False, "https": True}
 
 
 class Address(msgspec.Struct, frozen=True):
@@ -21,28 +24,26 @@ class Address(msgspec.Struct, frozen=True):
     port: int = 0
     path: str = ""
     tls: bool = False
-    """True if the connection is encrypted."""
 
     def bound_url(self, port: int) -> str:
-        """Return the URL with the port that was bound."""
-        if self.path:
-            return self.url
-        host = f"[{self.host}]" if ":" in self.host else self.host
-        return f"{self.scheme}://{host}:{port}"
+        """Return the URL with the port that was actually bound."""
+        return (
+            self.url if self.path else f"{self.scheme}://{host_port(self.host, port)}"
+        )
 
 
 def parse_url(
-    url: str, schemes: Mapping[str, bool], forms: str, what: str = "URL"
+    url: str, schemes: Mapping[str, bool], hint: str, what: str = "URL"
 ) -> Address:
-    """Parse a URL. ``schemes`` maps each scheme to whether it is encrypted.
+    """Parse a URL. ``schemes`` maps each supported scheme to whether it uses TLS.
 
     Raises:
-        ConfigError: the URL is invalid; the message shows the valid ``forms``.
+        ConfigError: the URL is invalid. The message ends with ``hint``.
     """
     if url.startswith("unix://"):
         path = url.removeprefix("unix://")
         if not path:
-            raise ConfigError(f"{what} {url!r} has no path; {forms}")
+            raise ConfigError(f"{what} {url!r} has no path; {hint}")
         return Address(url=url, scheme="unix", path=str(absolute_path(path)))
     try:
         parts = urlsplit(url)
@@ -50,21 +51,30 @@ def parse_url(
         # Check the name here, because a resolver error would not include the URL.
         (host or "").encode("idna")
     except ValueError as error:
-        raise ConfigError(f"{what} {url!r}: {error}; {forms}") from error
+        raise ConfigError(f"{what} {url!r}: {error}; {hint}") from error
     scheme = parts.scheme
     if scheme not in schemes:
-        raise ConfigError(f"{what} {url!r} has no known scheme; {forms}")
+        raise ConfigError(f"{what} {url!r} has an unsupported scheme; {hint}")
     if parts.path not in ("", "/") or parts.query or parts.username:
-        raise ConfigError(f"{what} {url!r} has more than host and port; {forms}")
+        raise ConfigError(f"{what} {url!r} must be just a host and port; {hint}")
     if not host:
-        raise ConfigError(f"{what} {url!r} has no host; {forms}")
+        raise ConfigError(f"{what} {url!r} has no host; {hint}")
     if port is None:
-        raise ConfigError(f"{what} {url!r} has no port; {forms}")
+        raise ConfigError(f"{what} {url!r} has no port; {hint}")
     return Address(url, scheme, host, port, tls=schemes[scheme])
 
 
+def parse_http_url(url: str, what: str = "URL") -> Address:
+    """Parse a gRPC endpoint URL. Raises: ConfigError."""
+    hint = "use http://HOST:PORT, https://HOST:PORT or unix:///PATH"
+    return parse_url(url, HTTP_SCHEMES, hint, what)
+
+
+parse_listen_url = partial(parse_http_url, what="listen URL")
+
+
 def numeric_host(address: Address) -> str:
-    """Return one address to listen on; a name with two would need two ports.
+    """Resolve the host to a single IP address, since two would need two ports.
 
     Raises:
         ConfigError: the name cannot be resolved.
@@ -79,19 +89,6 @@ def numeric_host(address: Address) -> str:
     return next((host for host in hosts if ":" not in host), hosts[0])
 
 
-def unix_socket_in_use(path: str) -> bool:
-    """Return True if a server is listening on a Unix socket."""
-    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
-        try:
-            probe.connect(path)
-        except OSError:
-            return False
-    return True
-
-
-def name_of(infos: object) -> str:
-    """Format the ``peername`` of a socket for the log."""
-    if isinstance(infos, tuple):
-        host, port = infos[0], infos[1]
-        return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-    return f"unix:{infos or ''}"
+def host_port(host: str, port: int) -> str:
+    """Join a host and port, putting IPv6 addresses in brackets."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

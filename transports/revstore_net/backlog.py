@@ -1,15 +1,15 @@
-"""Limits the memory used by responses that clients do not read.
+"""Bounds the memory held by responses that clients have not read.
 
-A second instance limits incomplete requests.
+Servers use a second instance to bound partially received requests.
 
 Invariants:
 
-1. All clients of a server share ``bytes_max``. When it is exceeded, clients that have
-   read nothing for ``STALL_S`` are disconnected, starting with the slowest.
-2. If that is not enough, large responses are rejected (``TOO_SLOW``). Small ones and
-   messages of streams are still queued.
-3. Above twice the limit, clients are disconnected even if they have only just stopped
-   reading. Their watches resume where they were when they reconnect.
+1. All clients share ``bytes_max``. Once it is exceeded, clients that have read nothing
+   for ``STALL_S`` are disconnected, longest-stalled first.
+2. If that is not enough, large responses fail with ``TOO_SLOW``. Small responses and
+   stream messages are still queued.
+3. Above twice the limit, even clients that have only just stalled are disconnected.
+   Their watches pick up where they left off when they reconnect.
 4. A response larger than the limit is allowed if nothing else is queued; otherwise it
    could never be sent.
 """
@@ -18,84 +18,64 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import Protocol
 
 from revstore.common import logs
 from revstore.errors import ApiError, Code
+from revstore_net.link import BaseLink
 
 BACKLOG_BYTES_MAX = 256 * 1024 * 1024
-SMALL_ANSWER_BYTES = 64 * 1024
+SMALL_MESSAGE_BYTES = 64 * 1024
 
 STREAM_QUEUE_BYTES_MAX = 1024 * 1024
-"""Maximum bytes queued in one stream before it is not writable (T-03)."""
+"""A stream stops being writable once this many bytes are queued (T-03)."""
 STREAM_QUEUE_BYTES_FLOOR = 64 * 1024
-"""The same while more than ``STREAMS_BYTES_MAX`` is queued for all clients together."""
+"""The lower limit that applies while the total backlog exceeds STREAMS_BYTES_MAX."""
 STREAMS_BYTES_MAX = 64 * 1024 * 1024
 STALL_S = 5.0
 
 TOO_SLOW = ApiError(
     Code.RESOURCE_EXHAUSTED,
     f"revstore: the response is too large while {BACKLOG_BYTES_MAX // 1024**2} MiB "
-    "of responses wait for slow clients; request less, or retry later",
+    "of responses are queued for slow clients; request less data or retry later",
 )
-"""etcd clients never retry a write on this error; the call may have run."""
+"""The call may have run, so use a code on which etcd clients never retry writes."""
 
-NEVER_READ = "it is not reading its responses"
-NEVER_FINISHED = "it does not finish its requests"
 
 _log = logs.get(__name__)
 
 
-class SlowClient(Protocol):
-    """A connection whose client does not read its responses."""
-
-    def abort(self) -> None:
-        """Close immediately and drop the queued data."""
-        ...
-
-
 class Backlog:
-    """Bytes queued for the clients of one server."""
+    """Tracks the bytes queued for a server's clients."""
 
     def __init__(
         self,
         time: Callable[[], float],
         bytes_max: int = BACKLOG_BYTES_MAX,
-        reason: str = NEVER_READ,
+        reason: str = "it is not reading its responses",
     ) -> None:
         self.total = 0
         self._reason = reason
         self._time = time
         self._bytes_max = bytes_max
-        self._waiting: OrderedDict[SlowClient, tuple[int, float]] = OrderedDict()
-        """Queued bytes, and when the client last read some; the oldest first."""
+        self._clients: OrderedDict[BaseLink, tuple[int, float]] = OrderedDict()
+        """Each client's queued bytes and last read time, oldest first."""
 
-    def set(self, client: SlowClient, count: int) -> None:
-        """Record how much is queued for a client."""
-        known = self._waiting.get(client)
-        if known is None:
-            if count:
-                self._waiting[client] = count, self._time()
-                self.total += count
-                if self.total > self._bytes_max:
-                    self._evict(0)
-            return
-        before, since = known
-        self.total += count - before
-        if count > before and self.total > self._bytes_max:
-            self._waiting[client] = count, since
-            self._evict(0)
-            return
+    def set(self, client: BaseLink, count: int) -> None:
+        """Record how many bytes are queued for a client."""
+        previous, since = self._clients.get(client, (0, 0.0))
+        self.total += count - previous
         if not count:
-            del self._waiting[client]
-        elif count < before:
-            self._waiting[client] = count, self._time()
-            self._waiting.move_to_end(client)
+            self._clients.pop(client, None)
+        elif not previous or count < previous:
+            self._clients[client] = count, self._time()
+            self._clients.move_to_end(client)
         else:
-            self._waiting[client] = count, since
+            self._clients[client] = count, since
+        if count > previous and self.total > self._bytes_max:
+            self._evict(0)
 
     def add(self, count: int) -> None:
-        """Add bytes of clients that cannot be disconnected; negative when sent."""
+        """Adjust the total for a client that cannot be disconnected."""
         self.total += count
 
     def is_writable(self, queued: int) -> bool:
@@ -113,18 +93,18 @@ class Backlog:
 
     def _evict(self, size: int) -> None:
         """Disconnect clients according to invariants 1 and 3."""
-        latest = self._time() - STALL_S
+        cutoff = self._time() - STALL_S
         # A single client may have a response of any size (invariant 4).
-        least = 0 if size else 1
-        while len(self._waiting) > least and self.total + size > self._bytes_max:
-            client, (count, since) = next(iter(self._waiting.items()))
-            if since > latest and self.total <= 2 * self._bytes_max:
+        keep = 0 if size else 1
+        while len(self._clients) > keep and self.total + size > self._bytes_max:
+            client, (count, since) = next(iter(self._clients.items()))
+            if since > cutoff and self.total <= 2 * self._bytes_max:
                 return
             _log.warn(
                 f"client disconnected: {self._reason}",
-                peer=getattr(client, "peer_name", ""),
-                waiting_bytes=count,
-                all_waiting_bytes=self.total,
+                peer=client.peer_name,
+                queued_bytes=count,
+                total_queued_bytes=self.total,
             )
             self.set(client, 0)
             client.abort()

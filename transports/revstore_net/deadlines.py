@@ -1,11 +1,10 @@
-"""Deadlines of calls.
+"""Call deadlines.
 
-The client enforces its deadline with its own timer, and the server must not do it
-earlier. If a call ends with DEADLINE_EXCEEDED or CANCELLED before the client's own
-deadline, etcd's Go client retries it, even a put. Two timers never agree exactly. So
-the server keeps a call for longer, and then ends it with a status that clients do not
-confuse with their own deadline. ``docs/design/statuses.md`` has the rules of each
-client.
+The client enforces its deadline with its own timer, and the server must never beat it.
+If a call fails with DEADLINE_EXCEEDED or CANCELLED before the client's deadline, etcd's
+Go client retries it, even if it is a put. Since two timers never agree exactly, the
+server waits out a grace period and then uses a status that clients cannot mistake for
+their own deadline. See ``docs/design/statuses.md`` for each client's behavior.
 """
 
 from __future__ import annotations
@@ -14,11 +13,7 @@ from revstore import errors
 from revstore.errors import ApiError
 
 GRACE_S = 5.0
-"""Time that a server keeps a call after its deadline.
-
-It covers coarse timers, network latency, and pauses of the client's process. Normally
-the client resets its call long before.
-"""
+"""Allows for coarse timers, network latency and pauses in the client process."""
 
 EXPIRED = errors.TIMEOUT
 """Status for a call that the client has not cancelled after its deadline."""

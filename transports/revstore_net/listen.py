@@ -1,8 +1,8 @@
-"""Listening sockets for a protocol, either on all URLs or on none.
+"""Listening sockets.
 
-``asyncio.Server`` has two defects. If it is closed while a connection is being
-accepted, that connection is never closed (``Server._attach`` in Python 3.11). And it
-does not report failed TLS handshakes, which operators need to see.
+We avoid ``asyncio.Server`` for two reasons. It leaks a connection that is being
+accepted while the server closes (``Server._attach`` in Python 3.11), and it does not
+report failed TLS handshakes, which operators need to see.
 """
 
 from __future__ import annotations
@@ -21,7 +21,8 @@ from revstore.common import descriptors, logs
 from revstore.errors import ConfigError
 from revstore.interfaces.peers import PeerOptions
 from revstore.interfaces.transport import ServeOptions, TlsOptions
-from revstore_net.addresses import Address, numeric_host, unix_socket_in_use
+from revstore_net.addresses import Address, numeric_host
+from revstore_net.link import CLOSE_S, HANDSHAKE_TIMEOUT_S
 
 _log = logs.get(__name__)
 
@@ -29,63 +30,53 @@ BACKLOG = 512
 ACCEPT_MAX = 64
 """Connections accepted per event loop iteration."""
 ACCEPT_RETRY_S = 1.0
-"""Pause after the process ran out of file descriptors."""
-REFUSALS_LOG_S = 10.0
-"""Minimum interval between log messages about rejected connections."""
-HANDSHAKE_TIMEOUT_S = 10.0
-CLOSE_S = 1.0
-"""Timeout for the start and for the end of TLS."""
+"""How long to stop accepting after running out of file descriptors."""
+REJECTION_LOG_INTERVAL_S = 10.0
 
 _EXHAUSTED = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 
 
 ParseUrl = Callable[[str], Address]
-"""Parses a URL to listen on. Raises: ConfigError."""
+
+
+def listen_addresses(
+    options: ServeOptions | PeerOptions, parse: ParseUrl
+) -> list[Address]:
+    """Parse and validate the listen URLs. Raises: ConfigError."""
+    kind = "peer" if isinstance(options, PeerOptions) else "client"
+    if not options.urls:
+        raise ConfigError(f"no {kind} URL to listen on; specify at least one")
+    addresses = [parse(url) for url in options.urls]
+    for address in addresses:
+        if address.tls and options.tls is None:
+            raise ConfigError(
+                f"{kind} URL {address.url!r} needs a certificate and a key"
+            )
+    return addresses
 
 
 def client_addresses(
     options: ServeOptions, parse: ParseUrl
 ) -> tuple[list[Address], TlsOptions | None]:
-    """Return the addresses for clients, and the TLS options that they need.
-
-    Raises:
-        ConfigError: there is no address, or one needs TLS and there is no certificate.
-    """
-    if not options.urls:
-        raise ConfigError("no client URL to listen on; name at least one")
-    addresses = [parse(url) for url in options.urls]
-    secret = next((address for address in addresses if address.tls), None)
-    if secret is None:
-        return addresses, None
-    if options.tls is None:
-        raise ConfigError(
-            f"listen URL {secret.url!r} needs a certificate and a key; name both files"
-        )
-    return addresses, options.tls
+    """Return the listen addresses, plus the TLS options if any address uses TLS."""
+    addresses = listen_addresses(options, parse)
+    return addresses, options.tls if any(a.tls for a in addresses) else None
 
 
-def peer_addresses(options: PeerOptions, parse: ParseUrl) -> list[Address]:
-    """Return the addresses for other members.
-
-    Raises:
-        ConfigError: there is no address, or one needs TLS and there is no certificate.
-    """
-    if not options.urls:
-        raise ConfigError("no peer URL to listen on; name at least one")
-    addresses = [parse(url) for url in options.urls]
-    secret = next((address for address in addresses if address.tls), None)
-    if secret is not None and options.tls is None:
-        raise ConfigError(
-            f"peer URL {secret.url!r} needs a certificate, a key and a trusted CA; "
-            "name the three files"
-        )
-    return addresses
+def check_unix_socket_unused(address: Address) -> None:
+    """Raise ConfigError if another server is listening on the Unix socket."""
+    with socket.socket(socket.AF_UNIX) as probe:
+        try:
+            probe.connect(address.path)
+        except OSError:
+            return
+    raise ConfigError(f"cannot listen on {address.url!r}: another server is using it")
 
 
 class Listener:
-    """The listening sockets of one server, for clients or for other members.
+    """A server's listening sockets for either clients or peers.
 
-    Some file descriptors are reserved for storage, more of them from clients.
+    Some file descriptors are reserved for storage. Clients hit the limit before peers.
     """
 
     def __init__(self, endpoint: Literal["client", "peer"] = "client") -> None:
@@ -94,62 +85,49 @@ class Listener:
         if endpoint == "peer":
             self._reserved = descriptors.RESERVED_FROM_MEMBERS
         self._ceiling = 0
-        self._refused = 0
+        self._rejected = 0
         """Connections rejected since the last log message."""
-        self._refusal_logged = -REFUSALS_LOG_S
+        self._last_logged = -REJECTION_LOG_INTERVAL_S
         self.urls: list[str] = []
         self._loop = asyncio.get_running_loop()
         self._sockets: list[socket.socket] = []
         self._paths: list[str] = []
-        self._arrivals: dict[asyncio.Task[None], socket.socket] = {}
+        self._accepting: dict[asyncio.Task[None], socket.socket] = {}
         self._handshakes: set[asyncio.Task[None]] = set()
-        """The accept tasks that are in a TLS handshake."""
         self._timers: set[asyncio.TimerHandle] = set()
         self._factory: Callable[[], asyncio.Protocol] = asyncio.Protocol
 
-    async def open(
+    def open(
         self,
         addresses: Sequence[Address],
         factory: Callable[[], asyncio.Protocol],
         context: ssl.SSLContext | None,
     ) -> None:
-        """Listen on each address.
-
-        Raises:
-            ConfigError: an address cannot be used; no socket is open then.
-        """
+        """Listen on all of the addresses or none of them. Raises: ConfigError."""
         self._factory = factory
         self._ceiling = descriptors.ceiling(self._reserved)
         try:
             for address in addresses:
-                bound = _bind_path(address) if address.path else _bind(address)
-                self._sockets.append(bound)
-                if address.path:
-                    self._paths.append(address.path)
-                    self.urls.append(address.url)
-                else:
-                    self.urls.append(address.bound_url(bound.getsockname()[1]))
-                try:
-                    bound.listen(BACKLOG)
-                except OSError as error:
-                    raise _cannot_listen(address, error) from error
-                self._watch(bound, context if address.tls else None)
+                self._watch(self._listen(address), context if address.tls else None)
+        except OSError as error:
+            self.close()
+            reason = error.strerror or str(error)
+            raise ConfigError(f"cannot listen on {address.url!r}: {reason}") from error
         except BaseException:
             self.close()
             raise
 
     def close(self) -> None:
-        """Stop listening; connections stay open. Call ``settle`` next."""
+        """Stop listening; connections stay open. Call ``wait_closed`` next."""
         for timer in self._timers:
             timer.cancel()
         self._timers.clear()
-        for bound in self._sockets:
-            self._loop.remove_reader(bound.fileno())
-            bound.close()
+        for listener in self._sockets:
+            self._loop.remove_reader(listener.fileno())
+            listener.close()
         self._sockets.clear()
-        # Cancel only handshakes; the others finish in a moment. If a task whose
-        # protocol is already connected were cancelled, uvloop would never report the
-        # end of the connection.
+        # Only cancel TLS handshakes; the other tasks are about to finish. uvloop never
+        # calls connection_lost if a task is cancelled after its protocol connects.
         for task in self._handshakes:
             task.cancel()
         for path in self._paths:
@@ -157,57 +135,83 @@ class Listener:
                 os.unlink(path)
         self._paths.clear()
 
-    async def settle(self) -> None:
-        """Wait until no connection is being accepted any more."""
-        if self._arrivals:
-            await asyncio.wait(tuple(self._arrivals))
+    async def wait_closed(self) -> None:
+        """Wait for in-progress accepts to finish."""
+        if self._accepting:
+            await asyncio.wait(tuple(self._accepting))
 
-    def _watch(self, bound: socket.socket, context: ssl.SSLContext | None) -> None:
-        self._loop.add_reader(bound.fileno(), self._accept, bound, context)
+    def _listen(self, address: Address) -> socket.socket:
+        if address.path:
+            check_unix_socket_unused(address)
+            with contextlib.suppress(FileNotFoundError):
+                if stat.S_ISSOCK(os.stat(address.path).st_mode):
+                    os.unlink(address.path)
+            sock = socket.socket(socket.AF_UNIX)
+            self._sockets.append(sock)
+            sock.bind(address.path)
+            self._paths.append(address.path)
+            self.urls.append(address.url)
+        else:
+            host = numeric_host(address)
+            family = socket.AF_INET6 if ":" in host else socket.AF_INET
+            # asyncio only disables Nagle's algorithm if the protocol is explicit.
+            sock = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
+            self._sockets.append(sock)
+            # Allow a restart while old connections are still closing. This does not
+            # let two servers share a port.
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            sock.bind((host, address.port))
+            self.urls.append(address.bound_url(sock.getsockname()[1]))
+        sock.setblocking(False)
+        sock.listen(BACKLOG)
+        return sock
 
-    def _accept(self, bound: socket.socket, context: ssl.SSLContext | None) -> None:
+    def _watch(self, listener: socket.socket, context: ssl.SSLContext | None) -> None:
+        self._loop.add_reader(listener.fileno(), self._accept, listener, context)
+
+    def _accept(self, listener: socket.socket, context: ssl.SSLContext | None) -> None:
         for _ in range(ACCEPT_MAX):
             try:
-                sock, _address = bound.accept()
+                sock, _address = listener.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 return
             except OSError as error:
                 _log.error("cannot accept connections", reason=str(error))
                 if error.errno in _EXHAUSTED:
-                    self._pause(bound, context)
+                    self._pause(listener, context)
                 return
             if sock.fileno() >= self._ceiling:
                 self._reject(sock)
                 continue
             sock.setblocking(False)
             task = self._loop.create_task(self._establish(sock, context))
-            self._arrivals[task] = sock
+            self._accepting[task] = sock
             if context is not None:
                 self._handshakes.add(task)
             task.add_done_callback(self._on_established)
 
     def _reject(self, sock: socket.socket) -> None:
         """Close a connection, because the remaining file descriptors are reserved."""
-        peer = _name_of(sock)
+        peer = _peer_name(sock)
         sock.close()
-        self._refused += 1
+        self._rejected += 1
         now = self._loop.time()
-        if now - self._refusal_logged >= REFUSALS_LOG_S:
+        if now - self._last_logged >= REJECTION_LOG_INTERVAL_S:
             _log.warn(
-                "connections rejected: the limit of open files is reached; raise it "
+                "connections rejected: open file limit reached; raise it "
                 "(ulimit -n, LimitNOFILE) or close idle clients",
-                count=self._refused,
+                count=self._rejected,
                 last=peer,
                 connections_max=self._ceiling,
-                kept_for_storage=self._reserved,
+                reserved_for_storage=self._reserved,
             )
-            self._refused = 0
-            self._refusal_logged = now
+            self._rejected = 0
+            self._last_logged = now
 
     async def _establish(
         self, sock: socket.socket, context: ssl.SSLContext | None
     ) -> None:
-        peer = _name_of(sock)  # A closed socket has no name.
+        peer = _peer_name(sock)  # A closed socket has no name.
         try:
             await self._loop.connect_accepted_socket(
                 self._factory,
@@ -223,65 +227,24 @@ class Listener:
             sock.close()
 
     def _on_established(self, task: asyncio.Task[None]) -> None:
-        sock = self._arrivals.pop(task)
+        sock = self._accepting.pop(task)
         self._handshakes.discard(task)
         if task.cancelled():
             sock.close()
 
-    def _pause(self, bound: socket.socket, context: ssl.SSLContext | None) -> None:
-        self._loop.remove_reader(bound.fileno())
+    def _pause(self, listener: socket.socket, context: ssl.SSLContext | None) -> None:
+        self._loop.remove_reader(listener.fileno())
 
         def resume() -> None:
             self._timers.discard(timer)
-            self._watch(bound, context)
+            self._watch(listener, context)
 
         timer = self._loop.call_later(ACCEPT_RETRY_S, resume)
         self._timers.add(timer)
 
 
-def _name_of(sock: socket.socket) -> str:
+def _peer_name(sock: socket.socket) -> str:
     try:
         return str(sock.getpeername())
     except OSError:
         return "unknown"
-
-
-def _bind(address: Address) -> socket.socket:
-    host = numeric_host(address)
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    # Name the protocol: only then does asyncio disable Nagle's algorithm.
-    bound = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
-    try:
-        bound.setblocking(False)
-        # Allow a restart while old connections are still closing. This does not allow
-        # two servers to share a port.
-        bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        bound.bind((host, address.port))
-    except OSError as error:
-        bound.close()
-        raise _cannot_listen(address, error) from error
-    return bound
-
-
-def _bind_path(address: Address) -> socket.socket:
-    path = address.path
-    if unix_socket_in_use(path):
-        raise ConfigError(
-            f"cannot listen on {address.url!r}: another server is using it"
-        )
-    bound = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-    try:
-        bound.setblocking(False)
-        with contextlib.suppress(FileNotFoundError):
-            if stat.S_ISSOCK(os.stat(path).st_mode):
-                os.unlink(path)
-        bound.bind(path)
-    except OSError as error:
-        bound.close()
-        raise _cannot_listen(address, error) from error
-    return bound
-
-
-def _cannot_listen(address: Address, error: OSError) -> ConfigError:
-    reason = error.strerror or str(error)
-    return ConfigError(f"cannot listen on {address.url!r}: {reason}")

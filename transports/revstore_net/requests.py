@@ -1,54 +1,50 @@
-"""Limits the memory used by requests in progress.
+"""Bounds the memory held by in-flight requests.
 
-If the requests of a connection are too large in total, the server stops reading from it
-until some are finished. No request is rejected, and small requests of other connections
-continue.
+When a connection has too many bytes in flight, the server stops reading from it until
+some requests complete. Nothing is rejected, and other connections are unaffected.
 """
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+
 REQUESTS_BYTES_MAX = 256 * 1024 * 1024
-"""Limit across all connections; lightly loaded ones are still read."""
+"""Server-wide limit. Connections below the floor are exempt."""
 CONNECTION_BYTES_MAX = 32 * 1024 * 1024
 CONNECTION_BYTES_FLOOR = 4 * 1024 * 1024
-"""Bytes that a connection can always have in progress."""
 
-UNCOUNTED_BYTES = 1024
-"""Requests up to this size are only limited by their number."""
+UNTRACKED_BYTES_MAX = 1024
+"""Requests up to this size are limited only by count."""
 
 
+@dataclass(slots=True)
 class RequestTotal:
     """Total size of a server's in-flight requests."""
 
-    __slots__ = ("count",)
-
-    def __init__(self) -> None:
-        self.count = 0
+    count: int = 0
 
 
-class OpenRequests:
+@dataclass(slots=True)
+class InflightRequests:
     """Total size of a connection's in-flight requests."""
 
-    __slots__ = ("_total", "count")
-
-    def __init__(self, total: RequestTotal) -> None:
-        self._total = total
-        self.count = 0
+    _total: RequestTotal
+    count: int = 0
 
     def add(self, size: int) -> None:
-        """Add the size of a request; negative when it is finished."""
+        """Track a request. Pass a negative size when it completes."""
         self.count += size
         self._total.count += size
 
-    def are_too_many(self) -> bool:
+    def should_pause(self) -> bool:
         """Return True if reading from the connection should pause."""
         return self.count > CONNECTION_BYTES_MAX or (
             self.count > CONNECTION_BYTES_FLOOR
             and self._total.count > REQUESTS_BYTES_MAX
         )
 
-    def are_few(self) -> bool:
-        """Return True if reading the connection can resume."""
+    def can_resume(self) -> bool:
+        """Return True if reading from the connection can resume."""
         return self.count <= CONNECTION_BYTES_FLOOR // 2 or (
             self.count <= CONNECTION_BYTES_MAX // 2
             and self._total.count <= REQUESTS_BYTES_MAX

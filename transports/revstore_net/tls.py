@@ -1,21 +1,22 @@
-"""TLS contexts from PEM files.
+"""Builds TLS contexts from PEM files.
 
 Invariants:
 
-1. All files are checked before the program listens or connects.
-2. Certificates can be replaced without a restart: each new connection uses the current
-   files, as in etcd. If they are invalid, the old certificate stays in use. The trusted
-   CAs are read only at the start, as in etcd.
-3. A client with a rejected certificate fails in the handshake. A member should get the
-   reason, so its certificate is checked after the handshake, by ``misfit``.
+1. All files are validated before listening or connecting. A missing or invalid file
+   raises a ConfigError that includes its path.
+2. As in etcd, certificates can be rotated without a restart: each new connection uses
+   the current files, or the old certificate if they are invalid. Trusted CAs are only
+   read at startup.
+3. A client with a rejected certificate fails the handshake. Peers are checked after the
+   handshake instead, so that we can send them the reason.
 """
 
 from __future__ import annotations
 
-import os
 import ssl
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from revstore.common import logs
@@ -24,10 +25,14 @@ from revstore.errors import ConfigError
 from revstore.interfaces.channel import ChannelTls
 from revstore.interfaces.peers import PeerTls
 from revstore.interfaces.transport import TlsLimits, TlsOptions
-from revstore_net.certificates import Certificate, not_allowed, not_from
-from revstore_net.revocation import read_list, revoked
+from revstore_net.certificates import (
+    Certificate,
+    certificate_error,
+    file_stamp,
+    read_crl,
+)
 
-LOG = logs.get(__name__)
+_log = logs.get(__name__)
 
 VERSIONS = {
     "": ssl.TLSVersion.MAXIMUM_SUPPORTED,
@@ -36,84 +41,70 @@ VERSIONS = {
 }
 
 
+Verifier = Callable[[Certificate], str]
+"""Returns the reason a CA-signed certificate is rejected, or "" to accept it."""
+
+
 class CertificateFiles:
-    """A certificate and its key, in two files that can be replaced (invariant 2)."""
+    """Detects changes to a certificate and key file (invariant 2)."""
 
     def __init__(self, cert_file: str, key_file: str) -> None:
         self.cert_file = cert_file
         self.key_file = key_file
         self._stamp = self._stat()
 
-    def replaced(self) -> bool:
-        """Return True if the files contain a new valid pair since the last call.
-
-        Logs each change once.
-        """
+    def changed(self) -> bool:
+        """Return True if a new, valid key pair has been written since the last call."""
         stamp = self._stat()
         if stamp == self._stamp:
             return False
         self._stamp = stamp
         try:
-            # Load it into another context first: an invalid pair would remove the old
-            # one.
+            # Try a scratch context first, since a failed load clobbers the old pair.
             scratch = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-            load_pair(scratch, self.cert_file, self.key_file)
+            _load_pair(scratch, self.cert_file, self.key_file)
         except ConfigError as exc:
-            LOG.error(
+            _log.error(
                 "cannot reload the certificate; the current one stays in use",
                 error=f"{exc}",
             )
             return False
-        LOG.info("reloaded the certificate", file=self.cert_file)
+        _log.info("reloaded the certificate", file=self.cert_file)
         return True
 
     def _stat(self) -> object:
-        stamps = []
-        for path in (self.cert_file, self.key_file):
-            try:
-                stat = os.stat(path)
-            except OSError:
-                return None
-            stamps.append((stat.st_mtime_ns, stat.st_size, stat.st_ino))
-        return stamps
+        try:
+            return file_stamp(self.cert_file), file_stamp(self.key_file)
+        except OSError:
+            return None
 
 
-class _CheckedObject(ssl.SSLObject):
+class _VerifyingSSLObject(ssl.SSLObject):
     """A connection that checks the remote certificate at the end of the handshake."""
 
     def do_handshake(self) -> None:
         super().do_handshake()
-        objection = self.context.objection  # type: ignore[attr-defined] # a FileContext
-        reason = objection(self.getpeercert() or {}) if objection else ""
+        verifier = self.context.verifier  # type: ignore[attr-defined] # a FileContext
+        reason = verifier(self.getpeercert() or {}) if verifier else ""
         if reason:
             raise ssl.SSLCertVerificationError(f"certificate rejected: {reason}")
 
 
 class FileContext(ssl.SSLContext):
-    """A context with the certificate and key of two files (invariant 2)."""
+    """A context that reloads its certificate when the files change (invariant 2)."""
 
-    sslobject_class = _CheckedObject
+    sslobject_class = _VerifyingSSLObject
 
-    objection: Callable[[Certificate], str] | None = None
-    """Returns why a verified certificate is rejected (invariant 3), or empty."""
-
+    verifier: Verifier | None = None
     _files: CertificateFiles | None = None
 
     def use(self, cert_file: str, key_file: str) -> None:
-        """Use this certificate from now on.
-
-        Raises:
-            ConfigError: a file is missing or invalid; the message names it.
-        """
+        """Load a certificate and watch its files for changes."""
         self._files = CertificateFiles(cert_file, key_file)
-        load_pair(self, cert_file, key_file)
+        _load_pair(self, cert_file, key_file)
 
     def limit(self, limits: TlsLimits) -> None:
-        """Restrict TLS versions and cipher suites.
-
-        Raises:
-            ConfigError: the TLS library supports none of the suites.
-        """
+        """Restrict the TLS versions and cipher suites."""
         self.minimum_version = VERSIONS[limits.min_version or "TLS1.2"]
         self.maximum_version = VERSIONS[limits.max_version]
         if limits.cipher_suites:
@@ -122,177 +113,90 @@ class FileContext(ssl.SSLContext):
             except ssl.SSLError as error:
                 names = ", ".join(limits.cipher_suites)
                 raise ConfigError(
-                    "the TLS library of this machine has none of the cipher suites "
-                    f"{names}"
+                    f"the TLS library supports none of the cipher suites {names}"
                 ) from error
 
     def wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
-        """See ``ssl.SSLContext``; event loops call it for each new connection."""
+        """Reload the certificate if needed; called for every new connection."""
         files = self._files
-        if files is not None and files.replaced():
-            with suppress(ConfigError):  # The files were replaced again in between.
-                load_pair(self, files.cert_file, files.key_file)
+        if files is not None and files.changed():
+            with suppress(ConfigError):  # The files changed again in the meantime.
+                _load_pair(self, files.cert_file, files.key_file)
         return super().wrap_bio(*args, **kwargs)
 
 
-def server_context(options: TlsOptions) -> FileContext:
-    """Make the context for clients. A trusted CA makes client certificates mandatory.
-
-    Raises:
-        ConfigError: a file is missing or invalid; the message names it.
-    """
-    _check_authority(
-        options,
-        options.client_cert_auth or options.allowed_cns or options.allowed_hostnames,
-    )
-    context = FileContext(ssl.PROTOCOL_TLS_SERVER)
-    context.limit(options.limits)
-    context.use(options.cert_file, options.key_file)
-    if options.trusted_ca_file:
-        _load_authority(context, options.trusted_ca_file)
-        context.verify_mode = ssl.CERT_REQUIRED
-        context.objection = client_objection(options)
+def server_context(options: TlsOptions, alpn: Sequence[str] = ()) -> FileContext:
+    """Create the context for serving clients."""
+    context = _server_context(options, alpn, options.client_cert_auth)
+    context.verifier = client_verifier(options)
     return context
 
 
-def client_objection(options: TlsOptions) -> Callable[[Certificate], str] | None:
-    """Return a function that checks a client's verified certificate.
-
-    It returns the reason to reject it. None if all certificates are accepted.
-
-    Raises:
-        ConfigError: the revocation list cannot be read; the message names it.
-    """
-    if options.crl_file:
-        read_list(options.crl_file)
-    elif not (options.allowed_cns or options.allowed_hostnames):
-        return None
-
-    def objection(certificate: Certificate) -> str:
-        return _rejection_reason(
-            certificate,
-            options.allowed_cns,
-            options.allowed_hostnames,
-            options.crl_file,
-        )
-
-    return objection
+def client_verifier(options: TlsOptions) -> Verifier | None:
+    """Return the verifier for client certificates, or None if there are no rules."""
+    return partial(certificate_error, options) if _has_rules(options) else None
 
 
-def client_context(
-    trusted_ca_file: str = "", cert_file: str = "", key_file: str = ""
-) -> ssl.SSLContext:
-    """Make the context of a client; the default CAs are those of the system.
-
-    Raises:
-        ConfigError: a file is missing or invalid; the message names it.
-    """
-    return _client_context(trusted_ca_file, cert_file, key_file)
-
-
-def _client_context(authority: str, cert_file: str, key_file: str) -> FileContext:
+def client_context(tls: ChannelTls, alpn: Sequence[str] = ()) -> FileContext:
+    """Create a client context, which trusts the system CAs by default."""
     context = FileContext(ssl.PROTOCOL_TLS_CLIENT)
-    if authority:
-        _load_authority(context, authority)
+    if alpn:
+        context.set_alpn_protocols(alpn)
+    if tls.trusted_ca_file:
+        _load_ca(context, tls.trusted_ca_file)
     else:
         context.load_default_certs()
-    if cert_file:
-        context.use(cert_file, key_file)
-    return context
-
-
-def channel_context(tls: ChannelTls) -> ssl.SSLContext:
-    """Make the context of a client's channel.
-
-    Raises:
-        ConfigError: a file is missing or invalid; the message names it.
-    """
-    context = client_context(tls.trusted_ca_file, tls.cert_file, tls.key_file)
+    if tls.cert_file:
+        context.use(tls.cert_file, tls.key_file)
     if tls.insecure_skip_verify:
-        _disable_verification(context)
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
     return context
 
 
-def peer_contexts(options: PeerTls) -> tuple[FileContext, FileContext]:
-    """Make the contexts for links between members: (accepting, connecting).
-
-    With a trusted CA both sides need certificates, otherwise only the accepting one.
-
-    Raises:
-        ConfigError: a file is missing or invalid; the message names it.
-    """
-    _check_authority(options, options.allowed_cns or options.allowed_hostnames)
-    answering = FileContext(ssl.PROTOCOL_TLS_SERVER)
-    answering.use(options.cert_file, options.key_file)
-    if options.trusted_ca_file:
-        _load_authority(answering, options.trusted_ca_file)
-        answering.verify_mode = ssl.CERT_REQUIRED
-    calling = _client_context(
+def peer_contexts(
+    options: PeerTls, alpn: Sequence[str] = ()
+) -> tuple[FileContext, FileContext]:
+    """Create the server and client contexts for peer connections."""
+    server = _server_context(options, alpn)
+    client_tls = ChannelTls(
         options.trusted_ca_file,
         options.client_cert_file or options.cert_file,
         options.client_key_file or options.key_file,
+        insecure_skip_verify=options.self_signed,
     )
-    if options.self_signed:
-        _disable_verification(calling)
-    for context in (answering, calling):
-        context.limit(options.limits)
-    if options.crl_file:
-        read_list(options.crl_file)
-    return answering, calling
+    client = client_context(client_tls, alpn)
+    client.limit(options.limits)
+    return server, client
 
 
-def misfit(
-    tls: PeerTls | None, certificate: Certificate | None, hosts: Sequence[str]
-) -> str:
-    """Return why a connecting member's certificate is rejected, or empty.
-
-    ``hosts`` are the known hosts of the member.
-    """
-    if tls is None or not certificate:
-        # Without TLS or without a trusted CA, connecting members show no certificate.
-        return ""
-    reason = peer_objection(tls, certificate)
-    if not reason and not tls.skip_client_san_verification:
-        reason = not_from(certificate, hosts)
-    return f"the certificate was rejected: {reason}" if reason else ""
+def _has_rules(options: TlsOptions | PeerTls) -> bool:
+    return bool(options.allowed_cns or options.allowed_hostnames or options.crl_file)
 
 
-def peer_objection(tls: PeerTls, certificate: Certificate) -> str:
-    """Return why the certificate of any member is rejected; empty if it is not."""
-    return _rejection_reason(
-        certificate, tls.allowed_cns, tls.allowed_hostnames, tls.crl_file
-    )
-
-
-def _check_authority(options: TlsOptions | PeerTls, judges: object) -> None:
-    """Check that certificates are requested if there are rules for them."""
-    if (judges or options.crl_file) and not options.trusted_ca_file:
+def _server_context(
+    options: TlsOptions | PeerTls, alpn: Sequence[str], cert_auth: bool = False
+) -> FileContext:
+    """Create a server context. A trusted CA makes client certificates mandatory."""
+    if (cert_auth or _has_rules(options)) and not options.trusted_ca_file:
         raise ConfigError(
-            "certificates cannot be verified without a trusted CA file; set the CA "
-            "that signs them"
+            "certificates cannot be verified without a trusted CA file; specify the CA "
+            "that issued them"
         )
+    context = FileContext(ssl.PROTOCOL_TLS_SERVER)
+    if alpn:
+        context.set_alpn_protocols(alpn)
+    context.limit(options.limits)
+    context.use(options.cert_file, options.key_file)
+    if options.trusted_ca_file:
+        _load_ca(context, options.trusted_ca_file)
+        context.verify_mode = ssl.CERT_REQUIRED
+    if options.crl_file:
+        read_crl(options.crl_file)
+    return context
 
 
-def _rejection_reason(
-    certificate: Certificate, names: Sequence[str], hosts: Sequence[str], crl_file: str
-) -> str:
-    reason = not_allowed(certificate, names, hosts)
-    if not reason and crl_file:
-        reason = revoked(crl_file, certificate)
-    return reason
-
-
-def _disable_verification(context: ssl.SSLContext) -> None:
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
-
-
-def load_pair(context: ssl.SSLContext, cert_file: str, key_file: str) -> None:
-    """Load a certificate and its key into a context.
-
-    Raises:
-        ConfigError: a file is missing or invalid; the message names it.
-    """
+def _load_pair(context: ssl.SSLContext, cert_file: str, key_file: str) -> None:
     for what, path in (("certificate file", cert_file), ("key file", key_file)):
         read_pem(what, path)
     try:
@@ -304,7 +208,7 @@ def load_pair(context: ssl.SSLContext, cert_file: str, key_file: str) -> None:
         ) from error
 
 
-def _load_authority(context: ssl.SSLContext, path: str) -> None:
+def _load_ca(context: ssl.SSLContext, path: str) -> None:
     read_pem("trusted CA file", path)
     try:
         context.load_verify_locations(path)
@@ -315,11 +219,7 @@ def _load_authority(context: ssl.SSLContext, path: str) -> None:
 
 
 def read_pem(what: str, path: str) -> bytes:
-    """Read a file.
-
-    Raises:
-        ConfigError: it cannot be read; the message contains ``what`` and its name.
-    """
+    """Read a file; ``what`` describes it in the error message."""
     try:
         with open(path, "rb") as file:
             return file.read()

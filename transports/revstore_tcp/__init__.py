@@ -1,1 +1,1 @@
-"""The "tcp" transport: a compact protocol for clients and for links between members."""
+"""The "tcp" transport: a compact binary protocol for clients and peers."""

@@ -1,45 +1,33 @@
-"""Limits of framing and transport, as in docs/design/tcp-framing.md."""
+"""Framing and transport limits. See docs/design/tcp-framing.md."""
 
 from __future__ import annotations
 
 RECORD_PAYLOAD_MAX = 64 * 1024
-"""Maximum payload of a record; longer payloads are split."""
+"""Longer payloads are split across several records."""
 
 FRAME_BODY_TARGET = 64 * 1024
-"""Records are combined into a frame until it has this size."""
+"""Records are batched until the frame reaches this size."""
 
 FRAME_BODY_MAX = 256 * 1024
-"""Maximum size of a received frame. Invariant: the target size plus one record fits."""
 
 STREAM_WINDOW = 256 * 1024
-"""Initial credit of each direction of a stream."""
+"""A stream's initial credit in each direction, in bytes."""
 
 MESSAGE_COST = 64
-"""Credit that a message costs in addition to its length."""
+"""Flow-control overhead per message, in bytes."""
 
 OUTPUT_BYTES_MAX = 4 * 1024 * 1024
-"""Maximum unread output for a client before reading its requests is paused."""
+"""The server stops reading from a client that has this much unread output."""
 
 OUTPUT_BYTES_MIN = 256 * 1024
 """Output up to this size counts as in flight rather than as backlog."""
 
 HEAD_BYTES_MAX = 32 * 1024
-"""Maximum total length of path and metadata of a call."""
+"""Limit on the combined size of a call's path and metadata."""
 
 PARTIAL_REQUESTS_MAX = 16
-"""Incomplete requests per connection, as a multiple of the maximum request size."""
+"""Per-connection buffer for partial requests, in multiples of the request limit."""
 
-WRITE_HIGH_WATER = 256 * 1024
-"""High-water mark for the socket's write buffer."""
-
-HANDSHAKE_TIMEOUT_S = 10.0
-"""Time after which a connection without HELLO is closed."""
-
-PEER_STREAMS_MAX = 16
-"""Maximum number of open streams from one member to another."""
-
-CLOSE_S = 1.0
-"""Maximum time that closing waits for a connection to send its last bytes."""
 
 PING_STRIKES_MAX = 2
 """Number of early pings that are tolerated before the connection is closed."""

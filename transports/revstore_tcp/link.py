@@ -1,249 +1,176 @@
-"""One connection: sends and receives records on an asyncio transport.
+"""Sends and receives records over an asyncio transport.
 
 Invariants:
 
-1. All output of one event loop iteration is sent in one write. Responses made
-   while received bytes are processed are sent together afterwards.
-2. ``sources`` take turns, one record each, so a long payload or a busy stream delays
-   others by one record only. They are called only while the socket is writable, and
-   must limit their own queues.
-3. A ProtocolError closes this connection, with a GOAWAY that contains the reason.
-4. ``lost`` is called exactly once for each established connection.
+1. All output from one event loop iteration is sent in a single write.
+2. ``sources`` are served round-robin, so a long payload or busy stream delays the rest
+   by at most one record. They are only polled while the socket is writable, and must
+   bound their own queues.
+3. A ProtocolError closes the connection with a GOAWAY that gives the reason.
 """
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import socket
 from collections import deque
-from collections.abc import Iterator, Sequence
-from typing import Protocol, cast
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 
-from revstore.common import logs
-from revstore_net.addresses import name_of
-from revstore_net.closing import INTERRUPTS
+from revstore_net.addresses import HTTP_SCHEMES, Address, parse_url
+from revstore_net.errors import ProtocolError
+from revstore_net.link import (
+    HANDSHAKE_TIMEOUT_S,
+    INTERRUPTS,
+    WRITE_HIGH_WATER,
+    BaseLink,
+    log_violation,
+)
 from revstore_tcp.framing import (
+    MAGIC,
+    Assembler,
     FrameReader,
     FrameWriter,
-    ProtocolError,
     Record,
     RecordType,
+    frame,
+    parse_records,
     record,
-    records_of,
 )
-from revstore_tcp.limits import WRITE_HIGH_WATER
-from revstore_tcp.messages import GoAway, write_goaway
+from revstore_tcp.messages import GoAway, write_credit, write_status
 
-_log = logs.get(__name__)
+_SCHEMES = {"tcp": False, "tcps": True, **HTTP_SCHEMES}  # etcd's flags use http(s).
 
-_PUMP_BYTES = WRITE_HIGH_WATER
-
-
-class Source(Protocol):
-    """Provides records to send when the socket is writable."""
-
-    def next_record(self) -> bytes | None:
-        """Return the next record; None to deactivate this source."""
-        ...
+Source = Callable[[], bytes | None]
+"""Returns the next record to send, or None to leave the round-robin."""
 
 
-class Link(asyncio.Protocol):
+def parse_tcp_url(url: str) -> Address:
+    """Parse a URL for this transport. Raises: ConfigError."""
+    hint = "use tcp://HOST:PORT, tcps://HOST:PORT (TLS) or unix:///PATH"
+    return parse_url(url, _SCHEMES, hint)
+
+
+class Link(BaseLink):
     """Base class for both ends of a connection."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, *, greeting: bool) -> None:
-        self.loop = loop
-        self.reader = FrameReader(greeting=greeting)
-        self.writer = FrameWriter()
+    def __init__(self, *, is_server: bool) -> None:
+        super().__init__()
         self.sources: deque[Source] = deque()
-        self.transport: asyncio.Transport | None = None
-        self.closing = False
-        """True once reading and writing have stopped."""
-        self.received_bytes = 0
-        self.sent_bytes = 0
-        self.cut_bytes = 0
-        """Total length of the payloads that are being sent in parts."""
         self.queued_bytes = 0
-        """Bytes queued in all streams, for credit or for their turn."""
-        self.closed: asyncio.Future[None] = loop.create_future()
-        self.choked = False
-        """True while received records are queued until output was sent."""
-        self.on_empty: asyncio.Future[None] | None = None
-        self._backlog: deque[Record] = deque()
-        """Records that arrived while the connection was choked."""
-        self._peer_name = "unknown"
-        self._paused = False
+        """Bytes waiting in stream queues."""
+        self._reader = FrameReader(greeting=is_server)
+        self._writer = FrameWriter()
+        self._assembler = Assembler()
+        self._split_bytes = 0
+        """Total size of the payloads that ``send_parts`` is still sending."""
+        self._input_paused = False
+        self._deferred: deque[Record] = deque()
+        """Records that were decoded while input was paused."""
+        self._saw_input = False
         self._corked = False
-        self._scheduled = False
+        self._flush_scheduled = False
 
-    # Implemented by subclasses.
+    def on_record(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
+        """Handle a record. Raises: ProtocolError."""
 
-    def handle(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
-        """Handle one record. Raises: ProtocolError."""
+    def on_flush(self) -> None:
+        """Called after output has been written to the socket."""
 
-    def made(self) -> None:
-        """Called when the connection is established."""
-
-    def lost(self, reason: str) -> None:
-        """Called when the connection is lost."""
-
-    def drained(self) -> None:
-        """Called after records were written, or when the socket has sent some."""
-
-    # Output.
+    def on_keepalive_timeout(self) -> None:
+        """Called just before an unresponsive connection is aborted."""
 
     def add(self, encoded: bytes) -> None:
-        """Queue a record; it is sent with all others of this iteration."""
+        """Queue a record for the next flush."""
         if self.closing:
             return
-        self.writer.add(encoded)
-        if not self._corked and not self._scheduled:
-            # Schedule first: a signal handler may raise between the statements.
+        self._writer.add(encoded)
+        if not self._corked and not self._flush_scheduled:
+            # Set the flag last, in case a signal handler raises in between.
             self.loop.call_soon(self.flush)
-            self._scheduled = True
+            self._flush_scheduled = True
 
     def activate(self, source: Source) -> None:
-        """Add a source to the round-robin schedule."""
+        """Add a source to the round-robin."""
         self.sources.append(source)
-        if not self._corked and not self._scheduled and not self._paused:
-            # Schedule first: a signal handler may raise between the statements.
-            self.loop.call_soon(self.flush)
-            self._scheduled = True
+        if not self._corked:
+            self._schedule_flush()
+
+    def send_parts(self, records: Iterator[bytes], size: int) -> None:
+        """Interleave the parts of a ``size``-byte payload with other output."""
+
+        def next_part() -> bytes | None:
+            part = next(records, None)
+            if part is None:
+                self._split_bytes -= size
+            return part
+
+        self._split_bytes += size
+        self.activate(next_part)
+
+    def send_credit(self, stream: int, credit: int) -> None:
+        self.add(record(RecordType.CREDIT, stream, write_credit(credit)))
 
     @property
-    def roomy(self) -> bool:
-        """True if records can be added directly instead of waiting in their source."""
-        return not self._paused and self.writer.size < _PUMP_BYTES
+    def has_room(self) -> bool:
+        """True if records can bypass the round-robin."""
+        return not self._paused and self._writer.size < WRITE_HIGH_WATER
 
     def output_bytes(self) -> int:
-        """Bytes queued here and in the socket's buffer."""
-        transport = self.transport
-        held = transport.get_write_buffer_size() if transport is not None else 0
-        return self.writer.size + self.cut_bytes + held
+        """Return the number of unsent bytes, excluding those in stream queues."""
+        buffered = self.transport.get_write_buffer_size()
+        return self._writer.size + self._split_bytes + buffered
 
     def flush(self) -> None:
-        """Write the queued output, if the socket is writable."""
-        self._scheduled = False
-        transport = self.transport
-        if self._paused or self.closing or transport is None:
+        """Write the queued output if the socket is writable."""
+        self._flush_scheduled = False
+        if self._paused or self.closing:
             return
-        sources = self.sources
-        writer = self.writer
+        sources, writer = self.sources, self._writer
         try:
-            while sources and writer.size < _PUMP_BYTES:
+            while sources and writer.size < WRITE_HIGH_WATER:
                 source = sources.popleft()
-                encoded = source.next_record()
-                if encoded is not None:
+                if (encoded := source()) is not None:
                     writer.add(encoded)
                     sources.append(source)
-            data = writer.take()
-            if data:
-                self.sent_bytes += len(data)
-                transport.write(data)
-            self.drained()
+            if data := writer.take():
+                self.transport.write(data)
+            self.on_flush()
         except INTERRUPTS:
             self.abort()
             raise
         if sources:
-            if not self._paused and not self._scheduled:
-                self._scheduled = True
-                self.loop.call_soon(self.flush)
-        elif self.on_empty is not None and not self.on_empty.done():
-            self.on_empty.set_result(None)
+            self._schedule_flush()
 
-    def unchoke(self) -> None:
-        """Process the queued records; must be called by the event loop."""
-        self.choked = False
-        self._handle_all(())
+    def go_away(self, code: GoAway, reason: str) -> None:
+        """Send GOAWAY after the queued output, and close the connection."""
+        self.add(record(RecordType.GOAWAY, 0, write_status(code, reason)))
+        self.close()
 
-    def close(self, code: GoAway | None = None, text: str = "") -> None:
-        """Send the queued output and close; with a code, send GOAWAY at the end."""
-        transport = self.transport
-        if self.closing or transport is None:
-            return
-        if code is not None:
-            self.writer.add(record(RecordType.GOAWAY, 0, write_goaway(code, text)))
-        data = self.writer.take()
-        self.closing = True
-        self.sources.clear()
-        # Do not close twice, or asyncio can no longer abort a TLS connection. asyncio
-        # also closes the connection itself if the accept was cancelled.
-        if transport.is_closing():
-            transport.abort()
-            return
-        if data:
-            transport.write(data)
-        transport.close()
+    def fail(self, code: GoAway, reason: str) -> None:
+        """Close the connection because of a protocol violation."""
+        if not self.closing:
+            log_violation(self.peer_name, reason)
+            self.go_away(code, reason)
 
-    def abort(self) -> None:
-        """Close immediately and drop the queued output."""
-        self.closing = True
-        self.sources.clear()
-        if self.transport is not None:
-            self.transport.abort()
-
-    def fail(self, code: GoAway, text: str) -> None:
-        """Close the connection because of a protocol violation, and send the reason."""
-        if self.closing:
-            return
-        _log.warn("connection ended", peer=self.peer_name(), reason=text)
-        self.close(code, text)
-
-    def keep_alive(self) -> None:
-        """Enable TCP keepalive, to detect a host that has disappeared."""
-        if self.transport is None:
-            return
+    def enable_tcp_keepalive(self) -> None:
+        """Have the kernel detect a remote host that disappears."""
         sock = self.transport.get_extra_info("socket")
         if sock is not None and sock.family != socket.AF_UNIX:
             with contextlib.suppress(OSError):
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
 
-    def peer_name(self) -> str:
-        """Address of the remote side."""
-        return self._peer_name
-
-    # Called by asyncio.
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self.transport = cast(asyncio.Transport, transport)
-        self._peer_name = name_of(self.transport.get_extra_info("peername"))
-        self.transport.set_write_buffer_limits(high=WRITE_HIGH_WATER)
-        self.made()
-
     def data_received(self, data: bytes) -> None:
         if self.closing:
             return
-        self.received_bytes += len(data)
+        self._saw_input = True
         try:
-            self._handle_all(self.reader.feed(data))
+            self._process(self._reader.feed(data))
         except ProtocolError as error:
             self.fail(GoAway.PROTOCOL, str(error))
         except INTERRUPTS:
             self.abort()
             raise
-
-    def _handle_all(self, bodies: Sequence[bytes]) -> None:
-        """Process records, queued ones first, and write the responses."""
-        backlog = self._backlog
-        self._corked = True
-        try:
-            while backlog and not self.choked and not self.closing:
-                self.handle(*backlog.popleft())
-            for body in bodies:
-                records = records_of(body)
-                for number, received in enumerate(records):
-                    if self.closing:
-                        return
-                    if self.choked:
-                        backlog.extend(records[number:])
-                        break
-                    self.handle(*received)
-        except ProtocolError as error:
-            self.fail(GoAway.PROTOCOL, str(error))
-        finally:
-            self._corked = False
-        if self.writer.size or self.sources:
-            self.flush()
 
     def pause_writing(self) -> None:
         self._paused = True
@@ -251,30 +178,64 @@ class Link(asyncio.Protocol):
     def resume_writing(self) -> None:
         self._paused = False
         self.flush()
-        self.drained()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self.closing = True
         self.sources.clear()
-        if not self.closed.done():
-            self.closed.set_result(None)
-        self.lost(str(exc) if exc is not None else "the other side closed it")
+        super().connection_lost(exc)
 
+    def _process(self, bodies: Sequence[bytes]) -> None:
+        """Handle deferred records and then new ones, and flush the responses."""
+        deferred = self._deferred
+        self._corked = True
+        try:
+            while deferred and not self._input_paused and not self.closing:
+                self.on_record(*deferred.popleft())
+            for body in bodies:
+                for received in parse_records(body):
+                    if self.closing:
+                        return
+                    if self._input_paused:
+                        deferred.append(received)
+                    else:
+                        self.on_record(*received)
+        except ProtocolError as error:
+            self.fail(GoAway.PROTOCOL, str(error))
+        finally:
+            self._corked = False
+        if self._writer.size or self.sources:
+            self.flush()
 
-class Cut:
-    """Sends a long payload in parts; its length is counted until it is sent."""
+    def _schedule_flush(self) -> None:
+        if not self._flush_scheduled and not self._paused:
+            self.loop.call_soon(self.flush)
+            self._flush_scheduled = True
 
-    __slots__ = ("_link", "_records", "_size")
+    def _final_output(self) -> bytes:
+        return self._writer.take()
 
-    def __init__(self, link: Link, payload: bytes, records: Iterator[bytes]) -> None:
-        self._link = link
-        self._size = len(payload)
-        self._records = records
-        link.cut_bytes += self._size
+    def _send_greeting(self, kind: RecordType, payload: bytes) -> None:
+        self.transport.write(MAGIC + frame(record(kind, 0, payload)))
 
-    def next_record(self) -> bytes | None:
-        """Return the next part."""
-        encoded = next(self._records, None)
-        if encoded is None:
-            self._link.cut_bytes -= self._size
-        return encoded
+    def _send_pong(self, payload: bytes) -> None:
+        self.add(record(RecordType.PONG, 0, payload[:64]))
+
+    def _start_hello_timer(self) -> None:
+        fail = partial(self.fail, GoAway.TIMEOUT, "timed out waiting for HELLO")
+        self._timer = self.loop.call_later(HANDSHAKE_TIMEOUT_S, fail)
+
+    def _start_keepalive(self, interval_s: float, timeout_s: float) -> None:
+        """Ping after ``interval_s`` of silence. Any input counts as a response."""
+
+        def check(ping_sent: bool) -> None:
+            if self._saw_input:
+                self._saw_input = False
+                self._timer = self.loop.call_later(interval_s, check, False)
+            elif ping_sent:
+                self.on_keepalive_timeout()
+                self.abort()
+            else:
+                self.add(record(RecordType.PING, 0))
+                self._timer = self.loop.call_later(timeout_s, check, True)
+
+        self._cancel_timer()
+        self._timer = self.loop.call_later(interval_s, check, False)

@@ -1,12 +1,9 @@
-"""Record payload encoding: HELLO, OPEN, END and others.
+"""Encoders and decoders for record payloads.
 
-Invariants:
-
-1. No I/O. The ``read_`` functions take untrusted bytes and raise ProtocolError if they
-   are invalid. Text is decoded with surrogate escapes, so that services see exactly
-   what was sent.
-2. Bytes after the known fields of HELLO, WELCOME and GOAWAY are ignored, so that later
-   versions can add fields.
+The ``read_*`` functions parse untrusted bytes and raise ProtocolError if they are
+invalid. Text is decoded with surrogate escapes so that services see exactly what was
+sent. Trailing bytes in HELLO, WELCOME and GOAWAY are ignored, so later versions can add
+fields.
 """
 
 from __future__ import annotations
@@ -18,7 +15,7 @@ from enum import IntEnum
 import msgspec
 
 from revstore.errors import ApiError
-from revstore_tcp.framing import ProtocolError
+from revstore_net.errors import ProtocolError
 from revstore_tcp.limits import HEAD_BYTES_MAX
 
 _HELLO = struct.Struct(">BBHQQQ")
@@ -26,18 +23,18 @@ _WELCOME = struct.Struct(">QQII")
 _OPEN = struct.Struct(">IHH")
 _PAIR = struct.Struct(">HH")
 _END = struct.Struct(">IH")
-_NUMBER = struct.Struct(">I")
+_CREDIT = struct.Struct(">I")
 
 OPEN_HEAD_BYTES = _OPEN.size
 REPLY_OK = _END.pack(0, 0)
-"""Payload of END with status OK, before the response of a unary call."""
+"""The END payload for status OK. A unary response follows it directly."""
 
 _unpack_open = _OPEN.unpack_from
 _TEXT_MAX = 60_000
 
 
 class Role(IntEnum):
-    """Role of the side that opens the connection."""
+    """The role of the connecting side."""
 
     CLIENT = 0
     MEMBER = 1
@@ -76,33 +73,30 @@ class Welcome(msgspec.Struct, frozen=True):
     streams_max: int = 0
 
 
-class OpenHead(msgspec.Struct, frozen=True):
-    """A call header; its message starts at ``message_at`` in the payload."""
+class OpenHeader(msgspec.Struct, frozen=True):
+    """A call header; its message starts at ``message_offset`` in the payload."""
 
     timeout_ms: int
     path: bytes
     metadata: bytes
-    message_at: int
+    message_offset: int
 
 
 def write_hello(hello: Hello) -> bytes:
-    """Encode HELLO."""
     return _HELLO.pack(
         hello.role, hello.lane, 0, hello.cluster_id, hello.sender, hello.to
     )
 
 
 def read_hello(payload: bytes) -> Hello:
-    """Decode HELLO. Raises: ProtocolError."""
-    _need(payload, _HELLO.size, "HELLO")
+    _check_length(payload, _HELLO.size, "HELLO")
     role, lane, _, cluster, sender, to = _HELLO.unpack_from(payload)
     if role not in (Role.CLIENT, Role.MEMBER):
-        raise ProtocolError(f"HELLO names the unknown role {role}")
+        raise ProtocolError(f"HELLO has unknown role {role}")
     return Hello(Role(role), lane, cluster, sender, to)
 
 
 def write_welcome(welcome: Welcome) -> bytes:
-    """Encode WELCOME."""
     return _WELCOME.pack(
         welcome.cluster_id,
         welcome.member_id,
@@ -112,8 +106,7 @@ def write_welcome(welcome: Welcome) -> bytes:
 
 
 def read_welcome(payload: bytes) -> Welcome:
-    """Decode WELCOME. Raises: ProtocolError."""
-    _need(payload, _WELCOME.size, "WELCOME")
+    _check_length(payload, _WELCOME.size, "WELCOME")
     return Welcome(*_WELCOME.unpack_from(payload))
 
 
@@ -128,107 +121,90 @@ def write_metadata(metadata: Mapping[str, str]) -> bytes:
 
 
 def read_metadata(encoded: bytes) -> dict[str, str]:
-    """Decode metadata, lowercasing names; the first duplicate wins.
+    """Decode metadata, lowercasing the names. The first of any duplicates wins.
 
-    Names that start with a colon are reserved for the transport and skipped.
-
-    Raises:
-        ProtocolError: the lengths are inconsistent.
+    Names that start with a colon are reserved for the transport and are dropped.
     """
     pairs: dict[str, str] = {}
-    at, end = 0, len(encoded)
-    while at < end:
-        if end - at < _PAIR.size:
-            raise ProtocolError("the metadata of a call is truncated")
-        name_length, value_length = _PAIR.unpack_from(encoded, at)
-        at += _PAIR.size
-        middle = at + name_length
+    offset, end = 0, len(encoded)
+    while offset < end:
+        if end - offset < _PAIR.size:
+            raise ProtocolError("call metadata is truncated")
+        name_length, value_length = _PAIR.unpack_from(encoded, offset)
+        offset += _PAIR.size
+        middle = offset + name_length
         stop = middle + value_length
         if stop > end:
-            raise ProtocolError("the metadata of a call is truncated")
-        name = encoded[at:middle].decode("utf-8", "surrogateescape").lower()
+            raise ProtocolError("call metadata is truncated")
+        name = encoded[offset:middle].decode("utf-8", "surrogateescape").lower()
         if not name.startswith(":"):
             value = encoded[middle:stop].decode("utf-8", "surrogateescape")
             pairs.setdefault(name, value)
-        at = stop
+        offset = stop
     return pairs
 
 
 def write_open(path: bytes, metadata: bytes, timeout_ms: int, message: bytes) -> bytes:
-    """Encode OPEN."""
     head = _OPEN.pack(timeout_ms, len(path), len(metadata))
     return head + path + metadata + message
 
 
-def read_open(payload: bytes) -> OpenHead:
-    """Decode the OPEN header, which must fit in the first record.
-
-    Raises:
-        ProtocolError: it is incomplete or too long.
-    """
+def read_open(payload: bytes) -> OpenHeader:
+    """Decode the OPEN header, which must fit in the first record."""
     if len(payload) < OPEN_HEAD_BYTES:
         raise ProtocolError("OPEN is too short")
     timeout_ms, path_length, metadata_length = _unpack_open(payload)
     middle = OPEN_HEAD_BYTES + path_length
     end = middle + metadata_length
     if path_length + metadata_length > HEAD_BYTES_MAX:
-        raise ProtocolError("path and metadata of a call are over the limit")
+        raise ProtocolError("the call's path and metadata are over the limit")
     if end > len(payload):
         raise ProtocolError("OPEN is truncated")
     path = payload[OPEN_HEAD_BYTES:middle]
-    return OpenHead(timeout_ms, path, payload[middle:end], end)
+    return OpenHeader(timeout_ms, path, payload[middle:end], end)
 
 
 def write_end(error: ApiError | None) -> bytes:
-    """Encode END without a response."""
-    if error is None:
-        return REPLY_OK
-    text = error.message.encode("utf-8", "surrogateescape")[:_TEXT_MAX]
-    return _END.pack(error.code, len(text)) + text
+    """Encode an END that carries no response."""
+    return REPLY_OK if error is None else write_status(error.code, error.message)
 
 
 def read_end(payload: bytes) -> bytes | ApiError:
-    """Decode END: the call's response or error.
-
-    Raises:
-        ProtocolError: the payload is incomplete.
-    """
-    _need(payload, _END.size, "END")
+    """Decode END into the call's response or error."""
+    _check_length(payload, _END.size, "END")
     code, length = _END.unpack_from(payload)
     end = _END.size + length
-    _need(payload, end, "END")
+    _check_length(payload, end, "END")
     if code == 0:
         return payload[end:]
     return ApiError(code, payload[_END.size : end].decode("utf-8", "surrogateescape"))
 
 
-def write_number(number: int) -> bytes:
-    """Encode CREDIT."""
-    return _NUMBER.pack(number)
+def write_credit(credit: int) -> bytes:
+    return _CREDIT.pack(credit)
 
 
-def read_number(payload: bytes) -> int:
-    """Decode CREDIT. Raises: ProtocolError."""
-    _need(payload, _NUMBER.size, "CREDIT")
-    number: int = _NUMBER.unpack_from(payload)[0]
-    return number
+def read_credit(payload: bytes) -> int:
+    _check_length(payload, _CREDIT.size, "CREDIT")
+    credit: int = _CREDIT.unpack_from(payload)[0]
+    return credit
 
 
-def write_goaway(code: int, text: str) -> bytes:
-    """Encode GOAWAY."""
+def write_status(code: int, text: str) -> bytes:
+    """Encode a code and message, as used by END and GOAWAY."""
     body = text.encode("utf-8", "surrogateescape")[:_TEXT_MAX]
     return _END.pack(code, len(body)) + body
 
 
 def read_goaway(payload: bytes) -> tuple[int, str]:
-    """Decode GOAWAY as code and reason. Raises: ProtocolError."""
-    _need(payload, _END.size, "GOAWAY")
+    """Decode GOAWAY into a code and reason."""
+    _check_length(payload, _END.size, "GOAWAY")
     code, length = _END.unpack_from(payload)
     end = _END.size + length
-    _need(payload, end, "GOAWAY")
+    _check_length(payload, end, "GOAWAY")
     return code, payload[_END.size : end].decode("utf-8", "replace")
 
 
-def _need(payload: bytes, size: int, what: str) -> None:
+def _check_length(payload: bytes, size: int, what: str) -> None:
     if len(payload) < size:
         raise ProtocolError(f"{what} is too short")

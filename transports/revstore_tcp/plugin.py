@@ -1,4 +1,4 @@
-"""Registers the transport plugin "tcp"."""
+"""Registers the "tcp" transport plugin."""
 
 from __future__ import annotations
 
@@ -25,11 +25,10 @@ def make(options: NoOptions) -> Transport:
 
 @hookimpl
 def revstore_register_transport(register: Callable[[TransportPlugin], None]) -> None:
-    """Register "tcp"."""
     register(
         TransportPlugin(
             name="tcp",
-            summary="A compact framing on plain sockets, for clients and members.",
+            summary="A compact protocol over plain sockets, for clients and peers.",
             capabilities=CAPABILITIES,
             factory=make,
         )

@@ -1,1 +1,1 @@
-"""Links between members, independent of the protocol."""
+"""Protocol-independent peer management."""

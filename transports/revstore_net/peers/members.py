@@ -1,19 +1,19 @@
-"""Links to the other members, independent of the protocol.
+"""The protocol-independent part of ``Peers``.
 
 Invariants:
 
-1. Each lane to a member has its own connection, opened by this member. Each lane from a
-   member has one opened by that member. So a stalled lane never blocks another (P-05).
-2. All callbacks are called from this module: none after ``close`` (P-12), and none
-   during a method that the handler has called.
+1. Every lane has its own connection in each direction, so a stalled lane never blocks
+   another (P-05).
+2. Handler callbacks are invoked only from this module, never after ``close`` (P-12),
+   and never re-entrantly from a method that the handler called.
 """
 
 from __future__ import annotations
 
 import asyncio
 from abc import abstractmethod
-from collections.abc import Callable, Sequence
-from typing import Any, Protocol
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Self
 
 from revstore.common import logs
 from revstore.common.histogram import NETWORK_BOUNDS_S, Histogram
@@ -29,55 +29,29 @@ from revstore.interfaces.peers import (
     Peers,
     PeerStats,
 )
-from revstore_net.peers.lane_states import StreamLink
+from revstore_net.addresses import Address
+from revstore_net.certificates import Certificate, address_error, certificate_error
+from revstore_net.errors import ProtocolError
+from revstore_net.link import CLOSE_S, BaseLink, wait_all
+from revstore_net.listen import Listener, ParseUrl, listen_addresses
+from revstore_net.peers.dialer import Dialer
+from revstore_net.peers.lanes import BaseLane
+from revstore_net.tls import peer_contexts
 
 _log = logs.get(__name__)
 
 
-class AnyLane(Protocol):
-    """A lane to a member; ``LaneStates`` for most transports. Only ``ready`` raises."""
-
-    @property
-    def is_open(self) -> bool:
-        """True if the member is connected."""
-        ...
-
-    def start(self) -> None:
-        """Connect without waiting for a message."""
-        ...
-
-    def hint(self) -> None:
-        """Retry now: the peer has contacted us (P-06)."""
-        ...
-
-    def restart(self) -> None:
-        """Reconnect: the member has new addresses."""
-        ...
-
-    def close(self, reason: str) -> Sequence[asyncio.Future[None]]:
-        """Close the lane; returns futures to wait for."""
-        ...
-
-    def send(self, payload: bytes) -> bool:
-        """Queue a message; False if it is dropped."""
-        ...
-
-    async def ready(self) -> StreamLink:
-        """Return the connection for streams. Raises: TransportError."""
-        ...
+STOPPING = "the member is stopping"
 
 
-class KnownPeer:
-    """Per-peer state; transports add its lanes."""
+class Peer:
+    """A peer's addresses, lanes and statistics."""
 
-    lanes: Sequence[AnyLane]
-
-    def __init__(
-        self, owner: MemberPeers, member: int, addresses: Sequence[Any]
-    ) -> None:
+    def __init__(self, owner: BasePeers, member: int, addresses: list[Address]) -> None:
         self.owner = owner
         self.member = member
-        self.addresses = list(addresses)
+        self.addresses = addresses
+        self.lanes = [owner.make_lane(self, kind) for kind in Lane]
         self.sent_messages = 0
         self.sent_bytes = 0
         self.received_messages = 0
@@ -87,8 +61,15 @@ class KnownPeer:
         self.round_trip_s: float | None = None
         self.round_trips = Histogram(NETWORK_BOUNDS_S)
 
+    def record_round_trip(self, seconds: float) -> None:
+        self.round_trip_s = seconds
+        self.round_trips.observe(seconds)
+
+    def record_failure(self) -> None:
+        self.send_failures += 1
+        self.owner.report_unreachable(self.member)
+
     def stats(self) -> PeerStats:
-        """Statistics of the links."""
         return PeerStats(
             sent_messages=self.sent_messages,
             sent_bytes=self.sent_bytes,
@@ -102,89 +83,104 @@ class KnownPeer:
         )
 
 
-class MemberPeers(Peers):
-    """See ``Peers``; subclasses implement opening and accepting connections."""
+class BasePeers(Peers):
+    """Tracks peers and dispatches callbacks. Subclasses supply the wire protocol."""
 
+    alpn: Sequence[str] = ()
     meta_bytes_max: int
-    """Maximum length of a stream's description, which is sent in one piece."""
+    """Size limit for a stream's metadata, which is never fragmented."""
 
-    def __init__(self, options: PeerOptions, handler: PeerHandler) -> None:
+    def __init__(
+        self, options: PeerOptions, handler: PeerHandler, parse_url: ParseUrl
+    ) -> None:
         self.loop = asyncio.get_running_loop()
         self.options = options
+        self.closed = False
         self._handler = handler
-        self._urls: tuple[str, ...] = ()
-        self._peers: dict[int, KnownPeer] = {}
+        self._parse_url = parse_url
+        self._peers: dict[int, Peer] = {}
         self._removed: set[int] = set()
         self._unreachable: set[int] = set()
-        self._closed = False
-
-    # Implemented by the transport.
-
-    @abstractmethod
-    def parse_url(self, url: str) -> Any:
-        """Parse the address of a member; it has ``url``, ``host`` and ``tls``.
-
-        Raises:
-            ConfigError: the URL is invalid; the message shows the valid forms.
-        """
-
-    @property
-    @abstractmethod
-    def can_use_tls(self) -> bool:
-        """True if this member has a client certificate for other members."""
+        self._tasks: set[asyncio.Future[None]] = set()
+        self._listener = Listener("peer")
+        self._server_context = client_context = None
+        if options.tls is not None:
+            self._server_context, client_context = peer_contexts(options.tls, self.alpn)
+        self.dialer = Dialer(options.tls, client_context)
 
     @abstractmethod
-    def make_peer(self, member: int, addresses: Sequence[Any]) -> KnownPeer:
-        """Make the state of a member with its lanes, none of them started."""
+    def make_lane(self, peer: Peer, kind: Lane) -> BaseLane:
+        """Create an outgoing lane without starting it."""
 
     @abstractmethod
-    def end_arrivals_of(self, member: int) -> None:
+    def _make_protocol(self) -> asyncio.Protocol:
+        """Create the protocol for an incoming connection."""
+
+    @abstractmethod
+    def _disconnect_inbound(self, member: int) -> None:
         """Close the connections from a removed member."""
 
-    def close_lanes(self) -> list[asyncio.Future[None]]:
-        """Close all lanes to other members; returns futures to wait for."""
-        self._closed = True
-        waits: list[asyncio.Future[None]] = []
+    @abstractmethod
+    async def _close_inbound(self) -> None:
+        """Close all incoming connections."""
+
+    async def listen(self) -> Self:
+        """Start accepting connections. Raises: ConfigError."""
+        try:
+            addresses = listen_addresses(self.options, self._parse_url)
+            self._listener.open(addresses, self._make_protocol, self._server_context)
+        except BaseException:
+            await self.close()
+            raise
+        return self
+
+    async def close(self) -> None:
+        if self.closed:
+            return
+        self.closed = True
         for peer in self._peers.values():
             for lane in peer.lanes:
-                waits += lane.close("this member is stopping")
+                lane.close("this member is stopping")
         self._peers.clear()
-        return waits
-
-    # Implements ``Peers``.
+        self._listener.close()
+        await self._listener.wait_closed()
+        await self._close_inbound()
+        # Wait twice, because a cancelled lane may start a task to close its socket.
+        for _ in range(2):
+            await wait_all(self._tasks, 2 * CLOSE_S)
 
     def addresses(self) -> Sequence[str]:
-        return self._urls
+        return tuple(self._listener.urls)
 
     def set_peer(self, member: int, urls: Sequence[str]) -> None:
         if not urls:
-            raise ConfigError(f"member {member:x} has no URL; give at least one")
-        addresses = [self.parse_url(url) for url in urls]
-        if any(address.tls for address in addresses) and not self.can_use_tls:
+            raise ConfigError(f"member {member:x} has no URL; specify at least one")
+        addresses = [self._parse_url(url) for url in urls]
+        if any(address.tls for address in addresses) and self.options.tls is None:
             raise ConfigError(
                 f"member {member:x} requires TLS, but this member has no "
                 "certificate; set the peer certificate, key and trusted CA"
             )
-        if self._closed:
+        if self.closed:
             return
         self._removed.discard(member)
-        known = self._peers.get(member)
-        if known is None:
-            known = self._peers[member] = self.make_peer(member, addresses)
-            known.lanes[Lane.CONTROL].start()
-            known.lanes[Lane.LOG].start()
-        elif addresses != known.addresses:
-            known.addresses = addresses
-            for lane in known.lanes:
+        peer = self._peers.get(member)
+        if peer is None:
+            peer = self._peers[member] = Peer(self, member, addresses)
+            peer.lanes[Lane.CONTROL].start()
+            peer.lanes[Lane.LOG].start()
+        elif addresses != peer.addresses:
+            peer.addresses = addresses
+            for lane in peer.lanes:
                 lane.restart()
 
     def remove_peer(self, member: int) -> None:
         self._removed.add(member)
-        known = self._peers.pop(member, None)
-        if known is not None:
-            for lane in known.lanes:
+        peer = self._peers.pop(member, None)
+        if peer is not None:
+            for lane in peer.lanes:
                 lane.close(REMOVED)
-        self.end_arrivals_of(member)
+        self._disconnect_inbound(member)
 
     def send(self, to: int, lane: Lane, payload: bytes) -> bool:
         peer = self._peers.get(to)
@@ -194,7 +190,7 @@ class MemberPeers(Peers):
             return True
         if peer is not None:
             peer.dropped_messages += 1
-        self.unreachable(to)
+        self.report_unreachable(to)
         return False
 
     async def open_stream(self, to: int, meta: bytes) -> OutgoingStream:
@@ -202,46 +198,60 @@ class MemberPeers(Peers):
         if peer is None:
             raise TransportError(f"member {to:x} is not known; nothing was sent")
         if len(meta) > self.meta_bytes_max:
-            raise TransportError(
-                f"{len(meta)} bytes about a stream are too many; send them in it"
-            )
-        link: StreamLink = await peer.lanes[Lane.BULK].ready()
-        return link.open_stream(meta)
+            raise TransportError(f"stream metadata too large ({len(meta)} bytes)")
+        return await peer.lanes[Lane.BULK].open_stream(meta)
 
     def stats(self, member: int) -> PeerStats:
         peer = self._peers.get(member)
         return peer.stats() if peer is not None else PeerStats()
 
-    # Called by the connections.
+    # Called by lanes and connections.
 
-    def hosts_of(self, member: int) -> list[str]:
-        """Return the hosts of a member."""
-        known = self._peers.get(member)
-        return [address.host for address in known.addresses] if known else []
+    def track(self, work: Awaitable[None]) -> asyncio.Future[None]:
+        """Run ``work`` in the background. ``close`` waits for it to finish."""
+        task = asyncio.ensure_future(work, loop=self.loop)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
 
-    def known_hosts(self) -> list[str]:
-        """Return the hosts of all members, including those that ask to join."""
-        return [host for member in self._peers for host in self.hosts_of(member)]
+    def certificate_error(
+        self, member: int, certificate: Certificate | None, *hosts: str
+    ) -> str:
+        """Return the reason to reject a caller's certificate, or "".
+
+        It must match one of ``hosts`` or one of the member's URLs. If the caller has no
+        id yet, ``member`` is 0 and any peer's URL will do.
+        """
+        tls = self.options.tls
+        if tls is None or not certificate:
+            return ""  # Callers only present a certificate if there is a trusted CA.
+        for peer in self._peers.values():
+            if member in (0, peer.member):
+                hosts += tuple(address.host for address in peer.addresses)
+        reason = certificate_error(tls, certificate)
+        if not reason and not tls.skip_client_san_verification:
+            reason = address_error(certificate, hosts)
+        return f"the certificate was rejected: {reason}" if reason else ""
 
     def addressing_error(self, cluster_id: int, to: int, sender: int) -> str:
-        """Return an error if the call is not meant for us, else empty (P-07)."""
+        """Return the reason a call is misaddressed, or "" (P-07)."""
         options = self.options
         if cluster_id != options.cluster_id:
             return (
-                f"cluster id mismatch: the caller is of cluster {cluster_id:x}, "
-                f"this member of {options.cluster_id:x}"
+                f"cluster id mismatch: the caller is in cluster {cluster_id:x}, "
+                f"but this member is in {options.cluster_id:x}"
             )
         if to != options.member_id:
             return (
                 f"member id mismatch: the call is for member {to:x}, "
-                f"this is {options.member_id:x}"
+                f"but this is member {options.member_id:x}"
             )
         if sender in (0, options.member_id):
             return f"the caller claims to be member {sender:x}"
         return ""
 
     def rejection_reason(self, member: int) -> str:
-        """Return the reason to reject an authenticated member, or empty."""
+        """Return the reason to reject an authenticated member, or "" (P-08)."""
         if member in self._removed:
             return REMOVED
         try:
@@ -250,29 +260,29 @@ class MemberPeers(Peers):
             _log.exception(
                 "unhandled exception while checking a member", member=f"{member:x}"
             )
-            return "internal error of the called member; its log has the cause"
+            return "internal error on the remote member; see its log"
 
-    def heard_of(self, member: int) -> None:
+    def on_contact(self, member: int) -> None:
         """Retry the lanes to a member that has just contacted this one."""
         peer = self._peers.get(member)
         if peer is not None:
             for lane in peer.lanes:
-                lane.hint()
+                lane.retry_now()
 
-    def answer(self, question: bytes, misfit: str) -> bytes | str:
-        """Answer a server that is not a member yet (P-15), or return the error."""
-        if self._closed or len(question) > QUESTION_BYTES_MAX:
-            return "the query is over the limit or arrived too late"
-        if misfit:
-            return misfit
+    def handle_query(self, query: bytes, link: BaseLink) -> bytes:
+        """Respond to a server that has not joined yet (P-15). Raises: ProtocolError."""
+        if self.closed or len(query) > QUESTION_BYTES_MAX:
+            raise ProtocolError(STOPPING if self.closed else "query too large")
+        if reason := self.certificate_error(0, link.certificate(), link.peer_host):
+            raise ProtocolError(reason)
         try:
-            return self._handler.on_question(question)[:QUESTION_BYTES_MAX]
+            return self._handler.on_question(query)[:QUESTION_BYTES_MAX]
         except Exception:
             _log.exception("unhandled exception while handling a query")
             return b""
 
     def count_received(self, sender: int, size: int) -> None:
-        """Count received bytes."""
+        """Update the sender's statistics for one message or chunk."""
         peer = self._peers.get(sender)
         if peer is not None:
             peer.received_messages += 1
@@ -280,7 +290,7 @@ class MemberPeers(Peers):
 
     def deliver(self, sender: int, lane: Lane, payload: bytes) -> None:
         """Pass a message to the handler."""
-        if self._closed:
+        if self.closed:
             return
         self.count_received(sender, len(payload))
         try:
@@ -290,9 +300,9 @@ class MemberPeers(Peers):
                 "unhandled exception while receiving a message", member=f"{sender:x}"
             )
 
-    def opened(self, stream: IncomingStream) -> None:
-        """Pass a new stream of another member to the handler."""
-        if self._closed:
+    def deliver_stream(self, stream: IncomingStream) -> None:
+        """Pass an incoming stream to the handler."""
+        if self.closed:
             return
         try:
             self._handler.on_stream(stream)
@@ -301,33 +311,29 @@ class MemberPeers(Peers):
                 "unhandled exception while receiving a stream",
                 member=f"{stream.sender:x}",
             )
-            stream.refuse("internal error of the reading member; its log has the cause")
+            stream.refuse("internal error on the receiving member; see its log")
 
-    def unreachable(self, member: int) -> None:
-        """Report that messages were lost, once per loop iteration (P-04)."""
-        if self._closed or member in self._unreachable:
-            return
-        self._unreachable.add(member)
-        self.loop.call_soon(self._notify_unreachable, member)
+    def report_unreachable(self, member: int) -> None:
+        """Report lost messages, at most once per event loop iteration (P-04)."""
+        if not self.closed and member not in self._unreachable:
+            self._unreachable.add(member)
+            self.loop.call_soon(self._unreachable.discard, member)
+            self.loop.call_soon(self._notify, self._handler.on_unreachable, member)
 
-    def refused(self, member: int, reason: str) -> None:
-        """Report that a member has rejected this one."""
-        if not self._closed:
-            self.loop.call_soon(self._notify_rejected, member, reason)
+    def report_rejected(self, member: int, reason: str) -> None:
+        """Report that a peer has rejected this member."""
+        self.loop.call_soon(self._notify, self._handler.on_refused, member, reason)
 
-    # Helpers.
+    def _notify(self, callback: Callable[..., None], *args: object) -> None:
+        if not self.closed:
+            try:
+                callback(*args)
+            except Exception:
+                _log.exception("unhandled exception in a peer callback")
 
-    def _notify_unreachable(self, member: int) -> None:
-        self._unreachable.discard(member)
-        self._notify(lambda: self._handler.on_unreachable(member))
 
-    def _notify_rejected(self, member: int, reason: str) -> None:
-        self._notify(lambda: self._handler.on_refused(member, reason))
-
-    def _notify(self, callback: Callable[[], None]) -> None:
-        if self._closed:
-            return
-        try:
-            callback()
-        except Exception:
-            _log.exception("unhandled exception in a peer callback")
+def log_rejection(member: int, peer: str, reason: str, **fields: str) -> None:
+    """Log that a connection from another member was rejected (P-07)."""
+    _log.warn(
+        "rejected a member", member=f"{member:x}", peer=peer, reason=reason, **fields
+    )

@@ -1,13 +1,13 @@
-"""Both ends of a stream between members, independent of the protocol.
+"""Protocol-independent base classes for peer streams.
 
 Invariants:
 
-1. The end of a stream contains the length and the CRC-32C of all data. If the reader
-   finds a difference, the stream fails on both ends (P-10).
-2. Flow control uses credit, which is returned when the reader takes a chunk, not when
-   the chunk arrives (P-09).
-3. A stream ends only once: accepted or rejected by the reader, aborted by the writer,
-   or with its connection.
+1. A stream's trailer carries the total length and CRC-32C. A mismatch fails the stream
+   on both ends (P-10).
+2. Flow control is credit-based. Credit is returned when the reader consumes a chunk,
+   not when the chunk arrives (P-09).
+3. A stream ends exactly once: the reader accepts or rejects it, the writer aborts it,
+   or the connection is lost.
 """
 
 from __future__ import annotations
@@ -20,148 +20,128 @@ from typing import ClassVar
 
 from google_crc32c import extend as crc32c_extend
 
-from revstore.errors import TransportError, UsageError
+from revstore.errors import ApiError, Code, TransportError, UsageError
 from revstore.interfaces.peers import IncomingStream, OutgoingStream
+from revstore_net.errors import ProtocolError
+from revstore_net.link import fail_future, wake
+
+PEER_STREAMS_MAX = 16
+"""Maximum number of concurrent streams from one member to another."""
+TOO_MANY_STREAMS = ApiError(
+    Code.RESOURCE_EXHAUSTED, f"more than {PEER_STREAMS_MAX} streams at once"
+)
+SENDER_GONE = "the sender aborted or the connection was lost"
 
 
 class StreamWriter(OutgoingStream):
-    """The writing end; transports send its chunks and report the reader's response."""
+    """The sending end. The abstract methods must not raise."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, member: int) -> None:
         self._loop = loop
-        self._member = member
+        self._name = f"stream to member {member:x}"
         self._crc = 0
         self._total = 0
         self._finished = False
-        self._room: asyncio.Future[None] | None = None
-        self._verdict: asyncio.Future[bytes] = loop.create_future()
-
-    # Implemented by the transport; must not raise.
+        self._waiter: asyncio.Future[None] | None = None
+        self._result: asyncio.Future[bytes] = loop.create_future()
 
     @abstractmethod
-    def _has_room(self) -> bool:
-        """Return True if a chunk can be sent; otherwise call ``_make_room`` later."""
+    def _writable(self) -> bool:
+        """Return True if a chunk can be sent. If not, call ``on_writable`` later."""
 
     @abstractmethod
-    def _put(self, chunk: bytes) -> None:
-        """Send a chunk, now or later."""
+    def _send_chunk(self, chunk: bytes) -> None:
+        """Queue a chunk."""
 
     @abstractmethod
-    def _put_end(self) -> None:
-        """Send CRC and length after the last chunk."""
+    def _send_trailer(self) -> None:
+        """Queue the CRC and length after the last chunk."""
 
     @abstractmethod
-    def _drop(self) -> None:
-        """Send nothing more: the stream has ended."""
-
-    # Implements ``OutgoingStream``.
+    def _release(self) -> None:
+        """Discard unsent data and unregister the stream."""
 
     async def write(self, chunk: bytes) -> None:
-        while not self._verdict.done() and not self._has_room():
-            self._room = self._loop.create_future()
-            await self._room
-        self._check()
+        while not self._result.done() and not self._writable():
+            self._waiter = self._loop.create_future()
+            await self._waiter
+        self._check_open()
         self._crc = crc32c_extend(self._crc, chunk)
         self._total += len(chunk)
-        self._put(chunk)
+        self._send_chunk(chunk)
 
     async def finish(self) -> bytes:
-        self._check()
+        self._check_open()
         self._finished = True
-        self._put_end()
-        return await asyncio.shield(self._verdict)
+        self._send_trailer()
+        return await asyncio.shield(self._result)
 
     def abort(self) -> None:
         self.fail("aborted by this member")
 
     # Called by the connection.
 
-    def accepted(self, answer: bytes) -> None:
-        """The reader has accepted the complete stream."""
-        if not self._verdict.done():
-            # If the writer has not finished yet, this is an error: its next call fails.
-            self._verdict.set_result(answer)
-            self._over()
+    def on_writable(self) -> None:
+        wake(self._waiter)
 
-    def refused(self, reason: str) -> None:
-        """The reader has rejected the stream."""
-        self.fail(f"refused: {reason}")
+    def on_accepted(self, response: bytes) -> None:
+        if not self._result.done():
+            # If this arrives before ``finish``, the writer's next call fails.
+            self._result.set_result(response)
+            self._release()
+            wake(self._waiter)
 
     def fail(self, reason: str) -> None:
-        """The stream is broken."""
-        if self._verdict.done():
-            return
-        text = f"stream to member {self._member:x}: {reason}"
-        self._verdict.set_exception(TransportError(text))
-        # Mark the exception as retrieved, in case the writer has given up.
-        self._verdict.exception()
-        self._over()
+        """Fail the stream unless it has already ended."""
+        if not self._result.done():
+            fail_future(self._result, TransportError(f"{self._name}: {reason}"))
+            self._release()
+            wake(self._waiter)
 
-    # Helpers.
-
-    def _make_room(self) -> None:
-        wake(self._room)
-
-    def _over(self) -> None:
-        self._drop()
-        wake(self._room)
-
-    def _check(self) -> None:
+    def _check_open(self) -> None:
         if self._finished:
-            raise TransportError(
-                f"stream to member {self._member:x} was finished already; open another"
-            )
-        if self._verdict.done():
-            error = self._verdict.exception()
-            if error is not None:
-                raise TransportError(str(error))
-            raise TransportError(
-                f"stream to member {self._member:x}: the reader ended it before its end"
-            )
+            raise TransportError(f"{self._name} has finished already; open a new one")
+        if self._result.done():
+            error = self._result.exception() or f"{self._name}: accepted prematurely"
+            raise TransportError(str(error))
 
 
 class StreamReader(IncomingStream):
-    """The reading end; transports pass in the chunks and send its responses."""
+    """The receiving end. The abstract methods must not raise."""
 
     chunk_cost: ClassVar[int]
-    """Credit that a chunk costs in addition to its length."""
-    protocol_error: ClassVar[type[TransportError]]
-    """The transport's error that closes a connection after a protocol violation."""
+    """Flow-control overhead per chunk, in bytes."""
 
     def __init__(self, sender: int, meta: bytes, window: int) -> None:
         self._sender = sender
         self._meta = meta
         self._inbox: deque[bytes] = deque()
         self._window = window
-        """Bytes that the sender may still send, from its point of view."""
+        """The sender's remaining credit."""
         self._consumed = 0
         self._grant_at = max(1, window // 2)
         self._crc = 0
         self._total = 0
         self._finished = False
-        """True if the end has arrived and was valid."""
-        self._read = False
-        """True if the reader has reached the end."""
-        self._over = False
-        """True if no more responses will be sent, except for those already queued."""
+        """True once a valid trailer has arrived."""
+        self._eof = False
+        """True once every chunk has been read."""
+        self._done = False
+        """True once the stream has been accepted or rejected, or has failed."""
         self._error = ""
-        self._wait: asyncio.Future[None] | None = None
-
-    # Implemented by the transport; must not raise.
+        self._waiter: asyncio.Future[None] | None = None
 
     @abstractmethod
     def _send_credit(self, credit: int) -> None:
         """Grant credit to the writer."""
 
     @abstractmethod
-    def _send_accepted(self, answer: bytes) -> None:
-        """Send the reader's acceptance, which ends the stream."""
+    def _send_accepted(self, response: bytes) -> None:
+        """Tell the writer that the stream was accepted."""
 
     @abstractmethod
-    def _send_refused(self, reason: str) -> None:
-        """Send the reader's rejection, which ends the stream."""
-
-    # Implements ``IncomingStream``.
+    def _send_rejected(self, reason: str) -> None:
+        """Tell the writer that the stream was rejected."""
 
     @property
     def sender(self) -> int:
@@ -181,76 +161,63 @@ class StreamReader(IncomingStream):
                 self._consume(len(chunk) + self.chunk_cost)
                 yield chunk
             elif self._finished:
-                self._read = True
+                self._eof = True
                 return
             else:
-                self._wait = asyncio.get_running_loop().create_future()
-                await self._wait
+                self._waiter = asyncio.get_running_loop().create_future()
+                await self._waiter
 
     def accept(self, answer: bytes = b"") -> None:
-        if not self._read and not self._error:
+        if not self._eof and not self._error:
             raise UsageError("a stream must be read to the end before it is accepted")
-        if not self._over:
-            self._over = True
+        if not self._done:
+            self._done = True
             self._send_accepted(answer)
 
     def refuse(self, reason: str) -> None:
-        if not self._over:
-            self._over = True
-            self._send_refused(reason)
-        self.fail(f"refused by this member: {reason}")
+        if not self._done:
+            self._done = True
+            self._send_rejected(reason)
+        self.fail(f"rejected by this member: {reason}")
 
     # Called by the connection.
 
-    @property
-    def over(self) -> bool:
-        """True if the stream has ended."""
-        return self._over
-
     def check_credit(self) -> None:
-        """Check for credit before a chunk. Raises: ``protocol_error``."""
+        """Raise ProtocolError unless the sender is allowed to start a chunk."""
         if self._finished:
-            raise self.protocol_error("received a chunk after the end of its stream")
+            raise ProtocolError("received a chunk after the end of its stream")
         if self._window <= 0:
-            raise self.protocol_error("received a chunk without credit")
+            raise ProtocolError("received a chunk without credit")
 
-    def take(self, chunk: bytes) -> None:
-        """Handle a chunk. Raises: ``protocol_error`` if there was no credit for it."""
+    def on_chunk(self, chunk: bytes) -> None:
+        """Handle a chunk. Raises: ProtocolError if there was no credit for it."""
         self.check_credit()
         self._window -= len(chunk) + self.chunk_cost
         self._crc = crc32c_extend(self._crc, chunk)
         self._total += len(chunk)
-        if not self._over:
+        if not self._done:
             self._inbox.append(chunk)
-            wake(self._wait)
+            wake(self._waiter)
 
-    def take_end(self, crc: int, total: int) -> None:
-        """Handle the end of the stream: check CRC and length."""
+    def on_trailer(self, crc: int, total: int) -> None:
+        """Verify the CRC and length."""
         if (crc, total) != (self._crc, self._total):
-            self.refuse("what arrived is not what was written")
+            self.refuse("checksum or length mismatch")
             return
         self._finished = True
-        wake(self._wait)
+        wake(self._waiter)
 
     def fail(self, reason: str) -> None:
-        """The stream is broken."""
+        """Fail the stream and discard any unread chunks."""
         if not self._error:
-            self._error = f"stream of member {self._sender:x}: {reason}"
-        self._over = True
+            self._error = f"stream from member {self._sender:x}: {reason}"
+        self._done = True
         self._inbox.clear()
-        wake(self._wait)
-
-    # Helpers.
+        wake(self._waiter)
 
     def _consume(self, cost: int) -> None:
         self._consumed += cost
-        if self._consumed >= self._grant_at and not self._over:
+        if self._consumed >= self._grant_at and not self._done:
             credit, self._consumed = self._consumed, 0
             self._window += credit
             self._send_credit(credit)
-
-
-def wake(future: asyncio.Future[None] | None) -> None:
-    """Wake the task waiting on a future, if any."""
-    if future is not None and not future.done():
-        future.set_result(None)

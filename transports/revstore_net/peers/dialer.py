@@ -1,0 +1,64 @@
+"""SendQueue connections to peers."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+
+from revstore.errors import TransportError
+from revstore.interfaces.peers import QUESTION_BYTES_MAX, PeerTls
+from revstore_net.addresses import Address
+from revstore_net.certificates import certificate_error
+from revstore_net.link import LinkT, dial
+from revstore_net.tls import FileContext, peer_contexts
+
+
+@dataclass(frozen=True, slots=True)
+class Dialer:
+    """Connects to peers and checks their certificates."""
+
+    tls: PeerTls | None = None
+    context: FileContext | None = None
+
+    async def dial(self, address: Address, factory: Callable[[], LinkT]) -> LinkT:
+        """Open a connection. Raises: OSError, TransportError."""
+        link = await dial(address, factory, self.context)
+        if self.tls is None or self.tls.self_signed or not address.tls:
+            return link
+        # The handshake has already verified the chain and the host name.
+        if reason := certificate_error(self.tls, link.certificate()):
+            link.abort()
+            raise TransportError(f"certificate from {address.url} rejected: {reason}")
+        return link
+
+
+@asynccontextmanager
+async def query_dialer(
+    address: Address,
+    query: bytes,
+    tls: PeerTls | None,
+    timeout_s: float,
+    alpn: Sequence[str] = (),
+) -> AsyncIterator[Dialer]:
+    """Yield a dialer for ``PeerTransport.ask``, and enforce its limits (P-15).
+
+    Raises:
+        TransportError: the query is invalid, or the ``with`` block failed or timed out.
+    """
+    url = address.url
+    if len(query) > QUESTION_BYTES_MAX:
+        raise TransportError(f"query too large ({len(query)} bytes)")
+    dialer = Dialer()
+    if address.tls:
+        if tls is None:
+            raise TransportError(f"{url!r} requires TLS: configure certificates")
+        dialer = Dialer(tls, peer_contexts(tls, alpn)[1])
+    try:
+        async with asyncio.timeout(timeout_s):
+            yield dialer
+    except TimeoutError as error:
+        raise TransportError(f"{url!r} did not respond within {timeout_s} s") from error
+    except OSError as error:
+        raise TransportError(f"{url!r} cannot be reached: {error}") from error

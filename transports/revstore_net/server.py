@@ -1,0 +1,125 @@
+"""Base classes for servers and their streaming calls."""
+
+from __future__ import annotations
+
+import asyncio
+from abc import abstractmethod
+from collections.abc import Sequence
+from typing import Generic, Self
+
+from revstore.common import logs
+from revstore.errors import ApiError
+from revstore.interfaces.transport import (
+    ClientServer,
+    Method,
+    ServeOptions,
+    ServiceTable,
+    Stream,
+    StreamHandler,
+)
+from revstore.interfaces.transport_tools import INTERNAL_ERROR, services_of
+from revstore_net.backlog import Backlog
+from revstore_net.link import LinkT, close_all
+from revstore_net.listen import Listener, ParseUrl, client_addresses
+from revstore_net.requests import RequestTotal
+from revstore_net.tls import server_context
+
+_log = logs.get(__name__)
+
+CLIENT_NAME_KEY = ":client-common-name"
+"""Metadata key for a verified client certificate's common name.
+
+Clients cannot spoof it, because keys that start with a colon are reserved.
+"""
+
+NULL_HANDLER = StreamHandler()
+
+
+class LinkServer(ClientServer, Generic[LinkT]):
+    """A listener, its connections, and the memory limits they share."""
+
+    def __init__(self, table: ServiceTable) -> None:
+        self.loop = asyncio.get_running_loop()
+        self.services = services_of(table)
+        self.links: set[LinkT] = set()
+        self.backlog = Backlog(self.loop.time)
+        self.partial_requests = Backlog(self.loop.time, reason="it stalled mid-request")
+        self.requests = RequestTotal()
+        self.draining = False
+        self._listener = Listener()
+
+    @abstractmethod
+    def make_link(self) -> LinkT:
+        """Create the protocol for an incoming connection."""
+
+    @abstractmethod
+    async def _drain_links(self, grace_s: float) -> None:
+        """Cancel streams, which could run forever, and wait for unary calls."""
+
+    async def listen(
+        self, options: ServeOptions, parse: ParseUrl, alpn: Sequence[str] = ()
+    ) -> Self:
+        """Start accepting connections. Raises: ConfigError."""
+        addresses, tls = client_addresses(options, parse)
+        context = None if tls is None else server_context(tls, alpn)
+        self._listener.open(addresses, self.make_link, context)
+        return self
+
+    def addresses(self) -> Sequence[str]:
+        return tuple(self._listener.urls)
+
+    async def drain(self, grace_s: float) -> None:
+        self.draining = True
+        self._listener.close()
+        await self._listener.wait_closed()
+        await self._drain_links(grace_s)
+        await close_all(*self.links)
+
+
+class ServerStream(Stream):
+    """A streaming call. An exception in its handler fails only this call (T-05)."""
+
+    def __init__(self) -> None:
+        self.handler = NULL_HANDLER
+        self.done = False
+        """Once set, the handler receives nothing but at most one ``on_cancel``."""
+        self._cancelled = False
+
+    def reply(self, message: bytes) -> None:
+        self.send(message)
+        self.finish()
+
+    def finish(self) -> None:
+        self._end(None)
+
+    def fail(self, error: ApiError) -> None:
+        self._end(error)
+
+    def cancelled(self) -> bool:
+        return self._cancelled
+
+    def open(self, method: Method) -> None:
+        """Call the service method to create the handler."""
+        assert method.stream is not None
+        try:
+            handler = method.stream(self)
+        except Exception:
+            _log.exception(
+                "unhandled exception while opening a stream", path=method.path
+            )
+            self._end(INTERNAL_ERROR)
+        else:
+            if not self.done:
+                self.handler = handler
+
+    def notify(self, callback: str, *args: bytes) -> None:
+        """Invoke a handler callback."""
+        try:
+            getattr(self.handler, callback)(*args)
+        except Exception:
+            _log.exception("unhandled exception in a stream handler", callback=callback)
+            self._end(INTERNAL_ERROR)
+
+    @abstractmethod
+    def _end(self, error: ApiError | None) -> None:
+        """Send the final status and set ``done``, unless it is already set."""
