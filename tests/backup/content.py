@@ -2,104 +2,76 @@
 
 from __future__ import annotations
 
-from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import grpc
-from google.protobuf.message import Message
 
+from revstore.common.closing import Closing
 from revstore.proto import rpc_pb2 as r
 from revstore.proto.auth_pb2 import Permission, UserAddOptions
 from revstore.proto.kv_pb2 import Event
 
-Response = TypeVar("Response", bound=Message)
+ALL_KEYS: dict[str, Any] = {"key": b"\0", "range_end": b"\0"}
 
 
-class Api:
+class Api(Closing):
     """A minimal gRPC client that can log in as root."""
 
     def __init__(self, address: str) -> None:
-        self._channel = grpc.insecure_channel(address)
+        self._channel: Any = grpc.insecure_channel(address)
         self._metadata: list[tuple[str, str]] = []
 
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        tb: TracebackType | None,
-    ) -> None:
+    def close(self) -> None:
         self._channel.close()
 
-    def __call__(
-        self, method: str, request: Message, response_type: type[Response]
-    ) -> Response:
-        """Call ``Service/Method``."""
-        call: Any = self._channel.unary_unary(
-            f"/etcdserverpb.{method}",
-            request_serializer=type(request).SerializeToString,
-            response_deserializer=response_type.FromString,
-        )
-        response: Response = call(request, metadata=self._metadata, timeout=20)
-        return response
+    def __call__(self, path: str, /, **fields: Any) -> Any:
+        """Call ``Service/Method`` with a request built from ``fields``."""
+        service, _, name = path.partition("/")
+        method = r.DESCRIPTOR.services_by_name[service].methods_by_name[name]
+        request = getattr(r, method.input_type.name)(**fields).SerializeToString()
+        call = self._channel.unary_unary(f"/etcdserverpb.{path}")
+        response = call(request, metadata=self._metadata, timeout=60)
+        return getattr(r, method.output_type.name).FromString(response)
 
-    def do(self, method: str, request: Message) -> None:
-        """Call a method and discard the response."""
-        self(method, request, r.ResponseHeader)
-
-    def log_in(self) -> None:
+    def log_in(self) -> Self:
         """Authenticate as root for all later calls."""
-        request = r.AuthenticateRequest(name="root", password="pw")
-        response = self("Auth/Authenticate", request, r.AuthenticateResponse)
+        response = self("Auth/Authenticate", name="root", password="pw")
         self._metadata = [("token", response.token)]
+        return self
 
     def put(self, key: str, value: str, lease: int = 0) -> int:
-        """Put a key; returns the revision."""
-        request = r.PutRequest(key=key.encode(), value=value.encode(), lease=lease)
-        return self("KV/Put", request, r.PutResponse).header.revision
+        """Put a key and return the revision."""
+        response = self("KV/Put", key=key.encode(), value=value.encode(), lease=lease)
+        return int(response.header.revision)
+
+    def delete(self, key: str) -> int:
+        """Delete a key and return the revision."""
+        return int(self("KV/DeleteRange", key=key.encode()).header.revision)
+
+    def revision(self) -> int:
+        """Return this member's current revision."""
+        return int(self("KV/Range", key=b"\0", serializable=True).header.revision)
 
     def alarm(self, action: Any) -> None:
         """Raise or clear NOSPACE for a nonexistent member, so the alarm persists."""
-        self.do(
-            "Maintenance/Alarm",
-            r.AlarmRequest(action=action, memberID=7, alarm=r.NOSPACE),
-        )
+        self("Maintenance/Alarm", action=action, memberID=7, alarm=r.NOSPACE)
 
-    def put_after(self, value: str) -> int:
+    def put_despite_alarm(self, value: str) -> int:
         """Put a key after ``fill``, clearing the alarm temporarily."""
         self.alarm(r.AlarmRequest.DEACTIVATE)
         revision = self.put("key/after", value)
         self.alarm(r.AlarmRequest.ACTIVATE)
         return revision
 
-    def revision(self) -> int:
-        """Return this member's current revision."""
-        request = r.RangeRequest(key=b"\0", serializable=True)
-        return self("KV/Range", request, r.RangeResponse).header.revision
-
-    def delete(self, key: str) -> int:
-        """Delete a key; returns the revision."""
-        request = r.DeleteRangeRequest(key=key.encode())
-        response = self("KV/DeleteRange", request, r.DeleteRangeResponse)
-        return response.header.revision
-
     def events(self, start: int, end: int) -> list[Event]:
         """Return all events from ``start`` to ``end``, which must have an event."""
-        call: Any = self._channel.stream_stream(
-            "/etcdserverpb.Watch/Watch",
-            request_serializer=r.WatchRequest.SerializeToString,
-            response_deserializer=r.WatchResponse.FromString,
-        )
-        create = r.WatchCreateRequest(
-            key=b"\0", range_end=b"\0", start_revision=start, prev_kv=True
-        )
-        request = r.WatchRequest(create_request=create)
+        create = r.WatchCreateRequest(**ALL_KEYS, start_revision=start, prev_kv=True)
+        request = r.WatchRequest(create_request=create).SerializeToString()
+        call = self._channel.stream_stream("/etcdserverpb.Watch/Watch")
         responses = call(iter([request]), metadata=self._metadata, timeout=20)
         events: list[Event] = []
         while not events or events[-1].kv.mod_revision < end:
-            events += next(responses).events
+            events += r.WatchResponse.FromString(next(responses)).events
         responses.cancel()
         return events
 
@@ -113,104 +85,54 @@ def fill(api: Api) -> None:
     api.put("key/04", "again")
     api.put("big", "v" * 100_000)
     for lease in (600, -3000):
-        api.do("Lease/LeaseGrant", r.LeaseGrantRequest(ID=lease, TTL=abs(lease)))
+        api("Lease/LeaseGrant", ID=lease, TTL=abs(lease))
         api.put(f"leased/{lease}", "x", lease)
-    api.do("KV/Compact", r.CompactionRequest(revision=20, physical=True))
+    api("KV/Compact", revision=20, physical=True)
     # Compacting at a deletion keeps its tombstone.
     revision = api.delete("key/05")
-    api.do("KV/Compact", r.CompactionRequest(revision=revision, physical=True))
+    api("KV/Compact", revision=revision, physical=True)
     api.put("key/06", "after the compaction")
     api.delete("key/07")
     reads = Permission(permType=Permission.READ, key=b"key/", range_end=b"key0")
     for role in ("root", "reader"):
-        api.do("Auth/RoleAdd", r.AuthRoleAddRequest(name=role))
-    api.do(
-        "Auth/RoleGrantPermission",
-        r.AuthRoleGrantPermissionRequest(name="reader", perm=reads),
-    )
+        api("Auth/RoleAdd", name=role)
+    api("Auth/RoleGrantPermission", name="reader", perm=reads)
     for user, role in (("root", "root"), ("ann", "reader")):
-        api.do("Auth/UserAdd", r.AuthUserAddRequest(name=user, password="pw"))
-        api.do("Auth/UserGrantRole", r.AuthUserGrantRoleRequest(user=user, role=role))
+        api("Auth/UserAdd", name=user, password="pw")
+        api("Auth/UserGrantRole", user=user, role=role)
     options = UserAddOptions(no_password=True)
-    api.do("Auth/UserAdd", r.AuthUserAddRequest(name="certified", options=options))
-    api.do("Auth/AuthEnable", r.AuthEnableRequest())
+    api("Auth/UserAdd", name="certified", options=options)
+    api("Auth/AuthEnable")
     api.log_in()
     api.alarm(r.AlarmRequest.ACTIVATE)
 
 
-def facts(api: Api) -> dict[str, Any]:
+def dump_state(api: Api) -> dict[str, Any]:
     """Return the client-visible state, for comparing stores."""
-
-    def query(method: str, request: Message, response_type: type[Response]) -> Response:
-        response = api(method, request, response_type)
-        response.ClearField("header")
-        return response
-
-    head = api("KV/Range", r.RangeRequest(key=b"\0", range_end=b"\0"), r.RangeResponse)
-    now = head.header.revision
-    newest = query("Maintenance/HashKV", r.HashKVRequest(), r.HashKVResponse)
-    compacted = newest.compact_revision
-    hashes = {
-        revision: query(
-            "Maintenance/HashKV", r.HashKVRequest(revision=revision), r.HashKVResponse
-        ).hash
-        for revision in range(max(compacted, 1) + 1, now + 1)
-    }
-    before = r.RangeRequest(key=b"\0", range_end=b"\0", revision=max(compacted, 1))
-    leases = {}
-    for lease in query(
-        "Lease/LeaseLeases", r.LeaseLeasesRequest(), r.LeaseLeasesResponse
-    ).leases:
-        request = r.LeaseTimeToLiveRequest(ID=lease.ID, keys=True)
-        response = query("Lease/LeaseTimeToLive", request, r.LeaseTimeToLiveResponse)
-        leases[lease.ID] = response.grantedTTL, sorted(response.keys)
-    users = query(
-        "Auth/UserList", r.AuthUserListRequest(), r.AuthUserListResponse
-    ).users
-    roles = query(
-        "Auth/RoleList", r.AuthRoleListRequest(), r.AuthRoleListResponse
-    ).roles
-    alarm = r.AlarmRequest(action=r.AlarmRequest.GET)
-    return {
-        "revision": now,
+    current = api("KV/Range", **ALL_KEYS)
+    compacted = api("Maintenance/HashKV").compact_revision
+    oldest = max(compacted, 1)
+    state = {
+        "revision": current.header.revision,
         "compacted": compacted,
-        "hashes": hashes,
-        "keys": list(head.kvs),
-        "history": list(query("KV/Range", before, r.RangeResponse).kvs),
-        "leases": leases,
-        "users": {
-            user: list(
-                query(
-                    "Auth/UserGet",
-                    r.AuthUserGetRequest(name=user),
-                    r.AuthUserGetResponse,
-                ).roles
-            )
-            for user in users
-        },
-        "roles": {
-            role: list(
-                query(
-                    "Auth/RoleGet",
-                    r.AuthRoleGetRequest(role=role),
-                    r.AuthRoleGetResponse,
-                ).perm
-            )
-            for role in roles
-            if role != "root"  # 3.4 does not list root's permissions.
-        },
-        "alarms": list(query("Maintenance/Alarm", alarm, r.AlarmResponse).alarms),
-        "auth": _auth_status(api),
+        "keys": list(current.kvs),
+        "history": list(api("KV/Range", **ALL_KEYS, revision=oldest).kvs),
+        "alarms": list(api("Maintenance/Alarm", action="GET").alarms),
     }
-
-
-def _auth_status(api: Api) -> r.AuthStatusResponse | None:
-    """Return the auth status, or None if the server predates that RPC."""
+    for revision in range(oldest + 1, current.header.revision + 1):
+        state[f"hash {revision}"] = api("Maintenance/HashKV", revision=revision).hash
+    for lease in api("Lease/LeaseLeases").leases:
+        info = api("Lease/LeaseTimeToLive", ID=lease.ID, keys=True)
+        state[f"lease {lease.ID}"] = info.grantedTTL, sorted(info.keys)
+    for user in api("Auth/UserList").users:
+        state[f"user {user}"] = list(api("Auth/UserGet", name=user).roles)
+    for role in api("Auth/RoleList").roles:
+        if role != "root":  # 3.4 does not list root's permissions.
+            state[f"role {role}"] = list(api("Auth/RoleGet", role=role).perm)
     try:
-        response = api("Auth/AuthStatus", r.AuthStatusRequest(), r.AuthStatusResponse)
+        status = api("Auth/AuthStatus")
     except grpc.RpcError as error:
         if error.code() is not grpc.StatusCode.UNIMPLEMENTED:
             raise
-        return None
-    response.ClearField("header")
-    return response
+        return state | {"auth": None}  # The server predates this RPC.
+    return state | {"auth": (status.enabled, status.authRevision)}

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import json
-import subprocess
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from random import Random
 
@@ -17,6 +16,7 @@ from revstore.backup.bolt.writer import DatabaseWriter, Rows
 from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Pair
 from tests.support.etcd import NO_TOOLS, tool
+from tests.support.process import run_command
 
 ETCDUTL = tool("etcdutl")
 Buckets = Mapping[bytes, list[Pair]]
@@ -41,11 +41,8 @@ def write(buckets: Buckets, path: Path, chunk_rows: int = 100) -> None:
     """Write the buckets to a database file."""
 
     def rows(pairs: list[Pair]) -> Rows:
-        def chunks() -> Iterator[list[Pair]]:
-            for start in range(0, len(pairs), chunk_rows):
-                yield pairs[start : start + chunk_rows]
-
-        return chunks
+        starts = range(0, len(pairs), chunk_rows)
+        return lambda: (pairs[start : start + chunk_rows] for start in starts)
 
     writer = DatabaseWriter({name: rows(pairs) for name, pairs in buckets.items()})
     for _ in writer.measure():
@@ -56,7 +53,7 @@ def write(buckets: Buckets, path: Path, chunk_rows: int = 100) -> None:
 
 
 def read(path: Path) -> Buckets:
-    """All rows of a database."""
+    """Read every row in a database."""
     with BoltFile(path) as file:
         return {
             name: [row for part in file.rows(name) for row in part]
@@ -73,13 +70,11 @@ def test_round_trip(tmp_path: Path, seed: int) -> None:
     assert read(path) == buckets
     if ETCDUTL is None:
         pytest.skip(NO_TOOLS)
-    command = [ETCDUTL, "snapshot", "status", str(path), "--write-out=json"]
-    result = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert result.returncode == 0, result.stderr
+    status = run_command(ETCDUTL, "snapshot", "status", path, "--write-out=json")
     crc = 0
     for name, rows in sorted(buckets.items()):
         crc = google_crc32c.extend(crc, name + b"".join(k + v for k, v in rows))
-    assert json.loads(result.stdout)["hash"] == crc
+    assert json.loads(status)["hash"] == crc
 
 
 def test_chunk_size_does_not_affect_the_file(tmp_path: Path) -> None:

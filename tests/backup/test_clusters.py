@@ -2,37 +2,23 @@
 
 from __future__ import annotations
 
-import subprocess
-from contextlib import ExitStack
 from pathlib import Path
 
-import pytest
-
-from revstore.proto import rpc_pb2 as r
-from tests.backup.content import Api, facts, fill
-from tests.clients.etcdctl import ETCDCTL, NO_ETCDCTL
+from revstore.cli.main import main
+from tests.backup.content import Api, dump_state, fill
+from tests.backup.test_round_trips import save
+from tests.rafthttp.mixed import ETCD, NEEDS_ETCD, MixedCluster
 from tests.support.cluster import Cluster, MemberProcess
-from tests.support.etcd import NO_TOOLS, READY, start_etcd, tool
-from tests.support.process import READY_S, LoggingProcess, wait_for
+from tests.support.etcd import start_etcd, tool
+from tests.support.process import wait_for
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.etcd,
-    pytest.mark.skipif(tool("etcd") is None, reason=NO_TOOLS),
-    pytest.mark.skipif(ETCDCTL is None, reason=NO_ETCDCTL),
-]
+pytestmark = NEEDS_ETCD
 
 
 def prepare(member: MemberProcess, command: str, source: Path) -> None:
     """Run ``revstore restore`` or ``migrate`` with the member's own flags."""
-    program, _, *flags = member.command
-    result = subprocess.run(
-        [program, command, str(source), *flags],
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert result.returncode == 0, result.stderr
+    flags = member.command[2:]
+    assert main([command, str(source), *flags]) == 0
 
 
 def assert_consistent(cluster: Cluster) -> None:
@@ -42,17 +28,17 @@ def assert_consistent(cluster: Cluster) -> None:
         with Api(leader.address) as first, Api(member.address) as other:
             first.log_in()
             other.log_in()
-            revision = first.put_after(member.name)
+            revision = first.put_despite_alarm(member.name)
 
             def caught_up(api: Api = other, revision: int = revision) -> bool:
                 return api.revision() >= revision
 
             wait_for(caught_up, f"member {member.name} has revision {revision}")
-            assert facts(first) == facts(other)
+            assert dump_state(first) == dump_state(other)
 
 
 def change_backends(cluster: Cluster) -> None:
-    """Stop all members, give each another backend, and start them again."""
+    """Stop all members, give each a different backend, and start them again."""
     others = {"lmdb": "rocksdb", "rocksdb": "lmdb"}
     for member in cluster.members.values():
         member.stop()
@@ -66,62 +52,38 @@ def change_backends(cluster: Cluster) -> None:
 
 def test_restore_a_cluster(tmp_path: Path) -> None:
     """Members on different backends restore one file; a later member catches up."""
-    with (
-        start_etcd(tmp_path / "etcd", binary=tool("etcd"), bcrypt_cost=4) as etcd,
-        Api(etcd.address) as api,
-    ):
+    etcd = start_etcd(tmp_path / "etcd", binary=tool("etcd"), bcrypt_cost=4)
+    with etcd, Api(etcd.address) as api:
         fill(api)
-        before = facts(api)
-        command = [str(tool("etcdctl")), f"--endpoints={etcd.url}", "--user=root:pw"]
-        file = tmp_path / "snapshot.db"
-        subprocess.run([*command, "snapshot", "save", file], check=True)
+        before = dump_state(api)
+        file = save(etcd.url, tmp_path / "snapshot.db")
     with Cluster(tmp_path / "cluster") as cluster:
         for member in cluster.members.values():
             prepare(member, "restore", file)
         cluster.start()
         with Api(cluster.members["b"].address) as api:
-            api.log_in()
-            assert facts(api) == before
+            assert dump_state(api.log_in()) == before
             # The helper that adds members has no password.
-            api.do("Auth/AuthDisable", r.AuthDisableRequest())
+            api("Auth/AuthDisable")
             cluster.add("d", "memory", learner=False)
-            api.do("Auth/AuthEnable", r.AuthEnableRequest())
+            api("Auth/AuthEnable")
         assert_consistent(cluster)
 
 
 def test_migrate_an_etcd_cluster(tmp_path: Path) -> None:
     """All etcd members are stopped, migrated, and restarted as revstore members."""
-    with Cluster(tmp_path / "cluster") as cluster, ExitStack() as running:
-        etcds: dict[str, LoggingProcess] = {}
-        for member in cluster.members.values():
-            command = [
-                str(tool("etcd")),
-                f"--name={member.name}",
-                f"--data-dir={tmp_path / member.name}",
-                f"--listen-client-urls={member.client_url}",
-                f"--advertise-client-urls={member.client_url}",
-                f"--listen-peer-urls={member.peer_url}",
-                f"--initial-advertise-peer-urls={member.peer_url}",
-                f"--initial-cluster={cluster.initial_cluster()}",
-                "--bcrypt-cost=4",
-            ]
-            log = tmp_path / f"{member.name}.log"
-            etcd = running.enter_context(LoggingProcess(command, log, None))
-            etcd.spawn()
-            etcds[member.name] = etcd
-        for etcd in etcds.values():
-            etcd.wait_for_log(lambda text: True if READY in text else None, READY_S)
-        with Api(cluster.members["a"].client_url.partition("://")[2]) as api:
+    with MixedCluster(tmp_path, (ETCD,) * 3, "--bcrypt-cost=4") as etcd:
+        etcd.start()
+        with Api(etcd.members["a"].address) as api:
             fill(api)
-            before = facts(api)
-        for etcd in etcds.values():
-            etcd.kill()
+            before = dump_state(api)
+    hosts = (member.host for member in etcd.members.values())
+    with Cluster(tmp_path / "cluster", hosts=lambda: next(hosts)) as cluster:
         for member in cluster.members.values():
-            prepare(member, "migrate", tmp_path / member.name)
+            prepare(member, "migrate", etcd.members[member.name].data_dir)
         cluster.start()
         with Api(cluster.members["b"].address) as api:
-            api.log_in()
-            assert facts(api) == before
+            assert dump_state(api.log_in()) == before
         assert_consistent(cluster)
         change_backends(cluster)
         assert_consistent(cluster)

@@ -15,10 +15,10 @@ from revstore.plugin.manager import PluginManager
 
 @pytest.mark.slow
 @pytest.mark.parametrize("backend", ["lmdb", "rocksdb"])
-def test_a_stopped_member_is_defragmented(
+def test_stopped_member_is_defragmented(
     tmp_path: Path, backend: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """``revstore ctl defrag --data-dir`` frees what was deleted; the rest stays."""
+    """``revstore ctl defrag --data-dir`` frees deleted data and keeps the rest."""
     data = tmp_path / "data"
     with revstore.open(data, backend=backend) as store:
         for number in range(50):
@@ -29,7 +29,7 @@ def test_a_stopped_member_is_defragmented(
         with pytest.raises(LockedError):
             defragment(data, PluginManager())
     assert main(["ctl", "defrag", "--data-dir", str(data)]) == 0
-    assert "is defragmented" in capsys.readouterr().out
+    assert f"defragmented {data}" in capsys.readouterr().out
     files = (data / "member" / backend).rglob("*")
     assert sum(file.stat().st_blocks * 512 for file in files) < 1_000_000
     with revstore.open(data, backend=backend) as store:

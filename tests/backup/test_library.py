@@ -38,25 +38,21 @@ def test_backup_is_a_point_in_time_copy(tmp_path: Path, backend: str) -> None:
     assert file.stat().st_mode & 0o777 == 0o600
 
 
-def test_asyncio_backup(tmp_path: Path) -> None:
+async def test_asyncio_backup(tmp_path: Path) -> None:
     """Writes continue during a backup."""
-
-    async def scenario() -> int:
-        async with await revstore.aio.open(tmp_path / "data") as store:
-            for start in range(0, 2000, 100):
-                await store.put_many([(f"{start + n:04}", "1") for n in range(100)])
-            saving = asyncio.create_task(store.backup(tmp_path / "backup.db"))
-            writes = 0
-            while not saving.done():
-                await store.put("beside", f"{writes}")
-                writes += 1
-            await saving
-            return writes
-
-    assert asyncio.run(scenario()) > 0
+    async with await revstore.aio.open(tmp_path / "data") as store:
+        for start in range(0, 2000, 100):
+            await store.put_many([(f"{start + n:04}", "1") for n in range(100)])
+        backup = asyncio.create_task(store.backup(tmp_path / "backup.db"))
+        writes = 0
+        while not backup.done():
+            await store.put("concurrent", f"{writes}")
+            writes += 1
+        await backup
+    assert writes > 0
     revstore.restore(tmp_path / "backup.db", tmp_path / "copy")
-    with revstore.open(tmp_path / "copy") as copy:
-        assert copy.count() >= 2000
+    async with await revstore.aio.open(tmp_path / "copy") as copy:
+        assert await copy.count() >= 2000
 
 
 def test_unwritable_backup_path(tmp_path: Path) -> None:
@@ -71,7 +67,7 @@ def test_unwritable_backup_path(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_backup_through_a_client(tmp_path: Path) -> None:
+def test_backup_through_a_client(tmp_path: Path) -> None:
     """A client saves the same file from a server."""
     with (
         start_server("lmdb", tmp_path / "data") as server,

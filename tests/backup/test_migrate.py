@@ -8,58 +8,55 @@ import pytest
 
 from revstore.embedded.settings import make_settings
 from revstore.errors import ConfigError, LockedError
-from revstore.offline.migrate import Migrated, migrate
+from revstore.offline.datadir import BuildResult
+from revstore.offline.migrate import migrate
 from revstore.plugin.manager import PluginManager
-from tests.backup.content import Api, facts, fill
-from tests.support.etcd import ETCD, NO_ETCD, NO_TOOLS, start_etcd, tool
+from tests.backup.content import Api, dump_state, fill
+from tests.support.etcd import (
+    ETCD,
+    needs_etcd,
+    needs_tools,
+    start_etcd,
+    tool,
+)
 from tests.support.server import start_server
 
 pytestmark = pytest.mark.slow
 
-ETCDS = {
-    "3.4": pytest.param(ETCD, marks=pytest.mark.skipif(ETCD is None, reason=NO_ETCD)),
-    "3.7": pytest.param(
-        tool("etcd"),
-        marks=pytest.mark.skipif(tool("etcd") is None, reason=NO_TOOLS),
-    ),
-}
+ETCDS = [
+    pytest.param(ETCD, id="3.4", marks=needs_etcd),
+    pytest.param(tool("etcd"), id="3.7", marks=needs_tools),
+]
 
 
-def move(source: Path, target: Path, backend: str) -> Migrated:
-    """Migrate to a directory of this backend."""
+def migrate_to(source: Path, target: Path, backend: str) -> BuildResult:
+    """Migrate to a directory that uses the given backend."""
     settings = make_settings(target, backend=backend, consensus="raft")
     return migrate(source, settings, PluginManager())
 
 
-@pytest.mark.parametrize("binary", ETCDS.values(), ids=ETCDS)
+@pytest.mark.parametrize("binary", ETCDS)
 def test_from_etcd(tmp_path: Path, binary: str) -> None:
     """A killed etcd's identity and data are kept, including WAL-only entries."""
     source = tmp_path / "etcd"
-    with (
-        start_etcd(source, binary=binary, bcrypt_cost=4) as etcd,
-        Api(etcd.address) as api,
-    ):
+    etcd = start_etcd(source, binary=binary, bcrypt_cost=4)
+    with etcd, Api(etcd.address) as api:
         fill(api)
-        before = facts(api)
+        before = dump_state(api)
         with pytest.raises(LockedError, match="running etcd"):
-            move(source, tmp_path / "TEMP", "lmdb")
+            migrate_to(source, tmp_path / "TEMP", "lmdb")
         etcd.kill()
-    moved = move(source, tmp_path / "ours", "lmdb")
-    assert moved.entries > 0
-    with (
-        start_server("lmdb", tmp_path / "ours", name="m") as server,
-        Api(server.address) as api,
-    ):
-        api.log_in()
-        after = facts(api)
+    assert migrate_to(source, tmp_path / "ours", "lmdb").entries > 0
+    server = start_server("lmdb", tmp_path / "ours", name="m")
+    with server, Api(server.address) as api:
+        after = dump_state(api.log_in())
         assert after | {"auth": before["auth"] and after["auth"]} == before
-        api.put_after("the migration")
+        api.put_despite_alarm("the migration")
     with start_etcd(source, binary=binary) as etcd, Api(etcd.address) as api:
-        api.log_in()
-        assert facts(api) == before
+        assert dump_state(api.log_in()) == before
 
 
-@pytest.mark.parametrize("binary", ETCDS.values(), ids=ETCDS)
+@pytest.mark.parametrize("binary", ETCDS)
 def test_from_etcd_killed_right_after_startup(tmp_path: Path, binary: str) -> None:
     """If the database is still almost empty, everything is replayed from the WAL."""
     # By default, etcd commits to its database every 100 ms.
@@ -72,11 +69,9 @@ def test_from_etcd_killed_right_after_startup(tmp_path: Path, binary: str) -> No
         initial_cluster="m=http://localhost:2380",
     ) as etcd:
         etcd.kill()
-    assert move(tmp_path / "etcd", tmp_path / "ours", "lmdb").entries > 0
-    with (
-        start_server("lmdb", tmp_path / "ours", name="m") as server,
-        Api(server.address) as api,
-    ):
+    assert migrate_to(tmp_path / "etcd", tmp_path / "ours", "lmdb").entries > 0
+    server = start_server("lmdb", tmp_path / "ours", name="m")
+    with server, Api(server.address) as api:
         assert api.put("a", "1") == 2
 
 
@@ -87,14 +82,13 @@ def test_from_backend_to_backend(tmp_path: Path) -> None:
     for number, backend in enumerate(backends):
         path = tmp_path / f"{number}"
         if number:
-            move(tmp_path / f"{number - 1}", path, backend)
+            migrate_to(tmp_path / f"{number - 1}", path, backend)
         with start_server(backend, path) as server, Api(server.address) as api:
             if before is None:
                 fill(api)
-            api.log_in()
-            assert before in (None, facts(api))
-            api.put_after(backend)
-            before = facts(api)
+            assert before in (None, dump_state(api.log_in()))
+            api.put_despite_alarm(backend)
+            before = dump_state(api)
             if number % 2:
                 server.kill()
             else:
@@ -104,4 +98,4 @@ def test_from_backend_to_backend(tmp_path: Path) -> None:
 def test_invalid_source_is_rejected(tmp_path: Path) -> None:
     """A source that is not a data directory raises ConfigError."""
     with pytest.raises(ConfigError, match="is not a data directory"):
-        move(tmp_path, tmp_path / "ours", "lmdb")
+        migrate_to(tmp_path, tmp_path / "ours", "lmdb")

@@ -3,41 +3,34 @@
 from __future__ import annotations
 
 import signal
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
 import revstore
-from revstore.embedded.settings import make_settings
 from revstore.errors import ConfigError, CorruptionError, StorageError
-from revstore.offline.restore import restore_snapshot
-from revstore.plugin.manager import PluginManager
 from tests.backup.test_bolt import write
+from tests.support.process import run_command
 
-KILLED_AT = (
-    "load_log",
-    "load_parts",
-    "settle",
-    "make_log",
-    "begin_log",
-    "DataDir.complete",
+KILL_POINTS = (
+    "revstore.backup.content.load_history",
+    "revstore.backup.content.Alarms",
+    "revstore.offline.restore.add_member",
+    "revstore.offline.datadir.MemberBuilder.write_log",
+    "revstore_wal.log.SegmentWal.save_snapshot",
+    "revstore.offline.datadir.DataDir.complete",
 )
-"""Functions at which the restore process is killed."""
+"""The restore process is killed when it calls one of these."""
 
 RESTORE = """
 import os, signal, sys
-from pathlib import Path
+from unittest.mock import patch
 from revstore.cli.main import main
-from revstore.replica.startup.datadir import DataDir
-from revstore.offline import restore
 
 file, target, point = sys.argv[1:]
-owner, _, name = point.rpartition(".")
-kill = lambda *_, **__: os.kill(os.getpid(), signal.SIGKILL)
-setattr(DataDir if owner else restore, name, kill)
-main(["restore", file, "--data-dir", target])
+with patch(point, lambda *_, **__: os.kill(os.getpid(), signal.SIGKILL)):
+    main(["restore", file, "--data-dir", target])
 """
 
 
@@ -51,36 +44,26 @@ def snapshot(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder / "snapshot.db"
 
 
-def restore(file: Path, target: Path, *, skip_hash_check: bool = False) -> int:
-    """Restore with LMDB; returns the revision."""
-    settings = make_settings(target, backend="lmdb")
-    restored = restore_snapshot(
-        file, settings, PluginManager(), skip_hash_check=skip_hash_check
-    )
-    return restored.revision
-
-
-def count(target: Path) -> int:
-    """The number of keys in a data directory."""
+def revision_and_count(target: Path) -> tuple[int, int]:
+    """Return a data directory's revision and its number of keys."""
     with revstore.open(target) as store:
-        return store.count(prefix=b"")
+        return store.revision, store.count(prefix=b"")
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("point", KILLED_AT)
+@pytest.mark.parametrize("point", KILL_POINTS)
 def test_killed_restore_can_be_retried(
     tmp_path: Path, snapshot: Path, point: str
 ) -> None:
     """After a kill at any point, the next restore starts over and succeeds."""
     target = tmp_path / "data"
-    command = [sys.executable, "-c", RESTORE, str(snapshot), str(target), point]
-    result = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert result.returncode == -signal.SIGKILL, result.stderr
-    assert restore(snapshot, target) == 2
-    assert count(target) == 100
+    command = [sys.executable, "-c", RESTORE, snapshot, target, point]
+    run_command(*command, status=-signal.SIGKILL)
+    revstore.restore(snapshot, target)
+    assert revision_and_count(target) == (2, 100)
 
 
-def test_a_failed_restore_leaves_nothing(
+def test_failed_restore_leaves_nothing(
     tmp_path: Path, snapshot: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An error or Ctrl-C leaves the directory unchanged."""
@@ -88,11 +71,11 @@ def test_a_failed_restore_leaves_nothing(
     def interrupted(*_: object) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("revstore.offline.restore.load_parts", interrupted)
+    monkeypatch.setattr("revstore.offline.restore.add_member", interrupted)
     (tmp_path / "empty").mkdir()
     for target in (tmp_path / "new" / "data", tmp_path / "empty"):
         with pytest.raises(KeyboardInterrupt):
-            restore(snapshot, target)
+            revstore.restore(snapshot, target)
     assert list(tmp_path.rglob("*")) == [tmp_path / "empty"]
 
 
@@ -101,8 +84,8 @@ def test_data_is_not_replaced(tmp_path: Path, snapshot: Path) -> None:
     with revstore.open(tmp_path / "data") as store:
         store.put("a", "1")
     with pytest.raises(ConfigError, match="already contains data"):
-        restore(snapshot, tmp_path / "data")
-    assert count(tmp_path / "data") == 1
+        revstore.restore(snapshot, tmp_path / "data")
+    assert revision_and_count(tmp_path / "data") == (2, 1)
 
 
 def test_bad_files_are_rejected(tmp_path: Path, snapshot: Path) -> None:
@@ -124,9 +107,9 @@ def test_bad_files_are_rejected(tmp_path: Path, snapshot: Path) -> None:
         file.write_bytes(content)
         skip = "etcd v3" in message
         with pytest.raises(CorruptionError, match=message):
-            restore(file, tmp_path / "data", skip_hash_check=skip)
+            revstore.restore(file, tmp_path / "data", skip_hash_check=skip)
     with pytest.raises(StorageError, match="No such file"):
-        restore(tmp_path / "missing.db", tmp_path / "data")
+        revstore.restore(tmp_path / "missing.db", tmp_path / "data")
     assert not (tmp_path / "data").exists()
 
 
@@ -137,5 +120,5 @@ def test_skip_hash_check_accepts_a_file_without_checksum(
     copied = tmp_path / "db"
     # Such a file is longer than its content.
     copied.write_bytes(snapshot.read_bytes()[:-32] + bytes(1 << 20))
-    assert restore(copied, tmp_path / "data", skip_hash_check=True) == 2
-    assert count(tmp_path / "data") == 100
+    revstore.restore(copied, tmp_path / "data", skip_hash_check=True)
+    assert revision_and_count(tmp_path / "data") == (2, 100)

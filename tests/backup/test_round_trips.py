@@ -2,158 +2,127 @@
 
 from __future__ import annotations
 
-import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
 
-from revstore.embedded.settings import make_settings
-from revstore.offline.restore import restore_snapshot
-from revstore.plugin.manager import PluginManager
+from revstore.cli.main import main
 from revstore.proto import rpc_pb2 as r
-from tests.backup.content import Api, facts, fill
-from tests.support.etcd import NO_TOOLS, EtcdProcess, start_etcd, tool
-from tests.support.server import start_server
+from tests.backup.content import Api, dump_state, fill
+from tests.support.etcd import EtcdProcess, needs_tools, start_etcd, tool
+from tests.support.process import run_command
+from tests.support.server import ServerProcess, start_server
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.skipif(tool("etcd") is None, reason=NO_TOOLS),
-]
-
-BACKENDS = ("lmdb", "rocksdb", "memory")
+pytestmark = [pytest.mark.slow, needs_tools]
 
 
-class Saved(msgspec.Struct):
+class EtcdBackup(msgspec.Struct):
     """A backup file and the client-visible state when it was taken."""
 
     file: Path
-    facts: dict[str, Any]
+    state: dict[str, Any]
 
 
-def run(name: str, *arguments: object) -> str:
-    """Run an etcd tool, assert that it succeeds, and return its output."""
-    command = [str(tool(name)), *map(str, arguments)]
-    result = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert result.returncode == 0, (command, result.stderr)
-    return result.stdout
-
-
-def save(url: str, api: Api, file: Path) -> Saved:
+def save(url: str, file: Path, user: str = "root:pw") -> Path:
     """Take a backup with etcdctl."""
-    run("etcdctl", f"--endpoints={url}", "--user=root:pw", "snapshot", "save", file)
-    return Saved(file, facts(api))
+    flags = (f"--endpoints={url}", f"--user={user}")
+    run_command(tool("etcdctl"), *flags, "snapshot", "save", file)
+    return file
 
 
 def restore_in_etcd(file: Path, data_dir: Path, *flags: str) -> EtcdProcess:
     """Restore a backup into a real etcd and start it."""
-    run("etcdutl", "snapshot", "restore", file, "--data-dir", data_dir, *flags)
+    flags += (f"--data-dir={data_dir}",)
+    run_command(tool("etcdutl"), "snapshot", "restore", file, *flags)
     return start_etcd(data_dir, binary=tool("etcd"), name="default")
 
 
-def restore(file: Path, data_dir: Path, backend: str, bump_revision: int = 0) -> None:
-    """Restore a backup into a revstore data directory."""
-    settings = make_settings(data_dir, backend=backend, consensus="raft")
-    restore_snapshot(file, settings, PluginManager(), bump_revision=bump_revision)
+def restore(file: Path, data_dir: Path, backend: str, *flags: str) -> ServerProcess:
+    """Restore a backup into a revstore server and start it."""
+    flags += (f"--data-dir={data_dir}", f"--backend={backend}")
+    assert main(["restore", str(file), *flags]) == 0
+    return start_server(backend, data_dir)
+
+
+@contextmanager
+def restore_both(file: Path, workdir: Path, *flags: str) -> Iterator[tuple[Api, Api]]:
+    """Restore a backup into revstore and etcd, and yield a root client for each."""
+    with (
+        restore(file, workdir / "ours", "lmdb", *flags) as server,
+        restore_in_etcd(file, workdir / "theirs", *flags) as etcd,
+        Api(server.address) as ours,
+        Api(etcd.address) as theirs,
+    ):
+        yield ours.log_in(), theirs.log_in()
 
 
 @pytest.fixture(scope="module")
-def from_etcd(tmp_path_factory: pytest.TempPathFactory) -> Saved:
+def from_etcd(tmp_path_factory: pytest.TempPathFactory) -> EtcdBackup:
     """A backup of a real etcd that holds every kind of data."""
     folder = tmp_path_factory.mktemp("etcd")
-    with (
-        start_etcd(folder / "data", binary=tool("etcd"), bcrypt_cost=4) as etcd,
-        Api(etcd.address) as api,
-    ):
+    etcd = start_etcd(folder / "data", binary=tool("etcd"), bcrypt_cost=4)
+    with etcd, Api(etcd.address) as api:
         fill(api)
-        return save(etcd.url, api, folder / "snapshot.db")
+        return EtcdBackup(save(etcd.url, folder / "snapshot.db"), dump_state(api))
 
 
-@pytest.mark.parametrize("backend", BACKENDS)
-def test_from_etcd_and_back(tmp_path: Path, from_etcd: Saved, backend: str) -> None:
+@pytest.mark.parametrize("backend", ["lmdb", "rocksdb", "memory"])
+def test_from_etcd_and_back(
+    tmp_path: Path, from_etcd: EtcdBackup, backend: str
+) -> None:
     """Revisions, hashes, leases and users survive etcd -> revstore -> etcd."""
-    restore(from_etcd.file, tmp_path / "ours", backend)
-    with start_server(backend, tmp_path / "ours") as server, Api(server.address) as api:
-        api.log_in()
-        assert facts(api) == from_etcd.facts
-        api.put_after("the restore")
-        saved = save(server.url, api, tmp_path / "snapshot.db")
-    with (
-        restore_in_etcd(saved.file, tmp_path / "theirs") as etcd,
-        Api(etcd.address) as api,
-    ):
-        api.log_in()
-        assert facts(api) == saved.facts
-        api.put_after("both")
+    server = restore(from_etcd.file, tmp_path / "ours", backend)
+    with server, Api(server.address) as api:
+        assert dump_state(api.log_in()) == from_etcd.state
+        api.put_despite_alarm("after the restore")
+        file, expected = save(server.url, tmp_path / "snapshot.db"), dump_state(api)
+    with restore_in_etcd(file, tmp_path / "theirs") as etcd, Api(etcd.address) as api:
+        assert dump_state(api.log_in()) == expected
+        api.put_despite_alarm("both")
 
 
-def test_bumped_revisions(tmp_path: Path, from_etcd: Saved) -> None:
+def test_bumped_revisions(tmp_path: Path, from_etcd: EtcdBackup) -> None:
     """Bumping and compacting the revision matches etcd, even when done twice."""
     flags = ("--bump-revision=1000", "--mark-compacted")
     with restore_in_etcd(from_etcd.file, tmp_path / "first", *flags) as etcd:
-        bumped = tmp_path / "bumped.db"
-        run(
-            "etcdctl",
-            f"--endpoints={etcd.url}",
-            "--user=root:pw",
-            "snapshot",
-            "save",
-            bumped,
-        )
-    restore(bumped, tmp_path / "ours", "lmdb", bump_revision=1000)
-    with (
-        restore_in_etcd(bumped, tmp_path / "theirs", *flags) as etcd,
-        start_server("lmdb", tmp_path / "ours") as server,
-        Api(server.address) as ours,
-        Api(etcd.address) as theirs,
-    ):
+        bumped = save(etcd.url, tmp_path / "bumped.db")
+    with restore_both(bumped, tmp_path, *flags) as (ours, theirs):
         for api in (ours, theirs):
-            api.log_in()
-            assert api.put_after("the restore") == 2041
-        assert facts(ours) == facts(theirs)
+            assert api.put_despite_alarm("the restore") == 2041
+        assert dump_state(ours) == dump_state(theirs)
 
 
-def test_compaction_after_restore(tmp_path: Path, from_etcd: Saved) -> None:
+def test_compaction_after_restore(tmp_path: Path, from_etcd: EtcdBackup) -> None:
     """The same compactions leave the same data as in etcd."""
-    restore(from_etcd.file, tmp_path / "ours", "lmdb")
-    with (
-        restore_in_etcd(from_etcd.file, tmp_path / "theirs") as etcd,
-        start_server("lmdb", tmp_path / "ours") as server,
-        Api(server.address) as ours,
-        Api(etcd.address) as theirs,
-    ):
+    with restore_both(from_etcd.file, tmp_path) as (ours, theirs):
         for api in (ours, theirs):
-            api.log_in()
-            revision = from_etcd.facts["revision"]
+            revision = from_etcd.state["revision"]
             for compacted in (revision - 1, revision):
-                request = r.CompactionRequest(revision=compacted, physical=True)
-                api.do("KV/Compact", request)
-            api.put_after("the restore")
-        assert facts(ours) == facts(theirs)
+                api("KV/Compact", revision=compacted, physical=True)
+            api.put_despite_alarm("the restore")
+        assert dump_state(ours) == dump_state(theirs)
 
 
-def test_a_key_changed_twice_in_a_revision(tmp_path: Path) -> None:
+def test_key_changed_twice_in_a_revision(tmp_path: Path) -> None:
     """Only etcd allows this, but a restore preserves all its events and hashes."""
     put = r.RequestOp(request_put=r.PutRequest(key=b"twice", value=b"1"))
     delete = r.RequestOp(
         request_delete_range=r.DeleteRangeRequest(key=b"twice", range_end=b"\0")
     )
-    with (
-        start_etcd(tmp_path / "etcd", binary=tool("etcd")) as etcd,
-        Api(etcd.address) as theirs,
-    ):
+    etcd = start_etcd(tmp_path / "etcd", binary=tool("etcd"))
+    with etcd, Api(etcd.address) as theirs:
         for ops in ([put, delete], [put, delete], [delete, put], [delete, put]):
-            theirs.do("KV/Txn", r.TxnRequest(success=ops))
-        run("etcdctl", f"--endpoints={etcd.url}", "snapshot", "save", tmp_path / "db")
-        restore(tmp_path / "db", tmp_path / "ours", "lmdb")
-        with (
-            start_server("lmdb", tmp_path / "ours") as server,
-            Api(server.address) as ours,
-        ):
+            theirs("KV/Txn", success=ops)
+        file = save(etcd.url, tmp_path / "db", user="")
+        server = restore(file, tmp_path / "ours", "lmdb")
+        with server, Api(server.address) as ours:
             assert ours.put("other", "1") == theirs.put("other", "1") == 6
             assert ours.events(2, 6) == theirs.events(2, 6)
-            assert facts(ours) == facts(theirs)
+            assert dump_state(ours) == dump_state(theirs)
             for api in (ours, theirs):
-                api.do("KV/Compact", r.CompactionRequest(revision=6, physical=True))
-            assert facts(ours) == facts(theirs)
+                api("KV/Compact", revision=6, physical=True)
+            assert dump_state(ours) == dump_state(theirs)

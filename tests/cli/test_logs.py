@@ -1,91 +1,92 @@
-"""Tests of log formats, outputs and rotation."""
+"""Log formats, outputs and rotation."""
 
 from __future__ import annotations
 
 import json
 import logging
 import re
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from tempfile import NamedTemporaryFile
 
 import pytest
 
 from revstore.common import logs
-from revstore.config import load_config, parse_flags
 from revstore.errors import ConfigError
 from revstore.server.server import explicit_settings
+from tests.config.test_load import load
 
 log = logs.get("revstore.test.logs")
 
 
-def lines(path: Path) -> list[str]:
-    """Return the lines of a log file."""
-    return path.read_text(encoding="utf-8").splitlines()
+@contextmanager
+def capture(level: str, log_format: str) -> Iterator[list[str]]:
+    """Log to a file; the yielded list holds its lines once the block exits."""
+    lines: list[str] = []
+    with NamedTemporaryFile("r", encoding="utf-8") as file:
+        with logs.setup(level, log_format, [file.name]):
+            yield lines
+        lines += file.read().splitlines()
 
 
-def test_json_logs_have_the_format_of_etcd(tmp_path: Path) -> None:
+def test_json_format_matches_etcd() -> None:
     """The keys level, ts, logger, caller and msg come first, then the fields."""
-    path = tmp_path / "log"
-    with logs.setup("debug", "json", [str(path)]):
-        log.info("applied", revision=5, took=0.25, key=b"\x00", path=tmp_path)
-    line = json.loads(lines(path)[0])
+    with capture("debug", "json") as lines:
+        log.info("applied", revision=5, took=0.25, key=b"\x00", path=Path("/a"))
+    line = json.loads(lines[0])
     assert list(line)[:5] == ["level", "ts", "logger", "caller", "msg"]
     assert line["level"] == "info"
     assert re.fullmatch(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z", line["ts"])
     assert re.fullmatch(r"cli/test_logs\.py:\d+", line["caller"])
-    assert (line["revision"], line["took"], line["path"]) == (5, 0.25, str(tmp_path))
+    assert (line["revision"], line["took"], line["path"]) == (5, 0.25, "/a")
 
 
-def test_level_names_are_those_of_etcd(tmp_path: Path) -> None:
+def test_level_names_match_etcd() -> None:
     """Levels are named "warn" and "fatal" instead of "WARNING" and "CRITICAL"."""
-    path = tmp_path / "log"
-    with logs.setup("debug", "json", [str(path)]):
+    with capture("debug", "json") as lines:
         log.debug("m")
         log.warn("m")
         log.error("m")
         log.fatal("m")
-    levels = [json.loads(line)["level"] for line in lines(path)]
+    levels = [json.loads(line)["level"] for line in lines]
     assert levels == ["debug", "warn", "error", "fatal"]
 
 
-def test_lower_levels_are_not_logged(tmp_path: Path) -> None:
+def test_lower_levels_are_not_logged() -> None:
     """Messages below the configured level are dropped."""
-    path = tmp_path / "log"
-    with logs.setup("warn", "json", [str(path)]):
+    with capture("warn", "json") as lines:
         log.info("quiet")
         log.warn("loud")
         assert not log.enabled(logging.INFO)
-    assert len(lines(path)) == 1
+    assert len(lines) == 1
 
 
-def test_exceptions_have_a_stack_trace(tmp_path: Path) -> None:
-    """The traceback of the current exception is part of the line."""
-    path = tmp_path / "log"
-    with logs.setup("info", "json", [str(path)]):
+def test_exceptions_have_a_stack_trace() -> None:
+    """The log line includes the current exception's traceback."""
+    with capture("info", "json") as lines:
         try:
             raise ValueError("inner")
         except ValueError:
             log.exception("failed")
-    assert "ValueError: inner" in json.loads(lines(path)[0])["stacktrace"]
+    assert "ValueError: inner" in json.loads(lines[0])["stacktrace"]
 
 
-def test_console_format(tmp_path: Path) -> None:
-    """Console lines are separated by tabs, with the fields as JSON."""
-    path = tmp_path / "log"
-    with logs.setup("info", "console", [str(path)]):
+def test_console_format() -> None:
+    """Console lines are tab-separated, with the fields as JSON."""
+    with capture("info", "console") as lines:
         log.info("hello", key="v")
-    parts = lines(path)[0].split("\t")
+    parts = lines[0].split("\t")
     assert parts[1:3] == ["info", "revstore.test.logs"]
     assert parts[4:] == ["hello", '{"key":"v"}']
 
 
-def test_unusual_fields_are_logged(tmp_path: Path) -> None:
-    """Fields with reserved names or values that JSON does not support do not raise an
-    error."""
-    path = tmp_path / "log"
-    with logs.setup("info", "json", [str(path)]):
+def test_unusual_fields_are_logged() -> None:
+    """Reserved field names and values that JSON cannot encode do not raise."""
+    with capture("info", "json") as lines:
         log.info("odd", msg="mine", big=2**100, broken="\ud800", mapping={(1, 2): 3})
         logging.getLogger("other").info("from %s", "elsewhere")
-    first, second = [json.loads(line) for line in lines(path)]
+    first, second = [json.loads(line) for line in lines]
     assert first["msg_"] in ("mine", "'mine'")
     assert second["msg"] == "from elsewhere"
 
@@ -118,7 +119,7 @@ def test_rotation(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("level", "form", "outputs", "message"),
+    ("level", "log_format", "outputs", "message"),
     [
         ("loud", "json", ["stderr"], "log-level: 'loud' is not one of debug"),
         ("info", "xml", ["stderr"], "neither json nor console"),
@@ -126,11 +127,11 @@ def test_rotation(tmp_path: Path) -> None:
     ],
 )
 def test_invalid_settings_are_rejected(
-    level: str, form: str, outputs: list[str], message: str
+    level: str, log_format: str, outputs: list[str], message: str
 ) -> None:
     """Each error names the setting."""
     with pytest.raises(ConfigError, match=message):
-        logs.setup(level, form, outputs)
+        logs.setup(level, log_format, outputs)
 
 
 @pytest.mark.parametrize(
@@ -149,8 +150,8 @@ def test_rotation_requires_one_file() -> None:
 
 
 def test_passwords_are_not_logged() -> None:
-    """The logged configuration has all settings except passwords."""
+    """The logged configuration includes all settings except passwords."""
     flags = ["--name=a", "--discovery-user=u:secret", "--discovery-password=secret"]
-    logged = explicit_settings(load_config(parse_flags(flags), {}))
+    logged = explicit_settings(load(*flags))
     assert logged["name"] == "a"
     assert "secret" not in str(logged)

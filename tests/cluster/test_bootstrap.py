@@ -8,16 +8,14 @@ from pathlib import Path
 import pytest
 
 from tests.support.cluster import Cluster, MemberProcess, free_host
-from tests.support.process import wait_for
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 
 
 def start_error(member: MemberProcess) -> str:
-    """Return the log of a member that must fail to start."""
+    """Start a member that is expected to fail, and return its log."""
     member.spawn()
-    wait_for(lambda: member.returncode is not None, "the end of the process")
-    assert member.returncode != 0
+    assert member.wait() != 0
     return member.run_log_text
 
 
@@ -36,73 +34,62 @@ def test_members_with_different_backends(tmp_path: Path, transport: str) -> None
         assert cluster.ctl("member", "list").count("started") == 3
 
 
-def test_all_members_restart(tmp_path: Path) -> None:
-    """After all members were killed, they restart with all acknowledged writes."""
-    with Cluster(tmp_path) as cluster:
-        cluster.start()
-        cluster.ctl("put", "kept", "1")
-        ids = {member.member_id for member in cluster.members.values()}
-        for member in cluster.members.values():
-            member.kill()
-        cluster.start()
-        assert cluster.ctl("get", "kept") == "kept\n1\n"
-        assert {member.member_id for member in cluster.members.values()} == ids
+def test_all_members_restart(cluster: Cluster) -> None:
+    """Acknowledged writes survive killing and restarting every member."""
+    cluster.ctl("put", "kept", "1")
+    ids = {member.member_id for member in cluster.members.values()}
+    cluster.kill()
+    cluster.start()
+    assert cluster.ctl("get", "kept") == "kept\n1\n"
+    assert {member.member_id for member in cluster.members.values()} == ids
 
 
-def test_a_stopping_leader_transfers_leadership(tmp_path: Path) -> None:
-    """The leader transfers its leadership before it stops, so the cluster serves
-    requests immediately."""
-    with Cluster(tmp_path) as cluster:
-        cluster.start()
-        old = cluster.leader()
-        assert old.stop() == 0
-        others = [m for m in cluster.members.values() if m is not old]
-        assert "leadership was not transferred" not in old.log_text
-        cluster.ctl("put", "after", "1", on=others)
+def test_stopping_leader_transfers_leadership(cluster: Cluster) -> None:
+    """The leader hands over before it stops, so the cluster stays available."""
+    old = cluster.leader()
+    assert old.stop() == 0
+    others = [m for m in cluster.members.values() if m is not old]
+    assert "leadership was not transferred" not in old.log_text
+    cluster.ctl("put", "after", "1", on=others)
 
 
-def test_a_learner_is_added_and_promoted(tmp_path: Path) -> None:
+def test_learner_is_added_and_promoted(cluster: Cluster) -> None:
     """A learner rejects writes until it is promoted."""
-    with Cluster(tmp_path) as cluster:
-        cluster.start()
-        cluster.ctl("put", "before", "1")
-        learner = cluster.add("d", "rocksdb", learner=True)
-        text = cluster.ctl("put", "no", "1", on=learner, fails=True)
-        assert "rpc not supported for learner" in text
-        cluster.promote(learner)
-        assert cluster.ctl("get", "before", on=learner) == "before\n1\n"
-        cluster.ctl("move-leader", learner.member_id, on=cluster.leader())
-        assert cluster.leader() is learner
+    cluster.ctl("put", "before", "1")
+    learner = cluster.add("d", "rocksdb", learner=True)
+    text = cluster.ctl("put", "no", "1", on=learner, fails=True)
+    assert "rpc not supported for learner" in text
+    cluster.promote(learner)
+    assert cluster.ctl("get", "before", on=learner) == "before\n1\n"
+    cluster.ctl("move-leader", learner.member_id, on=cluster.leader())
+    assert cluster.leader() is learner
 
 
-def test_a_removed_member_stops(tmp_path: Path) -> None:
-    """A member that was removed while it was down stops after its start, and logs the
-    reason."""
-    with Cluster(tmp_path) as cluster:
-        cluster.start()
-        removed = cluster.followers()[0]
-        others = [m for m in cluster.members.values() if m is not removed]
-        removed.kill()
-        cluster.ctl("member", "remove", removed.member_id, on=others)
-        removed.spawn()
-        wait_for(lambda: removed.returncode is not None, "the end of the process")
-        assert "removed from the cluster" in removed.run_log_text
-        cluster.ctl("put", "still", "works", on=others)
+def test_removed_member_stops(cluster: Cluster) -> None:
+    """A member that was removed while down exits on startup and logs why."""
+    removed = cluster.followers()[0]
+    others = [m for m in cluster.members.values() if m is not removed]
+    removed.kill()
+    cluster.ctl("member", "remove", removed.member_id, on=others)
+    removed.spawn()
+    removed.wait()
+    assert "removed from the cluster" in removed.run_log_text
+    cluster.ctl("put", "still", "works", on=others)
 
 
-def test_a_member_must_be_added_before_it_joins(tmp_path: Path) -> None:
+def test_member_must_be_added_before_it_joins(tmp_path: Path) -> None:
     """The error contains the command that adds the member."""
     with Cluster(tmp_path, ("memory",)) as cluster:
         cluster.start()
-        stranger = MemberProcess("z", tmp_path, "memory", free_host())
-        cluster.members["z"] = stranger
-        stranger.command = cluster.command(stranger, "--initial-cluster-state=existing")
-        text = start_error(stranger)
-        assert f"member add z --peer-urls={stranger.peer_url}" in text
+        unknown = MemberProcess("z", tmp_path, "memory", free_host())
+        cluster.members["z"] = unknown
+        unknown.command = cluster.command(unknown, "--initial-cluster-state=existing")
+        text = start_error(unknown)
+        assert f"member add z --peer-urls={unknown.peer_url}" in text
 
 
-def test_a_joining_member_needs_the_correct_members(tmp_path: Path) -> None:
-    """``--initial-cluster`` must contain exactly the members of the cluster."""
+def test_joining_member_needs_the_correct_members(tmp_path: Path) -> None:
+    """``--initial-cluster`` must contain exactly the cluster's members."""
     with Cluster(tmp_path, ("memory",)) as cluster:
         cluster.start()
         new = MemberProcess("b", tmp_path, "memory", free_host())
@@ -117,50 +104,41 @@ def test_a_joining_member_needs_the_correct_members(tmp_path: Path) -> None:
         assert f"x={other.peer_url}, which is not a member" in start_error(new)
 
 
-@pytest.mark.parametrize("state", ["new", "existing"])
-def test_a_member_without_its_data_does_not_start(tmp_path: Path, state: str) -> None:
-    """It must be removed and added again, because it has lost votes and acknowledged
-    entries."""
-    with Cluster(tmp_path) as cluster:
-        cluster.start()
-        member = cluster.followers()[0]
-        member.kill()
-        shutil.rmtree(member.data_dir)
+def test_member_with_lost_data_does_not_start(cluster: Cluster) -> None:
+    """Having lost its votes and log entries, it must be removed and added again."""
+    member = cluster.followers()[0]
+    member.kill()
+    for state in ("new", "existing"):
+        shutil.rmtree(member.data_dir, ignore_errors=True)
         member.command = cluster.command(member, f"--initial-cluster-state={state}")
         assert "its data is missing" in start_error(member)
 
 
-def test_a_member_with_old_data_stops(tmp_path: Path) -> None:
+def test_member_with_old_data_stops(cluster: Cluster) -> None:
     """A member with an old copy of its data stops, and does not start again."""
-    with Cluster(tmp_path) as cluster:
-        cluster.start()
-        old = cluster.followers()[0]
-        old.stop()
-        shutil.copytree(old.data_dir, tmp_path / "copy")
-        old.start()
-        others = [m for m in cluster.members.values() if m is not old]
-        cluster.ctl("put", "more", "1", on=others)
-        old.stop()
-        shutil.rmtree(old.data_dir)
-        (tmp_path / "copy").rename(old.data_dir)
-        for _ in range(2):
-            assert "lost or replaced by an old copy" in start_error(old)
+    old = cluster.followers()[0]
+    old.stop()
+    shutil.copytree(old.data_dir, cluster.path / "copy")
+    old.start()
+    others = [m for m in cluster.members.values() if m is not old]
+    cluster.ctl("put", "more", "1", on=others)
+    old.stop()
+    shutil.rmtree(old.data_dir)
+    (cluster.path / "copy").rename(old.data_dir)
+    for _ in range(2):
+        assert "lost or replaced by an old copy" in start_error(old)
 
 
-def test_force_new_cluster(tmp_path: Path) -> None:
-    """With ``--force-new-cluster``, one of three members becomes the only one, and
-    keeps its data."""
-    with Cluster(tmp_path) as cluster:
-        cluster.start()
-        cluster.ctl("put", "kept", "1")
-        for member in cluster.members.values():
-            member.kill()
-        survivor = cluster.members["b"]
-        survivor.command = cluster.command(survivor, "--force-new-cluster")
-        survivor.start()
-        assert cluster.ctl("get", "kept", on=survivor) == "kept\n1\n"
-        assert cluster.ctl("member", "list", on=survivor).count("started") == 1
-        cluster.ctl("put", "kept", "2", on=survivor)
-        survivor.command = cluster.command(survivor)
-        survivor.restart(kill=True)
-        assert cluster.ctl("get", "kept", on=survivor) == "kept\n2\n"
+def test_force_new_cluster(cluster: Cluster) -> None:
+    """``--force-new-cluster`` makes a survivor the only member and keeps its data."""
+    cluster.ctl("put", "kept", "1")
+    cluster.kill()
+    survivor = cluster.members["b"]
+    survivor.command = cluster.command(survivor, "--force-new-cluster")
+    survivor.start()
+    assert cluster.ctl("get", "kept", on=survivor) == "kept\n1\n"
+    assert cluster.ctl("member", "list", on=survivor).count("started") == 1
+    cluster.ctl("put", "kept", "2", on=survivor)
+    survivor.command = cluster.command(survivor)
+    survivor.restart(kill=True)
+    assert cluster.ctl("get", "kept", on=survivor) == "kept\n2\n"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -23,57 +24,47 @@ CHECKS = (
 )
 
 
-def test_followers_forward_lease_requests(tmp_path: Path) -> None:
-    """A client of a follower can renew and query a lease, even after the leader has
-    changed."""
-    with Cluster(tmp_path) as cluster:
-        cluster.start()
-        follower = cluster.followers()[0]
-        text = cluster.ctl("lease", "grant", "30", on=follower)
-        lease = text.split()[1]
-        cluster.ctl("put", "k", "v", f"--lease={lease}", on=follower)
-        text = cluster.ctl("lease", "keep-alive", "--once", lease, on=follower)
-        assert "keepalived with TTL(30)" in text
-        text = cluster.ctl("lease", "timetolive", lease, "--keys", on=follower)
-        assert "granted with TTL(30s)" in text
-        assert "attached keys([k])" in text
-        old = cluster.leader()
-        follower = cluster.followers()[0]
-        old.kill()
-        text = cluster.ctl("lease", "keep-alive", "--once", lease, on=follower)
-        assert "keepalived with TTL(30)" in text
+def test_followers_forward_lease_requests(cluster: Cluster) -> None:
+    """Leases can be renewed and queried via a follower, even after a leader change."""
+    follower = cluster.followers()[0]
+    text = cluster.ctl("lease", "grant", "30", on=follower)
+    lease = text.split()[1]
+    cluster.ctl("put", "k", "v", f"--lease={lease}", on=follower)
+    text = cluster.ctl("lease", "keep-alive", "--once", lease, on=follower)
+    assert "keepalived with TTL(30)" in text
+    text = cluster.ctl("lease", "timetolive", lease, "--keys", on=follower)
+    assert "granted with TTL(30s)" in text
+    assert "attached keys([k])" in text
+    old = cluster.leader()
+    follower = cluster.followers()[0]
+    old.kill()
+    text = cluster.ctl("lease", "keep-alive", "--once", lease, on=follower)
+    assert "keepalived with TTL(30)" in text
 
 
-def test_followers_forward_promotions(tmp_path: Path) -> None:
+def test_followers_forward_promotions(cluster: Cluster) -> None:
     """The leader checks whether the learner is ready."""
-    with Cluster(tmp_path) as cluster:
-        cluster.start()
-        learner = cluster.add("d", "lmdb", learner=True)
-        follower = next(
-            member for member in cluster.followers() if member is not learner
-        )
-        cluster.promote(learner, through=follower)
-        cluster.ctl("member", "remove", learner.member_id, on=follower)
-        assert cluster.ctl("member", "list", on=follower).count("started") == 3
+    learner = cluster.add("d", "lmdb", learner=True)
+    follower = next(m for m in cluster.followers() if m is not learner)
+    cluster.promote(learner, through=follower)
+    cluster.ctl("member", "remove", learner.member_id, on=follower)
+    assert cluster.ctl("member", "list", on=follower).count("started") == 3
 
 
-def test_a_token_is_valid_on_all_members(tmp_path: Path) -> None:
+def test_token_is_valid_on_all_members(cluster: Cluster) -> None:
     """etcdctl gets a token from one endpoint, and uses it for all of them."""
-    with Cluster(tmp_path) as cluster:
-        cluster.start()
-        cluster.ctl("user", "add", "root:pw")
-        cluster.ctl("user", "grant-role", "root", "root")
-        cluster.ctl("auth", "enable")
-        members = list(cluster.members.values())
-        for member in members:
-            cluster.ctl("put", "k", member.name, "--user=root:pw", on=member)
-        text = cluster.ctl("get", "k", "--user=root:pw", on=members)
-        assert text == f"k\n{members[-1].name}\n"
+    cluster.ctl("user", "add", "root:pw")
+    cluster.ctl("user", "grant-role", "root", "root")
+    cluster.ctl("auth", "enable")
+    members = list(cluster.members.values())
+    for member in members:
+        cluster.ctl("put", "k", member.name, "--user=root:pw", on=member)
+    text = cluster.ctl("get", "k", "--user=root:pw", on=members)
+    assert text == f"k\n{members[-1].name}\n"
 
 
-def test_equal_members_pass_all_checks(tmp_path: Path) -> None:
-    """Members with different backends have equal hashes during writes and
-    compactions."""
+def test_consistent_members_pass_all_checks(tmp_path: Path) -> None:
+    """Members on different backends agree on hashes during writes and compactions."""
     with Cluster(tmp_path, ("lmdb", "rocksdb", "memory"), CHECKS) as cluster:
         cluster.start()
         for number in range(30):
@@ -85,12 +76,8 @@ def test_equal_members_pass_all_checks(tmp_path: Path) -> None:
             logs = "".join(member.log_text for member in cluster.members.values())
             return re.search(pattern, logs) is not None
 
-        wait_for(
-            lambda: is_logged("finished peer corruption check"), "a corruption check"
-        )
-        wait_for(
-            lambda: is_logged("finished compaction hash check"), "a compaction check"
-        )
+        for check in ("peer corruption", "compaction hash"):
+            wait_for(partial(is_logged, f"finished {check} check"), check)
         member = cluster.followers()[0]
         member.kill()
         member.start()
@@ -99,7 +86,7 @@ def test_equal_members_pass_all_checks(tmp_path: Path) -> None:
 
 
 def corrupt_row(member: MemberProcess) -> None:
-    """Change a stored value of a member that is not running."""
+    """Corrupt a value in a stopped member's backend."""
     path = member.data_dir / "member" / member.backend
     backend = PluginManager().make_backend(member.backend, path, tables.KEYSPACES)
     with closing(backend), closing(backend.snapshot()) as snapshot:
@@ -113,9 +100,8 @@ def corrupt_row(member: MemberProcess) -> None:
         backend.write(batch, Durability.SYNC)
 
 
-def test_a_changed_row_is_detected(tmp_path: Path) -> None:
-    """The leader raises an alarm for the member, which then fails its check at the
-    start."""
+def test_corrupt_row_is_detected(tmp_path: Path) -> None:
+    """The leader raises an alarm, and the member then fails its startup check."""
     with Cluster(tmp_path, ("lmdb", "lmdb", "lmdb"), CHECKS[1:]) as cluster:
         cluster.start()
         cluster.ctl("put", "k", "precious")
@@ -130,6 +116,5 @@ def test_a_changed_row_is_detected(tmp_path: Path) -> None:
         corrupt.kill()
         corrupt.command.append(CHECKS[0])
         corrupt.spawn()
-        wait_for(lambda: corrupt.returncode is not None, "the end of the process")
-        assert corrupt.returncode != 0
+        assert corrupt.wait() != 0
         assert "differs at revision" in corrupt.run_log_text

@@ -1,34 +1,23 @@
-"""Tests of ``revstore demo``."""
+"""Tests for ``revstore demo``."""
 
 from __future__ import annotations
 
 import os
 import signal
-import sys
 from pathlib import Path
 
+import psutil
 import pytest
 
 from revstore.cli.main import main
 from tests.support.cluster import free_host
-from tests.support.process import LoggingProcess, wait_for
-
-REVSTORE = str(Path(sys.executable).with_name("revstore"))
+from tests.support.process import REVSTORE, LoggingProcess
 
 
-def server_processes(data_dir: Path) -> list[str]:
-    """Return the command lines of servers with data in a directory."""
-    commands = []
-    for entry in Path("/proc").iterdir():
-        if not entry.name.isdigit() or int(entry.name) == os.getpid():
-            continue
-        try:
-            text = (entry / "cmdline").read_bytes().decode(errors="replace")
-        except OSError:
-            continue
-        if f"--data-dir={data_dir}/" in text:
-            commands.append(text)
-    return commands
+def count_servers(data_dir: Path) -> int:
+    """Count the server processes whose data is under ``data_dir``."""
+    commands = (process.info["cmdline"] for process in psutil.process_iter(["cmdline"]))
+    return sum(f"--data-dir={data_dir}/" in str(command) for command in commands)
 
 
 @pytest.mark.slow
@@ -41,19 +30,18 @@ def test_demo_runs_until_ctrl_c(tmp_path: Path) -> None:
     ]
     with LoggingProcess(command, tmp_path / "demo.log", None) as demo:
         demo.spawn()
-        demo.wait_for_log(lambda text: "leads in term" in text or None)
-        assert len(server_processes(data_dir)) == 3
+        demo.wait_for_log(lambda text: "is the leader" in text or None)
+        assert count_servers(data_dir) == 3
         os.kill(demo.pid, signal.SIGINT)
-        wait_for(lambda: demo.returncode is not None, "the end of the demo")
-        assert demo.returncode == 0
+        assert demo.wait() == 0
         assert "all members have stopped" in demo.log_text
-        assert server_processes(data_dir) == []
+        assert count_servers(data_dir) == 0
 
 
-@pytest.mark.parametrize("words", [["--backends=nope"], ["--peer-transport=nope"]])
+@pytest.mark.parametrize("flags", [["--backends=nope"], ["--peer-transport=nope"]])
 def test_demo_rejects_unknown_plugins(
-    words: list[str], capsys: pytest.CaptureFixture[str], tmp_path: Path
+    flags: list[str], capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     """An unknown plugin is an error before any process starts."""
-    assert main(["demo", f"--data-dir={tmp_path}", *words]) == 1
+    assert main(["demo", f"--data-dir={tmp_path}", *flags]) == 1
     assert "nope" in capsys.readouterr().err

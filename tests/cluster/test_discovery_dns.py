@@ -1,4 +1,4 @@
-"""Members of a new cluster are discovered by DNS."""
+"""Discovering a new cluster's members through DNS."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from revstore.config import load_config, parse_flags
-from revstore.discovery.dns import Record, discovered, own_record
+from revstore.discovery.dns import Record, discover, find_own_record
 from revstore.errors import ConfigError
+from tests.config.test_load import load
 
 RECORDS = {
     "_etcd-server._tcp.example.test.": ("localhost", "other.invalid"),
@@ -58,41 +58,41 @@ def resolver() -> Iterator[Any]:
     server.close()
 
 
-def test_members_of_a_domain(resolver: Any) -> None:
-    """Each record is a member. The one with this member's address is this member."""
-    config = load_config(parse_flags(["--name=a", "--discovery-srv=example.test"]), {})
-    result = discovered(config.config, resolver)
+def test_srv_records_become_members(resolver: Any) -> None:
+    """Each record becomes a member, and we recognize our own by its address."""
+    config = load("--name=a", "--discovery-srv=example.test")
+    result = discover(config.config, resolver)
     assert result.initial_cluster == {
         "a": ("http://localhost:2380",),
         "a-0": ("http://other.invalid:2380",),
     }
 
 
-def test_a_suffix_and_tls(resolver: Any) -> None:
+def test_suffix_and_tls(resolver: Any) -> None:
     """The service name contains the suffix, and the records select TLS."""
     flags = ["--discovery-srv=example.test", "--discovery-srv-name=blue"]
-    config = load_config(parse_flags(flags), {}).config
-    with pytest.raises(ConfigError, match="https://localhost:2380 is at"):
-        discovered(config, resolver)
+    config = load(*flags).config
+    with pytest.raises(ConfigError, match="https://localhost:2380 matches"):
+        discover(config, resolver)
     flags.append("--initial-advertise-peer-urls=https://127.0.0.1:2380")
-    result = discovered(load_config(parse_flags(flags), {}).config, resolver)
+    result = discover(load(*flags).config, resolver)
     assert result.initial_advertise_peer_urls == ("https://localhost:2380",)
 
 
 def test_no_records(resolver: Any) -> None:
     """The error for a domain without records contains the service names."""
-    config = load_config(parse_flags(["--discovery-srv=none.test"]), {}).config
+    config = load("--discovery-srv=none.test").config
     with pytest.raises(ConfigError, match=r"_etcd-server\._tcp\.none\.test"):
-        discovered(config, resolver)
+        discover(config, resolver)
 
 
 def test_own_record_has_the_same_address() -> None:
-    """The host name may differ, but not scheme, port and address."""
+    """The host name may differ, but the scheme, port and address must match."""
     addresses = {"a.test": "10.0.0.1", "10.0.0.1": "10.0.0.1", "b.test": "10.0.0.2"}
     records = [Record("http", "b.test", 2380), Record("http", "a.test", 2380)]
 
     def find_own(url: str) -> Record | None:
-        return own_record(
+        return find_own_record(
             records, [url], lambda host, _: frozenset([addresses.get(host, "")])
         )
 

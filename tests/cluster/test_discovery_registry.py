@@ -1,4 +1,4 @@
-"""Members of a new cluster are discovered through another cluster."""
+"""Discovering a new cluster's members through another cluster."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import revstore.client
-from revstore.config import load_config, parse_flags
 from revstore.config.flags import ServerConfig
-from revstore.discovery.registry import discovered
+from revstore.discovery.registry import discover
 from revstore.errors import ConfigError
+from tests.config.test_load import load
 from tests.support.server import start_server
 
 SIZE_KEY = b"/_etcd/registry/t/_config/size"
@@ -19,7 +19,7 @@ SIZE_KEY = b"/_etcd/registry/t/_config/size"
 
 @pytest.fixture(scope="module")
 def registry(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """Yield the URL of the discovery cluster."""
+    """Yield the discovery cluster's URL."""
     with start_server("memory", tmp_path_factory.mktemp("registry") / "data") as server:
         yield server.url
 
@@ -27,31 +27,30 @@ def registry(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 def member_config(
     registry: str, name: str, port: int, token: str = "t"
 ) -> ServerConfig:
-    """Return the configuration of a new member."""
+    """Return a new member's configuration."""
     flags = [
         f"--name={name}",
         f"--discovery-token={token}",
         f"--discovery-endpoints={registry}",
         f"--initial-advertise-peer-urls=http://127.0.0.1:{port}",
     ]
-    return load_config(parse_flags(flags), {}).config
+    return load(*flags).config
 
 
 @pytest.mark.slow
 def test_members_are_discovered(registry: str) -> None:
-    """All members get the same member list and token. An additional member is
-    rejected."""
+    """All members get the same member list and token; an extra member is rejected."""
     with revstore.client.connect_sync(registry) as client:
         client.put(SIZE_KEY, b"3")
     members = [member_config(registry, f"m{port}", port) for port in (1, 2, 3)]
     with ThreadPoolExecutor(3) as pool:
-        configs = list(pool.map(discovered, members))
+        configs = list(pool.map(discover, members))
     expected = {f"m{port}": (f"http://127.0.0.1:{port}",) for port in (1, 2, 3)}
     assert [config.initial_cluster for config in configs] == [expected] * 3
     assert {config.initial_cluster_token for config in configs} == {"t"}
-    assert discovered(members[0]).initial_cluster == expected  # After a crash.
+    assert discover(members[0]).initial_cluster == expected  # After a crash.
     with pytest.raises(ConfigError, match="the cluster is full"):
-        discovered(member_config(registry, "m4", 4))
+        discover(member_config(registry, "m4", 4))
 
 
 @pytest.mark.parametrize("size", [b"", b"0", b"three"])
@@ -60,4 +59,4 @@ def test_invalid_size(registry: str, size: bytes) -> None:
     with revstore.client.connect_sync(registry) as client:
         client.put(SIZE_KEY.replace(b"/t/", b"/wrong/"), size)
     with pytest.raises(ConfigError, match="_config/size must hold the number"):
-        discovered(member_config(registry, "m", 1, "wrong"))
+        discover(member_config(registry, "m", 1, "wrong"))

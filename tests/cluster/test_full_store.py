@@ -19,19 +19,16 @@ QUOTA = 2 << 20
 
 
 @pytest.mark.parametrize("backends", [("lmdb",), ("rocksdb", "lmdb", "memory")])
-def test_a_full_store_recovers(tmp_path: Path, backends: tuple[str, ...]) -> None:
-    """Deleting keys, compaction, defragmentation and disarming the alarm work as in
-    etcd."""
+def test_full_store_recovers(tmp_path: Path, backends: tuple[str, ...]) -> None:
+    """etcd's procedure works: delete, compact, defragment, then disarm the alarm."""
     flags = (f"--quota-backend-bytes={QUOTA}",)
     with Cluster(tmp_path, backends, flags) as cluster:
         cluster.start()
         value = "v" * 100_000
         cluster.ctl("put", "kept", "value")
-        for number in range(QUOTA // len(value) + 1):
-            error = try_put(cluster, f"large/{number}", value)
-            if error:
-                break
-        assert "database space exceeded" in error
+        keys = (f"large/{number}" for number in range(QUOTA // len(value) + 1))
+        with pytest.raises(AssertionError, match="database space exceeded"):
+            all(cluster.ctl("put", key, value) for key in keys)
         assert "NOSPACE" in cluster.ctl("alarm", "list")
         cluster.ctl("del", "large/", "--prefix")
         header = cluster.ctl("get", "kept", "--write-out=fields").splitlines()
@@ -42,12 +39,3 @@ def test_a_full_store_recovers(tmp_path: Path, backends: tuple[str, ...]) -> Non
         for number in range(5):
             cluster.ctl("put", f"again/{number}", value)
         assert cluster.ctl("alarm", "list") == ""
-
-
-def try_put(cluster: Cluster, key: str, value: str) -> str:
-    """Put a key; return the error, or an empty string."""
-    try:
-        cluster.ctl("put", key, value)
-    except AssertionError as error:
-        return str(error)
-    return ""

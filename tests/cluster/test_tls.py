@@ -27,7 +27,7 @@ def check_replication(cluster: Cluster) -> None:
 
 @pytest.mark.parametrize("transport", ["tcp", "grpc"])
 def test_allowed_common_name(tmp_path: Path, transport: str) -> None:
-    """Members authenticate each other by a common name."""
+    """Members authenticate each other by common name."""
     authority = Authority(tmp_path)
     flags = [
         f"--peer-transport={transport}",
@@ -46,6 +46,6 @@ def test_allowed_common_name(tmp_path: Path, transport: str) -> None:
 
 def test_self_signed_certificates(tmp_path: Path) -> None:
     """With ``peer-auto-tls``, each member creates its own certificate."""
-    pytest.importorskip("cryptography", reason="makes the certificates")
+    pytest.importorskip("cryptography", reason="needed to generate certificates")
     with Cluster(tmp_path, ("memory",) * 3, ["--peer-auto-tls"]) as cluster:
         check_replication(cluster)

@@ -1,4 +1,4 @@
-"""The configuration page matches the model, and its examples load."""
+"""The configuration page matches the settings, and its examples load."""
 
 from __future__ import annotations
 
@@ -7,32 +7,32 @@ from pathlib import Path
 
 import pytest
 
-from revstore.config import foreign, load_config
-from revstore.config.document import main, with_settings
-from revstore.config.forms import to_text
+from revstore.config import load_config, unsupported
+from revstore.config.document import main, update_tables
+from revstore.config.flags import SETTINGS
+from revstore.config.formats import format_value
 from revstore.config.load import RESERVED_VARIABLES
 from revstore.config.profiles import PROFILES
-from revstore.config.settings import SETTINGS
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 
 
 def page(name: str) -> str:
-    """The text of a page."""
+    """Read a documentation page."""
     return (DOCS / name).read_text(encoding="utf-8")
 
 
 def test_page_is_up_to_date() -> None:
     """Run ``python -m revstore.config.document docs/configuration.md`` if not."""
     text = page("configuration.md")
-    assert with_settings(text) == text
+    assert update_tables(text) == text
 
 
 def test_every_name_is_documented() -> None:
-    """No setting, foreign flag or variable is missing from the page."""
+    """No setting, unsupported flag or variable is missing from the page."""
     text = page("configuration.md")
-    names = [*SETTINGS, *foreign.FLAGS, *foreign.RENAMED, *foreign.GATES]
-    names += [*foreign.GATED, *RESERVED_VARIABLES]
+    names = [*SETTINGS, *unsupported.FLAGS, *unsupported.RENAMED, *unsupported.GATES]
+    names += [*unsupported.GATED, *RESERVED_VARIABLES]
     assert [name for name in names if f"| `{name}` |" not in text] == []
 
 
@@ -53,7 +53,7 @@ def test_profile_values_are_documented(name: str) -> None:
     """Each setting of a profile has a row with its value and a reason."""
     section = page("profiles.md").partition(f"\n## {name}\n")[2].partition("\n## ")[0]
     for setting, value in PROFILES[name].settings.items():
-        text = to_text(SETTINGS[setting].form, value)
+        text = format_value(SETTINGS[setting].format, value)
         assert f"| `{setting}` | `{text}` | " in section
     for (kind, plugin), options in PROFILES[name].options.items():
         for option in options:
@@ -69,4 +69,4 @@ def test_generator_writes_the_page(tmp_path: Path) -> None:
     assert main([str(path)]) == 0
     assert path.read_text(encoding="utf-8") == page("configuration.md")
     with pytest.raises(ValueError, match="needs the markers"):
-        with_settings("# Page\n")
+        update_tables("# Page\n")

@@ -49,7 +49,7 @@ def test_short_format_round_trips(milliseconds: int) -> None:
     ],
 )
 def test_go_syntax(text: str, nanoseconds: int) -> None:
-    """Signs, fractions, several units and the bare zero are read as Go reads them."""
+    """Signs, fractions, several units and the bare zero are parsed as in Go."""
     assert parse_duration(text) == nanoseconds
 
 
@@ -100,5 +100,5 @@ def test_short_format(seconds: float, text: str) -> None:
     ],
 )
 def test_printed_durations_match_go(nanoseconds: int, text: str) -> None:
-    """Unit and digits are chosen as Go's Duration.String chooses them."""
+    """Units and precision match Go's Duration.String."""
     assert format_duration(nanoseconds) == text

@@ -8,58 +8,41 @@ from __future__ import annotations
 
 import json
 import re
-import subprocess
 from pathlib import Path
 
 import pytest
-from tests.support.etcd import NO_TOOLS, tool
+from tests.config.test_load import load
+from tests.support.etcd import needs_tools, tool
+from tests.support.process import run_command
 
-from revstore.config import ConfigProblems, foreign, load_config, parse_flags
-from revstore.config.forms import Form, from_text
-from revstore.config.settings import COMMAND_NAMES, SETTINGS, known_names
+from revstore.config import ConfigProblems, load_config, unsupported
+from revstore.config.flags import SETTINGS
+from revstore.config.formats import Format, parse_value
+from revstore.config.parser import KNOWN_FLAGS
 
 HERE = Path(__file__).parent
 VALUES = [
     "",
-    *[
-        "0",
-        "1",
-        "-1",
-        "5000",
-        "1.5",
-        "0x10",
-        "010",
-        "1_000",
-        "1e3",
-        "TRUE",
-        "T",
-        "yes",
-        "10s",
-        "1h30m",
-        "5S",
-        "10",
-    ],
+    *["0", "1", "-1", "5000", "1.5", "0x10", "010", "1_000", "1e3"],
+    *["TRUE", "T", "yes"],
+    *["10s", "1h30m", "5S", "10"],
     *["INFO", "warning", "JSON", "REVISION", "TLS1.2", "tls1.2"],
     *["HTTP://127.0.0.1:1", "http://127.0.0.1:1/", "127.0.0.1:1", "*"],
 ]
 
 
-def rows() -> dict[str, tuple[str, list[str]]]:
+def read_flag_table() -> dict[str, tuple[str, list[str]]]:
     """Return the default and accepted values by flag."""
     flags = {}
     for line in (HERE / "etcd_flags_3_7.tsv").read_text("ascii").splitlines():
         name, default, accepted = line.split("\t")
-        values = (
-            VALUES
-            if accepted == "*"
-            else [json.loads(item) for item in accepted.split()]
-        )
+        values = VALUES if accepted == "*" else list(map(json.loads, accepted.split()))
         flags[name] = (json.loads(default), values)
     return flags
 
 
-FLAGS = rows()
-FLAGS_OF_3_6 = (HERE / "etcd_flags_3_6.txt").read_text("ascii").split()
+FLAGS = read_flag_table()
+FLAGS_3_6 = (HERE / "etcd_flags_3_6.txt").read_text("ascii").split()
 
 STRICTER = {
     "backend-batch-limit": ["-1"],
@@ -71,10 +54,10 @@ STRICTER = {
 }
 """Values that etcd replaces with its default, or that make a server unusable."""
 
-NEEDS_MORE = re.compile(
+UNRELATED_ERRORS = re.compile(
     "set together|needs (peer-)?trusted-ca-file|has a URL without TLS"
     "|is not supported: "
-    "|there is no cipher suite|use 'simple' or 'jwt|not of the form name="
+    "|unknown cipher suite|use 'simple' or 'jwt|not of the form name="
     "|needs at least one URL|must not be empty|or a duration like|mutually exclusive"
 )
 """Errors caused by using a flag on its own, or that etcd raises later in startup."""
@@ -83,7 +66,7 @@ NEEDS_MORE = re.compile(
 def problems(name: str, value: str) -> str:
     """Return the problems with a single flag, if any."""
     try:
-        load_config(parse_flags([f"--{name}={value}"]), {})
+        load(f"--{name}={value}")
     except ConfigProblems as exc:
         return str(exc)
     return ""
@@ -92,33 +75,32 @@ def problems(name: str, value: str) -> str:
 def test_all_etcd_flags_are_known() -> None:
     """No etcd 3.6 or 3.7 flag is reported as unknown."""
     assert len(FLAGS) > 100
-    assert sorted({*FLAGS, *FLAGS_OF_3_6} - {*known_names()}) == []
+    assert sorted({*FLAGS, *FLAGS_3_6} - {*KNOWN_FLAGS}) == []
 
 
 def test_flag_tables_are_disjoint() -> None:
     """Each name is a setting, an ignored flag, an old flag or a command flag."""
-    names = known_names()
-    assert len(names) == len(set(names))
-    assert {*foreign.RENAMED.values()} <= {*SETTINGS, *foreign.FLAGS}
-    assert {*foreign.GATED.values()} <= {*foreign.GATES}
+    assert len(KNOWN_FLAGS) == len(set(KNOWN_FLAGS))
+    assert {*unsupported.RENAMED.values()} <= {*SETTINGS, *unsupported.FLAGS}
+    assert {*unsupported.GATED.values()} <= {*unsupported.GATES}
 
 
 @pytest.mark.parametrize("name", FLAGS)
 def test_accepts_values_etcd_accepts(name: str) -> None:
     """Upper case, zeros, units and octal numbers are accepted as in etcd."""
     rejected = {value: problems(name, value) for value in FLAGS[name][1]}
-    left = {
+    unexpected = {
         value: text
         for value, text in rejected.items()
-        if text and not NEEDS_MORE.search(text)
+        if text and not UNRELATED_ERRORS.search(text)
     }
-    assert [*left] == STRICTER.get(name, []), left
+    assert [*unexpected] == STRICTER.get(name, []), unexpected
 
 
 @pytest.mark.parametrize("name", sorted({*FLAGS} & {*SETTINGS}))
 def test_rejects_values_etcd_rejects(name: str) -> None:
     """A value of the wrong type is rejected as in etcd."""
-    if SETTINGS[name].form in (Form.TEXT, Form.LIST):
+    if SETTINGS[name].format in (Format.TEXT, Format.LIST):
         return
     rejected = [value for value in VALUES if value not in FLAGS[name][1]]
     if name == "enable-log-rotation":
@@ -126,26 +108,26 @@ def test_rejects_values_etcd_rejects(name: str) -> None:
     assert [value for value in rejected if not problems(name, value)] == []
 
 
-@pytest.mark.parametrize("name", sorted({*FLAGS} & {*foreign.FLAGS}))
+@pytest.mark.parametrize("name", sorted({*FLAGS} & {*unsupported.FLAGS}))
 def test_ignored_flags_are_reported(name: str) -> None:
     """etcd's default is accepted silently; other values warn or fail with a reason."""
-    flag = foreign.FLAGS[name]
+    flag = unsupported.FLAGS[name]
     default = FLAGS[name][0]
-    assert load_config(parse_flags([f"--{name}={default}"]), {}).warnings == []
+    assert load(f"--{name}={default}").warnings == []
     other = "true" if default == "false" else "false" if flag.switch else "77"
     if other in flag.silent:
         return
-    if flag.refused:
+    if flag.fatal:
         assert f"{name} is not supported: {flag.reason}" in problems(name, other)
     else:
-        (warning,) = load_config(parse_flags([f"--{name}={other}"]), {}).warnings
+        (warning,) = load(f"--{name}={other}").warnings
         assert warning == f"flag --{name}: {name} has no effect: {flag.reason}"
 
 
 @pytest.mark.parametrize("name", sorted({*FLAGS} & {*SETTINGS}))
 def test_defaults_match_etcd(name: str) -> None:
     """Settings have etcd's defaults, apart from the documented exceptions."""
-    own = {
+    exceptions = {
         "advertise-client-urls",
         "backend-batch-interval",
         "compaction-batch-limit",
@@ -155,58 +137,55 @@ def test_defaults_match_etcd(name: str) -> None:
         "watch-progress-notify-interval",
     }
     setting, (default, _) = SETTINGS[name], FLAGS[name]
-    if name in own:
+    if name in exceptions:
         return
     if name == "auto-compaction-retention":
         assert (setting.default, default) == (0, "0")
         return
-    assert setting.default == from_text(setting.form, default)
+    assert setting.default == parse_value(setting.format, default)
 
 
-@pytest.mark.parametrize("name", sorted(foreign.RENAMED))
+@pytest.mark.parametrize("name", sorted(unsupported.RENAMED))
 def test_old_spellings(name: str) -> None:
     """An old flag name still works, with a warning that gives the new name."""
-    new = foreign.RENAMED[name]
+    new = unsupported.RENAMED[name]
     default = FLAGS[new][0]
-    warnings = load_config(parse_flags([f"--{name}={default}"]), {}).warnings
-    assert warnings == [f"flag --{name}: {name} is the old spelling of {new}"]
+    warnings = load(f"--{name}={default}").warnings
+    assert warnings == [f"flag --{name}: {name} has been renamed to {new}"]
 
 
-@pytest.mark.parametrize("name", sorted(foreign.GATED))
+@pytest.mark.parametrize("name", sorted(unsupported.GATED))
 def test_old_feature_flags(name: str) -> None:
-    """An old boolean flag switches its feature."""
-    loaded = load_config(parse_flags([f"--{name}"]), {})
-    assert loaded.config.feature_gates == {foreign.GATED[name]: True}
+    """An old boolean flag enables its feature gate."""
+    loaded = load(f"--{name}")
+    assert loaded.config.feature_gates == {unsupported.GATED[name]: True}
 
 
-@pytest.mark.parametrize("name", sorted(foreign.REMOVED))
+@pytest.mark.parametrize("name", sorted(unsupported.REMOVED))
 def test_removed_flags(name: str) -> None:
     """A removed flag is rejected with a reason; in the environment it only warns."""
     assert problems(name, "x").startswith(f"flag --{name}: {name} does not exist: ")
     variable = f"ETCD_{name.upper().replace('-', '_')}"
     (warning,) = load_config({}, {variable: "true"}).warnings
-    assert warning.startswith(f"environment {variable}: there is no setting {name}")
+    assert f"environment {variable}: ignoring unknown setting {name}" in warning
 
 
-@pytest.mark.parametrize("name", foreign.GATES)
+@pytest.mark.parametrize("name", unsupported.GATES)
 def test_feature_gates(name: str) -> None:
     """A gate either works or explains why one of its values is unsupported."""
     warnings = [
-        load_config(parse_flags([f"--feature-gates={name}={on}"]), {}).warnings
-        for on in ("true", "false")
+        load(f"--feature-gates={name}={on}").warnings for on in ("true", "false")
     ]
-    reason = foreign.GATES[name]
+    reason = unsupported.GATES[name]
     assert sorted(map(len, warnings)) == ([0, 1] if reason else [0, 0])
     assert reason in str(warnings)
 
 
 @pytest.mark.etcd
+@needs_tools
 def test_table_is_complete() -> None:
     """Every flag in etcd's help output is known."""
-    etcd = tool("etcd")
-    if etcd is None:
-        pytest.skip(NO_TOOLS)
-    done = subprocess.run([etcd, "--help"], capture_output=True, text=True, check=True)
-    names = {*re.findall(r"^  --([a-z0-9-]+)", done.stdout, re.MULTILINE)}
+    usage = run_command(tool("etcd"), "--help")
+    names = {*re.findall(r"^  --([a-z0-9-]+)", usage, re.MULTILINE)}
     assert len(names) > 100
-    assert sorted(names - {*known_names(), *COMMAND_NAMES}) == []
+    assert sorted(names - {*KNOWN_FLAGS}) == []

@@ -11,20 +11,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 from revstore_percall.plugin import revstore_register_transport
 
-from revstore.config import (
-    ConfigProblems,
-    LoadedConfig,
-    load_config,
-    parse_flags,
-)
-from revstore.config.forms import Form, from_text, to_text
+from revstore.config import ConfigProblems, LoadedConfig, load_config, parse_flags
+from revstore.config.flags import SETTINGS
+from revstore.config.formats import Format, format_value, parse_value
 from revstore.config.plugins import plugin_problems
 from revstore.config.profiles import PROFILES
-from revstore.config.settings import SETTINGS
-from revstore.errors import ConfigError, PluginError, UsageError
+from revstore.errors import ConfigError, UsageError
 from revstore.plugin import OptionText, PluginManager
 
-TLS = ["--cert-file=a", "--key-file=b", "--listen-client-urls=https://127.0.0.1:1"]
+TLS = "--cert-file=a --key-file=b --listen-client-urls=https://127.0.0.1:1"
 HALF_TLS = "--listen-client-urls=https://127.0.0.1:1,http://127.0.0.1:2"
 
 
@@ -36,8 +31,8 @@ def load(
 
 
 @pytest.mark.parametrize(("transport", "count"), [("percall", 0), ("grpc", 2)])
-def test_scheme_of_a_transport(transport: str, count: int) -> None:
-    """Only the transport that has a URL scheme serves clients on it."""
+def test_transport_url_scheme(transport: str, count: int) -> None:
+    """A custom URL scheme is valid only with the transport that defines it."""
     manager = PluginManager()
     revstore_register_transport(manager.register)
     loaded = load(
@@ -54,18 +49,17 @@ def problems(*flags: str, **sources: Any) -> tuple[str, ...]:
 
 
 def toml(path: Path, text: str) -> Path:
-    """A TOML file."""
+    """Write a TOML configuration file."""
     file = path / "revstore.toml"
     file.write_text(text, encoding="utf-8")
     return file
 
 
-@given(
-    st.sampled_from([each for each in SETTINGS.values() if each.form is Form.DURATION])
-)
+@pytest.mark.parametrize("setting", SETTINGS.values(), ids=SETTINGS)
 def test_defaults_round_trip_as_flags(setting: Any) -> None:
     """Each documented default parses to the actual default."""
-    assert from_text(setting.form, setting.default_text()) == setting.default
+    if setting.format is not Format.RETENTION:
+        assert parse_value(setting.format, setting.default_text()) == setting.default
 
 
 @given(
@@ -76,12 +70,12 @@ def test_defaults_round_trip_as_flags(setting: Any) -> None:
     )
 )
 def test_clusters_round_trip(members: dict[str, tuple[str, ...]]) -> None:
-    """A cluster written as a flag is read back."""
-    assert from_text(Form.CLUSTER, to_text(Form.CLUSTER, members)) == members
+    """A cluster formatted as a flag parses back to the same members."""
+    assert parse_value(Format.CLUSTER, format_value(Format.CLUSTER, members)) == members
 
 
 @pytest.mark.parametrize(
-    ("words", "expected"),
+    ("args", "expected"),
     [
         (["--name", "a"], {"name": "a"}),
         (["-name", "a"], {"name": "a"}),
@@ -96,15 +90,15 @@ def test_clusters_round_trip(members: dict[str, tuple[str, ...]]) -> None:
         (["--experimental-memory-mlock"], {"experimental-memory-mlock": "true"}),
     ],
 )
-def test_go_flag_syntax(words: list[str], expected: Any) -> None:
+def test_go_flag_syntax(args: list[str], expected: Any) -> None:
     """One or two dashes, optional '=' and bare booleans work; the last value wins."""
-    assert parse_flags(words) == expected
+    assert parse_flags(args) == expected
 
 
 @pytest.mark.parametrize(
-    ("words", "message"),
+    ("args", "message"),
     [
-        (["--nam=x"], "there is no flag --nam; did you mean --name"),
+        (["--nam=x"], "unknown flag --nam; did you mean --name"),
         (["--name"], "--name needs a value"),
         (["stray"], "'stray' is not a flag"),
         (["--pre-vote", "false"], "'false' is not a flag; a boolean takes its value"),
@@ -112,10 +106,10 @@ def test_go_flag_syntax(words: list[str], expected: Any) -> None:
         (["-"], "'-' is not a flag"),
     ],
 )
-def test_command_line_errors(words: list[str], message: str) -> None:
+def test_command_line_errors(args: list[str], message: str) -> None:
     """Each error names the argument and suggests a fix."""
     with pytest.raises(UsageError, match=message):
-        parse_flags(words)
+        parse_flags(args)
 
 
 def test_source_precedence_and_origins(tmp_path: Path) -> None:
@@ -136,10 +130,8 @@ def test_source_precedence_and_origins(tmp_path: Path) -> None:
     assert (config.backend, origins["backend"]) == ("rocksdb", "profile write-heavy")
     assert config.compaction_batch_limit == 7
     assert origins["compaction-batch-limit"] == f"{file}:5"
-    assert (config.max_txn_ops, origins["max-txn-ops"]) == (
-        2,
-        "environment ETCD_MAX_TXN_OPS",
-    )
+    assert config.max_txn_ops == 2
+    assert origins["max-txn-ops"] == "environment ETCD_MAX_TXN_OPS"
     assert (config.name, origins["name"]) == ("g", "flag --name")
     assert load(environ=environ).config.name == "r"
     assert Path(config.data_dir) == Path.cwd() / "g.revstore"
@@ -147,8 +139,8 @@ def test_source_precedence_and_origins(tmp_path: Path) -> None:
     assert origins["wal-dir"] == "default"
 
 
-def test_defaults_alone_make_a_valid_configuration() -> None:
-    """A server starts without any setting, and every value has an origin."""
+def test_defaults_are_valid() -> None:
+    """A server starts with no settings, and every value has an origin."""
     loaded = load()
     assert loaded.warnings == []
     assert loaded.config.initial_cluster == {"default": ("http://localhost:2380",)}
@@ -156,7 +148,7 @@ def test_defaults_alone_make_a_valid_configuration() -> None:
 
 
 def test_advertised_urls_follow_the_listeners() -> None:
-    """Without advertise-client-urls the listeners are announced."""
+    """advertise-client-urls defaults to the listen URLs."""
     loaded = load("--listen-client-urls=http://127.0.0.1:5")
     assert loaded.config.advertise_client_urls == ("http://127.0.0.1:5",)
 
@@ -164,98 +156,86 @@ def test_advertised_urls_follow_the_listeners() -> None:
 @pytest.mark.parametrize(
     ("flags", "message"),
     [
-        (["--heartbeat-interval=300"], "must be at least 5 times heartbeat-interval"),
-        (["--election-timeout=50001"], "must be at most 50000"),
-        (["--heartbeat-interval=0"], "must be at least 1"),
-        (["--peer-client-cert-file=x"], "must be set together"),
-        (["--heartbeat-interval=1.5"], "not an integer"),
-        (["--watch-progress-notify-interval=50ms"], "must be at least 100ms"),
+        ("--heartbeat-interval=300", "must be at least 5 times heartbeat-interval"),
+        ("--election-timeout=50001", "must be at most 50000"),
+        ("--heartbeat-interval=0", "must be at least 1"),
+        ("--peer-client-cert-file=x", "must be set together"),
+        ("--heartbeat-interval=1.5", "not an integer"),
+        ("--watch-progress-notify-interval=50ms", "must be at least 100ms"),
         (
-            ["--discovery-srv=x", "--initial-cluster=default=http://localhost:2380"],
+            "--discovery-srv=x --initial-cluster=default=http://localhost:2380",
             "discovery-srv and initial-cluster are mutually exclusive",
         ),
         (
-            [
-                "--peer-cert-allowed-cn=a",
-                "--peer-cert-allowed-hostname=b",
-                "--peer-trusted-ca-file=c",
-            ],
+            "--peer-cert-allowed-cn=a --peer-cert-allowed-hostname=b "
+            "--peer-trusted-ca-file=c",
             "mutually exclusive",
         ),
         (
-            ["--tls-min-version=TLS1.3", "--tls-max-version=TLS1.2"],
+            "--tls-min-version=TLS1.3 --tls-max-version=TLS1.2",
             "is above tls-max-version",
         ),
         (
-            ["--tls-min-version=TLS1.3", "--cipher-suites=TLS_RSA_WITH_RC4_128_SHA"],
-            "leave them out",
+            "--tls-min-version=TLS1.3 --cipher-suites=TLS_RSA_WITH_RC4_128_SHA",
+            "only TLS 1.3 is enabled",
         ),
+        ("--cipher-suites=TLS_RSA_WITH_RC4", "did you mean 'TLS_RSA_WITH_RC4_128_SHA'"),
+        ("--bcrypt-cost=3", "must be at least 4"),
+        ("--pre-vote=maybe", "neither true nor false"),
+        ("--max-txn-ops=99999999999999999999", "does not fit in 64 bits"),
+        ("--initial-cluster-state=old", "'old' is not one of 'new', 'existing'"),
+        ("--profile=kubernets", "did you mean 'kubernetes'"),
+        ("--log-level=loud", "is not one of"),
+        ("--corrupt-check-time=5", "for example 100ms"),
+        ("--listen-client-urls=127.0.0.1:2379", "must start with http://"),
+        ("--listen-client-urls=http://host.example:1", "use an IP address"),
+        ("--listen-client-urls=http://127.0.0.1", "has no port"),
+        ("--listen-client-urls=http://127.0.0.1:99999", "is not a URL"),
+        ("--listen-client-urls=http://127.0.0.1:1/x", "must end after the port"),
+        ("--listen-client-urls=http://:1", "has no host"),
+        ("--listen-client-urls=unix://", "has no path"),
+        ("--listen-client-urls=", "needs at least one URL"),
+        ("--listen-client-urls=http://0.0.0.0:1", "is not routable"),
+        ("--listen-client-urls=https://127.0.0.1:1", "needs cert-file and key-file"),
+        ("--listen-metrics-urls=https://127.0.0.1:1", "needs cert-file and key-file"),
+        ("--listen-metrics-urls=http://localhost:2379", "already in listen-client"),
+        ("--cert-file=a", "must be set together"),
+        (f"{TLS} --client-cert-auth", "needs trusted-ca-file"),
         (
-            ["--cipher-suites=TLS_RSA_WITH_RC4"],
-            "did you mean TLS_RSA_WITH_RC4_128_SHA?",
-        ),
-        (["--bcrypt-cost=3"], "must be at least 4"),
-        (["--pre-vote=maybe"], "neither true nor false"),
-        (["--max-txn-ops=99999999999999999999"], "does not fit in 64 bits"),
-        (["--initial-cluster-state=old"], "'old' is none of 'new', 'existing'"),
-        (["--profile=kubernets"], "did you mean 'kubernetes'"),
-        (["--log-level=loud"], "is none of"),
-        (["--corrupt-check-time=5"], "for example 100ms"),
-        (["--listen-client-urls=127.0.0.1:2379"], "must start with http://"),
-        (["--listen-client-urls=http://host.example:1"], "use an IP address"),
-        (["--listen-client-urls=http://127.0.0.1"], "has no port"),
-        (["--listen-client-urls=http://127.0.0.1:99999"], "is not a URL"),
-        (["--listen-client-urls=http://127.0.0.1:1/x"], "must end after the port"),
-        (["--listen-client-urls=http://:1"], "has no host"),
-        (["--listen-client-urls=unix://"], "has no path"),
-        (["--listen-client-urls="], "needs at least one URL"),
-        (["--listen-client-urls=http://0.0.0.0:1"], "cannot be reached by others"),
-        (["--listen-client-urls=https://127.0.0.1:1"], "needs cert-file and key-file"),
-        (["--listen-metrics-urls=https://127.0.0.1:1"], "needs cert-file and key-file"),
-        (["--listen-metrics-urls=http://localhost:2379"], "is in listen-client-urls"),
-        (["--cert-file=a"], "must be set together"),
-        ([*TLS, "--client-cert-auth"], "needs trusted-ca-file"),
-        (
-            [*TLS, "--client-cert-auth", "--trusted-ca-file=c", HALF_TLS],
+            f"{TLS} --client-cert-auth --trusted-ca-file=c {HALF_TLS}",
             "has a URL without TLS",
         ),
-        (["--initial-cluster=b=http://10.0.0.1:2380"], "but not this member"),
-        (["--initial-cluster=default=http://10.0.0.1:2380"], "they must match"),
-        (["--initial-cluster=nonsense"], "not of the form name=http"),
-        (["--feature-gates=Nope=true"], "there is no feature Nope"),
-        (["--feature-gates=AllBeta"], "not of the form Name=true"),
-        (["--auth-token=magic"], "use 'simple' or 'jwt"),
-        (["--auth-token=jwt,pub-key=x"], "sign-method"),
-        (["--auto-compaction-retention=x"], "a number of hours, or a duration"),
-        (["--auto-compaction-retention=-1"], "is below 0"),
+        ("--initial-cluster=b=http://10.0.0.1:2380", "but not this member"),
+        ("--initial-cluster=default=http://10.0.0.1:2380", "they must match"),
+        ("--initial-cluster=nonsense", "not of the form name=http"),
+        ("--feature-gates=Nope=true", "unknown gate Nope"),
+        ("--feature-gates=AllBeta", "not of the form Name=true"),
+        ("--auth-token=magic", "use 'simple' or 'jwt"),
+        ("--auth-token=jwt,pub-key=x", "sign-method"),
+        ("--auto-compaction-retention=x", "a number of hours, or a duration"),
+        ("--auto-compaction-retention=-1", "is negative"),
         (
-            ["--auto-compaction-mode=revision", "--auto-compaction-retention=1h"],
-            "revisio",
+            "--auto-compaction-mode=revision --auto-compaction-retention=1h",
+            "a number of revisions",
         ),
-        (["--name="], "name must not be empty"),
-        (["--name=a,b"], "must not contain"),
-        (["--set=lmdb"], "not of the form plugin.option=value"),
-        (["--set=rocksdb.x=1"], "'rocksdb' is not in use; in use are consensus raft"),
-        (["--set=wal.lmdb.x=1"], "'lmdb' is not in use"),
-        (
-            ["--enable-log-rotation", "--log-rotation-config-json={"],
-            "log-rotation-config",
-        ),
+        ("--name=", "name must not be empty"),
+        ("--name=a,b", "must not contain"),
+        ("--set=lmdb", "not of the form plugin.option=value"),
+        ("--set=rocksdb.x=1", "'rocksdb' is not in use (using consensus raft"),
+        ("--set=wal.lmdb.x=1", "'lmdb' is not in use"),
+        ("--enable-log-rotation --log-rotation-config-json={", "log-rotation-config"),
     ],
 )
-def test_invalid_value_errors(flags: list[str], message: str) -> None:
-    """Each wrong value or combination gives one problem that names the flag."""
-    reported = problems(*flags)
-    assert len(reported) == 1
-    assert message in reported[0]
-    assert (
-        "flag --" in reported[0] or "default" in reported[0] or "derived" in reported[0]
-    )
+def test_invalid_value_errors(flags: str, message: str) -> None:
+    """Each invalid value or combination yields one problem that names the flag."""
+    (problem,) = problems(*flags.split())
+    assert message in problem
+    assert problem.startswith(("flag --", "default", "derived"))
 
 
 def test_prometheus_needs_no_certificate() -> None:
-    """Metrics may be in plain text where clients need certificates."""
-    clients = [*TLS, "--client-cert-auth", "--trusted-ca-file=c"]
+    """Metrics may be served without TLS even if clients need certificates."""
+    clients = [*TLS.split(), "--client-cert-auth", "--trusted-ca-file=c"]
     load(*clients, "--listen-metrics-urls=http://127.0.0.1:2")
 
 
@@ -276,30 +256,30 @@ def test_all_problems_are_reported_together(tmp_path: Path) -> None:
         "[backend]\nlmdb = 3\n",
     )
     reported = problems(file=file)
-    assert [message.partition(": ")[0].rpartition(":")[2] for message in reported] == [
-        "1", "3", "4", "5", "6", "7", "9", "10", "11", "14",
-    ]  # fmt: skip
+    origins = [message.partition(": ")[0] for message in reported]
+    assert origins == [f"{file}:{line}" for line in (1, 3, 4, 5, 6, 7, 9, 10, 11, 14)]
     texts = " | ".join(reported)
     for part in (
-        "top is outside a table; put it below [server]",
-        "there is no setting nam; did you mean name?",
-        "write an integer without quotes, not True",
-        "write true or false without quotes, not 'yes'",
-        "write a duration in quotes with a unit ('5s'), not 5",
-        "write a text in quotes, not 5",
+        "top is outside a table; put it under [server]",
+        "unknown setting nam; did you mean name?",
+        "expected an integer without quotes, not True",
+        "expected true or false without quotes, not 'yes'",
+        "expected a quoted duration like '5s', not 5",
+        "expected a string, not 5",
         "max_request_bytes and max-request-bytes are the same setting",
-        "every item of the list must be a string in quotes",
-        "there is no table [servr]; did you mean [server]?",
-        "options of a backend belong in their own table: [backend.NAME]",
+        "every list item must be a string",
+        "servr is not a known table; did you mean 'server'?",
+        "lmdb must be in a plugin table: [backend.NAME]",
     ):
         assert part in texts
 
 
-def test_file_takes_lists_tables_and_numbers(tmp_path: Path) -> None:
+def test_native_toml_types(tmp_path: Path) -> None:
     """TOML's own types may be used where a flag needs text."""
     file = toml(
         tmp_path,
-        '[server]\ninitial-cluster = ["a=http://10.0.0.1:2380", "b=http://10.0.0.2:2380"]\n'
+        "[server]\n"
+        'initial-cluster = ["a=http://10.0.0.1:2380", "b=http://10.0.0.2:2380"]\n'
         'name = "a"\ninitial_advertise_peer_urls = ["http://10.0.0.1:2380"]\n'
         "feature-gates = { LeaseCheckpoint = true }\n"
         'auto-compaction-mode = "revision"\nauto-compaction-retention = 1000\n',
@@ -321,7 +301,7 @@ def test_file_takes_lists_tables_and_numbers(tmp_path: Path) -> None:
 def test_unreadable_file_errors(
     tmp_path: Path, content: bytes | None, message: str
 ) -> None:
-    """A file that cannot be read is named with the reason."""
+    """The error says why the file could not be read."""
     file = tmp_path / "x.toml"
     if content is not None:
         file.write_bytes(content)
@@ -336,8 +316,8 @@ def test_config_file_from_variable_and_flag(tmp_path: Path) -> None:
     assert load(environ={"REVSTORE_CONFIG": str(file)}).config.name == "x"
 
 
-def test_unknown_variables_warn_but_do_not_stop() -> None:
-    """Kubernetes puts variables with the prefix into every pod."""
+def test_unknown_variables_only_warn() -> None:
+    """Kubernetes injects variables with our prefix into every pod."""
     environ = {"REVSTORE_PORT": "tcp://10.0.0.1", "ETCD_NMAE": "x", "ETCDCTL_API": "3"}
     warnings = load(environ=environ).warnings
     assert len(warnings) == 2
@@ -346,7 +326,7 @@ def test_unknown_variables_warn_but_do_not_stop() -> None:
 
 
 @pytest.mark.parametrize(
-    ("mode", "text", "kept"),
+    ("mode", "text", "expected"),
     [
         ("periodic", "1", 3600.0),
         ("periodic", "30m", 1800.0),
@@ -354,10 +334,10 @@ def test_unknown_variables_warn_but_do_not_stop() -> None:
         ("revision", "1000", 1000),
     ],
 )
-def test_retention_follows_the_mode(mode: str, text: str, kept: float) -> None:
+def test_retention_follows_the_mode(mode: str, text: str, expected: float) -> None:
     """A bare number means hours or revisions."""
     flags = [f"--auto-compaction-retention={text}", f"--auto-compaction-mode={mode}"]
-    assert load(*flags).config.auto_compaction_retention == kept
+    assert load(*flags).config.auto_compaction_retention == expected
 
 
 def test_risky_values_warn() -> None:
@@ -382,7 +362,7 @@ def test_risky_values_warn() -> None:
     ]
 
 
-def test_plugin_options_are_gathered_in_order(tmp_path: Path) -> None:
+def test_plugin_option_precedence(tmp_path: Path) -> None:
     """File < variable < flag for plugin options too; text stays marked as text."""
     file = toml(
         tmp_path, "[backend.lmdb]\na = 1\nb = 1\nc = 1\n[backend.rocksdb]\nz = 1\n"
@@ -400,7 +380,7 @@ def test_plugin_options_are_gathered_in_order(tmp_path: Path) -> None:
     assert loaded.origins["backend.lmdb.b"] == "environment REVSTORE_SET_LMDB_B"
     assert loaded.origins["wal.segment.d_e"] == "flag --set"
     assert len(loaded.warnings) == 1
-    assert "z has no effect: the plugin 'rocksdb' is not in use" in loaded.warnings[0]
+    assert "z has no effect: plugin 'rocksdb' is not in use" in loaded.warnings[0]
 
 
 def test_rejects_option_variable_for_unused_plugin() -> None:
@@ -425,29 +405,24 @@ def test_old_boolean_flags_become_gates() -> None:
 
 
 @pytest.mark.parametrize("name", sorted(PROFILES))
-def test_profiles_are_valid_and_yield_to_explicit_settings(name: str) -> None:
+def test_profiles_are_valid_and_overridable(name: str) -> None:
     """Every profile value is valid, and flags override it."""
     profile = PROFILES[name]
     loaded = load(f"--profile={name}")
     for setting, value in profile.settings.items():
-        text = to_text(SETTINGS[setting].form, value)
-        assert from_text(SETTINGS[setting].form, text) == value
-        assert getattr(loaded.config, SETTINGS[setting].field) == value
+        text = format_value(SETTINGS[setting].format, value)
+        assert parse_value(SETTINGS[setting].format, text) == value
+        assert loaded.config.get(setting) == value
         assert value != SETTINGS[setting].default or setting in ("backend", "consensus")
     assert load(f"--profile={name}", "--backend=memory").config.backend == "memory"
+    assert load(f"--profile={name.upper()}").config == loaded.config
 
 
 @pytest.mark.parametrize("name", sorted(PROFILES))
-def test_options_of_profiles_exist(name: str) -> None:
+def test_profile_options_exist(name: str) -> None:
     """Plugins accept the options that profiles set for them."""
     manager = PluginManager({})
     for (kind, plugin), options in PROFILES[name].options.items():
-        try:
-            manager.find(kind, plugin)  # type: ignore[call-overload]
-        except PluginError as exc:
-            if "cannot be imported" not in str(exc):
-                raise
-            continue
         manager.convert_options(kind, plugin, options)  # type: ignore[arg-type]
 
 
@@ -465,7 +440,7 @@ def test_profile_choices_match_profiles() -> None:
 
 
 def test_debug_flag_sets_the_log_level() -> None:
-    """--debug is log-level debug, unless a level is given."""
+    """--debug implies log-level=debug unless a level is given."""
     assert load("--debug").config.log_level == "debug"
     assert load("--debug", "--log-level=error").config.log_level == "error"
 
@@ -480,5 +455,5 @@ def test_wildcard_advertised_address() -> None:
     """An explicit wildcard address only warns; single-member containers use it."""
     flags = ["--listen-client-urls=http://0.0.0.0:1"]
     flags.append("--advertise-client-urls=http://0.0.0.0:1")
-    (warning,) = load_config(parse_flags(flags), {}).warnings
-    assert "cannot be reached by others" in warning
+    (warning,) = load(*flags).warnings
+    assert "is not routable" in warning

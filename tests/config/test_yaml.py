@@ -58,7 +58,7 @@ tls-max-version: 'TLS1.3'
 def load(
     path: Path, text: str, *flags: str, environ: dict[str, str] | None = None
 ) -> LoadedConfig:
-    """A configuration with etcd's file."""
+    """Load a configuration from an etcd YAML file."""
     file = path / "etcd.conf.yml"
     file.write_text(text, encoding="utf-8")
     return load_config(parse_flags([f"--config-file={file}", *flags]), environ or {})
@@ -77,7 +77,7 @@ def test_etcd_sample_file(tmp_path: Path) -> None:
         line.partition("yml:")[2].partition(" has no")[0] for line in loaded.warnings
     ]
     assert warnings[:2] == ["14: discovery-fallback", "18: enable-pprof"]
-    assert "19: there is no setting proxy (etcd 3.6 removed" in warnings[2]
+    assert "19: ignoring unknown setting proxy (etcd 3.6 removed" in warnings[2]
     assert len(warnings) == 4
 
 
@@ -104,10 +104,8 @@ grpc-keepalive-timeout: 7s
 feature-gates: InitialCorruptCheck=true
 """,
     ).config
-    assert (Path(config.trusted_ca_file).name, config.client_cert_allowed_cn) == (
-        "ca",
-        ("a", "b"),
-    )
+    assert Path(config.trusted_ca_file).name == "ca"
+    assert config.client_cert_allowed_cn == ("a", "b")
     assert config.peer_cert_allowed_hostname == ("x.example",)
     assert config.peer_skip_client_san_verification
     assert (config.grpc_keepalive_interval, config.grpc_keepalive_timeout) == (600, 7)
@@ -121,11 +119,11 @@ def test_file_overrides_etcd_flags(tmp_path: Path) -> None:
     assert (loaded.config.name, loaded.config.max_txn_ops) == ("f", 128)
     assert loaded.config.backend == "memory"
     assert loaded.warnings == [
-        "ignored beside config-file, as in etcd: --max-txn-ops, ETCD_NAME"
+        "ignored because config-file is set: --max-txn-ops, ETCD_NAME"
     ]
 
 
-def test_variable_names_the_file(tmp_path: Path) -> None:
+def test_file_from_environment(tmp_path: Path) -> None:
     """ETCD_CONFIG_FILE is equivalent to the flag."""
     file = tmp_path / "x"
     file.write_text('{"name": "j"}')
@@ -157,5 +155,5 @@ def test_format_is_detected_by_extension(tmp_path: Path) -> None:
     loaded = load_config({}, {}, file)
     assert loaded.config.name == "x"
     assert loaded.warnings == [
-        f"{file}:2: there is no setting nam; did you mean name?; it is ignored"
+        f"{file}:2: ignoring unknown setting nam; did you mean name?"
     ]

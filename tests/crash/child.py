@@ -24,12 +24,19 @@ import revstore
 from revstore.embedded.sync import EmbeddedStore
 from revstore.library.calls import Call
 from revstore.library.methods import DELETE, TXN
-from revstore.proto import rpc_pb2
 from revstore.replica.replica import Replica
 from revstore.requests import Tag
-from tests.crash.frames import Begin, Closed, Done, Failed, FrameWriter, Opened, Seen
-from tests.crash.load import Load, Op
-from tests.crash.model import Facts, facts_of, sample_revisions
+from tests.crash.frames import (
+    Begin,
+    Closed,
+    Done,
+    Failed,
+    FrameWriter,
+    Opened,
+    WatchEvent,
+)
+from tests.crash.model import REQUESTS, Summary, sample_revisions, summarize
+from tests.crash.workload import Op, Workload
 
 COMMAND_BYTES_MAX = 1 << 16
 
@@ -40,7 +47,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     directory: str
     backend: str
     run: int
-    """Run number for this directory; makes values and lease ids unique."""
+    """Run number for this directory; makes values and lease IDs unique."""
     seed: int
     known: int
     """Events up to this revision need not be reported."""
@@ -48,10 +55,10 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     ops: int = 60
     """Requests per writer before the store is closed."""
     watch: bool = False
-    die_opening: int = 0
+    kill_in_open: int = 0
     """Kill the process this many function calls into open(); 0 disables it."""
-    die_loading: int = 0
-    die_closing: int = 0
+    kill_in_workload: int = 0
+    kill_in_close: int = 0
     settings: dict[str, Any] = {}
     backend_options: dict[str, Any] = {}
     wal_options: dict[str, int] = {}
@@ -86,7 +93,7 @@ class Countdown:
 def run_plan(plan: Plan, pipe: FrameWriter) -> None:
     """Run the plan until it completes or the process is killed."""
     countdown = Countdown()
-    countdown.start(plan.die_opening)
+    countdown.start(plan.kill_in_open)
     store = revstore.open(
         plan.directory,
         backend=plan.backend,
@@ -97,24 +104,23 @@ def run_plan(plan: Plan, pipe: FrameWriter) -> None:
     opened = read_state(store, plan, countdown)
     pipe.send(opened)
     countdown.stop()
-    if plan.die_loading:
-        countdown.start(plan.die_loading)
+    if plan.kill_in_workload:
+        countdown.start(plan.kill_in_workload)
     threads = [
         threading.Thread(target=write, args=(store, plan, number, 0, pipe))
         for number in range(1, plan.writers)
     ]
     watcher = store.watch(prefix=b"", start_revision=store.revision + 1)
     if plan.watch:
-        thread = threading.Thread(target=follow, args=(watcher, pipe))
-        threads.append(thread)
+        threads.append(threading.Thread(target=follow, args=(watcher, pipe)))
     for thread in threads:
         thread.start()
-    write(store, plan, 0, opened.facts.revision, pipe)
+    write(store, plan, 0, opened.summary.revision, pipe)
     for thread in threads[: plan.writers - 1]:
         thread.join()
     countdown.stop()
-    if plan.die_closing:
-        countdown.start(plan.die_closing)
+    if plan.kill_in_close:
+        countdown.start(plan.kill_in_close)
     watcher.close()
     for thread in threads:
         thread.join()
@@ -126,32 +132,32 @@ def run_plan(plan: Plan, pipe: FrameWriter) -> None:
 def read_state(store: EmbeddedStore, plan: Plan, countdown: Countdown) -> Opened:
     """Read a newly opened store's state while its background work is running."""
     calls = countdown.calls
-    events: list[Seen] = []
+    events: list[WatchEvent] = []
 
-    def read(replica: Replica) -> Facts:
+    def read(replica: Replica) -> Summary:
         inner = replica.store
         next_revision = plan.known + 1
         while next_revision <= inner.revision:
             batch, next_revision = inner.events(next_revision, 1000, 1 << 24)
             events.extend(
-                Seen(event.revision, event.key, event.deleted) for event in batch
+                WatchEvent(event.revision, event.key, event.deleted) for event in batch
             )
-        return facts_of(inner, sample_revisions(inner, Random(plan.seed), 3))
+        return summarize(inner, sample_revisions(inner, Random(plan.seed), 3))
 
-    facts = store.run(read)
+    summary = store.run(read)
     pairs = {
         pair.key: pair.value
         for writer in range(3)
         for pair in store.range(start=b"%d/a" % writer, end=b"%d/c" % writer)
     }
-    return Opened(facts, events, pairs, calls)
+    return Opened(summary, events, pairs, calls)
 
 
 def write(
     store: EmbeddedStore, plan: Plan, writer: int, compactable: int, pipe: FrameWriter
 ) -> None:
     """Run one writer. Only revisions already reported to the parent are compacted."""
-    load = Load(Random(plan.seed * 10 + writer), writer, plan.run)
+    load = Workload(Random(plan.seed * 10 + writer), writer, plan.run)
     try:
         for number in range(plan.ops):
             op = load.next(compactable, store.compact_revision)
@@ -162,33 +168,29 @@ def write(
         os._exit(1)
 
 
-def revision_of(response: Any) -> int:
+def header_revision(response: Any) -> int:
     """Return the revision in a response header."""
     return int(response.header.revision)
 
 
 def perform(store: EmbeddedStore, op: Op) -> int:
     """Execute a request and return its revision, or 0 if the response has none."""
+    request = REQUESTS[op.tag].FromString(op.payload)
     if op.tag == Tag.PUT:
-        put = rpc_pb2.PutRequest.FromString(op.payload)
-        return store.put(put.key, put.value, lease=put.lease).revision
-    if op.tag == Tag.DELETE_RANGE:
-        delete = rpc_pb2.DeleteRangeRequest.FromString(op.payload)
-        return store._connection.call(Call(DELETE, delete, revision_of))
+        return store.put(request.key, request.value, lease=request.lease).revision
     if op.plain_puts:
-        txn = rpc_pb2.TxnRequest.FromString(op.payload)
-        puts = [item.request_put for item in txn.success]
+        puts = [item.request_put for item in request.success]
         return store.put_many((put.key, put.value) for put in puts).revision
+    if op.tag == Tag.DELETE_RANGE:
+        return store._connection.call(Call(DELETE, request, header_revision))
     if op.tag == Tag.TXN:
-        request = rpc_pb2.TxnRequest.FromString(op.payload)
-        return store._connection.call(Call(TXN, request, revision_of))
+        return store._connection.call(Call(TXN, request, header_revision))
     if op.tag == Tag.LEASE_GRANT:
-        grant = rpc_pb2.LeaseGrantRequest.FromString(op.payload)
-        store.lease(grant.TTL, lease_id=grant.ID)
+        store.lease(request.TTL, lease_id=request.ID)
     elif op.tag == Tag.LEASE_REVOKE:
-        store.revoke(rpc_pb2.LeaseRevokeRequest.FromString(op.payload).ID)
+        store.revoke(request.ID)
     else:
-        store.compact(rpc_pb2.CompactionRequest.FromString(op.payload).revision)
+        store.compact(request.revision)
     return 0
 
 
@@ -196,7 +198,7 @@ def follow(watcher: revstore.Watcher, pipe: FrameWriter) -> None:
     """Report the watcher's events."""
     for event in watcher:
         deleted = event.type is revstore.EventType.DELETE
-        pipe.send(Seen(event.revision, event.key, deleted))
+        pipe.send(WatchEvent(event.revision, event.key, deleted))
 
 
 def main() -> None:

@@ -16,10 +16,12 @@ from __future__ import annotations
 import shutil
 from collections.abc import Callable, Generator, Sequence
 from itertools import count
+from math import inf
 from pathlib import Path
 from random import Random
 from typing import Any
 
+from revstore.errors import StorageError
 from revstore.hookspecs import BackendPlugin, WalPlugin
 from revstore.interfaces.backend import (
     Backend,
@@ -39,15 +41,15 @@ LOG_DIRECTORY = Path("/node/wal")
 BACKEND = "recorded"
 LOG = "simulated"
 COPY_ATTEMPTS_MAX = 20
+_directory_numbers = count(1)
 
 
-class Engine:
+class BackendCopies:
     """The states that a backend directory may be in after a power cut."""
 
-    def __init__(self, kind: str, workdir: Path, numbers: count[int]) -> None:
+    def __init__(self, kind: str, workdir: Path) -> None:
         self.kind = kind
         self._workdir = workdir
-        self._numbers = numbers
         self._copies: list[Path] = []
         self._synced_logs: dict[str, int] = {}
         self.on_change: Callable[[], None] | None = None
@@ -56,7 +58,7 @@ class Engine:
         """Record the directory after a write or sync."""
         if self.kind == "memory":
             return
-        copy = self._workdir / f"copy-{next(self._numbers)}"
+        copy = self._workdir / f"copy-{next(_directory_numbers)}"
         _copy(directory, copy)
         self._copies.append(copy)
         keep = 1 if synced or self.kind == "rocksdb" else 2
@@ -128,34 +130,23 @@ def _sizes(directory: Path) -> dict[str, int]:
 class RecordedBackend(Backend):
     """A backend wrapper that records its files after each write and injects faults."""
 
-    def __init__(self, inner: Backend, directory: Path, engine: Engine) -> None:
+    def __init__(self, inner: Backend, directory: Path, engine: BackendCopies) -> None:
         self.capabilities = inner.capabilities
         self._inner = inner
         self._directory = directory
         self._engine = engine
-        self.fail_at: tuple[str, int] | None = None
-        """("write" or "sync", n): fail from the nth such call on."""
-        self.calls_after_failure = 0
+        self.writes_left: float = inf
+        """Writes that succeed before all later ones fail; negative after a failure."""
         engine.changed(directory, synced=True)
 
-    def _may_fail(self, kind: str) -> None:
-        from revstore.errors import StorageError
-
-        if self.fail_at is None or self.fail_at[0] != kind:
-            return
-        self.fail_at = (kind, self.fail_at[1] - 1)
-        if self.fail_at[1] < 0:
-            self.calls_after_failure += 1
-        if self.fail_at[1] <= 0:
-            raise StorageError(f"injected: {kind} of the engine")
-
     def write(self, batch: WriteBatch, durability: Durability) -> None:
-        self._may_fail("write")
+        self.writes_left -= 1
+        if self.writes_left < 0:
+            raise StorageError("injected backend write failure")
         self._inner.write(batch, durability)
         self._engine.changed(self._directory, durability >= Durability.SYNC)
 
     def sync(self) -> None:
-        self._may_fail("sync")
         self._inner.sync()
         self._engine.changed(self._directory, synced=True)
 
@@ -231,15 +222,13 @@ class Machine:
         workdir: Path,
         options: SegmentOptions,
         files: SimulatedFiles | None = None,
-        numbers: count[int] | None = None,
     ) -> None:
         self.kind = kind
         self.files = files or SimulatedFiles()
         self._workdir = workdir
         self.options = options
-        self._numbers = numbers or count(1)
-        self.engine = Engine(kind, workdir, self._numbers)
-        self.directory = workdir / f"data-{next(self._numbers)}"
+        self.engine = BackendCopies(kind, workdir)
+        self.directory = workdir / f"data-{next(_directory_numbers)}"
         self.backend: RecordedBackend | None = None
 
     def power_cut(self, random: Random) -> Machine:
@@ -256,7 +245,7 @@ class Machine:
         return clone
 
     def _clone(self, files: SimulatedFiles) -> Machine:
-        clone = Machine(self.kind, self._workdir, self.options, files, self._numbers)
+        clone = Machine(self.kind, self._workdir, self.options, files)
         log = Path("member/wal")
         (clone.directory / log).mkdir(parents=True)
         for file in (MANIFEST, log / ID_FILE):

@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from tests.crash.model import Facts
+from tests.crash.model import Summary
 
 _LENGTH = struct.Struct("<I")
 
@@ -35,7 +35,7 @@ class Done(msgspec.Struct, frozen=True, tag=True, array_like=True):
     revision: int
 
 
-class Seen(msgspec.Struct, frozen=True, tag=True, array_like=True):
+class WatchEvent(msgspec.Struct, frozen=True, tag=True, array_like=True):
     """A watcher received an event."""
 
     revision: int
@@ -46,8 +46,8 @@ class Seen(msgspec.Struct, frozen=True, tag=True, array_like=True):
 class Opened(msgspec.Struct, frozen=True, tag=True, array_like=True):
     """The store's state right after opening."""
 
-    facts: Facts
-    events: list[Seen]
+    summary: Summary
+    events: list[WatchEvent]
     """Events after ``Plan.known``."""
     pairs: dict[bytes, bytes]
     """The key-value pairs for ``check_sums``."""
@@ -65,7 +65,7 @@ class Failed(msgspec.Struct, frozen=True, tag=True, array_like=True):
     text: str
 
 
-Frame = Begin | Done | Seen | Opened | Closed | Failed
+Frame = Begin | Done | WatchEvent | Opened | Closed | Failed
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Frame).decode

@@ -24,18 +24,24 @@ from typing import Self
 
 import msgspec
 
-from revstore.errors import ApiError
-from revstore.proto import rpc_pb2
 from revstore.requests import Tag
 from tests.crash.child import Plan
-from tests.crash.frames import Begin, Closed, Done, Failed, Opened, Seen, split_frames
-from tests.crash.load import check_sums, writer_of
-from tests.crash.model import Model
+from tests.crash.frames import (
+    Begin,
+    Closed,
+    Done,
+    Failed,
+    Opened,
+    WatchEvent,
+    split_frames,
+)
+from tests.crash.model import REQUESTS, Model, summarize
+from tests.crash.workload import check_sums, key_owner
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 OPS = 40
-CALLS_LOADING_MAX = 30_000
-CALLS_CLOSING_MAX = 4_000
+WORKLOAD_CALLS_MAX = 30_000
+CLOSE_CALLS_MAX = 4_000
 
 
 class Zygote:
@@ -55,11 +61,11 @@ class Zygote:
         self._socket.close()
         self._process.wait(30)
 
-    def run(self, plan: Plan, kill_done: int = -1, kill_bytes: int = 0) -> bytes:
+    def run(self, plan: Plan, after_acks: int = -1, after_bytes: int = 0) -> bytes:
         """Run a child and return its output.
 
-        Kill it after ``kill_done`` acknowledgements plus ``kill_bytes`` more bytes of
-        output, or never if ``kill_done`` is -1.
+        Kill it after ``after_acks`` acknowledgements plus ``after_bytes`` more bytes of
+        output, or never if ``after_acks`` is -1.
         """
         reader, writer = os.pipe()
         try:
@@ -68,19 +74,19 @@ class Zygote:
             os.close(writer)
         pid = int(self._socket.recv(20))
         output = bytearray()
-        limit = kill_bytes if kill_done == 0 else -1
+        limit = after_bytes if after_acks == 0 else -1
         while True:
-            if kill_done >= 0 and 0 <= limit <= len(output):
+            if after_acks >= 0 and 0 <= limit <= len(output):
                 os.kill(pid, signal.SIGKILL)
-                kill_done = -1
+                after_acks = -1
             part = os.read(reader, 1 << 16)
             if not part:
                 break
             output += part
-            if kill_done > 0 and limit < 0:
+            if after_acks > 0 and limit < 0:
                 done = sum(type(frame) is Done for frame in split_frames(bytes(output)))
-                if done >= kill_done:
-                    limit = len(output) + kill_bytes
+                if done >= after_acks:
+                    limit = len(output) + after_bytes
         os.close(reader)
         self._socket.sendall(b".")
         assert self._socket.recv(1) == b"."
@@ -109,11 +115,11 @@ class KillLoop:
         self._random = Random(seed)
         self._model = Model()
         self._pending: dict[int, deque[Pending]] = {}
-        self._seen: set[Seen] = set()
-        self._calls_opening = 3000
-        self._run = 0
+        self._seen: set[WatchEvent] = set()
+        self._calls_in_open = 3000
+        self._run = self._run_checked = 0
         self.kills = 0
-        self.kills_opening = 0
+        self.kills_in_open = 0
         self.checked = 0
 
     def run(self, kills: int) -> None:
@@ -163,19 +169,17 @@ class KillLoop:
         elif draw < 0.50:
             done = 0
         elif draw < 0.70:
-            calls = random.randint(1, self._calls_opening)
-            plan = msgspec.structs.replace(plan, die_opening=calls)
+            calls = random.randint(1, self._calls_in_open)
+            plan = msgspec.structs.replace(plan, kill_in_open=calls)
         elif draw < 0.90:
-            calls = random.randint(1, CALLS_LOADING_MAX)
-            plan = msgspec.structs.replace(plan, die_loading=calls)
+            calls = random.randint(1, WORKLOAD_CALLS_MAX)
+            plan = msgspec.structs.replace(plan, kill_in_workload=calls)
         elif draw < 0.96:
-            ops, calls = random.randint(0, 20), random.randint(1, CALLS_CLOSING_MAX)
-            plan = msgspec.structs.replace(plan, ops=ops, die_closing=calls)
+            ops, calls = random.randint(0, 20), random.randint(1, CLOSE_CALLS_MAX)
+            plan = msgspec.structs.replace(plan, ops=ops, kill_in_close=calls)
         else:
             plan = msgspec.structs.replace(plan, ops=random.randint(0, 20))
         self._handle_output(self._zygote.run(plan, done, size))
-
-    _run_checked = 0
 
     def _handle_output(self, output: bytes) -> None:
         closed = False
@@ -189,7 +193,7 @@ class KillLoop:
                 last = self._pending[frame.writer][-1]
                 assert last.number == frame.number
                 last.acknowledged = frame.revision
-            elif isinstance(frame, Seen):
+            elif isinstance(frame, WatchEvent):
                 self._seen.add(frame)
             elif isinstance(frame, Failed):
                 raise AssertionError(frame.text)
@@ -198,32 +202,32 @@ class KillLoop:
                 closed = True
         if not closed:
             self.kills += 1
-            self.kills_opening += self._run_checked < self._run
+            self.kills_in_open += self._run_checked < self._run
 
     def _check(self, opened: Opened) -> None:
-        model, facts = self._model, opened.facts
-        self._calls_opening = opened.calls
-        assert facts.revision >= model.revision, "the revision went back"
+        model, summary = self._model, opened.summary
+        self._calls_in_open = opened.calls
+        assert summary.revision >= model.revision, "the revision went backwards"
         owners: dict[int, int] = {}
         for event in opened.events:
-            writer = writer_of(event.key)
+            writer = key_owner(event.key)
             assert owners.setdefault(event.revision, writer) == writer, event
-        assert sorted(owners) == list(range(model.revision + 1, facts.revision + 1))
+        assert sorted(owners) == list(range(model.revision + 1, summary.revision + 1))
         for revision in sorted(owners):
             self._apply_until(owners[revision], revision)
         for writer, pending in self._pending.items():
             for request in pending:
                 if request.acknowledged >= 0 or _took_effect(request, opened):
                     before = model.revision
-                    self._apply(request)
+                    self._model.apply(request.tag, request.payload)
                     text = f"writer {writer} lost acknowledged request {request}"
                     assert model.revision == before, text
             pending.clear()
         assert self._seen <= set(opened.events), self._seen - set(opened.events)
         self._seen.clear()
-        assert facts == model.facts(sorted(facts.hashes))
+        assert summary == summarize(model.store, sorted(summary.hashes))
         check_sums(opened.pairs)
-        model.settle()
+        model.finish_compaction()
         self._run_checked = self._run
         self.checked += 1
 
@@ -233,25 +237,20 @@ class KillLoop:
         while self._model.revision < revision:
             assert pending, f"no request created revision {revision}"
             request = pending.popleft()
-            self._apply(request)
+            self._model.apply(request.tag, request.payload)
             if self._model.revision == revision:
                 allowed = (-1, 0, revision)
                 assert request.acknowledged in allowed, f"{request} is at {revision}"
 
-    def _apply(self, request: Pending) -> None:
-        result = self._model.apply(request.tag, request.payload)
-        assert not isinstance(result, ApiError), (request, result)
-
 
 def _took_effect(request: Pending, opened: Opened) -> bool:
     """Return whether an unacknowledged lease or compaction request was applied."""
-    facts = opened.facts
+    summary = opened.summary
+    message = REQUESTS[request.tag].FromString(request.payload)
     if request.tag == Tag.LEASE_GRANT:
-        return rpc_pb2.LeaseGrantRequest.FromString(request.payload).ID in facts.leases
+        return message.ID in summary.leases
     if request.tag == Tag.LEASE_REVOKE:
-        revoke = rpc_pb2.LeaseRevokeRequest.FromString(request.payload)
-        return revoke.ID not in facts.leases
-    if request.tag == Tag.COMPACTION:
-        compaction = rpc_pb2.CompactionRequest.FromString(request.payload)
-        return facts.compact_revision == compaction.revision
-    return False
+        return message.ID not in summary.leases
+    return (
+        request.tag == Tag.COMPACTION and summary.compact_revision == message.revision
+    )

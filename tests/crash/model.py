@@ -11,7 +11,6 @@ from zlib import crc32
 
 import msgspec
 
-from revstore.errors import ApiError
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore.state.apply.alarms import Alarms
 from revstore.state.apply.cluster import Cluster
@@ -34,14 +33,7 @@ REQUESTS = {
 """Message classes by tag."""
 
 
-class Lease(msgspec.Struct, frozen=True, array_like=True):
-    """A lease: its row, which has the time to live, and its keys."""
-
-    row: bytes
-    keys: tuple[bytes, ...]
-
-
-class Facts(msgspec.Struct, frozen=True, kw_only=True, array_like=True):
+class Summary(msgspec.Struct, frozen=True, kw_only=True, array_like=True):
     """A comparable summary of a store's observable state."""
 
     revision: int
@@ -54,20 +46,17 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True, array_like=True):
     """HashKV by older revision."""
     past_rows: dict[int, int]
     """Checksum of all pairs live at an older revision, read through the index."""
-    leases: dict[int, Lease]
+    leases: dict[int, tuple[bytes, tuple[bytes, ...]]]
+    """Each lease's stored row, which includes its TTL, and its keys."""
 
 
-def facts_of(store: Store, revisions: list[int]) -> Facts:
-    """Summarize a store, including its state at the given past revisions.
-
-    Raises:
-        ApiError: one of them is compacted or in the future.
-    """
+def summarize(store: Store, revisions: list[int]) -> Summary:
+    """Summarize a store, including its state at the given past revisions."""
     leases = {}
     for key, row in store.system_scan(tables.LEASE):
         lease = tables.lease_of_prefix(key)
-        leases[lease] = Lease(row, tuple(store.lease_keys(lease)))
-    return Facts(
+        leases[lease] = (row, tuple(store.lease_keys(lease)))
+    return Summary(
         revision=store.revision,
         compact_revision=store.compact_revision,
         hash=store.hash_kv(0).hash,
@@ -76,6 +65,12 @@ def facts_of(store: Store, revisions: list[int]) -> Facts:
         past_rows={revision: _rows(store, revision) for revision in revisions},
         leases=leases,
     )
+
+
+def summarize_recent(store: Store) -> Summary:
+    """Summarize a store, including one recent revision if available."""
+    revision = store.revision - 4
+    return summarize(store, [revision] if revision > store.compact_revision > 0 else [])
 
 
 def _rows(store: Store, revision: int) -> int:
@@ -107,14 +102,14 @@ class Model:
             Cluster(self.store),
         )
 
-    def apply(self, tag: int, payload: bytes) -> ApplyResult | ApiError:
-        """Apply a request and return its result."""
+    def apply(self, tag: int, payload: bytes) -> None:
+        """Apply a request, which must succeed."""
         request = REQUESTS[tag].FromString(payload)
         result = self._machine.apply(tag, request, None)
         self.store.drain_events()
-        return result
+        assert isinstance(result, ApplyResult), (request, result)
 
-    def settle(self) -> None:
+    def finish_compaction(self) -> None:
         """Finish pending compactions."""
         self.store.flush()
         while self.store.compaction_pending():
@@ -125,10 +120,6 @@ class Model:
     def revision(self) -> int:
         """The current revision."""
         return self.store.revision
-
-    def facts(self, revisions: list[int]) -> Facts:
-        """Return the expected state. Raises: see ``facts_of``."""
-        return facts_of(self.store, revisions)
 
     def close(self) -> None:
         """Release the store."""

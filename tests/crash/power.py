@@ -23,12 +23,11 @@ from revstore.types import ApplyResult
 from revstore_conformance.simulated_disk import Operation
 from revstore_wal.options import SegmentOptions
 from tests.crash.disk import BACKEND, LOG, Machine, Plugins
-from tests.crash.load import Load, Op
-from tests.crash.model import REQUESTS, Facts, Model, facts_of
+from tests.crash.model import REQUESTS, Model, summarize_recent
+from tests.crash.workload import Op, Workload
 from tests.replica.virtual import VirtualShell
 
 SEGMENT_BYTES = (1000, 2500, 6000)
-LOOK_BACK = 4
 ACTIONS = 130
 
 
@@ -86,17 +85,12 @@ class Member:
                 part.close()
 
 
-def facts_with_past(store: Store) -> Facts:
-    """Summarize the store, including one past revision if available."""
-    revision = store.revision - LOOK_BACK
-    return facts_of(store, [revision] if revision > store.compact_revision > 0 else [])
-
-
 class PowerRun:
     """One run; ``points`` counts the power cuts whose outcome was checked."""
 
     def __init__(self, kind: str, workdir: Path, seed: int, consensus: str) -> None:
         self._random = Random(seed)
+        self._seed = seed
         self._cut_random = Random(seed + 1)
         self._settings = {
             "snapshot_count": self._random.choice((6, 15, 40)),
@@ -110,18 +104,14 @@ class PowerRun:
             tail_bytes_max=1500,
             sample_bytes=700,
         )
-        self._numbers = count(1)
         self._plugins = Plugins(kind)
-        self._member = Member(
-            Machine(kind, workdir, options, numbers=self._numbers),
-            self._plugins,
-            self._settings,
-        )
+        machine = Machine(kind, workdir, options)
+        self._member = Member(machine, self._plugins, self._settings)
         self._model = Model()
-        self._load = Load(self._random, 0, 1)
+        self._workload = Workload(self._random, 0, 1)
         self._ops: list[Op] = []
         self._results: list[list[ApplyResult | ApiError]] = []
-        self._states = [facts_with_past(self._model.store)]
+        self._states = [summarize_recent(self._model.store)]
         """The expected state after each number of proposals."""
         self._failure: Exception | None = None
         self.points = 0
@@ -130,12 +120,12 @@ class PowerRun:
         self.replayed = 0
         """Number of cuts that left the backend behind the log."""
 
-    def run(self, actions: int, points: int) -> None:
-        """Run until ``actions`` or ``points`` is reached, reopening periodically."""
+    def run(self, points: int) -> None:
+        """Run until ``ACTIONS`` or ``points`` is reached, reopening periodically."""
         try:
             self._arm()
             self._member.serve()
-            for number in range(actions):
+            for number in range(ACTIONS):
                 self._act()
                 if self.points >= points:
                     break
@@ -143,7 +133,8 @@ class PowerRun:
                     self._reopen()
         except Exception as error:
             # The WAL mistakes an assertion failure in a hook for a disk failure.
-            raise self._failure or error
+            cause = self._failure or error
+            raise AssertionError(f"seed {self._seed}: {cause}") from cause
         finally:
             self._member.crash()
             self._member.machine.clean_up()
@@ -174,13 +165,12 @@ class PowerRun:
 
     def _propose(self) -> None:
         model = self._model
-        op = self._load.next(model.revision, model.store.compact_revision)
-        expected = model.apply(op.tag, op.payload)
-        assert not isinstance(expected, ApiError), (op, expected)
+        op = self._workload.next(model.revision, model.store.compact_revision)
+        model.apply(op.tag, op.payload)
         self._ops.append(op)
-        self._states.append(facts_with_past(model.store))
+        self._states.append(summarize_recent(model.store))
         if len(self._ops) % 20 == 0:
-            model.settle()
+            model.finish_compaction()
         self._results.append(self._member.propose(op))
 
     def _acknowledged(self) -> int:
@@ -210,7 +200,7 @@ class PowerRun:
         self._check(clone, acknowledged, where)
         for machine in nested:
             self.points += 1
-            self._check(machine, acknowledged, f"in the recovery of a cut {where}")
+            self._check(machine, acknowledged, f"while recovering from a cut {where}")
         clone.clean_up()
 
     def _check(self, machine: Machine, acknowledged: int, where: str) -> None:
@@ -219,12 +209,11 @@ class PowerRun:
             member = Member(machine, self._plugins, self._settings)
         second_cut: Machine | None = None
         try:
-            torn = member.shell.replica.wal.recovery().truncated_bytes > 0
+            wal = member.shell.replica.wal
+            torn = wal.recovery().truncated_bytes > 0
             self.torn += torn
-            self.purged += member.shell.replica.wal.first_index() > 1
-            self.replayed += (
-                member.store.applied_index < member.shell.replica.wal.last_index() - 1
-            )
+            self.purged += wal.first_index() > 1
+            self.replayed += member.store.applied_index < wal.last_index() - 1
             with _must_open(where):
                 member.serve()
             self._recovered_count(member, acknowledged, where)
@@ -239,9 +228,7 @@ class PowerRun:
             machine.engine.clean_up()
         if second_cut is not None:
             self.points += 1
-            self._check_again(
-                second_cut, revision + 1, f"after the recovery of {where}"
-            )
+            self._check_again(second_cut, revision + 1, f"second cut, {where}")
 
     def _check_again(self, machine: Machine, revision: int, where: str) -> None:
         """Verify that a write made after recovery survives another cut."""
@@ -258,7 +245,7 @@ class PowerRun:
 
     def _recovered_count(self, member: Member, acknowledged: int, where: str) -> int:
         """Return how many proposals the member recovered."""
-        actual = facts_with_past(member.store)
+        actual = summarize_recent(member.store)
         for number in range(acknowledged, len(self._states)):
             if self._states[number] == actual:
                 return number
@@ -308,8 +295,8 @@ class PowerRun:
         for number, op in enumerate(self._ops):
             self._model.apply(op.tag, op.payload)
             if number % 20 == 19:
-                self._model.settle()
-        self._load = Load(self._random, 0, self._load.run + 1)
+                self._model.finish_compaction()
+        self._workload = Workload(self._random, 0, self._workload.run + 1)
 
 
 @contextmanager
@@ -322,23 +309,10 @@ def _must_open(where: str) -> Iterator[None]:
 
 def _cut_at(clone: Machine, number: int, random: Random, into: list[Machine]) -> None:
     """Cut a machine's power ``number`` operations from now."""
-    left = [number]
+    operations = count(1)
 
     def before(operation: Operation) -> None:
-        left[0] -= 1
-        if left[0] == 0:
+        if next(operations) == number:
             into.append(clone.power_cut(random))
 
     clone.files.before = before
-
-
-def run_power_cuts(
-    kind: str, workdir: Path, seed: int, points: int, consensus: str = "solo"
-) -> PowerRun:
-    """Run up to about ``points`` power cuts; a failure reports the seed."""
-    run = PowerRun(kind, workdir, seed, consensus)
-    try:
-        run.run(ACTIONS, points)
-    except AssertionError as error:
-        raise AssertionError(f"{kind}, seed {seed}: {error}") from error
-    return run

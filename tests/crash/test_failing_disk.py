@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import os
-from itertools import count
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -15,12 +14,11 @@ import revstore
 from revstore import errors
 from revstore.errors import ApiError, PoisonedError, StorageError
 from revstore.replica.settings import MemberSettings
-from revstore.types import ApplyResult
 from revstore_wal.options import SegmentOptions
 from tests.crash.disk import Machine, Plugins
-from tests.crash.load import Load
-from tests.crash.model import Facts, Model
-from tests.crash.power import Member, facts_with_past
+from tests.crash.model import Model, Summary, summarize_recent
+from tests.crash.power import Member
+from tests.crash.workload import Workload
 
 SMALL = SegmentOptions(segment_bytes=6000, tail_bytes_max=1500, sample_bytes=700)
 SETTINGS: dict[str, Any] = {
@@ -47,12 +45,12 @@ class FailingRun:
     def __init__(self, kind: str, workdir: Path) -> None:
         workdir.mkdir()
         self.plugins = Plugins(kind)
-        self.machine = Machine(kind, workdir, SMALL, numbers=count(1))
+        self.machine = Machine(kind, workdir, SMALL)
         self.member = Member(self.machine, self.plugins, SETTINGS)
         self.member.shell.settle()
-        self._load = Load(Random(5), 0, 1)
+        self._workload = Workload(Random(5), 0, 1)
         self._model = Model()
-        self._states: list[Facts] = [facts_with_past(self._model.store)]
+        self._states: list[Summary] = [summarize_recent(self._model.store)]
         self._acknowledged = 0
 
     @property
@@ -64,12 +62,11 @@ class FailingRun:
         """Send requests one at a time until the member stops."""
         shell = self.member.shell
         for _ in range(OPS):
-            op = self._load.next(
+            op = self._workload.next(
                 self._model.revision, self._model.store.compact_revision
             )
-            result = self._model.apply(op.tag, op.payload)
-            assert isinstance(result, ApplyResult), (op, result)
-            self._states.append(facts_with_past(self._model.store))
+            self._model.apply(op.tag, op.payload)
+            self._states.append(summarize_recent(self._model.store))
             results = self.member.propose(op)
             try:
                 shell.clock.time += 0.2
@@ -102,7 +99,7 @@ class FailingRun:
         """Check that acknowledged writes survive; the one in flight may too."""
         member = Member(machine, self.plugins, SETTINGS)
         member.shell.settle()
-        actual = facts_with_past(member.store)
+        actual = summarize_recent(member.store)
         assert member.shell.replica.failure is None
         member.crash()
         assert actual in self._states[self._acknowledged :], actual
@@ -144,12 +141,9 @@ def test_wal_failure(fast_path: Path, kind: str, code: int) -> None:
 
 def _after_failure(trace: list[Any], kind: str, number: int) -> set[str]:
     """Return the kinds of operations that followed the failed one."""
-    seen = 0
-    for position, operation in enumerate(trace):
-        seen += operation.kind == kind
-        if seen == number:
-            return {later.kind for later in trace[position + 1 :]}
-    raise AssertionError("nothing failed")
+    kinds = [operation.kind for operation in trace]
+    positions = [position for position, each in enumerate(kinds) if each == kind]
+    return set(kinds[positions[number - 1] + 1 :])
 
 
 @pytest.mark.slow
@@ -160,15 +154,13 @@ def test_backend_failure(fast_path: Path, engine: str) -> None:
         run = FailingRun(engine, fast_path / str(number))
         backend = run.machine.backend
         assert backend is not None
-        backend.fail_at = ("write", number)
+        backend.writes_left = number - 1
         run.run()
         assert run.failed
         run.check_rejected()
         with pytest.raises(PoisonedError):
             run.member.store.begin_flush()
-        assert backend.calls_after_failure == 0, (
-            "a failed write was followed by another"
-        )
+        assert backend.writes_left == -1, "a failed write was followed by another"
         run.check_recovery()
 
 
@@ -191,12 +183,12 @@ def test_embedded_store_reports_failure_to_every_caller(
             store.put(b"lost", b"1")
     for _ in range(2):
         with pytest.raises(PoisonedError, match="the disk is gone"):
-            store.put(b"refused", b"1")
+            store.put(b"rejected", b"1")
     assert len(attempts) == 1
     store.close()
     with revstore.open(tmp_path / "data") as store:
         assert store.get(b"kept") is not None
-        assert store.get(b"refused") is None
+        assert store.get(b"rejected") is None
 
 
 def test_settings_are_regular_member_settings() -> None:

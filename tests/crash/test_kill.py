@@ -33,5 +33,5 @@ def test_nothing_acknowledged_is_lost(
     with Zygote() as zygote:
         loop = KillLoop(zygote, workdir / "data", backend, seed)
         loop.run(KILLS * 5 if long_run else KILLS)
-    assert loop.kills_opening >= loop.kills // 10
+    assert loop.kills_in_open >= loop.kills // 10
     assert loop.checked >= loop.kills // 2

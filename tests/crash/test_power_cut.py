@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.crash.power import PowerRun, run_power_cuts
+from tests.crash.power import PowerRun
 
 POINTS = {"memory": 250, "lmdb": 200, "rocksdb": 150}
 """Power cuts per test; 1600 in total over both seeds and all of ``MEMBERS``."""
@@ -27,14 +27,14 @@ def test_nothing_acknowledged_is_lost(
     fast_path: Path, kind: str, consensus: str, seed: int, long_run: bool
 ) -> None:
     """After any power cut, a member recovers a prefix with all acknowledged writes."""
-    wanted = POINTS[kind] * (20 if long_run else 1)
+    target = POINTS[kind] * (20 if long_run else 1)
     runs: list[PowerRun] = []
-    while (missing := wanted - sum(run.points for run in runs)) > 0:
+    while (remaining := target - sum(run.points for run in runs)) > 0:
         workdir = fast_path / str(len(runs))
         workdir.mkdir()
-        number = seed + len(runs)
-        runs.append(run_power_cuts(kind, workdir, number, missing, consensus))
+        runs.append(PowerRun(kind, workdir, seed + len(runs), consensus))
+        runs[-1].run(remaining)
     assert sum(run.torn for run in runs) > 0
-    assert sum(run.replayed for run in runs) >= wanted // 4
+    assert sum(run.replayed for run in runs) >= target // 4
     if kind != "memory":
-        assert sum(run.purged for run in runs) >= wanted // 10
+        assert sum(run.purged for run in runs) >= target // 10

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
 from pathlib import Path
 from random import Random
-from typing import Any
 
 import grpc
 import pytest
 
-from revstore.proto import rpc_pb2
+from tests.backup.content import Api
 from tests.support.process import wait_for
 from tests.support.server import ServerProcess, start_server
 
@@ -22,47 +20,23 @@ ALLOWED_CODES = {grpc.StatusCode.UNAVAILABLE}
 """Status codes allowed when the server dies: the outcome is unknown."""
 
 
-class Client:
-    """A minimal gRPC client."""
-
-    def __init__(self, address: str) -> None:
-        self._channel = grpc.insecure_channel(address)
-
-    def __enter__(self) -> Client:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._channel.close()
-
-    def call(self, method: str, request: Any, parse: Callable[..., Any]) -> Any:
-        """One call. Raises: grpc.RpcError."""
-        unary: Any = self._channel.unary_unary(f"/etcdserverpb.{method}")
-        data = unary(
-            request.SerializeToString(), timeout=TIMEOUT_S, wait_for_ready=False
-        )
-        return parse(data)
+class Client(Api):
+    """The calls that the writers and the checks use."""
 
     def write(self, writer: int, number: int) -> int:
         """Put a number under two keys atomically, and return the revision."""
-        request = rpc_pb2.TxnRequest()
-        for name in ("one", "two"):
-            put = request.success.add().request_put
-            put.key, put.value = b"%d/%s" % (writer, name.encode()), b"%d" % number
-        response = self.call("KV/Txn", request, rpc_pb2.TxnResponse.FromString)
-        return int(response.header.revision)
+        keys = (b"%d/one" % writer, b"%d/two" % writer)
+        puts = [{"request_put": {"key": key, "value": b"%d" % number}} for key in keys]
+        return int(self("KV/Txn", success=puts).header.revision)
 
     def read(self, writer: int) -> tuple[list[int], int]:
         """Return the values of a writer's two keys, and the revision."""
-        request = rpc_pb2.RangeRequest(key=b"%d/" % writer, range_end=b"%d0" % writer)
-        response = self.call("KV/Range", request, rpc_pb2.RangeResponse.FromString)
+        response = self("KV/Range", key=b"%d/" % writer, range_end=b"%d0" % writer)
         return [int(kv.value) for kv in response.kvs], int(response.header.revision)
 
     def hash_at(self, revision: int) -> int:
         """HashKV at a revision."""
-        request = rpc_pb2.HashKVRequest(revision=revision)
-        response = self.call(
-            "Maintenance/HashKV", request, rpc_pb2.HashKVResponse.FromString
-        )
+        response = self("Maintenance/HashKV", revision=revision)
         assert response.hash_revision == revision
         return int(response.hash)
 
@@ -144,7 +118,7 @@ def test_killed_server_keeps_acknowledged_writes(tmp_path: Path, backend: str) -
             hashes |= new_hashes
             with Client(server.address) as client:
                 _, revision = client.read(0)
-                assert revision >= acknowledged, "the revision went back"
+                assert revision >= acknowledged, "the revision went backwards"
                 rehashed = {at: client.hash_at(at) for at in hashes}
                 assert rehashed == hashes
         assert server.stop() == 0

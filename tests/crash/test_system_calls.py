@@ -1,4 +1,4 @@
-"""A power cut between any two system calls of a store, including its backend.
+"""A power cut between any two system calls made by a store or its backend.
 
 A child writes to an embedded store under strace. Its calls are replayed on a simulated
 disk, where a power cut may keep or drop each unsynced sector and directory entry. The
@@ -26,7 +26,6 @@ import msgspec
 import pytest
 
 import revstore
-from revstore.errors import ApiError
 from revstore.replica.startup.open_marker import remove_marker
 from revstore_conformance.simulated_disk import EVERYTHING, ONLY_NAMES, write_contents
 from revstore_conformance.system_calls import (
@@ -37,8 +36,12 @@ from revstore_conformance.system_calls import (
 )
 from tests.crash.child import Plan
 from tests.crash.frames import Begin, Done, Failed, Frame, split_frames
-from tests.crash.model import Facts, Model
-from tests.crash.power import facts_with_past
+from tests.crash.model import Model, Summary, summarize_recent
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(bool(unavailable_reason()), reason=unavailable_reason()),
+]
 
 POINTS_MIN = 250
 SETTINGS: dict[str, Any] = {
@@ -59,6 +62,7 @@ class Recording:
     """A child's system calls, and the expected state after each of its requests."""
 
     def __init__(self, root: Path, backend: str, seed: int) -> None:
+        root.mkdir()
         self.root = root
         self.backend = backend
         self.plan = Plan(
@@ -85,19 +89,15 @@ class Recording:
         replay.files.crashed(random, in_order=True).dump(self.root, workdir)
         self._check(replay, workdir)
 
-    def check_gap(self, replay: Replay, workdir: Path) -> bool:
-        """Cut the power when the engine has two log files, and keep only the newer.
-
-        Returns False if the older one is synced. Raises: AssertionError.
-        """
+    def check_gap(self, replay: Replay, workdir: Path) -> None:
+        """If RocksDB has two logs, cut the power and drop the older one's tail."""
         everything = replay.files.after_cut(EVERYTHING).contents(self.root)
         synced = replay.files.after_cut(ONLY_NAMES).contents(self.root)
         logs = sorted(name for name in everything if fnmatch(name, "*/[0-9]*.log"))
         if len(logs) < 2 or everything[logs[-2]] == synced[logs[-2]]:
-            return False
+            return
         write_contents(everything | {logs[-2]: synced[logs[-2]]}, workdir)
         self._check(replay, workdir)
-        return True
 
     def _check(self, replay: Replay, workdir: Path) -> None:
         """Open the surviving files and verify their state."""
@@ -112,7 +112,7 @@ class Recording:
             backend_options=self.plan.backend_options,
             wal_options=WAL_OPTIONS,
         ) as store:
-            actual = store.run(lambda replica: facts_with_past(replica.store))
+            actual = store.run(lambda replica: summarize_recent(replica.store))
             allowed = self.states[done : begun + 1]
             assert actual in allowed, (
                 f"found {actual}\nafter {done} of {begun}: {allowed}"
@@ -123,26 +123,22 @@ class Recording:
         shutil.rmtree(workdir)
 
 
-def _states(frames: list[Frame]) -> list[Facts]:
+def _states(frames: list[Frame]) -> list[Summary]:
     """Return the expected state after each number of requests."""
     model = Model()
-    states = [facts_with_past(model.store)]
+    states = [summarize_recent(model.store)]
     for frame in frames:
         assert not isinstance(frame, Failed), frame
         if isinstance(frame, Begin):
-            result = model.apply(frame.tag, frame.payload)
-            assert not isinstance(result, ApiError), result
-            states.append(facts_with_past(model.store))
+            model.apply(frame.tag, frame.payload)
+            states.append(summarize_recent(model.store))
     model.close()
     return states
 
 
-@pytest.mark.slow
-@pytest.mark.skipif(bool(unavailable_reason()), reason=unavailable_reason())
 @pytest.mark.parametrize("backend", sorted(BACKEND_OPTIONS))
 def test_nothing_acknowledged_is_lost(fast_path: Path, backend: str) -> None:
     """Acknowledged writes survive a power cut between any two system calls."""
-    (fast_path / "root").mkdir()
     recording = Recording(fast_path / "root", backend, seed=3)
     random = Random(3)
     replay = Replay(recording.root)
@@ -160,11 +156,8 @@ def test_nothing_acknowledged_is_lost(fast_path: Path, backend: str) -> None:
     assert points >= POINTS_MIN
 
 
-@pytest.mark.slow
-@pytest.mark.skipif(bool(unavailable_reason()), reason=unavailable_reason())
 def test_no_gap_between_rocksdb_logs(fast_path: Path) -> None:
     """RocksDB starts a new log without syncing the old, and would replay past a gap."""
-    (fast_path / "root").mkdir()
     recording = Recording(fast_path / "root", "rocksdb", seed=3)
     replay = Replay(recording.root)
     for call in parse_trace(recording.trace):

@@ -11,6 +11,7 @@ import os
 import shutil
 import signal
 import sys
+from contextlib import closing
 from itertools import count
 from pathlib import Path
 from types import FrameType
@@ -29,6 +30,21 @@ TRACED_PATHS = (
 
 LOG = PluginChoice("segment", {"segment_bytes": 1 << 16})
 """A small WAL is quick to create."""
+
+
+def open_and_close(path: Path, **settings: Any) -> None:
+    """Open a member, creating it if necessary, and close it again."""
+    with closing(VirtualShell()) as shell:
+        shell.open(path, **settings)
+
+
+def put_once(path: Path, **settings: Any) -> int:
+    """Open a member, put one key, close it, and return the new revision."""
+    with closing(VirtualShell(path)) as shell:
+        replica = shell.serve(**settings)
+        shell.put(b"k")
+        shell.settle()
+        return replica.store.revision
 
 
 def open_and_die(path: Path, backend: str, at: int) -> str:
@@ -63,23 +79,18 @@ def open_and_die(path: Path, backend: str, at: int) -> str:
 def main(backend: str, stride: int, workdir: Path) -> None:
     """Kill at successive lines until an open completes."""
     # Warm up, so that imports are not traced.
-    warm = VirtualShell()
-    warm.open(workdir / "warm", backend=backend)
-    warm.close()
+    open_and_close(workdir / "warm", backend=backend)
     for at in count(1, stride):
         path = workdir / str(at)
         path.mkdir()
         line = open_and_die(path, backend, at)
-        shell = VirtualShell()
         try:
-            shell.open(path / "data", backend=backend, wal_dir=path / "log", wal=LOG)
-            shell.settle()
-            shell.put(b"k")
-            shell.settle()
-            assert shell.replica.store.revision == 2, shell.replica.store.revision
-            shell.close()
+            revision = put_once(
+                path / "data", backend=backend, wal_dir=path / "log", wal=LOG
+            )
+            assert revision == 2, revision
         except Exception as error:
-            sys.exit(f"killed at {line}, opened again: {type(error).__name__}: {error}")
+            sys.exit(f"killed at {line}, reopening failed: {error!r}")
         shutil.rmtree(path)
         if not line:
             break

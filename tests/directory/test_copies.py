@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import shutil
 import signal
-import subprocess
 import sys
 from pathlib import Path
 
@@ -14,8 +13,9 @@ import pytest
 import revstore
 from revstore.errors import CorruptionError
 from revstore.replica.startup import open_marker
+from tests.support.process import run_command
 
-KILLED = """
+CRASH = """
 import os, signal, sys
 import revstore
 store = revstore.open(sys.argv[1])
@@ -28,12 +28,6 @@ os.kill(os.getpid(), signal.SIGKILL)
 def no_tolerance(monkeypatch: pytest.MonkeyPatch) -> None:
     """Detect even a copy that is made immediately after opening."""
     monkeypatch.setattr(open_marker, "TOLERANCE_NS", 0)
-
-
-def kill_a_store(path: Path) -> None:
-    """Create a store and kill its process."""
-    result = subprocess.run([sys.executable, "-c", KILLED, str(path)], check=False)
-    assert result.returncode == -signal.SIGKILL
 
 
 def test_copy_of_an_open_directory_is_rejected(tmp_path: Path) -> None:
@@ -52,7 +46,7 @@ def test_copy_of_an_open_directory_is_rejected(tmp_path: Path) -> None:
 
 def test_killed_store_is_not_mistaken_for_a_copy(tmp_path: Path) -> None:
     """It opens after a move or chown; a copy opens once the marker is removed."""
-    kill_a_store(tmp_path / "data")
+    run_command(sys.executable, "-c", CRASH, tmp_path / "data", status=-signal.SIGKILL)
     shutil.copytree(tmp_path / "data", tmp_path / "copy")
     (tmp_path / "data").rename(tmp_path / "moved")
     os.chown(tmp_path / "moved" / open_marker.NAME, os.getuid(), os.getgid())

@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import os
 import shutil
-import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -15,8 +14,9 @@ import pytest
 
 from revstore.errors import ConfigError, PluginError, RevstoreError, StorageError
 from revstore.replica.startup.datadir import MANIFEST, UNFINISHED, has_data
-from tests.directory.kills import LOG
+from tests.directory.kills import LOG, open_and_close, put_once
 from tests.replica.virtual import VirtualShell
+from tests.support.process import run_command
 
 BACKENDS = ["lmdb", "rocksdb", "memory"]
 CALLS = ("open", "mkdir", "write", "pwrite", "fsync", "fdatasync", "posix_fallocate")
@@ -78,9 +78,7 @@ def test_disk_full_at_any_system_call(tmp_path: Path, backend: str, once: bool) 
         assert "No space left on device" in str(error)
         if once and not has_data(path / "a" / "data"):
             assert listing(path) == ["notes"], f"call {at}"
-        shell = VirtualShell()
-        shell.open(path / "a" / "data", **options)
-        shell.close()
+        open_and_close(path / "a" / "data", **options)
     assert 10 < at < CALLS_MAX
 
 
@@ -93,7 +91,7 @@ def test_disk_full_at_any_system_call(tmp_path: Path, backend: str, once: bool) 
     ],
 )
 @pytest.mark.parametrize("exists", [True, False])
-def test_wrong_options_leave_nothing(
+def test_invalid_options_leave_nothing_behind(
     tmp_path: Path, options: dict[str, Any], error: type[RevstoreError], exists: bool
 ) -> None:
     """An invalid option is not recorded in the directory."""
@@ -102,11 +100,9 @@ def test_wrong_options_leave_nothing(
         path.mkdir(parents=True)
     before = listing(tmp_path)
     with pytest.raises(error):
-        VirtualShell().open(path, **options)
+        open_and_close(path, **options)
     assert listing(tmp_path) == before
-    shell = VirtualShell()
-    shell.open(path, backend="lmdb")
-    shell.close()
+    open_and_close(path, backend="lmdb")
 
 
 @pytest.mark.slow
@@ -117,10 +113,7 @@ def test_kill_at_any_line_of_the_first_open(
     """The next open removes the leftovers and starts over."""
     stride = 1 if long_run else 41
     command = [sys.executable, "-m", "tests.directory.kills"]
-    command += [backend, str(stride), str(tmp_path)]
-    result = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert result.returncode == 0, result.stderr
-    assert int(result.stdout) > 100 // stride
+    assert int(run_command(*command, backend, stride, tmp_path)) > 100 // stride
 
 
 def test_etcd_directory_is_left_alone(tmp_path: Path) -> None:
@@ -128,77 +121,60 @@ def test_etcd_directory_is_left_alone(tmp_path: Path) -> None:
     (tmp_path / "member" / "snap").mkdir(parents=True)
     before = listing(tmp_path)
     with pytest.raises(ConfigError, match="not created by revstore"):
-        VirtualShell().open(tmp_path)
+        open_and_close(tmp_path)
     assert listing(tmp_path) == before
 
 
 def test_cleanup_spares_another_stores_wal(tmp_path: Path) -> None:
     """After an interrupted creation, another store may have taken the WAL path."""
     first, second, log = (tmp_path / name for name in ("one", "two", "log"))
-    shell = VirtualShell()
-    shell.open(first, wal_dir=log)
-    shell.close()
+    open_and_close(first, wal_dir=log)
     (first / MANIFEST).rename(first / UNFINISHED)
     for file in log.iterdir():
         file.unlink()
-    shell.open(second, wal_dir=log)
-    shell.settle()
-    shell.put(b"k")
-    shell.settle()
-    shell.close()
+    assert put_once(second, wal_dir=log) == 2
     with pytest.raises(ConfigError, match="is not empty"):
-        shell.open(first, wal_dir=log)
-    shell.open(second, wal_dir=log)
-    shell.settle()
-    assert shell.replica.store.revision == 2
-    shell.close()
+        open_and_close(first, wal_dir=log)
+    assert put_once(second, wal_dir=log) == 3
 
 
 def test_foreign_wal_is_rejected(tmp_path: Path) -> None:
     """Two members whose log directories are swapped do not start."""
     for name in ("one", "two"):
-        shell = VirtualShell()
-        shell.open(tmp_path / name, wal_dir=tmp_path / f"log-{name}")
-        shell.close()
+        open_and_close(tmp_path / name, wal_dir=tmp_path / f"log-{name}")
     with pytest.raises(ConfigError, match="belongs to another data"):
-        VirtualShell().open(tmp_path / "one", wal_dir=tmp_path / "log-two")
+        open_and_close(tmp_path / "one", wal_dir=tmp_path / "log-two")
 
 
 def test_foreign_backend_is_rejected(tmp_path: Path) -> None:
     """A partial restore would replay the WAL on top of unrelated data."""
     for name in ("one", "two"):
-        shell = VirtualShell()
-        shell.open(tmp_path / name, backend="lmdb")
-        shell.close()
+        open_and_close(tmp_path / name, backend="lmdb")
     engine = Path("member/lmdb")
     (tmp_path / "one" / engine).rename(tmp_path / "before")
     shutil.copytree(tmp_path / "two" / engine, tmp_path / "one" / engine)
     with pytest.raises(ConfigError, match="copied from another data directory"):
-        VirtualShell().open(tmp_path / "one", backend="lmdb")
+        open_and_close(tmp_path / "one", backend="lmdb")
     shutil.rmtree(tmp_path / "one" / engine)
-    shell.open(tmp_path / "one", backend="lmdb")
-    shell.close()
+    open_and_close(tmp_path / "one", backend="lmdb")
 
 
 def test_unmounted_wal_is_detected(tmp_path: Path) -> None:
     """A member whose WAL directory is missing does not start with an empty one."""
-    shell = VirtualShell()
-    shell.open(tmp_path / "data", wal_dir=tmp_path / "log")
-    shell.close()
+    open_and_close(tmp_path / "data", wal_dir=tmp_path / "log")
     with pytest.raises(ConfigError, match=r"originally in .*/log\)"):
-        shell.open(tmp_path / "data")
+        open_and_close(tmp_path / "data")
     (tmp_path / "log").rename(tmp_path / "moved")
     with pytest.raises(ConfigError, match="mount the log"):
-        shell.open(tmp_path / "data", wal_dir=tmp_path / "log")
-    shell.open(tmp_path / "data", wal_dir=tmp_path / "moved")
-    shell.close()
+        open_and_close(tmp_path / "data", wal_dir=tmp_path / "log")
+    open_and_close(tmp_path / "data", wal_dir=tmp_path / "moved")
 
 
-@pytest.mark.parametrize("place", [".", "..", "member", "member/memory"])
-def test_overlapping_wal_directory_is_rejected(tmp_path: Path, place: str) -> None:
+@pytest.mark.parametrize("subpath", [".", "..", "member", "member/memory"])
+def test_overlapping_wal_directory_is_rejected(tmp_path: Path, subpath: str) -> None:
     """The WAL never shares a directory with other files."""
     data = tmp_path / "data"
-    log = (data / place).resolve()
+    log = (data / subpath).resolve()
     with pytest.raises(ConfigError, match="overlap"):
-        VirtualShell().open(data, wal_dir=log)
+        open_and_close(data, wal_dir=log)
     assert listing(tmp_path) == []

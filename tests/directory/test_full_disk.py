@@ -28,10 +28,10 @@ PUTS_MAX = 20_000
 
 @pytest.fixture
 def disk(tmp_path: Path) -> Iterator[Path]:
-    """A file system of 24 MiB, 4 of which a test can free."""
+    """A 24 MiB file system, with 4 MiB of ballast that a test can delete."""
     mount = tmp_path / "disk"
     if not mount_tmpfs(mount, 24):
-        pytest.skip("this process may not mount a small file system")
+        pytest.skip("not permitted to mount a file system")
     (mount / "ballast").write_bytes(bytes(4 << 20))
     yield mount
     subprocess.run(["umount", "-l", str(mount)], check=True)
@@ -47,7 +47,7 @@ def error_from(call: Callable[[], object]) -> RevstoreError | None:
 
 
 @pytest.mark.parametrize("backend", ENGINES)
-def test_a_full_disk(disk: Path, backend: str) -> None:
+def test_full_disk(disk: Path, backend: str) -> None:
     """Errors name the cause, reads work or fail cleanly, and no data is lost."""
 
     def open_store() -> revstore.EmbeddedStore:

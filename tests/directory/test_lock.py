@@ -7,6 +7,8 @@ import signal
 import subprocess
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -40,27 +42,20 @@ def test_second_owner_is_rejected(tmp_path: Path) -> None:
 
 def test_one_of_many_threads_gets_the_lock(tmp_path: Path) -> None:
     """When threads race, exactly one wins and the others get LockedError."""
-    held: list[DirectoryLock] = []
-    rejected: list[LockedError] = []
     barrier = threading.Barrier(8)
 
-    def acquire() -> None:
+    def acquire(_: int) -> DirectoryLock | None:
         barrier.wait()
-        try:
-            held.append(DirectoryLock(tmp_path / "lock"))
-        except LockedError as error:
-            rejected.append(error)
+        with suppress(LockedError):
+            return DirectoryLock(tmp_path / "lock")
+        return None
 
-    threads = [threading.Thread(target=acquire) for _ in range(8)]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
-    assert (len(held), len(rejected)) == (1, 7)
-    held[0].release()
+    with ThreadPoolExecutor(8) as pool:
+        (winner,) = filter(None, pool.map(acquire, range(8)))
+    winner.release()
 
 
-def test_children_do_not_keep_the_lock_of_a_dead_owner(tmp_path: Path) -> None:
+def test_children_do_not_inherit_the_lock(tmp_path: Path) -> None:
     """A worker that was forked while the lock was held outlives its parent."""
     file = tmp_path / "lock"
     command = [sys.executable, "-c", OWNER, str(file)]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import subprocess
 import sys
 from pathlib import Path
 
@@ -13,16 +12,17 @@ import pytest
 from revstore.client.endpoints import parse_endpoints
 from revstore.common.paths import AnyPath, absolute_path
 from revstore.config import load_config
-from revstore.config.forms import Form
-from revstore.config.layers import Layers
-from revstore.config.settings import SETTINGS
+from revstore.config.builder import ConfigBuilder
+from revstore.config.flags import SETTINGS
+from revstore.config.formats import Format, convert_toml, parse_value
 from revstore.embedded.settings import make_settings
 from revstore.errors import ConfigError, UsageError
 from revstore.plugin.options import OptionText, convert_options
 from revstore_net.addresses import parse_url
+from tests.support.process import run_command
 
 REPOSITORY = Path(__file__).resolve().parents[2]
-PATHS = [name for name, setting in SETTINGS.items() if setting.form is Form.PATH]
+PATHS = [name for name, setting in SETTINGS.items() if setting.format is Format.PATH]
 
 
 @pytest.fixture(autouse=True)
@@ -71,7 +71,7 @@ def test_deleted_working_directory(
 
 
 def test_path_settings_are_declared_as_paths() -> None:
-    """Exactly the settings named like a file or directory have Form.PATH."""
+    """Exactly the settings named like a file or directory have Format.PATH."""
     suffixes = ("-dir", "-file", "-cert", "-key", "-cacert")
     named = [name for name in SETTINGS if name.endswith(suffixes)]
     assert named == PATHS
@@ -80,14 +80,14 @@ def test_path_settings_are_declared_as_paths() -> None:
 @pytest.mark.parametrize("name", PATHS)
 def test_server_settings(tmp_path: Path, name: str) -> None:
     """A path is absolute, whether from a flag, a variable, TOML or YAML."""
-    layers = Layers()
-    for take in (layers.take_text, layers.take_value):
-        take(name, "some/file", "here")
-        assert layers.values[name] == str(tmp_path / "some" / "file")
-        take(name, "", "here")
-        assert layers.values[name] == ""
-    layers.take_text(name, "a\0b", "here")
-    assert "is not a path" in layers.problems[0]
+    config = ConfigBuilder()
+    for parse in (parse_value, convert_toml):
+        config.add(name, "some/file", "here", parse)
+        assert config[name] == str(tmp_path / "some" / "file")
+        config.add(name, "", "here", parse)
+        assert config[name] == ""
+    config.add(name, "a\0b", "here")
+    assert "is not a path" in config.problems[0]
 
 
 def test_default_data_directory(tmp_path: Path) -> None:
@@ -128,14 +128,6 @@ def test_chdir_after_open(tmp_path: Path, backend: str) -> None:
     """An open store is unaffected by chdir or by a retargeted symlink."""
     workdir = tmp_path / "place"
     workdir.mkdir()
-    command = [sys.executable, "-m", "tests.directory.life", backend]
-    paths = {"PYTHONPATH": str(REPOSITORY)}
-    result = subprocess.run(
-        command,
-        cwd=workdir,
-        env={**os.environ, **paths},
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert result.returncode == 0, result.stderr
+    command = [sys.executable, "-m", "tests.directory.chdir", backend]
+    python_path = f"{REPOSITORY}:{os.environ.get('PYTHONPATH', '')}"
+    run_command(*command, cwd=workdir, env={**os.environ, "PYTHONPATH": python_path})

@@ -5,13 +5,14 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+from tests.directory.kills import put_once
 from tests.replica.virtual import VirtualShell
+from tests.support.process import run_command
 
 F_FULLFSYNC = 51
 
@@ -19,8 +20,8 @@ WINDOWS = """
 import os, sys
 from pathlib import Path
 sys.modules["fcntl"] = None
-for name in ("fdatasync", "posix_fallocate", "pread", "pwrite", "fork", "register_at_fork",
-             "O_CLOEXEC", "O_DIRECTORY"):
+for name in ("fdatasync", "posix_fallocate", "pread", "pwrite", "fork",
+             "register_at_fork", "O_CLOEXEC", "O_DIRECTORY"):
     delattr(os, name)
 import revstore, revstore.client
 from revstore.client import connect, connect_sync
@@ -30,18 +31,6 @@ for name in ("new", "old"):
     except revstore.RevstoreError as error:
         print(error)
 """
-
-
-def put_and_reopen(path: Path, backend: str) -> None:
-    """Check that a write survives reopening."""
-    for expected in (2, 3):
-        shell = VirtualShell()
-        shell.open(path, backend=backend)
-        shell.settle()
-        shell.put(b"k")
-        shell.settle()
-        assert shell.replica.store.revision == expected
-        shell.close()
 
 
 @pytest.mark.parametrize("backend", ["lmdb", "rocksdb", "memory"])
@@ -67,7 +56,7 @@ def test_macos(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, backend: str) ->
     shell.settle()
     assert len(full_syncs) == before + 1
     shell.close()
-    put_and_reopen(tmp_path / "two", backend)
+    assert [put_once(tmp_path / "two", backend=backend) for _ in range(2)] == [2, 3]
 
 
 @pytest.mark.parametrize("code", [errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS])
@@ -80,15 +69,13 @@ def test_file_system_without_fallocate(
         raise OSError(code, os.strerror(code))
 
     monkeypatch.setattr(os, "posix_fallocate", unsupported)
-    put_and_reopen(tmp_path, "lmdb")
+    assert [put_once(tmp_path, backend="lmdb") for _ in range(2)] == [2, 3]
 
 
 def test_windows(tmp_path: Path) -> None:
     """open() fails with a one-line error and creates nothing; the client imports."""
     (tmp_path / "old").mkdir()
-    command = [sys.executable, "-c", WINDOWS, str(tmp_path)]
-    result = subprocess.run(command, capture_output=True, text=True, check=True)
-    lines = result.stdout.splitlines()
+    lines = run_command(sys.executable, "-c", WINDOWS, tmp_path).splitlines()
     assert len(lines) == 2
     assert all("on Linux and macOS" in line for line in lines)
     assert [entry.name for entry in tmp_path.rglob("*")] == ["old"]

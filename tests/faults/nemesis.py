@@ -129,9 +129,9 @@ class Nemesis:
         """Briefly drop all traffic for each member in turn, several times."""
         for _ in range(6):
             for member in self.cluster.members.values():
-                self.network.carry(member.host, False)
+                self.network.set_forwarding(member.host, False)
                 await asyncio.sleep(0.03 * self.random.random())
-                self.network.carry(member.host, True)
+                self.network.set_forwarding(member.host, True)
                 await self.load.attempted(3)
         await self.load.wait_for_successes(60)
 

@@ -3,41 +3,34 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
-from contextlib import ExitStack
-from http.client import HTTPConnection
-from pathlib import Path
+from typing import Any
 
+import httpx
 import pytest
 
 from revstore.client import connect_sync
 from revstore.errors import ApiError
-from tests.support.etcd import NO_TOOLS, start_etcd, tool
+from tests.support.etcd import needs_tools, start_etcd, tool
 from tests.support.server import ANY_PORT, start_server
 
 pytest.importorskip("prometheus_client")
 from prometheus_client.metrics_core import Metric
 from prometheus_client.parser import text_string_to_metric_families
 
-pytestmark = [pytest.mark.etcd, pytest.mark.slow]
+pytestmark = [pytest.mark.etcd, pytest.mark.slow, needs_tools]
 
-OWN = "revstore_"
+HTTP_OPTIONS: dict[str, Any] = {"timeout": 20, "trust_env": False}
 Families = dict[str, Metric]
 
 
 def scrape(url: str) -> Families:
     """Return a member's metric families by name."""
-    connection = HTTPConnection(url.partition("://")[2], timeout=20)
-    connection.request("GET", "/metrics")
-    response = connection.getresponse()
-    text = response.read().decode()
-    connection.close()
-    assert response.status == 200, text
+    text = httpx.get(f"{url}/metrics", **HTTP_OPTIONS).raise_for_status().text
     return {family.name: family for family in text_string_to_metric_families(text)}
 
 
 def value(families: Families, name: str) -> float:
-    """The value of the only sample with this name."""
+    """Return the value of the only sample with this name."""
     (result,) = [
         sample.value
         for family in families.values()
@@ -47,35 +40,17 @@ def value(families: Families, name: str) -> float:
     return float(result)
 
 
-def call_gateway(url: str, name: str) -> None:
-    """Make a call of the KV service through the JSON gateway."""
-    connection = HTTPConnection(url.partition("://")[2], timeout=20)
-    connection.request("POST", f"/v3/kv/{name}", json.dumps({"key": "a2V5"}))
-    response = connection.getresponse()
-    assert response.status == 200, response.read()
-    connection.close()
-
-
-@pytest.fixture(params=["grpc", "grpcio"])
-def urls(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[list[str]]:
-    """Provide the metrics URLs of revstore and etcd after making the same calls."""
-    binary = tool("etcd")
-    if binary is None:
-        pytest.skip(NO_TOOLS)
-    with ExitStack() as stack:
-        ours = stack.enter_context(
-            start_server(
-                "lmdb",
-                tmp_path / "rs",
-                transport=request.param,
-                listen_metrics_urls=ANY_PORT,
-                metrics="extensive",
-            )
-        )
-        (line,) = [line for line in ours.log_text.splitlines() if "plain HTTP" in line]
-        theirs = stack.enter_context(
-            start_etcd(tmp_path / "etcd", binary=binary, metrics="extensive")
-        )
+@pytest.fixture(scope="module", params=["grpc", "grpcio"])
+def pages(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> tuple[Families, Families]:
+    """Metrics from revstore and etcd, scraped after making the same calls to both."""
+    path = tmp_path_factory.mktemp("metrics")
+    flags = {"transport": request.param, "listen_metrics_urls": ANY_PORT}
+    with (
+        start_server("lmdb", path / "ours", metrics="extensive", **flags) as ours,
+        start_etcd(path / "etcd", binary=tool("etcd"), metrics="extensive") as theirs,
+    ):
         for url in (ours.url, theirs.url):
             with connect_sync(url) as store:
                 for number in range(5):
@@ -84,18 +59,19 @@ def urls(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[list[str]]:
                 store.delete(prefix=b"key")
                 with pytest.raises(ApiError):
                     store.get(b"key1", revision=100)
-        if request.param == "grpc":
-            for url in (ours.url, theirs.url):
-                for path in ("put", "range"):
-                    call_gateway(url, path)
-        yield [json.loads(line)["addresses"][0], theirs.url]
+            if request.param == "grpc":
+                with httpx.Client(base_url=f"{url}/v3/kv", **HTTP_OPTIONS) as gateway:
+                    gateway.post("put", json={"key": "a2V5"}).raise_for_status()
+                    gateway.post("range", json={"key": "a2V5"}).raise_for_status()
+        (line,) = [line for line in ours.log_text.splitlines() if "plain HTTP" in line]
+        return scrape(json.loads(line)["addresses"][0]), scrape(theirs.url)
 
 
-def test_names_types_and_labels_match_etcd(urls: list[str]) -> None:
+def test_names_types_and_labels_match_etcd(pages: tuple[Families, Families]) -> None:
     """A metric with an etcd name has the same type and labels as in etcd."""
-    ours, theirs = map(scrape, urls)
+    ours, theirs = pages
     for name, family in ours.items():
-        if name.startswith(OWN):
+        if name.startswith("revstore_"):
             continue
         assert name in theirs, name
         assert family.type == theirs[name].type, name
@@ -104,40 +80,42 @@ def test_names_types_and_labels_match_etcd(urls: list[str]) -> None:
         assert not expected or labels <= expected, name
 
 
-def test_calls_are_counted_by_method_and_status(urls: list[str]) -> None:
+def test_calls_are_counted_by_method_and_status(
+    pages: tuple[Families, Families],
+) -> None:
     """The same calls increment the same counters, including failed calls."""
     ours, theirs = (
         {
             tuple(sorted(sample.labels.items())): sample.value
             for name in ("grpc_server_started", "grpc_server_handled")
-            for sample in scrape(url)[name].samples
+            for sample in page[name].samples
             if sample.value and sample.labels["grpc_service"] == "etcdserverpb.KV"
         }
-        for url in urls
+        for page in pages
     )
     assert ours == theirs
     assert any(("grpc_code", "OutOfRange") in labels for labels in ours)
 
 
-def test_call_durations(urls: list[str]) -> None:
-    """With ``--metrics=extensive`` the durations of unary calls are measured."""
+def test_call_durations(pages: tuple[Families, Families]) -> None:
+    """``--metrics=extensive`` records the latency of unary calls."""
     ours, theirs = (
         {
             sample.labels["grpc_method"]: sample.value
-            for sample in scrape(url)["grpc_server_handling_seconds"].samples
+            for sample in page["grpc_server_handling_seconds"].samples
             if sample.name.endswith("_count")
             and sample.labels["grpc_service"] == "etcdserverpb.KV"
             and sample.value
         }
-        for url in urls
+        for page in pages
     )
     assert ours == theirs
     assert ours["Put"] >= 5
 
 
-def test_values_match_etcd(urls: list[str]) -> None:
+def test_values_match_etcd(pages: tuple[Families, Families]) -> None:
     """The same calls produce the same metric values."""
-    ours, theirs = map(scrape, urls)
+    ours, theirs = pages
     for name in (
         "etcd_mvcc_put_total",
         "etcd_debugging_mvcc_current_revision",

@@ -1,4 +1,4 @@
-"""A real Prometheus scrapes a cluster and evaluates the alert rules of etcd's mixin."""
+"""A real Prometheus scrapes a cluster and evaluates the etcd mixin's alert rules."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import json
 import re
 import shutil
 import subprocess
-from collections.abc import Iterator
 from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
@@ -36,19 +35,14 @@ EXTENSIVE = {"grpc_server_handling_seconds_bucket"}
 
 
 def mixin_rules() -> dict[str, Any]:
-    """The alert rules of the etcd release that ``make tools`` has built."""
+    """Return the alert rules from the etcd release that ``make tools`` built."""
     if GO is None:
         pytest.skip("etcd's mixin comes with its source, which needs Go")
-    result = subprocess.run(
-        [GO, "list", "-m", "-f", "{{.Dir}}", "go.etcd.io/etcd/v3"],
-        cwd=TOOLS,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    command = [GO, "list", "-m", "-f", "{{.Dir}}", "go.etcd.io/etcd/v3"]
+    result = subprocess.run(command, cwd=TOOLS, capture_output=True, text=True)
     mixin = Path(result.stdout.strip()) / "contrib" / "mixin"
     if not result.stdout.strip() or not mixin.exists():
-        pytest.skip("the source of etcd is not here; make tools fetches it")
+        pytest.skip("etcd's source is missing; run make tools")
     parts = [f"(import '{mixin / name}')" for name in ("config.libsonnet", ALERTS)]
     text = jsonnet.evaluate_snippet("rules", f"({' + '.join(parts)}).prometheusAlerts")
     rules: dict[str, Any] = json.loads(text)
@@ -88,7 +82,7 @@ class Prometheus(LoggingProcess):
         ]
         super().__init__(command, path / "log", None)
 
-    def ask(self, path: str) -> Any:
+    def get(self, path: str) -> Any:
         """Query the Prometheus API; return None if it is not up yet."""
         connection = HTTPConnection(self.host, 9090, timeout=20)
         try:
@@ -102,7 +96,7 @@ class Prometheus(LoggingProcess):
 
     def count(self, name: str) -> int:
         """Return a metric's current number of series."""
-        data = self.ask(f"query?query={quote(name)}")
+        data = self.get(f"query?query={quote(name)}")
         return len(data["result"]) if data else 0
 
     def has(self, name: str, count: int) -> bool:
@@ -110,8 +104,8 @@ class Prometheus(LoggingProcess):
         return self.count(name) >= count
 
     def alerts(self) -> list[dict[str, Any]]:
-        """All rules with their states."""
-        groups = (self.ask("rules?type=alert") or {}).get("groups", [])
+        """Return all rules with their states."""
+        groups = (self.get("rules?type=alert") or {}).get("groups", [])
         return [rule for group in groups for rule in group["rules"]]
 
     def states(self) -> dict[str, str]:
@@ -119,43 +113,35 @@ class Prometheus(LoggingProcess):
         return {rule["name"]: rule["state"] for rule in self.alerts()}
 
 
-@pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    """A running three-member cluster."""
-    with Cluster(tmp_path) as made:
-        made.start()
-        yield made
-
-
-def test_etcd_alert_rules(cluster: Cluster, tmp_path: Path) -> None:
+def test_etcd_alert_rules(tmp_path: Path) -> None:
     """All rule and dashboard metrics exist, and quorum loss fires its alerts."""
     rules = mixin_rules()
     text = json.dumps(rules)
     names = set(re.findall(r"\b(?:etcd|grpc)_\w+(?={)", text)) - EXTENSIVE
     assert len(names) >= 10
+    cluster = Cluster(tmp_path)
     members = list(cluster.members.values())
     targets = [member.client_url.partition("://")[2] for member in members]
-    with Prometheus(tmp_path / "prometheus", targets, rules) as prometheus:
+    with cluster, Prometheus(tmp_path / "prometheus", targets, rules) as prometheus:
+        cluster.start()
         prometheus.spawn()
-        wait_for(lambda: prometheus.count("up == 1") == 3, "three targets that are up")
+        wait_for(lambda: prometheus.count("up == 1") == 3, "three healthy targets")
         cluster.ctl("put", "key", "value", on=members)
         cluster.ctl("lease", "revoke", "1", on=members, fails=True)
         for name in sorted(names):
             wait_for(partial(prometheus.has, name, 3), name)
         wait_for(
             lambda: {rule["health"] for rule in prometheus.alerts()} == {"ok"},
-            "the evaluation of all rules",
+            "rule evaluation",
         )
-        lost = {"etcdNoLeader", "etcdInsufficientMembers"}
+        alerts = {"etcdNoLeader", "etcdInsufficientMembers"}
         states = prometheus.states()
-        assert {states[name] for name in lost} == {"inactive"}
+        assert {states[name] for name in alerts} == {"inactive"}
         for query in dashboard_queries():
             wait_for(partial(prometheus.has, query, 1), query)
         for member in members[1:]:
             member.kill()
         wait_for(
-            lambda: (
-                lost <= {n for n, s in prometheus.states().items() if s != "inactive"}
-            ),
-            "the alerts of a lost quorum",
+            lambda: all(prometheus.states()[name] != "inactive" for name in alerts),
+            "quorum alerts",
         )

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from revstore.cli.plugin_template import EXAMPLES, make_repository
+from revstore.cli.plugins import EXAMPLES, make_repository
 from revstore.errors import PluginError, UsageError
 from revstore.interfaces.backend import Snapshot
 from revstore.plugin.doctor import check_signatures, diagnose
@@ -36,7 +36,7 @@ def test_new_plugin_works_under_its_own_name(
 
 def test_rejects_unusable_names(tmp_path: Path) -> None:
     """An invalid name or an existing folder produces a helpful error."""
-    with pytest.raises(UsageError, match="lower-case letters"):
+    with pytest.raises(UsageError, match="lowercase letters"):
         make_repository("backend", "My-KV", tmp_path)
     make_repository("backend", "mykv", tmp_path)
     with pytest.raises(UsageError, match="exists; choose another name"):

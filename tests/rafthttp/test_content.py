@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from revstore.proto import rpc_pb2 as r
-from tests.backup.content import Api, facts, fill
+from tests.backup.content import Api, dump_state, fill
 from tests.rafthttp.mixed import ETCD, NEEDS_ETCD, MixedCluster
 from tests.support.process import wait_for
 
@@ -21,7 +21,7 @@ def assert_converged(writer: Api, reader: Api) -> None:
     """Wait for both to reach the same revision, then compare client-visible state."""
     revision = writer.put("key/last", "x")
     wait_for(lambda: reader.revision() >= revision, f"revision {revision}")
-    assert facts(writer) == facts(reader)
+    assert dump_state(writer) == dump_state(reader)
 
 
 @pytest.mark.parametrize(
@@ -42,13 +42,13 @@ def test_members_converge(
             fill(old_api)
             old_api.alarm(r.AlarmRequest.DEACTIVATE)
             # The cluster helpers do not authenticate.
-            old_api.do("Auth/AuthDisable", r.AuthDisableRequest())
+            old_api("Auth/AuthDisable")
             new = cluster.join("b", second)
             with Api(new.address) as new_api:
                 assert_converged(old_api, new_api)
                 cluster.make_leader(new)
-                new_api.do("Lease/LeaseRevoke", r.LeaseRevokeRequest(ID=600))
-                new_api.do("Auth/AuthEnable", r.AuthEnableRequest())
+                new_api("Lease/LeaseRevoke", ID=600)
+                new_api("Auth/AuthEnable")
                 old_api.log_in()
                 new_api.log_in()
                 new_api.delete("key/06")

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from pathlib import Path
 from random import Random
-from typing import Any
 
 import grpc
 
 from revstore.proto import rpc_pb2
-from tests.backup.content import Api, facts
+from tests.backup.content import Api, dump_state
 from tests.differential.generate import Generator
 from tests.differential.harness import get_seed
 from tests.differential.ops import UNARY, Unary
@@ -47,17 +46,18 @@ def test_every_request_has_the_same_effect(tmp_path: Path, long_run: bool) -> No
                             done += 1
                 revision = etcd.put("last", "x")
                 wait_for(lambda at=revision: revstore.revision() >= at, f"seed {seed}")  # type: ignore[misc] # mypy cannot infer a lambda's default
-                state = facts(etcd)
-                assert state == facts(revstore), f"seed {seed}, turn {turn}"
+                state = dump_state(etcd)
+                assert state == dump_state(revstore), f"seed {seed}, turn {turn}"
                 start = state["compacted"] + 1
                 assert etcd.events(start, revision) == revstore.events(start, revision)
 
 
 def send(api: Api, op: Unary, generator: Generator) -> None:
     """Send a request, ignoring errors."""
-    path, _, response = UNARY[op.name]
+    path = UNARY[op.name][0].removeprefix("/etcdserverpb.")
+    fields = {field.name: value for field, value in op.request.ListFields()}
     try:
-        reply: Any = api(path.removeprefix("/etcdserverpb."), op.request, response)
+        reply = api(path, **fields)
     except grpc.RpcError:
         return
     generator.revision = max(generator.revision, reply.header.revision)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from revstore.proto import rpc_pb2 as r
 from tests.backup.content import Api, fill
 from tests.rafthttp.mixed import ETCD, NEEDS_ETCD, MixedCluster
 from tests.support.process import wait_for
@@ -45,6 +44,5 @@ def test_promotion_with_auth(tmp_path: Path) -> None:
         with Api(cluster.members["b"].address) as api, leader:
             fill(api)
             leader.log_in()  # Ensures the leader has applied the earlier login too.
-            request = r.MemberPromoteRequest(ID=member_id)
-            response = api("Cluster/MemberPromote", request, r.MemberPromoteResponse)
+            response = api("Cluster/MemberPromote", ID=member_id)
         assert not any(member.isLearner for member in response.members)

@@ -131,5 +131,5 @@ def test_certificate_overrides_auto_tls() -> None:
     assert tls is not None
     assert tls.cert_file == str(Path("c").absolute())
     assert loaded.warnings == [
-        "flag --auto-tls: auto-tls has no effect beside cert-file"
+        "flag --auto-tls: auto-tls has no effect when cert-file is set"
     ]

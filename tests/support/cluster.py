@@ -9,13 +9,12 @@ from __future__ import annotations
 import itertools
 import os
 import subprocess
-import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Self
 
 from tests.clients.etcdctl import ENV, ETCDCTL, NO_ETCDCTL
-from tests.support.process import READY_S, wait_for
+from tests.support.process import READY_S, REVSTORE, wait_for
 from tests.support.server import SEGMENT_BYTES, ServerProcess, ready_line
 
 HEARTBEAT_MS = 50
@@ -31,7 +30,7 @@ def free_host() -> str:
 
 
 class MemberProcess(ServerProcess):
-    """One member."""
+    """A cluster member's process."""
 
     def __init__(self, name: str, path: Path, backend: str, host: str) -> None:
         super().__init__((), path / f"{name}.log", None)
@@ -47,7 +46,7 @@ class MemberProcess(ServerProcess):
 
     @property
     def member_id(self) -> str:
-        """The member id from the log, in hexadecimal."""
+        """The member ID from the log, in hexadecimal."""
         return str(self.ready["member_id"])
 
 
@@ -75,18 +74,26 @@ class Cluster:
         return self
 
     def __exit__(self, *_: object) -> None:
+        self.kill()
+
+    def running(self) -> list[MemberProcess]:
+        """Return the members that have not exited."""
+        return [m for m in self.members.values() if m.returncode is None]
+
+    def kill(self) -> None:
+        """Kill all members."""
         for member in self.members.values():
             member.kill()
 
     def initial_cluster(self) -> str:
-        """The value of ``--initial-cluster`` for all members known here."""
+        """Return the ``--initial-cluster`` value that lists every member."""
         return ",".join(f"{m.name}={m.peer_url}" for m in self.members.values())
 
     def command(self, member: MemberProcess, *flags: str) -> list[str]:
         """Return a member's command line; ``flags`` override the defaults."""
         return [
             *member.prefix,
-            str(Path(sys.executable).with_name("revstore")),
+            REVSTORE,
             "serve",
             f"--name={member.name}",
             f"--data-dir={member.data_dir}",
@@ -110,7 +117,7 @@ class Cluster:
             self.await_ready(member)
 
     def await_ready(self, member: MemberProcess) -> None:
-        """Wait until a spawned member serves. Raises: see ``wait_for_log``."""
+        """Wait until a spawned member accepts clients."""
         member.ready = member.wait_for_log(ready_line, READY_S)
         member.url = member.client_url
 
@@ -118,10 +125,7 @@ class Cluster:
         """Add a member to the running cluster and start it."""
         member = MemberProcess(name, self.path, backend, self.hosts())
         options = ["--learner"] if learner else []
-        others = list(self.members.values())
-        self.ctl(
-            "member", "add", name, f"--peer-urls={member.peer_url}", *options, on=others
-        )
+        self.ctl("member", "add", name, f"--peer-urls={member.peer_url}", *options)
         self.members[name] = member
         member.command = self.command(member, "--initial-cluster-state=existing")
         member.start()
@@ -130,11 +134,7 @@ class Cluster:
     def promote(
         self, learner: MemberProcess, through: MemberProcess | None = None
     ) -> None:
-        """Promote a caught-up learner via ``through`` (default: the leader).
-
-        Raises:
-            AssertionError: the promotion was rejected.
-        """
+        """Promote a caught-up learner via ``through`` (default: the leader)."""
 
         def promoted() -> bool:
             endpoint = through or self.leader()
@@ -147,34 +147,32 @@ class Cluster:
 
     def ctl(
         self,
-        *words: str,
+        *args: str,
         on: Sequence[MemberProcess] | MemberProcess | None = None,
         fails: bool = False,
     ) -> str:
         """Run etcdctl against ``on`` (default: all members) and return its output.
 
-        Raises:
-            AssertionError: it failed, or succeeded although ``fails`` is set.
+        The command must fail if ``fails`` is set, and succeed otherwise.
         """
         assert ETCDCTL is not None, NO_ETCDCTL
-        chosen = list(self.members.values()) if on is None else on
-        if isinstance(chosen, MemberProcess):
-            chosen = [chosen]
-        endpoints = ",".join(member.client_url for member in chosen)
-        command = [ETCDCTL, f"--endpoints={endpoints}", "--command-timeout=15s", *words]
+        targets = list(self.members.values()) if on is None else on
+        if isinstance(targets, MemberProcess):
+            targets = [targets]
+        endpoints = ",".join(member.client_url for member in targets)
+        command = [ETCDCTL, f"--endpoints={endpoints}", "--command-timeout=15s", *args]
         result = subprocess.run(
             command, env=ENV, capture_output=True, text=True, timeout=60, check=False
         )
         text = result.stdout + result.stderr
-        assert (result.returncode != 0) == fails, f"{words}: {text}"
+        assert (result.returncode != 0) == fails, f"{args}: {text}"
         return text if fails else result.stdout
 
     def leader(self) -> MemberProcess:
         """Wait for a leader and return it."""
 
         def find_leader() -> MemberProcess | None:
-            running = [m for m in self.members.values() if m.returncode is None]
-            for member in running:
+            for member in self.running():
                 status = self.ctl("endpoint", "status", on=member)
                 if status.split(", ")[4] == "true":
                     return member
@@ -185,5 +183,4 @@ class Cluster:
     def followers(self) -> list[MemberProcess]:
         """Return the running followers."""
         leader = self.leader()
-        running = [m for m in self.members.values() if m.returncode is None]
-        return [member for member in running if member is not leader]
+        return [member for member in self.running() if member is not leader]

@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 import shutil
+import signal
 import socket
+from contextlib import ExitStack
 from pathlib import Path
 
-from tests.support.process import READY_S, LoggingProcess
+import pytest
+
+from tests.support.process import READY_S, format_flags
+from tests.support.server import ServerProcess
 
 ETCD = shutil.which("etcd")
 NO_ETCD = "no etcd on this machine (Debian: apt-get install etcd-server)"
@@ -17,14 +22,11 @@ READY = "serving client traffic "
 
 def free_ports(count: int) -> list[int]:
     """Return distinct ports that are currently free on 127.0.0.1."""
-    probes = [socket.socket() for _ in range(count)]
-    try:
+    with ExitStack() as stack:
+        probes = [stack.enter_context(socket.socket()) for _ in range(count)]
         for probe in probes:
             probe.bind(("127.0.0.1", 0))
         return [int(probe.getsockname()[1]) for probe in probes]
-    finally:
-        for probe in probes:
-            probe.close()
 
 
 def tool(name: str) -> str | None:
@@ -33,40 +35,25 @@ def tool(name: str) -> str | None:
     return str(path) if path.exists() else None
 
 
-class EtcdProcess(LoggingProcess):
-    """One etcd; see ``start_etcd``."""
+needs_etcd = pytest.mark.skipif(ETCD is None, reason=NO_ETCD)
+needs_tools = pytest.mark.skipif(tool("etcd") is None, reason=NO_TOOLS)
 
-    url: str = ""
 
-    @property
-    def address(self) -> str:
-        """Host and port."""
-        return self.url.partition("://")[2]
+class EtcdProcess(ServerProcess):
+    """An etcd server, which keeps its address across restarts."""
 
-    def start(self, timeout_s: float = READY_S) -> None:
-        """Start and wait until clients are served. Raises: see ``wait_for_log``."""
-        self.spawn()
-        self.wait_for_log(lambda text: True if READY in text else None, timeout_s)
+    clean_exits = (0, -signal.SIGTERM)  # etcd re-raises the signal after shutdown.
 
-    def restart(self, *, kill: bool = False) -> None:
-        """Restart at the same address, after SIGTERM or SIGKILL."""
-        if kill:
-            self.kill()
-        else:
-            self.stop()
-        self.start()
+    def wait_ready(self, timeout_s: float = READY_S) -> None:
+        self.wait_for_log(lambda text: READY in text or None, timeout_s)
 
 
 def start_etcd(
     data_dir: Path, *, binary: str | None = ETCD, **flags: object
 ) -> EtcdProcess:
-    """Start an etcd on free ports of 127.0.0.1; use it with ``with``.
+    """Start etcd on free loopback ports; use the result as a context manager.
 
     ``binary`` is ``ETCD`` (Debian's) or ``tool("etcd")`` (3.7).
-
-    Raises:
-        RuntimeError: it exited during startup.
-        TimeoutError: it was not ready in time.
     """
     assert binary is not None, NO_ETCD
     client, peer = (f"http://127.0.0.1:{port}" for port in free_ports(2))
@@ -81,13 +68,8 @@ def start_etcd(
         "logger": "zap",
         **flags,
     }
-    command = [binary]
-    command += [f"--{name.replace('_', '-')}={v}" for name, v in options.items()]
+    command = [binary, *format_flags(**options)]
     etcd = EtcdProcess(command, data_dir.with_name(f"{data_dir.name}.log"), None)
     etcd.url = client
-    try:
-        etcd.start()
-    except BaseException:
-        etcd.kill()
-        raise
+    etcd.start()
     return etcd

@@ -1,7 +1,7 @@
 """Per-member network namespaces, for partitions and packet loss.
 
 Each member runs in a Linux network namespace attached to one bridge. Clients are on the
-bridge itself, so only ``carry`` cuts them off. Requires root and iproute2.
+bridge itself, so only ``set_forwarding`` cuts them off. Needs root and iproute2.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from typing import Self
 NO_NAMESPACES = "network namespaces need root, Linux and iproute2"
 
 
-def _run(*command: str) -> None:
-    subprocess.run(command, check=True, capture_output=True, timeout=30)
+def _run(command: str) -> None:
+    subprocess.run(command.split(), check=True, capture_output=True, timeout=30)
 
 
 def namespaces_work() -> bool:
@@ -24,10 +24,10 @@ def namespaces_work() -> bool:
         return False
     name = f"rvt{os.getpid()}"
     try:
-        _run("ip", "netns", "add", name)
-        _run("ip", "netns", "del", name)
-        _run("ip", "link", "add", name, "type", "bridge")
-        _run("ip", "link", "del", name)
+        _run(f"ip netns add {name}")
+        _run(f"ip netns del {name}")
+        _run(f"ip link add {name} type bridge")
+        _run(f"ip link del {name}")
     except (subprocess.SubprocessError, OSError):
         return False
     return True
@@ -36,45 +36,38 @@ def namespaces_work() -> bool:
 class Network:
     """The bridge and the namespaces; a context manager that removes them."""
 
-    def __init__(self, number: int = 0) -> None:
+    def __init__(self) -> None:
         pid = os.getpid()
-        self._name = f"rv{pid}{chr(97 + number)}"
+        self._name = f"rv{pid}"
         self._net = f"10.{64 + (pid >> 8) % 128}.{pid & 0xFF}"
-        self._count = number * 20
         self._hosts: list[str] = []
 
     def __enter__(self) -> Self:
-        _run("ip", "link", "add", self._name, "type", "bridge")
-        address = f"{self._net}.{self._count + 200}/24"
-        _run("ip", "addr", "add", address, "dev", self._name)
-        _run("ip", "link", "set", self._name, "up")
+        _run(f"ip link add {self._name} type bridge")
+        _run(f"ip addr add {self._net}.200/24 dev {self._name}")
+        _run(f"ip link set {self._name} up")
         return self
 
     def __exit__(self, *_: object) -> None:
         for host in self._hosts:
-            _run("ip", "netns", "del", self.namespace(host))
-        _run("ip", "link", "del", self._name)
+            _run(f"ip netns del {self.namespace(host)}")
+        _run(f"ip link del {self._name}")
 
     def host(self) -> str:
         """Create a namespace and return its address."""
-        self._count += 1
-        host = f"{self._net}.{self._count}"
+        host = f"{self._net}.{len(self._hosts) + 1}"
         namespace, veth = self.namespace(host), self._veth(host)
-        _run("ip", "netns", "add", namespace)
-        _run(
-            *("ip", "link", "add", veth, "type", "veth"),
-            *("peer", "name", "eth0", "netns", namespace),
-        )
-        _run("ip", "link", "set", veth, "master", self._name, "up")
-        inside = ("ip", "-n", namespace)
-        _run(*inside, "addr", "add", f"{host}/24", "dev", "eth0")
-        _run(*inside, "link", "set", "eth0", "up")
-        _run(*inside, "link", "set", "lo", "up")
+        _run(f"ip netns add {namespace}")
+        _run(f"ip link add {veth} type veth peer name eth0 netns {namespace}")
+        _run(f"ip link set {veth} master {self._name} up")
+        _run(f"ip -n {namespace} addr add {host}/24 dev eth0")
+        _run(f"ip -n {namespace} link set eth0 up")
+        _run(f"ip -n {namespace} link set lo up")
         self._hosts.append(host)
         return host
 
     def namespace(self, host: str) -> str:
-        """The name of an address's namespace."""
+        """Return the name of a host's namespace."""
         return f"{self._name}-{host.rpartition('.')[2]}"
 
     def _veth(self, host: str) -> str:
@@ -86,15 +79,12 @@ class Network:
 
     def block(self, source: str, target: str) -> None:
         """Drop packets from ``source`` to ``target``, in that direction only."""
-        inside = ("ip", "-n", self.namespace(source))
-        _run(*inside, "route", "add", "blackhole", f"{target}/32")
+        _run(f"ip -n {self.namespace(source)} route add blackhole {target}/32")
 
     def unblock(self, source: str, target: str) -> None:
         """Undo ``block``."""
-        inside = ("ip", "-n", self.namespace(source))
-        _run(*inside, "route", "del", "blackhole", f"{target}/32")
+        _run(f"ip -n {self.namespace(source)} route del blackhole {target}/32")
 
-    def carry(self, host: str, carried: bool) -> None:
+    def set_forwarding(self, host: str, enabled: bool) -> None:
         """Forward or silently drop all of a host's traffic; the link stays up."""
-        state = "3" if carried else "0"
-        _run("bridge", "link", "set", "dev", self._veth(host), "state", state)
+        _run(f"bridge link set dev {self._veth(host)} state {3 if enabled else 0}")

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import signal
 import subprocess
+import sys
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Self, TypeVar
+from typing import Any, Self, TypeVar
 
 READY_S = 60.0
+REVSTORE = str(Path(sys.executable).with_name("revstore"))
 STOP_S = 30.0
 POLL_S = 0.005
 
@@ -32,10 +34,23 @@ def wait_for(
         pause.wait(POLL_S)
 
 
+def run_command(*command: object, status: int = 0, **options: Any) -> str:
+    """Run a command, assert its exit status, and return its standard output."""
+    arguments = list(map(str, command))
+    result = subprocess.run(arguments, capture_output=True, text=True, **options)
+    assert result.returncode == status, (command, result.stderr)
+    return str(result.stdout)
+
+
+def format_flags(**flags: object) -> list[str]:
+    """Turn keyword arguments into ``--flag-name=value`` strings."""
+    return [f"--{name.replace('_', '-')}={value}" for name, value in flags.items()]
+
+
 class LoggingProcess:
     """A restartable command whose runs all append to one log file.
 
-    A context manager: the process is killed at the end if it still runs.
+    When used as a context manager, it kills the process on exit.
     """
 
     def __init__(
@@ -64,7 +79,7 @@ class LoggingProcess:
 
     @property
     def pid(self) -> int:
-        """The process id of the current or last run."""
+        """The PID of the current or last run."""
         assert self._process is not None
         return self._process.pid
 
@@ -100,7 +115,7 @@ class LoggingProcess:
             result = find(self.run_log_text)
             if result is None and exited:
                 raise RuntimeError(
-                    f"{self.command[:2]} ended with status {self.returncode}:\n"
+                    f"{self.command[:2]} exited with status {self.returncode}:\n"
                     f"{self.run_log_text[-4000:]}"
                 )
             return result
@@ -109,6 +124,11 @@ class LoggingProcess:
             return wait_for(poll, f"{self.command[:2]} ready", timeout_s)
         except TimeoutError as exc:
             raise TimeoutError(f"{exc}:\n{self.run_log_text[-4000:]}") from exc
+
+    def wait(self) -> int:
+        """Wait for the process to exit on its own, and return the exit status."""
+        assert self._process is not None
+        return self._process.wait(READY_S)
 
     def stop(self, timeout_s: float = STOP_S) -> int:
         """Send SIGTERM and return the exit status. Raises: TimeoutExpired."""

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import json
 import os
-import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from tests.support.process import READY_S, LoggingProcess
+from tests.support.process import READY_S, REVSTORE, LoggingProcess, format_flags
 
 READY = "ready to serve client requests"
 ANY_PORT = "http://127.0.0.1:0"
@@ -19,10 +18,11 @@ SEGMENT_BYTES = 4 * 1024**2
 class ServerProcess(LoggingProcess):
     """A single-member server on its own port; see ``start_server``."""
 
+    clean_exits: tuple[int, ...] = (0,)
     url: str = ""
     """Where the current run listens, like ``http://127.0.0.1:45678``."""
     ready: Mapping[str, Any] = {}
-    """The fields of the current run's line "ready to serve client requests"."""
+    """The fields from the current run's "ready" log line."""
 
     @property
     def address(self) -> str:
@@ -30,30 +30,30 @@ class ServerProcess(LoggingProcess):
         return self.url.partition("://")[2]
 
     def start(self, timeout_s: float = READY_S) -> None:
-        """Start and wait until clients are served. Raises: see ``wait_for_log``."""
+        """Start the server and wait until it is ready, killing it on failure."""
         self.spawn()
+        try:
+            self.wait_ready(timeout_s)
+        except BaseException:
+            self.kill()
+            raise
+
+    def wait_ready(self, timeout_s: float = READY_S) -> None:
+        """Wait until a spawned server accepts clients."""
         self.ready = self.wait_for_log(ready_line, timeout_s)
         self.url = str(self.ready["addresses"][0])
 
     def restart(self, *, kill: bool = False) -> None:
-        """Restart after SIGTERM or SIGKILL; the port may change.
-
-        Raises:
-            AssertionError: the server did not exit cleanly on SIGTERM.
-        """
+        """Restart after a clean shutdown or a SIGKILL; the port may change."""
         status = self.kill() if kill else self.stop()
-        assert kill or status == 0, self.run_log_text[-4000:]
+        assert kill or status in self.clean_exits, self.run_log_text[-4000:]
         self.start()
 
 
 def ready_line(text: str) -> Mapping[str, Any] | None:
     """Return the fields of the "ready" log line, or None if not logged yet."""
     complete = text.rpartition("\n")[0].splitlines()
-    for line in complete:
-        if READY in line:
-            fields: dict[str, Any] = json.loads(line)
-            return fields
-    return None
+    return next((json.loads(line) for line in complete if READY in line), None)
 
 
 def start_server(
@@ -66,15 +66,10 @@ def start_server(
     prefix: Sequence[str] = (),
     **flags: object,
 ) -> ServerProcess:
-    """Start a server on a free port of 127.0.0.1; use it as a context manager.
+    """Start a server on a free loopback port; use the result as a context manager.
 
-    ``flags`` are those of ``revstore serve`` with ``_`` for ``-``; ``settings`` are
-    values of ``--set``; ``env`` is added to this process's environment; ``prefix``
-    is a command that runs the server, such as ``nice``.
-
-    Raises:
-        RuntimeError: the server exited during startup.
-        TimeoutError: it was not ready in time.
+    ``flags`` are ``revstore serve`` flags and ``settings`` are ``--set`` values.
+    ``env`` extends the environment. ``prefix`` is a wrapper command such as ``nice``.
     """
     options: dict[str, object] = {
         "data_dir": data_dir,
@@ -84,20 +79,11 @@ def start_server(
         "listen_peer_urls": ANY_PORT,
         **flags,
     }
-    command = [*prefix, str(Path(sys.executable).with_name("revstore")), "serve"]
-    command += [f"--{name.replace('_', '-')}={_text(v)}" for name, v in options.items()]
+    command = [*prefix, REVSTORE, "serve", *format_flags(**options)]
     if "wal" not in options:
         command.append(f"--set=segment.segment_bytes={SEGMENT_BYTES}")
     command += [f"--set={setting}" for setting in settings]
     log = log_path or data_dir.with_name(f"{data_dir.name}.log")
     server = ServerProcess(command, log, None if env is None else {**os.environ, **env})
-    try:
-        server.start()
-    except BaseException:
-        server.kill()
-        raise
+    server.start()
     return server
-
-
-def _text(value: object) -> str:
-    return str(value).lower() if isinstance(value, bool) else str(value)

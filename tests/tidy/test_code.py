@@ -92,13 +92,9 @@ def test_tests_do_not_sleep() -> None:
     offenders = [
         f"{relative(path)}:{node.lineno}"
         for path in python_files()
-        if relative(path).startswith("tests/")
+        if relative(path).startswith("tests/") and "sleep" in path.read_text()
         for node in ast.walk(tree(path))
-        if isinstance(node, ast.Call)
-        and isinstance(node.func, ast.Attribute)
-        and node.func.attr == "sleep"
-        and isinstance(node.func.value, ast.Name)
-        and node.func.value.id == "time"
+        if isinstance(node, ast.Call) and ast.unparse(node.func) == "time.sleep"
     ]
     assert not offenders, offenders
 
@@ -119,21 +115,13 @@ def test_type_ignores_give_their_reason() -> None:
 
 def test_interfaces_document_their_exceptions() -> None:
     """Every abstract interface method has a "Raises:" section."""
-    undocumented = []
-    for path in source_files():
-        if "revstore/interfaces/" not in relative(path):
-            continue
-        for node in ast.walk(tree(path)):
-            if not isinstance(node, ast.ClassDef):
-                continue
-            for item in node.body:
-                if not isinstance(item, ast.FunctionDef) or item.name.startswith("_"):
-                    continue
-                decorators = {
-                    ast.unparse(decorator) for decorator in item.decorator_list
-                }
-                if "abstractmethod" not in decorators:
-                    continue
-                if "Raises:" not in (ast.get_docstring(item) or ""):
-                    undocumented.append(f"{relative(path)}:{item.lineno} {item.name}")
+    undocumented = [
+        f"{relative(path)}:{node.lineno} {node.name}"
+        for path in source_files()
+        if "revstore/interfaces/" in relative(path)
+        for node in _functions(path)
+        if isinstance(node, ast.FunctionDef) and not node.name.startswith("_")
+        if "abstractmethod" in map(ast.unparse, node.decorator_list)
+        if "Raises:" not in (ast.get_docstring(node) or "")
+    ]
     assert not undocumented, undocumented

@@ -1,21 +1,21 @@
-"""Loads a database with etcd's schema into a backend.
+"""Loads a database with etcd's schema into an empty backend.
 
-``load_log`` writes the log of changes first. Then the backend can be opened as a store,
-for the rest: ``load_parts`` adds what every restored member needs, and ``load_members``
-adds the old membership.
+The caller must flush the resulting store. Every function raises CorruptionError if the
+database is damaged, and StorageError if I/O fails.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from contextlib import closing
 
 import msgspec
 from google.protobuf.message import DecodeError
 
 from revstore.backup import schema
 from revstore.backup.bolt.reader import BoltFile
-from revstore.backup.file import Progress, ignore
+from revstore.backup.file import Progress, no_progress
 from revstore.errors import CorruptionError, FormatError
 from revstore.interfaces.backend import Backend, Pair
 from revstore.interfaces.consensus import ConfChange, ConfChangeSingle, ConfChangeType
@@ -35,97 +35,69 @@ _FLUSH_ROWS = 50_000
 
 
 def read_state(database: BoltFile) -> StoreState:
-    """Read the state from the ``meta`` bucket; the last log row gives the revision.
+    """Read the ``meta`` bucket. Raises FormatError for an unsupported etcd version.
 
-    Raises:
-        CorruptionError: the bucket is missing or damaged.
-        FormatError: the etcd version is not supported.
+    The current revision is not included; it comes from the last history row.
     """
     if schema.KEY not in database.buckets or schema.META not in database.buckets:
         raise CorruptionError(
             "this is a bbolt database, but not from etcd v3: it has the buckets "
             f"{[name.decode(errors='replace') for name in database.buckets]}"
         )
-    meta = {key: row for part in database.rows(schema.META) for key, row in part}
+    meta = dict(_rows(database, schema.META))
     version = meta.get(schema.STORAGE_VERSION, b"3.5").decode(errors="replace")
     if not version.startswith("3."):
-        raise FormatError(
-            f"the database has etcd's schema {version}; this revstore reads 3.x"
-        )
-    finished = _main(meta.get(schema.FINISHED))
-    compacted = max(_main(meta.get(schema.SCHEDULED)), finished)
+        raise FormatError(f"the database uses etcd schema {version}, not 3.x")
+    finished = _main_revision(meta.get(schema.FINISHED))
+    compacted = max(_main_revision(meta.get(schema.SCHEDULED)), finished)
     return StoreState(
         applied_index=int.from_bytes(meta.get(schema.INDEX, b""), "big"),
         applied_term=int.from_bytes(meta.get(schema.TERM, b""), "big"),
         compact_revision=compacted,
         finished=finished,
         pending=((finished, compacted),) if compacted > finished else (),
-        # Some rows may be deleted already, so this hash is unknown.
+        # Some rows may already be deleted, so this hash is unknown.
         deleting=compacted > finished,
     )
 
 
-def _main(row: bytes | None) -> int:
+def _main_revision(row: bytes | None) -> int:
     return -1 if row is None else split_log_key(row)[0]
 
 
-def load_log(
-    database: BoltFile, backend: Backend, progress: Progress, bump_revision: int = 0
-) -> None:
-    """Load the log of changes into an empty backend.
+def load_history(
+    batches: Iterable[list[Pair]],
+    state: StoreState,
+    backend: Backend,
+    progress: Progress,
+    bump_revision: int = 0,
+) -> Store:
+    """Load the revision history, and open the backend as a store.
 
-    ``bump_revision`` is added to the newest revision, and everything before the new
-    revision counts as compacted.
-
-    Raises:
-        CorruptionError: the database is damaged.
-        StorageError: the database cannot be read, or the backend not written.
+    ``bump_revision`` advances the revision and marks everything before it as compacted.
     """
-    state = read_state(database)
-    loader = LogLoader(backend)
-    try:
-        for rows in database.rows(schema.KEY):
+    with closing(LogLoader(backend)) as loader:
+        for rows in batches:
             loader.add(rows)
             progress(sum(len(key) + len(row) for key, row in rows))
         if bump_revision:
-            before = state.compact_revision
-            newest = max(loader.revision, before, 1) + bump_revision
-            # As in etcdutl, an empty row represents the new revision.
-            loader.add([(log_key(newest, 0, False), b"")])
+            old = state.compact_revision
+            new = max(loader.revision, old, 1) + bump_revision
+            # As in etcdutl, an empty row stands in for the new revision.
+            loader.add([(log_key(new, 0, False), b"")])
             state = msgspec.structs.replace(
-                state,
-                compact_revision=newest,
-                pending=((before, newest),),
-                deleting=True,
+                state, compact_revision=new, pending=((old, new),), deleting=True
             )
         loader.finish(state)
-    finally:
-        loader.close()
+    return Store(backend)
 
 
-def load_member(
-    database: BoltFile, backend: Backend, progress: Progress = ignore
+def load_store(
+    database: BoltFile, backend: Backend, progress: Progress, bump_revision: int = 0
 ) -> Store:
-    """Load all data of a member into an empty backend; the caller must flush the store.
-
-    Raises:
-        CorruptionError: the database is damaged.
-        StorageError: the database cannot be read, or the backend not written.
-    """
-    load_log(database, backend, progress)
-    store = Store(backend)
-    load_parts(database, store)
-    load_members(database, store)
-    return store
-
-
-def load_parts(database: BoltFile, store: Store) -> None:
-    """Add leases, alarms, users and roles.
-
-    Raises:
-        CorruptionError: the database is damaged.
-        StorageError: the database cannot be read, or the backend not written.
-    """
+    """Load everything but the membership: history, leases, alarms, users and roles."""
+    state, history = read_state(database), database.rows(schema.KEY)
+    store = load_history(history, state, backend, progress, bump_revision)
     try:
         for count, (_, row) in enumerate(_rows(database, schema.LEASES), start=1):
             lease = Lease.FromString(row)
@@ -135,15 +107,13 @@ def load_parts(database: BoltFile, store: Store) -> None:
         alarms = Alarms(store)
         for key, _ in _rows(database, schema.ALARM):
             alarm = rpc_pb2.AlarmMember.FromString(key)
-            activate = rpc_pb2.AlarmRequest.ACTIVATE
-            alarms.apply(
-                rpc_pb2.AlarmRequest(
-                    action=activate, memberID=alarm.memberID, alarm=alarm.alarm
-                )
-            )
+            request = rpc_pb2.AlarmRequest(memberID=alarm.memberID, alarm=alarm.alarm)
+            request.action = rpc_pb2.AlarmRequest.ACTIVATE
+            alarms.apply(request)
         _load_auth(database, store)
     except DecodeError as exc:
-        raise CorruptionError(f"a row of the snapshot cannot be read: {exc}") from exc
+        raise CorruptionError(f"the snapshot has a malformed row: {exc}") from exc
+    return store
 
 
 def _load_auth(database: BoltFile, store: Store) -> None:
@@ -161,23 +131,23 @@ def _load_auth(database: BoltFile, store: Store) -> None:
         auth.bump()  # This also stores the revision.
 
 
-def load_members(database: BoltFile, store: Store) -> None:
-    """Add the old membership.
+def add_member(cluster: Cluster, context: bytes) -> None:
+    """Add a member described in etcd's JSON format."""
+    if (member := parse_member_context(context)) is not None:
+        learner = member.raft_attributes.is_learner
+        kind = ConfChangeType.ADD_LEARNER_NODE if learner else ConfChangeType.ADD_NODE
+        step = ConfChangeSingle(kind, member.ID)
+        cluster.apply_change(ConfChange((step,), context=context))
 
-    Raises:
-        CorruptionError: the database is damaged.
-        StorageError: the database cannot be read, or the backend not written.
-    """
+
+def load_member(
+    database: BoltFile, backend: Backend, progress: Progress = no_progress
+) -> Store:
+    """Load all of a member's data, including the cluster membership."""
+    store = load_store(database, backend, progress)
     cluster = Cluster(store)
     for _, row in _rows(database, schema.MEMBERS):
-        member = parse_member_context(row)
-        if member is not None:
-            learner = member.raft_attributes.is_learner
-            kind = (
-                ConfChangeType.ADD_LEARNER_NODE if learner else ConfChangeType.ADD_NODE
-            )
-            step = ConfChangeSingle(kind, member.ID)
-            cluster.apply_change(ConfChange((step,), context=row))
+        add_member(cluster, row)
     for key, _ in _rows(database, schema.REMOVED):
         step = ConfChangeSingle(ConfChangeType.REMOVE_NODE, int(key, 16))
         cluster.apply_change(ConfChange((step,)))
@@ -186,7 +156,7 @@ def load_members(database: BoltFile, store: Store) -> None:
         cluster.set_version(rows[schema.VERSION].decode())
     stored = dict(_rows(database, schema.META)).get(schema.CONF_STATE)
     if stored is not None:
-        conf = decode_conf_state(stored)
+        conf = _decode_conf_state(stored)
     else:
         # etcd 3.4 does not store the ConfState.
         learners = {m.ID: m.raft_attributes.is_learner for m in cluster.members()}
@@ -195,25 +165,18 @@ def load_members(database: BoltFile, store: Store) -> None:
             tuple(member for member, is_learner in learners.items() if is_learner),
         )
     cluster.set_conf_state(conf)
+    return store
 
 
-def decode_conf_state(row: bytes) -> ConfState:
-    """Decode a ConfState from etcd's JSON.
-
-    Raises:
-        CorruptionError: it cannot be read.
-    """
+def _decode_conf_state(row: bytes) -> ConfState:
     try:
         fields = json.loads(row)
-        names = ("voters", "learners", "voters_outgoing", "learners_next")
-        groups = {name: tuple(sorted(fields.get(name) or ())) for name in names}
+        groups = {key: sorted(fields.get(key) or ()) for key in schema.CONF_STATE_LISTS}
         return msgspec.convert(
             {**groups, "auto_leave": bool(fields.get("auto_leave"))}, ConfState
         )
     except (ValueError, AttributeError, TypeError) as exc:
-        raise CorruptionError(
-            f"the snapshot's confState cannot be read: {exc}"
-        ) from exc
+        raise CorruptionError(f"malformed confState in snapshot: {exc}") from exc
 
 
 def _rows(database: BoltFile, bucket: bytes) -> Iterator[Pair]:

@@ -15,24 +15,24 @@ from revstore.replica.snapshot_inbox import FileSpool
 
 DIGEST_BYTES = 32
 BLOCK_BYTES = 512
-"""Databases are a multiple of this, so the remainder shows if there is a checksum."""
+"""Database sizes are multiples of this, so a remainder indicates a checksum."""
 PIECE_BYTES = 1 << 20
 
 Progress = Callable[[int], None]
-"""Callback that gets the number of bytes processed since the last call."""
+"""Called with the number of bytes processed since the last call."""
 
 
-def ignore(size: int) -> None:
+def no_progress(size: int) -> None:
     """A progress callback that does nothing."""
 
 
 def open_snapshot(
-    path: Path, *, skip_hash_check: bool = False, progress: Progress = ignore
+    path: Path, *, skip_hash_check: bool = False, progress: Progress = no_progress
 ) -> BoltFile:
     """Verify a backup file and open its database.
 
     Raises:
-        CorruptionError: it is truncated, damaged, or not a backup; see the message.
+        CorruptionError: it is truncated, damaged, or not a backup.
         StorageError: it cannot be read.
     """
     try:
@@ -48,9 +48,9 @@ def open_snapshot(
         if not has_digest:
             raise CorruptionError(
                 f"{path} has no checksum at the end: it is a database from a data "
-                "directory, or a part of a snapshot. Save it again with 'etcdctl "
+                "directory, or a partial snapshot. Save it again with 'etcdctl "
                 "snapshot save'; if you are sure that it was copied while no server "
-                "ran, use --skip-hash-check"
+                "was running, use --skip-hash-check"
             )
         _check_digest(path, size - DIGEST_BYTES, progress)
     except BaseException:
@@ -63,10 +63,10 @@ def _check_digest(path: Path, size: int, progress: Progress) -> None:
     digest = hashlib.sha256()
     try:
         with path.open("rb") as file:
-            left = size
-            while left and (piece := file.read(min(left, PIECE_BYTES))):
+            remaining = size
+            while remaining and (piece := file.read(min(remaining, PIECE_BYTES))):
                 digest.update(piece)
-                left -= len(piece)
+                remaining -= len(piece)
                 progress(len(piece))
             expected = file.read()
     except OSError as exc:
@@ -79,10 +79,9 @@ def _check_digest(path: Path, size: int, progress: Progress) -> None:
 
 
 def new_snapshot(path: AnyPath) -> FileSpool:
-    """Create a file that gets its name on ``commit``, when it is complete and durable.
+    """Create a temporary file that atomically replaces ``path`` on ``commit``.
 
-    Until then an older file with that name is kept. Only the owner can read the new
-    file, because it contains password hashes.
+    Only the owner can read it, because it contains password hashes.
 
     Raises:
         StorageError: it cannot be created.

@@ -2,7 +2,7 @@
 
 ::
 
-    key               the log of changes, as in ``mvcc.log``
+    key               the revision history, as in ``mvcc.log``
     meta              consistent_index, term, finishedCompactRev, scheduledCompactRev,
                       confState (JSON), storageVersion
     lease             id (8, big endian) -> leasepb.Lease
@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from revstore.backup.bolt.writer import Rows
 from revstore.interfaces.backend import Pair
@@ -27,12 +27,10 @@ from revstore.state.apply.alarms import Alarms
 from revstore.state.apply.cluster import Cluster, member_context
 from revstore.state.auth.state import AuthState
 from revstore.state.mvcc.state import StoreState
+from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import LEASE, lease_of_prefix, log_key
 from revstore.state.mvcc.transfer import StoreView
 from revstore.types import ConfState
-
-if TYPE_CHECKING:
-    from revstore.state.mvcc.store import Store
 
 KEY, META, LEASES, ALARM = b"key", b"meta", b"lease", b"alarm"
 AUTH, USERS, ROLES = b"auth", b"authUsers", b"authRoles"
@@ -44,27 +42,24 @@ CONF_STATE, STORAGE_VERSION = b"confState", b"storageVersion"
 ENABLED, REVISION = b"authEnabled", b"authRevision"
 VERSION, DOWNGRADE = b"clusterVersion", b"downgrade"
 
+CONF_STATE_LISTS = ("voters", "learners", "voters_outgoing", "learners_next")
 SCHEMA_VERSION = "3.6.0"
 """Value of ``storageVersion``: the oldest etcd that can open the file. etcd 3.7 has the
 same schema and updates the number itself."""
 
 
-def buckets_of(view: StoreView) -> dict[bytes, Rows]:
-    """Return a store's contents as etcd buckets.
-
-    Raises:
-        StorageError: the engine failed.
-    """
-    rows = cast("Store", view)  # The rows are only read here.
+def export_buckets(view: StoreView) -> dict[bytes, Rows]:
+    """Return a store's contents as etcd buckets."""
+    rows = cast("Store", view)  # Safe because we only read.
     cluster = Cluster(rows)
     auth = AuthState(rows)
     small: dict[bytes, Iterable[Pair]] = {
         META: _meta(view.state, cluster.conf_state()),
         LEASES: (
-            (number(lease_of_prefix(key)), row) for key, row in view.system_scan(LEASE)
+            (_uint64(lease_of_prefix(key)), row) for key, row in view.system_scan(LEASE)
         ),
         ALARM: ((alarm.SerializeToString(), b"") for alarm in Alarms(rows).members()),
-        AUTH: [(ENABLED, bytes((auth.enabled,))), (REVISION, number(auth.revision))],
+        AUTH: [(ENABLED, bytes((auth.enabled,))), (REVISION, _uint64(auth.revision))],
         USERS: ((user.name, user.SerializeToString()) for user in auth.users.values()),
         ROLES: ((role.name, role.SerializeToString()) for role in auth.roles.values()),
         MEMBERS: (
@@ -81,19 +76,21 @@ def _constant(rows: list[Pair]) -> Rows:
     return lambda: [rows] if rows else []
 
 
-def number(value: int) -> bytes:
-    """Encode a number as etcd does; negative ones in two's complement."""
+def _uint64(value: int) -> bytes:
+    """Encode as etcd does: big-endian, in two's complement if negative."""
     return (value & (1 << 64) - 1).to_bytes(8, "big")
 
 
 def _meta(state: StoreState, conf: ConfState | None) -> list[Pair]:
     rows = [
-        (INDEX, number(state.applied_index)),
-        (TERM, number(state.applied_term)),
+        (INDEX, _uint64(state.applied_index)),
+        (TERM, _uint64(state.applied_term)),
         (STORAGE_VERSION, SCHEMA_VERSION.encode()),
     ]
     if conf is not None:
-        rows.append((CONF_STATE, encode_conf_state(conf)))
+        fields = {key: ids for key in CONF_STATE_LISTS if (ids := getattr(conf, key))}
+        fields["auto_leave"] = conf.auto_leave
+        rows.append((CONF_STATE, json.dumps(fields).encode()))
     if state.finished > 0:
         rows.append((FINISHED, log_key(state.finished, 0, False)))
     if state.compact_revision > 0:
@@ -109,15 +106,3 @@ def _cluster(cluster: Cluster) -> list[Pair]:
         fields = {"target-version": target, "enabled": True}
         rows.append((DOWNGRADE, json.dumps(fields).encode()))
     return rows
-
-
-def encode_conf_state(conf: ConfState) -> bytes:
-    """Encode a ConfState as etcd's JSON."""
-    fields = {
-        "voters": conf.voters,
-        "learners": conf.learners,
-        "voters_outgoing": conf.voters_outgoing,
-        "learners_next": conf.learners_next,
-    }
-    present: dict[str, object] = {name: ids for name, ids in fields.items() if ids}
-    return json.dumps({**present, "auto_leave": conf.auto_leave}).encode()

@@ -2,9 +2,8 @@
 
 Invariants:
 
-1. The backup has the state at one point in time. Writes, flushes and compactions
-   continue.
-2. Memory is limited to a few rows, and nothing is written to the local disk. So a store
+1. The backup is a point-in-time copy; writes, flushes and compactions continue.
+2. Only a few rows are held in memory and nothing is written locally, so a store
    whose disk is full can still be backed up.
 3. Steps may run on any thread, one at a time. They release the GIL after each list of
    rows; otherwise Python would switch threads only every 5 ms, delaying every event
@@ -19,7 +18,7 @@ from time import sleep
 
 from revstore.backup.bolt.writer import DatabaseWriter
 from revstore.backup.file import DIGEST_BYTES, new_snapshot
-from revstore.backup.schema import buckets_of
+from revstore.backup.schema import export_buckets
 from revstore.common.paths import AnyPath
 from revstore.interfaces.backend import Snapshot
 from revstore.state.mvcc.transfer import StoreView
@@ -40,41 +39,39 @@ class Backup:
     def steps(self) -> Iterator[bytes]:
         """Yield the file in pieces, each after a bounded amount of work.
 
-        The first pieces are empty, while the size of the file is computed. The last one
-        is the SHA-256 of all others.
+        The first pieces are empty, while the file size is being computed. The last one
+        is the SHA-256 of everything before it.
 
         Raises:
-            StorageError: the engine failed.
+            StorageError: the backend failed.
         """
-        database = DatabaseWriter(buckets_of(StoreView(self._snapshot)))
+        database = DatabaseWriter(export_buckets(StoreView(self._snapshot)))
         for count, _ in enumerate(database.measure()):
             sleep(0)
             if count % STEP_LISTS == 0:
                 yield b""
         self.size_bytes = database.size_bytes
         digest = hashlib.sha256()
-        pending: list[bytes] = []
-        size = 0
+        buffer = bytearray()
         for piece in database.pieces():
             sleep(0)
-            pending.append(piece)
-            size += len(piece)
-            if size >= STEP_BYTES:
-                digest.update(data := b"".join(pending))
-                yield data
-                pending, size = [], 0
-        digest.update(data := b"".join(pending))
-        yield data
+            buffer += piece
+            if len(buffer) >= STEP_BYTES:
+                digest.update(buffer)
+                yield bytes(buffer)
+                buffer.clear()
+        digest.update(buffer)
+        yield bytes(buffer)
         yield digest.digest()
 
 
 def save_steps(snapshot: Snapshot, path: AnyPath) -> Generator[int, None, None]:
     """Write a backup file; yield 0 after each step, and the file's size at the end.
 
-    The file gets its name when it is complete and durable.
+    The file appears at ``path`` only once it is complete and durable.
 
     Raises:
-        StorageError: the engine failed, or the file cannot be written.
+        StorageError: the backend failed, or the file cannot be written.
     """
     backup = Backup(snapshot)
     spool = new_snapshot(path)

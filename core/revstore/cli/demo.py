@@ -1,55 +1,181 @@
-"""Command ``revstore demo``, which runs a local cluster."""
+"""``revstore demo``: run a local cluster, and clean up after it."""
 
 from __future__ import annotations
+
+import asyncio
+import signal
+import sys
+import time
+from contextlib import AsyncExitStack, nullcontext, suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import click
 
 from revstore.cli import output
+from revstore.errors import ConfigError, RevstoreError
+from revstore.interfaces.channel import ChannelOptions
+from revstore.interfaces.transport import Transport
+from revstore.library.methods import STATUS
+from revstore.plugin.manager import PluginManager
+from revstore.proto import rpc_pb2
+
+PORT_STEP = 10_000
+POLL_INTERVAL_S = 0.5
+STOP_TIMEOUT_S = 20.0
+START_TIMEOUT_S = 60.0
 
 
-@click.command()
-@click.option(
-    "--backends",
-    default="lmdb,rocksdb,lmdb",
-    show_default=True,
-    help="Comma-separated backends, one for each member.",
-)
-@click.option(
-    "--data-dir",
-    default="",
-    help="Directory for the data (default: temporary, removed at exit).",
-)
+@click.command(context_settings={"show_default": True})
+@click.option("--backends", default="lmdb,rocksdb,lmdb", help="One backend per member.")
+@click.option("--data-dir", help="Data directory (default: a temporary directory).")
 @click.option(
     "--port",
     default=2379,
-    show_default=True,
     type=click.IntRange(1024, 20000),
-    help="Client port of the first member; 10000 higher for each further member.",
+    help="The first member's client port; each additional member adds 10000.",
 )
-@click.option(
-    "--host", default="127.0.0.1", show_default=True, help="Address to listen on."
-)
-@click.option(
-    "--peer-transport",
-    default="tcp",
-    show_default=True,
-    help="Transport plugin for connections between members.",
-)
+@click.option("--host", default="127.0.0.1", help="Address to listen on.")
+@click.option("--peer-transport", default="tcp", help="Transport between members.")
 def demo(
-    backends: str, data_dir: str, port: int, host: str, peer_transport: str
+    backends: str, data_dir: str | None, port: int, host: str, peer_transport: str
 ) -> int:
-    """Run a cluster of several members on this machine until Ctrl-C.
+    """Run a multi-member cluster on this machine until Ctrl-C.
 
-    Each member is a separate process with its own backend. The output shows commands
+    Each member is a separate process with its own backend. The output suggests commands
     to try in a second terminal.
     """
-    from revstore.cli.demo_cluster import DemoCluster, run
-
     names = [name.strip() for name in backends.split(",") if name.strip()]
-    if not names or len(names) > 5:
-        raise click.UsageError(
-            f"--backends {backends!r} names {len(names)} members; name one to five, "
-            "for example lmdb,rocksdb,lmdb"
-        )
-    cluster = DemoCluster(names, data_dir, host, port, peer_transport)
-    return run(cluster, output.line)
+    if not 1 <= len(names) <= 5:
+        raise click.UsageError("--backends needs one to five comma-separated backends")
+    plugins = PluginManager()
+    for name in names:
+        plugins.find("backend", name)
+    if not plugins.find("transport", peer_transport).capabilities.peers:
+        raise ConfigError(f"transport {peer_transport!r} does not support peers")
+    with (
+        nullcontext(data_dir)
+        if data_dir
+        else TemporaryDirectory(prefix="revstore-demo-")
+    ) as root:
+        Path(root).mkdir(parents=True, exist_ok=True)
+        members = [
+            DemoMember(Path(root, f"m{n + 1}"), backend, host, port + PORT_STEP * n)
+            for n, backend in enumerate(names)
+        ]
+        return asyncio.run(_run(members, peer_transport, plugins))
+
+
+class DemoMember:
+    """A server process, and a channel for polling its status."""
+
+    def __init__(self, data_dir: Path, backend: str, host: str, port: int) -> None:
+        self.name = data_dir.name
+        self.backend = backend
+        self.data_dir = data_dir
+        self.log_path = data_dir.with_suffix(".log")
+        self.client_url = f"http://{host}:{port}"
+        self.tcp_url = f"tcp://{host}:{port - 1}"
+        self.peer_url = f"http://{host}:{port + 1}"
+
+    async def start(self, transport: Transport, cluster_flags: list[str]) -> None:
+        self._channel = transport.open_channel(self.tcp_url, ChannelOptions())
+        command = [
+            *(sys.executable, "-m", "revstore", "serve", *cluster_flags),
+            f"--name={self.name}",
+            f"--data-dir={self.data_dir}",
+            f"--backend={self.backend}",
+            f"--listen-client-urls={self.client_url},{self.tcp_url}",
+            f"--listen-peer-urls={self.peer_url}",
+            f"--initial-advertise-peer-urls={self.peer_url}",
+        ]
+        with self.log_path.open("ab") as log:
+            # A new session shields members from Ctrl-C, so we can stop them one by one.
+            self.process = await asyncio.create_subprocess_exec(
+                *command, stdout=log, stderr=log, start_new_session=True
+            )
+
+    async def status(self) -> rpc_pb2.StatusResponse | None:
+        """Return the member's status, or None if it does not respond."""
+        try:
+            data = await self._channel.unary(
+                STATUS.path, b"", timeout_s=POLL_INTERVAL_S
+            )
+        except RevstoreError:
+            return None
+        return STATUS.response.FromString(data)
+
+    async def stop(self) -> None:
+        await self._channel.close()
+        if self.process.returncode is None:
+            self.process.terminate()
+            try:
+                await asyncio.wait_for(self.process.wait(), STOP_TIMEOUT_S)
+            except TimeoutError:
+                self.process.kill()
+                await self.process.wait()
+
+
+async def _run(
+    members: list[DemoMember], peer_transport: str, plugins: PluginManager
+) -> int:
+    stop = asyncio.Event()
+    for number in (signal.SIGINT, signal.SIGTERM):
+        asyncio.get_running_loop().add_signal_handler(number, stop.set)
+    flags = [
+        f"--initial-cluster={','.join(f'{m.name}={m.peer_url}' for m in members)}",
+        "--initial-cluster-token=revstore-demo",
+        f"--peer-transport={peer_transport}",
+        "--log-format=console",
+    ]
+    async with AsyncExitStack() as stack:
+        stack.callback(click.echo, "all members have stopped")
+        for member in members:
+            await member.start(plugins.make_transport("tcp", {}), flags)
+            stack.push_async_callback(member.stop)
+        stack.callback(click.echo, "stopping ...")
+        return await _monitor(members, stop)
+
+
+async def _monitor(members: list[DemoMember], stop: asyncio.Event) -> int:
+    """Report startup, new leaders and exits until stopped; return the exit code."""
+    deadline = time.monotonic() + START_TIMEOUT_S
+    running, ready, leader = list(members), False, 0
+    while not stop.is_set():
+        for member in [m for m in running if m.process.returncode is not None]:
+            running.remove(member)
+            click.echo(f"{member.name} exited with status {member.process.returncode}")
+            if not ready:
+                log = member.log_path.read_text(errors="replace").splitlines()
+                click.echo("\n".join(f"    {line}" for line in log[-5:]))
+            if not ready or not running:
+                return output.FAILURE
+        responses = await asyncio.gather(*(member.status() for member in running))
+        statuses = {m.name: r for m, r in zip(running, responses, strict=True) if r}
+        if not ready and len(statuses) == len(members):
+            ready = True
+            _print_instructions(members)
+        if not ready and time.monotonic() > deadline:
+            logs = ", ".join(str(member.log_path) for member in members)
+            click.echo(f"the members did not start in time; see {logs}")
+            return output.FAILURE
+        latest = max(statuses.values(), key=lambda each: each.raftTerm, default=None)
+        if ready and latest is not None and latest.leader not in (0, leader):
+            leader = latest.leader
+            names = {status.header.member_id: name for name, status in statuses.items()}
+            name = names.get(leader, f"{leader:x}")
+            click.echo(f"{name} is the leader for term {latest.raftTerm}")
+        with suppress(TimeoutError):
+            await asyncio.wait_for(stop.wait(), POLL_INTERVAL_S)
+    return output.OK
+
+
+def _print_instructions(members: list[DemoMember]) -> None:
+    for member in members:
+        urls = f"{member.client_url}  {member.tcp_url}"
+        click.echo(f"{member.name}  {member.backend:8}  {urls}  log {member.log_path}")
+    endpoints = ",".join(member.client_url for member in members)
+    click.echo(f"\ntry:  export ETCDCTL_API=3 ENDPOINTS={endpoints}")
+    click.echo("      etcdctl --endpoints $ENDPOINTS put hello world")
+    click.echo("      etcdctl --endpoints $ENDPOINTS endpoint status -w table")
+    click.echo("press Ctrl-C to stop\n")

@@ -1,13 +1,8 @@
-"""Entry point of the command ``revstore``.
-
-Invariants:
-
-1. Only click is imported at the top; each command imports what it needs.
-2. The exit code is 0 for success, 1 for failure and 2 for incorrect usage.
-"""
+"""Entry point for the ``revstore`` command. Heavy imports are left to subcommands."""
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
@@ -25,28 +20,26 @@ _COMMANDS: dict[str, tuple[str, str]] = {
     "demo": ("demo:demo", "Run a local cluster to try revstore."),
     "ctl": ("ctl:ctl", "Read, write and manage a cluster."),
     "restore": ("offline:restore", "Create a data directory from a snapshot."),
-    "migrate": ("offline:migrate", "Convert the data of etcd or of another backend."),
-    "config": ("config:config", "Check and show the configuration."),
+    "migrate": ("offline:migrate", "Convert data from etcd or another backend."),
+    "config": ("serve:config", "Check and show the configuration."),
     "plugins": ("plugins:plugins", "List, check and create plugins."),
-    "version": ("version:version", "Print the versions."),
+    "version": ("version:version", "Print version information."),
 }
-"""Module and function of each command, and its summary."""
 
 
 def _plugin_commands() -> dict[str, Command]:
     from revstore.plugin.commands import find_commands
 
     commands, problems = find_commands()
-    for problem in problems:
-        output.warn(problem)
+    output.warn(*problems)
     return commands
 
 
 def _print_version(ctx: click.Context, param: click.Parameter, value: bool) -> None:
     if value and not ctx.resilient_parsing:
-        from revstore.cli.version import version_lines
+        from revstore.cli.version import print_version
 
-        output.line("\n".join(version_lines()))
+        print_version()
         ctx.exit(output.OK)
 
 
@@ -63,34 +56,31 @@ def _print_version(ctx: click.Context, param: click.Parameter, value: bool) -> N
     is_eager=True,
     expose_value=False,
     callback=_print_version,
-    help="Print the versions and exit.",
+    help="Print version information and exit.",
 )
 def cli(debug: bool) -> None:
-    """An etcd-compatible, revisioned key-value store whose parts are plugins.
+    """An etcd-compatible, revisioned key-value store built from plugins.
 
-    'revstore serve' runs a server with etcd's flags. Every etcd v3 client works with
-    it.
+    'revstore serve' runs a server that accepts etcd's flags and any etcd v3 client.
     """
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command line and return the exit code."""
     arguments = list(sys.argv[1:] if arguments is None else arguments)
-    debug = False
     try:
         with cli.make_context("revstore", list(arguments)) as context:
-            debug = bool(context.params.get("debug"))
             result = cli.invoke(context)
             return result if isinstance(result, int) else output.OK
     except click.exceptions.Exit as exc:
         return exc.exit_code
     except click.exceptions.NoArgsIsHelpError as exc:
-        output.line(exc.format_message())
+        click.echo(exc.format_message())
         return output.USAGE
     except click.UsageError as exc:
         output.error(exc.format_message())
         path = exc.ctx.command_path if exc.ctx is not None else "revstore"
-        output.warn_help(path)
+        click.echo(f"see '{path} --help' for usage", err=True)
         return output.USAGE
     except click.ClickException as exc:
         output.error(exc.format_message())
@@ -99,26 +89,20 @@ def main(arguments: Sequence[str] | None = None) -> int:
         output.error("interrupted")
         return output.FAILURE
     except BrokenPipeError:
-        return _handle_broken_pipe()
+        # Exit quietly if the reader went away, as in ``revstore ... | head``.
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        return output.FAILURE
     except Exception as exc:
-        return _report_error(exc, debug=debug or "--debug" in arguments)
+        return _report_error(exc, debug="--debug" in arguments)
 
 
 def _report_error(exc: Exception, *, debug: bool) -> int:
     from revstore.errors import RevstoreError, UsageError
 
-    output.exception(exc, debug=debug or output.show_traceback())
+    output.exception(exc, debug=debug)
     if not isinstance(exc, RevstoreError | OSError):
         output.error(
             f"this is a bug in revstore ({type(exc).__name__}); run again with "
             "'revstore --debug ...' and report the output"
         )
     return output.USAGE if isinstance(exc, UsageError) else output.FAILURE
-
-
-def _handle_broken_pipe() -> int:
-    """Exit silently if the reader closed the pipe, as in ``revstore ... | head``."""
-    import os
-
-    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-    return output.FAILURE

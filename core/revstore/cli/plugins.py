@@ -1,58 +1,60 @@
-"""Command ``revstore plugins``: list and check installed plugins."""
+"""``revstore plugins``: list, check and create plugins."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+import logging
+import os
+import re
+from collections.abc import Iterator
+from importlib.util import find_spec
+from itertools import chain
+from pathlib import Path
+from typing import Any
 
 import click
+import msgspec
+from msgspec.structs import asdict
 
+import revstore
 from revstore.cli import output
+from revstore.common import logs
+from revstore.common.suggest import did_you_mean
+from revstore.errors import PluginError, UsageError
+from revstore.plugin.doctor import diagnose
+from revstore.plugin.load import TRACE_VARIABLE
+from revstore.plugin.manager import PluginManager
+from revstore.plugin.report import PluginReport
 
-if TYPE_CHECKING:
-    from revstore.plugin.manager import PluginManager
-    from revstore.plugin.report import PluginReport
-
+EXAMPLES = {
+    "backend": "sqlite",
+    "wal": "sqlitelog",
+    "transport": "percall",
+    "consensus": "single",
+}
+"""The example that ``plugins new`` copies for each kind of plugin."""
 _JSON_OPTION = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 
 
 def _manager() -> PluginManager:
-    import logging
-    import os
-
-    from revstore.plugin.load import TRACE_VARIABLE
-    from revstore.plugin.manager import PluginManager
-
-    if os.environ.get(TRACE_VARIABLE, "") not in ("", "0"):
-        from revstore.common import logs
-
-        if not logging.getLogger().handlers:
-            logs.setup("info", "console")
+    tracing = os.environ.get(TRACE_VARIABLE, "") not in ("", "0")
+    if tracing and not logging.getLogger().handlers:
+        logs.setup("info", "console")
     return PluginManager()
 
 
 def _find_reports(manager: PluginManager, name: str) -> list[PluginReport]:
-    """Return the plugins with a name, one for each kind.
-
-    Raises: PluginError: there is none.
-    """
-    from difflib import get_close_matches
-
-    from revstore.errors import PluginError
-
+    """Return all plugins with this name; different kinds may share one."""
     reports = [report for report in manager.all() if report.name == name]
     if not reports:
         known = sorted({report.name for report in manager.all()})
-        close = get_close_matches(name, known, n=1)
-        hint = f"did you mean {close[0]!r}? " if close else ""
-        raise PluginError(
-            f"there is no plugin {name!r}; {hint}installed are: {', '.join(known)}"
-        )
+        hint = f"{did_you_mean(name, known)} (installed: {', '.join(known)})"
+        raise PluginError(f"unknown plugin {name!r}{hint}")
     return reports
 
 
-@click.group(help="List, check and create plugins.")
+@click.group()
 def plugins() -> None:
-    """Command group."""
+    """List, check and create plugins."""
 
 
 @plugins.command("list")
@@ -60,9 +62,6 @@ def plugins() -> None:
 def list_plugins(as_json: bool) -> None:
     """List every plugin, without loading any driver."""
     reports = _manager().all()
-    if as_json:
-        output.json([_as_dict(report) for report in reports])
-        return
     rows = [
         (
             report.name,
@@ -75,100 +74,65 @@ def list_plugins(as_json: bool) -> None:
         for report in reports
     ]
     header = ("NAME", "KIND", "VERSION", "DISTRIBUTION", "STATUS", "SUMMARY")
-    output.table(header, rows)
-    for report in reports:
-        if report.detail:
-            output.warn(f"{report.name}: {report.detail}")
+    output.result(as_json, list(map(asdict, reports)), output.table(header, rows))
+    if not as_json:
+        output.warn(*(f"{each.name}: {each.detail}" for each in reports if each.detail))
 
 
 @plugins.command()
 @click.argument("name")
 @_JSON_OPTION
-def show(name: str, as_json: bool) -> int:
-    """Show one plugin: capabilities and options."""
+def show(name: str, as_json: bool) -> None:
+    """Show a plugin's capabilities and options."""
     manager = _manager()
     details = [_details(manager, report) for report in _find_reports(manager, name)]
-    if as_json:
-        output.json(details)
-    else:
-        for detail in details:
-            _print_details(detail)
-    return output.OK
+    output.result(as_json, details, chain(*map(_describe, details)))
 
 
 @plugins.command()
-@click.argument("kind", type=click.Choice(["backend", "wal", "transport", "consensus"]))
+@click.argument("kind", type=click.Choice(list(EXAMPLES)))
 @click.argument("name")
 def new(kind: str, name: str) -> None:
-    """Create the repository ./revstore-NAME for a new plugin.
+    """Create a repository for a new plugin in ./revstore-NAME.
 
     It contains a working plugin to start from, tests, CI and a README.
     """
-    from pathlib import Path
-
-    from revstore.cli.plugin_template import make_repository
-
     folder = make_repository(kind, name, Path()).name
-    output.line(f"created {folder}; try it:")
-    output.line(f"  cd {folder}")
-    output.line("  pip install -e '.[test]'")
-    output.line(f"  revstore conformance run {name} --quick")
+    click.echo(f"created {folder}; try it:")
+    click.echo(f"  cd {folder}")
+    click.echo("  pip install -e '.[test]'")
+    click.echo(f"  revstore conformance run {name} --quick")
 
 
 @plugins.command()
 @click.argument("name", default="")
 @_JSON_OPTION
-def doctor(name: str, as_json: bool) -> int:
-    """Load one or all plugins with their drivers, and test them.
+def doctor(name: str, as_json: bool) -> None:
+    """Load and test one or all plugins; exit code 1 if a check fails.
 
-    Checks the contract version, the signatures of all methods, that data can be
-    written, and that closing releases the directory. The exit code is 1 if a check
-    fails.
+    Checks the contract version and method signatures, that data can be written, and
+    that closing releases the directory.
     """
-    from importlib.util import find_spec
-
-    from revstore.plugin.doctor import diagnose
-
     manager = _manager()
-    reports = _find_reports(manager, name) if name else manager.all()
-    results = [(report, diagnose(manager, report)) for report in reports]
-    broken = [report for report, problem in results if problem]
-    if as_json:
-        output.json(
-            [
-                {"name": report.name, "kind": report.kind, "problem": problem}
-                for report, problem in results
-            ]
-        )
-    else:
-        for report, problem in results:
-            output.line(f"{'FAIL' if problem else 'ok':4}  {report.kind} {report.name}")
-            if problem:
-                output.line(f"      {problem}")
+    results, lines = [], []
+    for report in _find_reports(manager, name) if name else manager.all():
+        problem = diagnose(manager, report)
+        results.append({"name": report.name, "kind": report.kind, "problem": problem})
+        title = f"{report.kind} {report.name}"
+        lines.append(f"FAIL  {title}\n      {problem}" if problem else f"ok    {title}")
+    output.result(as_json, results, lines)
     if find_spec("pyarrow") is None:
         output.warn("clusters require pyarrow; run: pip install 'revstore[arrow]'")
-    if broken:
-        output.error(f"{len(broken)} of {len(results)} plugins cannot be used")
-        return output.FAILURE
-    return output.OK
-
-
-def _as_dict(report: PluginReport) -> dict[str, Any]:
-    import msgspec
-
-    return msgspec.structs.asdict(report)
+    if broken := sum(bool(result["problem"]) for result in results):
+        raise click.ClickException(f"{broken} of {len(results)} plugins cannot be used")
 
 
 def _details(manager: PluginManager, report: PluginReport) -> dict[str, Any]:
-    import msgspec
-
-    from revstore.errors import PluginError
-
-    detail = _as_dict(report)
+    detail = asdict(report)
     if report.status not in ("ok", "driver missing"):
         return detail
     try:
-        plugin = manager.find(report.kind, report.name)  # type: ignore[call-overload]  # a report's kind is a RetryPolicy
+        plugin = manager.find(report.kind, report.name)  # type: ignore[call-overload]  # the kind is only known at run time
     except PluginError as exc:
         return detail | {"detail": str(exc)}
     detail["extra"] = plugin.extra
@@ -186,25 +150,52 @@ def _details(manager: PluginManager, report: PluginReport) -> dict[str, Any]:
     return detail
 
 
-def _print_details(detail: dict[str, Any]) -> None:
-    output.line(f"{detail['kind'] or 'plugin'} {detail['name']}: {detail['summary']}")
-    version = f" {detail['version']}" if detail["version"] else ""
-    output.line(f"  from          {detail['distribution']}{version}")
-    output.line(f"  module        {detail['module'] or '-'}")
-    output.line(f"  status        {detail['status']}")
+def _describe(detail: dict[str, Any]) -> Iterator[str]:
+    distribution = detail["distribution"]
+    yield f"{detail['kind'] or 'plugin'} {detail['name']}: {detail['summary']}"
+    yield f"  from          {distribution} {detail['version']}".rstrip()
+    yield f"  module        {detail['module'] or '-'}"
+    yield f"  status        {detail['status']}"
     if detail["detail"]:
-        output.line(f"  problem       {detail['detail']}")
+        yield f"  problem       {detail['detail']}"
     if "capabilities" not in detail:
         return
-    output.line(f"  api version   {detail['api_version']}")
+    yield f"  api version   {detail['api_version']}"
     if detail["extra"]:
-        output.line(
-            f"  driver        pip install '{detail['distribution']}[{detail['extra']}]'"
-        )
-    output.line("  capabilities")
+        yield f"  driver        pip install '{distribution}[{detail['extra']}]'"
+    yield "  capabilities"
     for name, value in detail["capabilities"].items():
-        output.line(f"    {name} = {value}")
-    output.line("  options" if detail["options"] else "  options       none")
+        yield f"    {name} = {value}"
+    yield "  options" if detail["options"] else "  options       none"
     for option in detail["options"]:
-        default = option["default"]
-        output.line(f"    {option['name']} ({option['type']}) = {default!r}")
+        yield f"    {option['name']} ({option['type']}) = {option['default']!r}"
+
+
+def make_repository(kind: str, name: str, parent: Path) -> Path:
+    """Copy an example plugin under a new name, and return the new directory."""
+    if re.fullmatch(r"[a-z][a-z0-9]*", name) is None:
+        raise UsageError(
+            f"{name!r} is not a valid plugin name: use lowercase letters and digits, "
+            "for example 'mykv'"
+        )
+    target = parent / f"revstore-{name}"
+    if target.exists():
+        raise UsageError(f"{target} already exists; choose another name or remove it")
+    example = EXAMPLES[kind]
+    # Match the plugin's name in code, file names and commands, but not 'data.sqlite'.
+    pattern = re.compile(rf"(?:(?<=revstore[-_])|(?<=test_)|(?<![\w.])){example}(?!\w)")
+    source = _find_example(example)
+    for file in sorted(source.rglob("*")):
+        if file.is_file() and "__pycache__" not in file.parts:
+            copy = target / pattern.sub(name, str(file.relative_to(source)))
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            copy.write_text(pattern.sub(name, file.read_text("utf-8")), "utf-8")
+    return target
+
+
+def _find_example(example: str) -> Path:
+    """Find an example, in an installed package or in the source tree."""
+    package = Path(revstore.__file__).parent
+    installed = package / "examples" / example
+    source = package.parents[1] / "examples" / f"revstore-{example}"
+    return installed if installed.is_dir() else source

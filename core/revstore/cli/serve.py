@@ -1,69 +1,156 @@
-"""Command ``revstore serve``, which runs a server."""
+"""``revstore serve`` and ``revstore config``."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import textwrap
+from collections.abc import Iterator
+from itertools import groupby
+from pathlib import Path
+from typing import Any
 
 import click
 
 from revstore.cli import output
-from revstore.cli.config import RAW_ARGUMENTS
+from revstore.cli.version import print_version
+from revstore.common import logs
+from revstore.config import (
+    ConfigProblems,
+    LoadedConfig,
+    load_config,
+    parse_flags,
+    unsupported,
+)
+from revstore.config.flags import SETTINGS
+from revstore.config.formats import Format, format_value
+from revstore.config.plugins import plugin_problems
+from revstore.config.profiles import PROFILES
+from revstore.plugin.manager import PluginManager
 
-if TYPE_CHECKING:
-    from contextlib import ExitStack
+RAW_ARGUMENTS = {"ignore_unknown_options": True, "help_option_names": []}
+"""Leaves the flags to ``parse_flags``, because click does not support Go's syntax."""
 
-    from revstore.config import LoadedConfig
+_SERVE_HELP = """\
+Usage: revstore serve [FLAGS]
+
+  Run a server that implements etcd's v3 API. All etcd 3.7 flags are accepted, in etcd's
+  syntax: --name one, --name=one, -name one, --pre-vote, --pre-vote=false. Durations
+  are written as 100ms, 5s or 1h30m.
+
+  By default, a single member serves clients at http://localhost:2379 and stores its
+  data in ./default.revstore.
+
+  Flags override environment variables (REVSTORE_NAME or ETCD_NAME for --name), which
+  override the file, the profile and the defaults. 'revstore config show' accepts the
+  same flags and shows where each value comes from.
+
+Files and plugins:
+  --config FILE
+      TOML configuration file. The settings below go in its [server] table.
+  --set PLUGIN.OPTION=VALUE
+      Set a plugin option (see 'revstore plugins show NAME'); can be repeated.
+  --debug
+      Enable debug logging and print tracebacks."""
+
+_SHOW_HELP = """\
+Usage: revstore config show [--json] [SERVE FLAGS]
+
+  Show the effective settings and where each comes from: default, profile, file,
+  environment or flag. Accepts the same flags as 'revstore serve'.
+
+Options:
+  --json  Print JSON."""
 
 
 @click.command(context_settings=RAW_ARGUMENTS)
-@click.argument("flags", nargs=-1, type=click.UNPROCESSED)
-def serve(flags: tuple[str, ...]) -> int:
+@click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
+def serve(arguments: tuple[str, ...]) -> int:
     """Run a server."""
-    from revstore.config import load_config, parse_flags
-
-    parsed = parse_flags(flags)
-    if "help" in parsed:
-        from revstore.cli.serve_help import serve_help
-
-        output.line(serve_help())
-        return output.OK
-    if "version" in parsed:
-        from revstore.cli.version import version_lines
-
-        output.line("\n".join(version_lines()))
-        return output.OK
-    loaded = load_config(parsed)
-    _check_plugins(loaded)
-    with _start_logs(loaded):
-        return _run(loaded)
+    flags = parse_flags(arguments)
+    if "help" in flags:
+        click.echo("\n".join(_serve_help()))
+    elif "version" in flags:
+        print_version()
+    else:
+        return _run_server(load_config(flags))
+    return output.OK
 
 
-def _check_plugins(loaded: LoadedConfig) -> None:
-    from revstore.config import ConfigProblems
-    from revstore.config.plugins import plugin_problems
-    from revstore.plugin.manager import PluginManager
-
-    problems = plugin_problems(loaded, PluginManager())
-    if problems:
-        raise ConfigProblems(problems)
-
-
-def _start_logs(loaded: LoadedConfig) -> ExitStack:
-    from revstore.common import logs
-
-    config = loaded.config
-    rotation = None
-    if config.enable_log_rotation:
-        rotation = logs.parse_rotation(config.log_rotation_config_json)
-    return logs.setup(config.log_level, config.log_format, config.log_outputs, rotation)
-
-
-def _run(loaded: LoadedConfig) -> int:
-    from revstore.common import logs
+def _run_server(loaded: LoadedConfig) -> int:
     from revstore.discovery import with_discovered_members
     from revstore.server.server import run
 
-    log = logs.get("revstore.cli.serve")
-    for warning in loaded.warnings:
-        log.warn("configuration", warning=warning)
-    return run(with_discovered_members(loaded))
+    if problems := plugin_problems(loaded, PluginManager()):
+        raise ConfigProblems(problems)
+    config, rotation = loaded.config, None
+    if config.enable_log_rotation:
+        rotation = logs.parse_rotation(config.log_rotation_config_json)
+    with logs.setup(config.log_level, config.log_format, config.log_outputs, rotation):
+        for warning in loaded.warnings:
+            logs.get(__name__).warn("configuration", warning=warning)
+        return run(with_discovered_members(loaded))
+
+
+def _serve_help() -> Iterator[str]:
+    def wrap(text: str, indent: int) -> str:
+        return textwrap.indent(textwrap.fill(text, 88 - indent), " " * indent)
+
+    yield _SERVE_HELP
+    for group, items in groupby(SETTINGS.items(), key=lambda item: item[1].group):
+        yield f"\n{group}:"
+        for name, setting in items:
+            text = setting.default_text()
+            default = f"={text}" if setting.format is Format.BOOLEAN else f" '{text}'"
+            yield f"  --{name}{default}\n{wrap(setting.help_text(), 6)}"
+    yield "\nProfiles:"
+    yield from (f"  {name:13}{profile.summary}" for name, profile in PROFILES.items())
+    yield f"\nIgnored or rejected etcd flags:\n{wrap(', '.join(unsupported.FLAGS), 2)}"
+
+
+@click.group()
+def config() -> None:
+    """Check and show the configuration."""
+
+
+@config.command()
+@click.argument("file", type=click.Path(path_type=Path))
+def check(file: Path) -> None:
+    """Check a configuration file; exit code 1 if it has problems.
+
+    Flags and environment variables are ignored.
+    """
+    loaded = load_config({}, {}, file)
+    output.warn(*loaded.warnings)
+    if problems := plugin_problems(loaded, PluginManager()):
+        raise ConfigProblems(problems)
+    click.echo(f"{file}: ok")
+
+
+@config.command(context_settings=RAW_ARGUMENTS)
+@click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
+def show(arguments: tuple[str, ...]) -> None:
+    """Show the effective settings and their sources."""
+    json_flags = {"--json", "-json"}.intersection(arguments)
+    flags = parse_flags(word for word in arguments if word not in json_flags)
+    if "help" in flags:
+        click.echo(_SHOW_HELP)
+        return
+    loaded = load_config(flags)
+    document, rows = {}, []
+    for name, value, text in _effective_values(loaded):
+        document[name] = {"value": value, "text": text, "origin": loaded.origins[name]}
+        rows.append((name, text or "''", loaded.origins[name]))
+    table = output.table(("SETTING", "VALUE", "FROM"), rows)
+    output.result(bool(json_flags), document, table)
+    output.warn(*loaded.warnings)
+
+
+def _effective_values(loaded: LoadedConfig) -> Iterator[tuple[str, Any, str]]:
+    """Yield (name, value, formatted value) for each setting and plugin option."""
+    for name, setting in SETTINGS.items():
+        value, fmt = loaded.config.get(name), setting.format
+        if fmt is Format.RETENTION and loaded.config.auto_compaction_mode == "periodic":
+            fmt = Format.DURATION
+        yield name, value, format_value(fmt, value)
+    for kind, options in loaded.plugin_options.items():
+        for option, value in options.items():
+            yield f"{kind}.{loaded.config.get(kind)}.{option}", value, str(value)

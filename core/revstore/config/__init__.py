@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from revstore.config.flags import ServerConfig
-from revstore.config.go_flags import parse_flags
 from revstore.config.load import ConfigProblems, LoadedConfig, load_config
+from revstore.config.parser import parse_flags
 
 __all__ = [
     "ConfigProblems",

@@ -1,356 +1,215 @@
-"""Checks across settings, and defaults that depend on other settings.
+"""Cross-setting validation, and defaults that depend on other settings.
 
-Invariants:
-
-1. ``derive`` sets missing values; ``check`` changes nothing.
-2. Combinations that etcd rejects are errors, and those that etcd warns about are
-   warnings.
+We reject the combinations that etcd rejects, and warn about those that it warns about.
 """
 
 from __future__ import annotations
 
-from difflib import get_close_matches
-
 from revstore.common.ciphers import OPENSSL_NAMES
 from revstore.common.logs import parse_rotation
-from revstore.config import foreign
-from revstore.config.forms import Form, from_text, host_and_port, retention, to_text
-from revstore.config.layers import Layers
+from revstore.common.suggest import did_you_mean
+from revstore.config import unsupported
+from revstore.config.builder import ConfigBuilder
+from revstore.config.formats import (
+    TLS_SCHEMES,
+    Format,
+    host_and_port,
+    parse_retention,
+    parse_value,
+)
 from revstore.errors import ConfigError
 
-HEARTBEATS_PER_ELECTION = 5
-REQUEST_BYTES_USUAL = 10 * 1024 * 1024
-QUOTA_BYTES_USUAL = 8 * 1024**3
-_DERIVED = "derived from "
-_ALL_INTERFACES = ("0.0.0.0", "::")
-_CLIENT_CERT_SETTINGS = {
-    "": ("client-cert-allowed-cn", "client-cert-allowed-hostname", "client-crl-file"),
-    "peer-": ("peer-cert-allowed-cn", "peer-cert-allowed-hostname", "peer-crl-file"),
-}
-"""Settings that verify client certificates, and therefore need a trusted CA."""
+HEARTBEATS_PER_ELECTION_MIN = 5
+_DERIVED = "derived from"
+_PEER_URLS = "initial-advertise-peer-urls"
+_CLIENT_LISTENERS = (
+    "listen-client-urls",
+    "listen-client-http-urls",
+    "listen-metrics-urls",
+)
+_SET_TOGETHER = (
+    ("discovery-token", "discovery-endpoints"),
+    ("discovery-cert", "discovery-key"),
+    ("cert-file", "key-file"),
+    ("peer-cert-file", "peer-key-file"),
+    ("peer-client-cert-file", "peer-client-key-file"),
+)
+_MUTUALLY_EXCLUSIVE = (
+    ("initial-cluster", "discovery-srv", "discovery-token"),
+    ("client-cert-allowed-cn", "client-cert-allowed-hostname"),
+    ("peer-cert-allowed-cn", "peer-cert-allowed-hostname"),
+)
 
 
-def derive(layers: Layers) -> None:
-    """Set the defaults that depend on other settings."""
-    values = layers.values
-    if not values["data-dir"]:
-        values["data-dir"] = from_text(Form.PATH, f"./{values['name']}.revstore")
-        layers.origins["data-dir"] = f"{_DERIVED}name"
-    if not layers.given("advertise-client-urls") and layers.given("listen-client-urls"):
-        urls = values["listen-client-urls"]
-        # etcd clients read the member list and do not support other schemes.
-        plain = tuple(url for url in urls if not url.startswith("tcp"))
-        values["advertise-client-urls"] = plain or urls
-        layers.origins["advertise-client-urls"] = f"{_DERIVED}listen-client-urls"
-    if not values["initial-cluster"]:
-        urls = values["initial-advertise-peer-urls"]
-        values["initial-cluster"] = {values["name"]: urls}
-        layers.origins["initial-cluster"] = (
-            f"{_DERIVED}name and initial-advertise-peer-urls"
-        )
-    _derive_retention(layers)
+def derive_defaults(config: ConfigBuilder) -> None:
+    """Fill in the values that depend on other settings."""
+    if not config["data-dir"]:
+        path = parse_value(Format.PATH, f"./{config['name']}.revstore")
+        config.set("data-dir", path, f"{_DERIVED} name")
+    listen, advertise = "listen-client-urls", "advertise-client-urls"
+    if config.is_set(listen) and not config.is_set(advertise):
+        # etcd clients read the member list, and do not understand tcp:// URLs.
+        urls = tuple(url for url in config[listen] if not url.startswith("tcp"))
+        config.set(advertise, urls or config[listen], f"{_DERIVED} {listen}")
+    if not config["initial-cluster"]:
+        members = {config["name"]: config[_PEER_URLS]}
+        config.set("initial-cluster", members, f"{_DERIVED} name and {_PEER_URLS}")
+    retention, mode = "auto-compaction-retention", config["auto-compaction-mode"]
+    if config.is_set(retention):
+        try:
+            config.values[retention] = parse_retention(mode, config[retention])
+        except ValueError as exc:
+            unit = "revisions" if mode == "revision" else "hours, or a duration like 5m"
+            config.reject(retention, f"must be a number of {unit} ({mode} mode): {exc}")
 
 
-def _derive_retention(layers: Layers) -> None:
-    given = layers.values["auto-compaction-retention"]
-    if not isinstance(given, str):
-        return
-    layers.values["auto-compaction-retention"] = 0.0
-    mode = layers.values["auto-compaction-mode"]
-    try:
-        kept = retention(mode, given)
-    except ValueError as exc:
-        origin = layers.origins["auto-compaction-retention"]
-        unit = "revisions" if mode == "revision" else "hours, or a duration like 30m"
-        layers.problem(
-            origin,
-            f"auto-compaction-retention: {exc}; mode {mode} takes a number of {unit}",
-        )
-        return
-    layers.values["auto-compaction-retention"] = kept
-
-
-def check(layers: Layers) -> None:
+def check(config: ConfigBuilder) -> None:
     """Report invalid and questionable combinations of settings."""
-    _check_names(layers)
-    _check_times(layers)
-    _check_urls(layers)
-    _check_discovery(layers)
-    _check_cluster(layers)
-    _check_tls(layers)
-    _check_names_in_certificates(layers)
-    _check_tls_limits(layers)
-    _check_gates(layers)
-    _check_token(layers)
-    _check_rotation(layers)
-    _warn(layers)
-
-
-def _check_names(layers: Layers) -> None:
     for name in ("name", "backend", "wal", "consensus", "transport", "peer-transport"):
-        value = layers.values[name]
-        if not value.strip():
-            layers.problem(layers.origins[name], f"{name} must not be empty")
-    if "," in layers.values["name"] or "=" in layers.values["name"]:
-        layers.problem(layers.origins["name"], "name must not contain ',' or '='")
+        if not config[name].strip():
+            config.reject(name, "must not be empty")
+    for first, second in _SET_TOGETHER:
+        if bool(config[first]) != bool(config[second]):
+            config.reject(first, f"and {second} must be set together", second)
+    for names in _MUTUALLY_EXCLUSIVE:
+        used = [
+            name for name in names if config[name] and not _is_derived(config, name)
+        ]
+        if len(used) > 1:
+            config.reject(used[1], f"and {used[0]} are mutually exclusive")
+    _check_urls(config)
+    _check_cluster(config)
+    _check_tls(config, "client", _CLIENT_LISTENERS)
+    _check_tls(config, "peer", ("listen-peer-urls",))
+    _check_tls_limits(config)
+    _check_gates(config)
+    _check_token(config)
+    _check_rotation(config)
+    if config["unsafe-no-fsync"]:
+        config.warn("unsafe-no-fsync", "loses acknowledged writes on power failure")
+    if config["max-request-bytes"] > 10 * 1024**2:
+        config.warn("max-request-bytes", "exceeds 10 MiB; large requests delay others")
+    if config["quota-backend-bytes"] > 8 * 1024**3:
+        config.warn("quota-backend-bytes", "exceeds the 8 GiB that etcd recommends")
+    mode, retention = "auto-compaction-mode", "auto-compaction-retention"
+    if config.is_set(mode) and not config[retention]:
+        config.warn(mode, f"has no effect without {retention}")
 
 
-def _check_times(layers: Layers) -> None:
-    heartbeat = layers.values["heartbeat-interval"]
-    election = layers.values["election-timeout"]
-    if election < HEARTBEATS_PER_ELECTION * heartbeat:
-        layers.problem(
-            _origin(layers, "election-timeout", "heartbeat-interval"),
-            f"election-timeout ({election} ms) must be at least "
-            f"{HEARTBEATS_PER_ELECTION} times heartbeat-interval ({heartbeat} ms)",
-        )
+def _is_derived(config: ConfigBuilder, name: str) -> bool:
+    return config.origins[name].startswith(_DERIVED)
 
 
-def _check_urls(layers: Layers) -> None:
-    for name in (
-        "listen-client-urls",
-        "listen-peer-urls",
-        "initial-advertise-peer-urls",
-    ):
-        if not layers.values[name]:
-            layers.problem(layers.origins[name], f"{name} needs at least one URL")
-    for name in ("advertise-client-urls", "initial-advertise-peer-urls"):
-        for url in layers.values[name]:
-            if url.startswith("unix") or host_and_port(url)[0] not in _ALL_INTERFACES:
-                continue
-            text = (
-                f"{name}: {url} cannot be reached by others; set {name} to an address "
-                "of this machine"
-            )
-            if layers.origins[name].startswith(_DERIVED):
-                layers.problem(layers.origins[name], text)
-            else:
-                # Accepted by etcd, and common in containers with a single member.
-                layers.warnings.append(f"{layers.origins[name]}: {text}")
-    seen: dict[tuple[str, int], str] = {}
-    for name in (
-        "listen-client-urls",
-        "listen-client-http-urls",
-        "listen-metrics-urls",
-    ):
-        for url in layers.values[name]:
+def _check_urls(config: ConfigBuilder) -> None:
+    for name in ("listen-client-urls", "listen-peer-urls", _PEER_URLS):
+        if not config[name]:
+            config.reject(name, "needs at least one URL")
+    for name in ("advertise-client-urls", _PEER_URLS):
+        # etcd accepts an explicit wildcard, and single-member containers often use one.
+        report = config.reject if _is_derived(config, name) else config.warn
+        for url in config[name]:
+            host, _ = host_and_port(url)
+            if host in ("0.0.0.0", "::") and not url.startswith("unix"):
+                report(name, f"{url} is not routable; set it to this machine's address")
+    owners: dict[tuple[str, int], str] = {}
+    for name in _CLIENT_LISTENERS:
+        for url in config[name]:
             address = host_and_port(url)
             if url.startswith("unix") or address[1] == 0:
                 continue
-            if address in seen:
-                layers.problem(
-                    layers.origins[name], f"{name}: {url} is in {seen[address]} already"
-                )
-            seen[address] = name
+            if address in owners:
+                config.reject(name, f"{url} is already in {owners[address]}")
+            owners[address] = name
 
 
-def _check_discovery(layers: Layers) -> None:
-    sources = ("initial-cluster", "discovery-srv", "discovery-token")
-    given = [
-        name
-        for name in sources
-        if layers.values[name] and not layers.origins[name].startswith(_DERIVED)
-    ]
-    if len(given) > 1:
-        layers.problem(
-            layers.origins[given[1]],
-            f"{given[1]} and {given[0]} are mutually exclusive",
-        )
-    _check_pair(layers, "discovery-token", "discovery-endpoints")
-    _check_pair(layers, "discovery-cert", "discovery-key")
-    state = layers.values["initial-cluster-state"]
-    if layers.values["discovery-token"] and state != "new":
-        layers.problem(
-            layers.origins["initial-cluster-state"],
-            "discovery-token is for new clusters; to join an existing one give "
-            "initial-cluster",
-        )
-
-
-def _check_cluster(layers: Layers) -> None:
-    members = layers.values["initial-cluster"]
-    name = layers.values["name"]
-    if not layers.given("initial-cluster"):
-        return
+def _check_cluster(config: ConfigBuilder) -> None:
+    name, members, urls = config["name"], config["initial-cluster"], config[_PEER_URLS]
+    if "," in name or "=" in name:
+        config.reject("name", "must not contain ',' or '='")
     if name not in members:
-        layers.problem(
-            _origin(layers, "initial-cluster", "name"),
-            f"initial-cluster names {', '.join(members)} but not this member "
-            f"({name!r}); set name or add {name}=URL",
+        reason = f"lists {', '.join(members)} but not this member ({name!r})"
+        config.reject("initial-cluster", f"{reason}; set name or add {name}=URL")
+    elif sorted(members[name]) != sorted(urls):
+        config.reject(
+            "initial-cluster",
+            f"lists {name} at {', '.join(members[name])}, but {_PEER_URLS} is "
+            f"{', '.join(urls)}; they must match",
         )
-        return
-    advertised = layers.values["initial-advertise-peer-urls"]
-    if sorted(members[name]) != sorted(advertised):
-        layers.problem(
-            _origin(layers, "initial-cluster", "initial-advertise-peer-urls"),
-            f"initial-cluster gives {name} the URLs {', '.join(members[name])} but "
-            f"initial-advertise-peer-urls says {', '.join(advertised)}; they "
-            "must match",
+    if config["discovery-token"] and config["initial-cluster-state"] != "new":
+        reason = "must be new with discovery-token; use initial-cluster to join"
+        config.reject("initial-cluster-state", reason)
+    heartbeat, election = config["heartbeat-interval"], config["election-timeout"]
+    if election < HEARTBEATS_PER_ELECTION_MIN * heartbeat:
+        reason = (
+            f"({election} ms) must be at least {HEARTBEATS_PER_ELECTION_MIN} times "
+            f"heartbeat-interval ({heartbeat} ms)"
         )
+        config.reject("election-timeout", reason, "heartbeat-interval")
 
 
-def _check_tls(layers: Layers) -> None:
-    values = layers.values
-    for prefix, listen in (
-        ("", ("listen-client-urls", "listen-client-http-urls", "listen-metrics-urls")),
-        ("peer-", ("listen-peer-urls",)),
-    ):
-        certificate = values[f"{prefix}cert-file"]
-        _check_pair(layers, f"{prefix}cert-file", f"{prefix}key-file")
-        auth = f"{prefix}client-cert-auth"
-        for name in (auth, *_CLIENT_CERT_SETTINGS[prefix]):
-            if values[name] and not values[f"{prefix}trusted-ca-file"]:
-                layers.problem(
-                    layers.origins[name], f"{name} needs {prefix}trusted-ca-file"
-                )
-        auto_tls = values[f"{prefix}auto-tls"]
-        if auto_tls and certificate:
-            layers.warnings.append(
-                f"{layers.origins[f'{prefix}auto-tls']}: {prefix}auto-tls has no effect "
-                f"beside {prefix}cert-file"
-            )
-        for name in listen:
-            secure = [
-                url
-                for url in values[name]
-                if url.startswith(("https", "unixs", "tcps"))
-            ]
-            if secure and not certificate and not auto_tls:
-                layers.problem(
-                    layers.origins[name],
-                    f"{name}: {secure[0]} needs {prefix}cert-file and {prefix}key-file",
-                )
-            if certificate and not secure and name == listen[0]:
-                layers.warnings.append(
-                    f"{layers.origins[f'{prefix}cert-file']}: {prefix}cert-file is not "
-                    f"used: {name} has no https URL"
-                )
-            # Prometheus usually has no certificate.
-            open_to_all = len(secure) < len(values[name])
-            if values[auth] and open_to_all and name != "listen-metrics-urls":
-                layers.problem(
-                    _origin(layers, name, auth),
-                    f"{auth} is set but {name} has a URL without TLS; use only https",
-                )
+def _check_tls(config: ConfigBuilder, side: str, listeners: tuple[str, ...]) -> None:
+    prefix = "peer-" if side == "peer" else ""
+    cert, auto_tls = f"{prefix}cert-file", f"{prefix}auto-tls"
+    auth, ca = f"{prefix}client-cert-auth", f"{prefix}trusted-ca-file"
+    allowed = f"{side}-cert-allowed"
+    for name in (auth, f"{allowed}-cn", f"{allowed}-hostname", f"{side}-crl-file"):
+        if config[name] and not config[ca]:
+            config.reject(name, f"needs {ca}")
+    if config[auto_tls] and config[cert]:
+        config.warn(auto_tls, f"has no effect when {cert} is set")
+    for name in listeners:
+        secure = [url for url in config[name] if url.startswith(TLS_SCHEMES)]
+        if secure and not config[cert] and not config[auto_tls]:
+            config.reject(name, f"{secure[0]} needs {cert} and {prefix}key-file")
+        if config[cert] and not secure and name == listeners[0]:
+            config.warn(cert, f"is unused because {name} has no https URL")
+        # Metrics are exempt because Prometheus usually has no client certificate.
+        needs_tls = config[auth] and name != "listen-metrics-urls"
+        if needs_tls and len(secure) < len(config[name]):
+            config.reject(name, f"has a URL without TLS, but {auth} is set", auth)
 
 
-def _check_names_in_certificates(layers: Layers) -> None:
-    for callers in ("client", "peer"):
-        names, hosts = f"{callers}-cert-allowed-cn", f"{callers}-cert-allowed-hostname"
-        if layers.values[names] and layers.values[hosts]:
-            layers.problem(
-                layers.origins[hosts],
-                f"{hosts} and {names} are mutually exclusive",
-            )
-    _check_pair(layers, "peer-client-cert-file", "peer-client-key-file")
-
-
-def _check_pair(layers: Layers, first: str, second: str) -> None:
-    if bool(layers.values[first]) != bool(layers.values[second]):
-        layers.problem(
-            _origin(layers, first, second),
-            f"{first} and {second} must be set together",
-        )
-
-
-def _check_tls_limits(layers: Layers) -> None:
-    version_min, version_max = (
-        layers.values["tls-min-version"],
-        layers.values["tls-max-version"],
-    )
-    if version_max and version_min > version_max:
-        layers.problem(
-            _origin(layers, "tls-min-version", "tls-max-version"),
-            f"tls-min-version {version_min} is above tls-max-version {version_max}",
-        )
-    suites = layers.values["cipher-suites"]
-    origin = layers.origins["cipher-suites"]
-    if suites and version_min == "TLS1.3":
-        layers.problem(
-            origin, "cipher-suites are for TLS 1.2; leave them out with TLS1.3 alone"
-        )
-    for suite in suites:
+def _check_tls_limits(config: ConfigBuilder) -> None:
+    low, high = config["tls-min-version"], config["tls-max-version"]
+    if high and low > high:
+        config.reject("tls-min-version", f"{low} is above tls-max-version {high}")
+    if config["cipher-suites"] and low == "TLS1.3":
+        config.reject("cipher-suites", "cannot be set when only TLS 1.3 is enabled")
+    for suite in config["cipher-suites"]:
         if suite not in OPENSSL_NAMES:
-            close = get_close_matches(suite, OPENSSL_NAMES, n=1)
-            hint = f"; did you mean {close[0]}?" if close else ""
-            layers.problem(
-                origin, f"cipher-suites: there is no cipher suite {suite}{hint}"
-            )
+            hint = did_you_mean(suite, OPENSSL_NAMES)
+            config.reject("cipher-suites", f"lists unknown cipher suite {suite}{hint}")
 
 
-def _check_gates(layers: Layers) -> None:
-    gates, origin = layers.values["feature-gates"], layers.origins["feature-gates"]
-    unknown = sorted(set(gates) - set(foreign.GATES))
-    if unknown:
-        layers.problem(
-            origin,
-            f"feature-gates: there is no feature {', '.join(unknown)}; the features "
-            f"are {', '.join(sorted(foreign.GATES))}",
-        )
-    for name, on in sorted(gates.items()):
-        reason = foreign.GATES.get(name)
-        if reason and on != (reason == foreign.ALWAYS):
-            layers.warnings.append(
-                f"{origin}: feature-gates: {name} has no effect: {reason}"
-            )
+def _check_gates(config: ConfigBuilder) -> None:
+    for gate, enabled in sorted(config["feature-gates"].items()):
+        reason = unsupported.GATES.get(gate)
+        if reason is None:
+            known = ", ".join(unsupported.GATES)
+            config.reject("feature-gates", f"lists unknown gate {gate}; valid: {known}")
+        elif reason and enabled != (reason == unsupported.ALWAYS):
+            config.warn("feature-gates", f"{gate} has no effect: {reason}")
 
 
-def _check_token(layers: Layers) -> None:
-    spec = layers.values["auth-token"]
-    if spec == "simple":
+def _check_token(config: ConfigBuilder) -> None:
+    if config["auth-token"] == "simple":
         return
     from revstore.state.auth.token_kinds import check_tokens
 
     try:
-        check_tokens(spec)
+        check_tokens(config["auth-token"])
     except ConfigError as exc:
-        layers.problem(layers.origins["auth-token"], str(exc))
+        config.problems.append(f"{config.origins['auth-token']}: {exc}")
 
 
-def _check_rotation(layers: Layers) -> None:
-    if not layers.values["enable-log-rotation"]:
+def _check_rotation(config: ConfigBuilder) -> None:
+    if not config["enable-log-rotation"]:
         return
-    origin = layers.origins["log-rotation-config-json"]
+    name = "log-rotation-config-json"
     try:
-        rotation = parse_rotation(layers.values["log-rotation-config-json"])
+        rotation = parse_rotation(config[name])
     except ConfigError as exc:
-        layers.problem(origin, str(exc))
-        return
-    if rotation.maxage or rotation.localtime or rotation.compress:
-        layers.warnings.append(
-            f"{origin}: log-rotation-config-json: maxage, localtime and compress have "
-            "no effect here; files are rotated by maxsize and kept by maxbackups"
-        )
-
-
-def _warn(layers: Layers) -> None:
-    values = layers.values
-    if values["unsafe-no-fsync"]:
-        layers.warnings.append(
-            f"{layers.origins['unsafe-no-fsync']}: unsafe-no-fsync: a power cut loses "
-            "acknowledged data"
-        )
-    if values["max-request-bytes"] > REQUEST_BYTES_USUAL:
-        layers.warnings.append(
-            f"{layers.origins['max-request-bytes']}: max-request-bytes is above 10 MiB; "
-            "large requests delay all others"
-        )
-    if values["quota-backend-bytes"] > QUOTA_BYTES_USUAL:
-        layers.warnings.append(
-            f"{layers.origins['quota-backend-bytes']}: quota-backend-bytes is above "
-            "8 GiB, more than etcd recommends"
-        )
-    if layers.given("auto-compaction-mode") and not values["auto-compaction-retention"]:
-        mode = to_text(Form.TEXT, values["auto-compaction-mode"])
-        layers.warnings.append(
-            f"{layers.origins['auto-compaction-mode']}: auto-compaction-mode={mode} does "
-            "nothing without auto-compaction-retention"
-        )
-
-
-def _origin(layers: Layers, *names: str) -> str:
-    """Return the source of the first of these settings that was given."""
-    for name in names:
-        if layers.given(name):
-            return layers.origins[name]
-    return layers.origins[names[0]]
+        config.problems.append(f"{config.origins[name]}: {exc}")
+    else:
+        if rotation.maxage or rotation.localtime or rotation.compress:
+            config.warn(name, "ignores everything but maxsize and maxbackups")

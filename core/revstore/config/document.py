@@ -1,86 +1,73 @@
-"""Generator of the settings tables in ``docs/configuration.md``.
+"""Generates the settings tables in ``docs/configuration.md``.
 
-``python -m revstore.config.document docs/configuration.md`` updates the tables. A test
-fails if they are outdated.
+Run ``python -m revstore.config.document docs/configuration.md`` to update them.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import groupby
 from pathlib import Path
 
-from revstore.config import foreign
-from revstore.config.forms import Form
-from revstore.config.settings import SETTINGS, Setting
+from revstore.config import unsupported
+from revstore.config.flags import SETTINGS
+from revstore.config.formats import Format
 
 BEGIN = "<!-- settings: begin (generated) -->"
 END = "<!-- settings: end -->"
 
-_TYPES = {Form.DURATION: "duration", Form.RETENTION: "duration, hours or revisions"}
+_TYPES = {Format.RETENTION: "duration, hours or revisions"}
 
 
-def settings_text() -> str:
-    """Return all settings as Markdown, one table per group."""
-    parts = []
-    for group, settings in groupby(
-        SETTINGS.values(), key=lambda setting: setting.group
-    ):
-        parts += [f"### {group}", ""]
-        parts += ["| setting | type | default | meaning |", "|---|---|---|---|"]
-        parts += [_row(setting) for setting in settings]
-        parts.append("")
-    parts += ["### etcd flags without effect", ""]
-    parts += ["| flag | ignored | other values | reason |", "|---|---|---|---|"]
-    parts += [_foreign_row(name, flag) for name, flag in foreign.FLAGS.items()]
-    parts += ["", "### Feature gates", ""]
-    parts += ["| feature | effect |", "|---|---|"]
-    parts += [
-        f"| `{name}` | {f'no effect: {reason}' if reason else 'supported'} |"
-        for name, reason in foreign.GATES.items()
-    ]
-    parts += ["", "### Old names", ""]
-    parts += ["| old flag | new setting |", "|---|---|"]
-    parts += [f"| `{old}` | `{new}` |" for old, new in foreign.RENAMED.items()]
-    parts += [
-        f"| `{old}` | `feature-gates={gate}=true` |"
-        for old, gate in foreign.GATED.items()
-    ]
-    return "\n".join(parts)
+def _tables() -> Iterator[str]:
+    for group, names in groupby(SETTINGS, key=lambda name: SETTINGS[name].group):
+        yield _heading(group, "setting", "type", "default", "meaning")
+        for name in names:
+            setting = SETTINGS[name]
+            kind = _TYPES.get(setting.format, setting.format)
+            default = _code(setting.default_text())
+            yield _row(_code(name), kind, default, setting.help_text())
+    yield _heading("Ignored etcd flags", "flag", "ignored", "other values", "reason")
+    for name, flag in unsupported.FLAGS.items():
+        silent = ", ".join(map(_code, flag.silent))
+        severity = "error" if flag.fatal else "warning"
+        yield _row(_code(name), silent, severity, flag.reason)
+    yield _heading("Feature gates", "feature", "effect")
+    for name, reason in unsupported.GATES.items():
+        yield _row(_code(name), f"no effect: {reason}" if reason else "supported")
+    yield _heading("Old names", "old flag", "new setting")
+    for old, new in unsupported.RENAMED.items():
+        yield _row(_code(old), _code(new))
+    for old, gate in unsupported.GATED.items():
+        yield _row(_code(old), _code(f"feature-gates={gate}=true"))
 
 
-def _row(setting: Setting) -> str:
-    default = setting.default_text()
-    meaning = setting.full_meaning().replace("|", "\\|")
-    form = _TYPES.get(setting.form, setting.form.value)
-    shown = f"`{default}`" if default else "empty"
-    return f"| `{setting.name}` | {form} | {shown} | {meaning} |"
+def _heading(title: str, *columns: str) -> str:
+    return f"\n### {title}\n\n{_row(*columns)}{'|---' * len(columns)}|\n"
 
 
-def _foreign_row(name: str, flag: foreign.ForeignFlag) -> str:
-    silent = ", ".join(f"`{value}`" if value else "empty" for value in flag.silent)
-    other = "error" if flag.refused else "warning"
-    return f"| `{name}` | {silent} | {other} | {flag.reason} |"
+def _code(text: str) -> str:
+    return f"`{text}`" if text else "empty"
 
 
-def with_settings(page: str) -> str:
-    """Return the page with updated tables.
+def _row(*cells: str) -> str:
+    return "| " + " | ".join(cell.replace("|", "\\|") for cell in cells) + " |\n"
 
-    Raises:
-        ValueError: the page lacks a marker.
-    """
+
+def update_tables(page: str) -> str:
+    """Return the page with its tables regenerated."""
     before, begin, rest = page.partition(BEGIN)
     _, end, after = rest.partition(END)
     if not begin or not end:
         raise ValueError(f"the page needs the markers {BEGIN!r} and {END!r}")
-    return f"{before}{BEGIN}\n\n{settings_text()}\n\n{END}{after}"
+    return f"{before}{BEGIN}\n{''.join(_tables())}\n{END}{after}"
 
 
 def main(arguments: Sequence[str]) -> int:
     """Update the page at the given path."""
     path = Path(arguments[0])
-    path.write_text(with_settings(path.read_text("utf-8")), "utf-8")
+    path.write_text(update_tables(path.read_text("utf-8")), "utf-8")
     return 0
 
 

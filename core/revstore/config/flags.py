@@ -1,525 +1,397 @@
-"""All settings of a server, each a flag, with type, default and description.
+"""The server's settings, with their types, defaults and descriptions.
 
-Flags, environment variables, file keys, help texts and ``docs/configuration.md`` are
-generated from this list. Settings that etcd has too have etcd's flag name, with ``_``
-for ``-``. Durations are in seconds; ``heartbeat_interval`` and ``election_timeout`` are
-in milliseconds, as in etcd. etcd's flags without effect are in ``foreign``.
+Flags, environment variables, file keys, help text and ``docs/configuration.md`` are all
+generated from ``ServerConfig``. Names match etcd's flags. Durations are in seconds,
+except for ``heartbeat_interval`` and ``election_timeout`` (milliseconds, as in etcd).
+Flags that have no effect in revstore are listed in ``unsupported``.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Annotated, Any
+from dataclasses import dataclass, field, fields
+from typing import Any, TypeVar
 
-import msgspec
+from revstore.common.suggest import did_you_mean
+from revstore.config.formats import Format, format_value
 
-from revstore.config.forms import Form
-
-
-def about(
-    group: str,
-    meaning: str,
-    form: Form | None = None,
-    *,
-    choices: tuple[str, ...] = (),
-    low: float | None = None,
-    high: float | None = None,
-    zero: bool = False,
-    aliases: Mapping[str, str] = {},
-) -> msgspec.Meta:
-    """Return the metadata of a setting.
-
-    ``zero``: 0 means the default. ``aliases``: alternative names of the choices.
-    """
-    extra: dict[str, Any] = {"group": group, "form": form, "choices": choices}
-    extra |= {"low": low, "high": high, "zero": zero, "aliases": aliases}
-    return msgspec.Meta(description=meaning, extra=extra)
-
+T = TypeVar("T")
 
 MAX_UINT32 = 4_294_967_295
+PLUGIN_GROUP = "Plugins and profile"
+_DEFAULT_FORMATS: dict[type, Format] = {
+    str: Format.TEXT,
+    int: Format.INTEGER,
+    bool: Format.BOOLEAN,
+    float: Format.DURATION,
+    tuple: Format.LIST,
+}
 
-PARTS = "Plugins and profile"
-MEMBER = "Member and data"
-CLUSTER = "Cluster"
-CLIENTS = "Clients and requests"
-STORE = "Store, compaction and checks"
-SECURITY = "Security"
-LOGS = "Logs and metrics"
+
+@dataclass(frozen=True)
+class Setting:
+    """Metadata for one ``ServerConfig`` field."""
+
+    group: str
+    default: Any
+    description: str
+    format: Format
+    choices: tuple[str, ...] = ()
+    aliases: Mapping[str, str] = field(default_factory=dict)
+    """Alternative spellings for the choices."""
+    low: float | None = None
+    high: float | None = None
+    zero: bool = False
+    """If true, 0 selects the default."""
+
+    def validate(self, value: Any) -> Any:
+        """Return the normalized value, or raise ValueError if it is not allowed."""
+        if self.zero and value == 0:
+            return self.default
+        if self.choices:
+            canonical = self.aliases.get(value.lower(), value.lower())
+            for choice in self.choices:
+                if choice.lower() == canonical:
+                    return choice
+            allowed = ", ".join(repr(choice) for choice in self.choices if choice)
+            hint = did_you_mean(value, self.choices)
+            raise ValueError(f"{value!r} is not one of {allowed}{hint}")
+        if self.low is not None and value < self.low:
+            raise ValueError(f"must be at least {format_value(self.format, self.low)}")
+        if self.high is not None and value > self.high:
+            raise ValueError(f"must be at most {format_value(self.format, self.high)}")
+        return value
+
+    def default_text(self) -> str:
+        """Return the default in flag syntax."""
+        return format_value(self.format, self.default)
+
+    def help_text(self) -> str:
+        """Return the description, followed by the choices and what 0 means."""
+        text = self.description
+        if self.choices:
+            text += f" One of {', '.join(filter(None, self.choices))}."
+        return f"{text} 0 means the default." if self.zero else text
 
 
-class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """The effective settings of one server; see ``docs/configuration.md``."""
+@dataclass(frozen=True)
+class _Group:
+    """A section of the help text. Calling it declares a setting in that section."""
 
-    # Plugins and profile.
-    backend: Annotated[str, about(PARTS, "Backend plugin that stores the data.")] = (
-        "lmdb"
+    title: str
+
+    def __call__(
+        self, default: T, description: str, fmt: Format | None = None, **limits: Any
+    ) -> T:
+        fmt = fmt or _DEFAULT_FORMATS[type(default)]
+        setting = Setting(self.title, default, description, fmt, **limits)
+        return field(default_factory=lambda: default, metadata={"setting": setting})
+
+    def path(self, description: str) -> str:
+        return self("", description, Format.PATH)
+
+
+_plugins = _Group(PLUGIN_GROUP)
+_member = _Group("Member and data")
+_cluster = _Group("Cluster")
+_clients = _Group("Clients and requests")
+_store = _Group("Store, compaction and checks")
+_security = _Group("Security")
+_logs = _Group("Logs and metrics")
+
+
+@dataclass(frozen=True, kw_only=True)
+class ServerConfig:
+    """A server's effective settings; see ``docs/configuration.md``."""
+
+    backend: str = _plugins("lmdb", "Backend plugin that stores the data.")
+    wal: str = _plugins("segment", "Write-ahead log plugin.")
+    consensus: str = _plugins(
+        "raft", "Consensus plugin; solo supports a single member only."
     )
-    wal: Annotated[str, about(PARTS, "Write-ahead log plugin.")] = "segment"
-    consensus: Annotated[
-        str,
-        about(PARTS, "Consensus plugin; solo supports a single member only."),
-    ] = "raft"
-    transport: Annotated[str, about(PARTS, "Transport plugin for clients.")] = "grpc"
-    peer_transport: Annotated[
-        str, about(PARTS, "Transport plugin for connections between members.")
-    ] = "tcp"
-    profile: Annotated[
-        str,
-        about(
-            PARTS,
-            "Defaults for a workload; explicit settings override them.",
-            choices=("", "read-heavy", "write-heavy", "kubernetes", "embedded"),
-        ),
-    ] = ""
+    transport: str = _plugins("grpc", "Transport plugin for clients.")
+    peer_transport: str = _plugins(
+        "tcp", "Transport plugin for connections between members."
+    )
+    profile: str = _plugins(
+        "",
+        "Defaults for a workload; explicit settings override them.",
+        choices=("", "read-heavy", "write-heavy", "kubernetes", "embedded"),
+    )
 
-    # Member and data.
-    name: Annotated[
-        str, about(MEMBER, "Name of this member, as in initial-cluster.")
-    ] = "default"
-    data_dir: Annotated[
-        str,
-        about(
-            MEMBER,
-            "Data directory; empty means <name>.revstore.",
-            Form.PATH,
-        ),
-    ] = ""
-    wal_dir: Annotated[
-        str,
-        about(
-            MEMBER,
-            "Write-ahead log directory; empty means inside data-dir.",
-            Form.PATH,
-        ),
-    ] = ""
-    unsafe_no_fsync: Annotated[
-        bool,
-        about(MEMBER, "Disable fsync. For tests only: a power failure loses data."),
-    ] = False
-    force_new_cluster: Annotated[
-        bool,
-        about(MEMBER, "Start a new single-member cluster with the existing data."),
-    ] = False
+    name: str = _member("default", "Name of this member, as in initial-cluster.")
+    data_dir: str = _member.path("Data directory; empty means <name>.revstore.")
+    wal_dir: str = _member.path(
+        "Write-ahead log directory; empty means inside data-dir."
+    )
+    unsafe_no_fsync: bool = _member(
+        False, "Disable fsync. For tests only: a power failure loses data."
+    )
+    force_new_cluster: bool = _member(
+        False, "Start a new single-member cluster with the existing data."
+    )
 
-    # Cluster.
-    initial_cluster: Annotated[
-        dict[str, tuple[str, ...]],
-        about(
-            CLUSTER,
-            "Members at the first start; empty means only this one.",
-            Form.CLUSTER,
-        ),
-    ] = {}
-    discovery_srv: Annotated[
-        str,
-        about(
-            CLUSTER,
-            "Domain with SRV records of the members; replaces initial-cluster.",
-        ),
-    ] = ""
-    discovery_srv_name: Annotated[
-        str, about(CLUSTER, "Suffix of the SRV service name.")
-    ] = ""
-    discovery_token: Annotated[
-        str,
-        about(
-            CLUSTER,
-            "Token of the new cluster in the discovery cluster; replaces "
-            "initial-cluster.",
-        ),
-    ] = ""
-    discovery_endpoints: Annotated[
-        tuple[str, ...], about(CLUSTER, "Client URLs of the discovery cluster.")
-    ] = ()
-    discovery_dial_timeout: Annotated[
-        float,
-        about(
-            CLUSTER,
-            "Timeout for connecting to the discovery cluster.",
-            low=0.001,
-            zero=True,
-        ),
-    ] = 2.0
-    discovery_request_timeout: Annotated[
-        float,
-        about(
-            CLUSTER,
-            "Timeout of a request to the discovery cluster.",
-            low=0.001,
-            zero=True,
-        ),
-    ] = 5.0
-    discovery_insecure_transport: Annotated[
-        bool, about(CLUSTER, "Connect to the discovery cluster without TLS.")
-    ] = True
-    discovery_insecure_skip_tls_verify: Annotated[
-        bool, about(CLUSTER, "Accept any certificate of the discovery cluster.")
-    ] = False
-    discovery_cert: Annotated[
-        str, about(CLUSTER, "Certificate for the discovery cluster (PEM).", Form.PATH)
-    ] = ""
-    discovery_key: Annotated[
-        str, about(CLUSTER, "Private key of discovery-cert (PEM).", Form.PATH)
-    ] = ""
-    discovery_cacert: Annotated[
-        str,
-        about(CLUSTER, "CA bundle that verifies the discovery cluster.", Form.PATH),
-    ] = ""
-    discovery_user: Annotated[
-        str, about(CLUSTER, "User of the discovery cluster, or USER:PASSWORD.")
-    ] = ""
-    discovery_password: Annotated[
-        str, about(CLUSTER, "Password of discovery-user.")
-    ] = ""
-    initial_cluster_state: Annotated[
-        str,
-        about(
-            CLUSTER,
-            "Create a new cluster or join an existing one.",
-            choices=("new", "existing"),
-        ),
-    ] = "new"
-    initial_cluster_token: Annotated[
-        str, about(CLUSTER, "Token from which cluster and member ids are derived.")
-    ] = "etcd-cluster"
-    listen_peer_urls: Annotated[
-        tuple[str, ...], about(CLUSTER, "URLs to listen on for peers.", Form.BIND_URLS)
-    ] = ("http://localhost:2380",)
-    initial_advertise_peer_urls: Annotated[
-        tuple[str, ...],
-        about(CLUSTER, "Peer URLs to advertise to the cluster.", Form.URLS),
-    ] = ("http://localhost:2380",)
-    heartbeat_interval: Annotated[
-        int, about(CLUSTER, "Heartbeat interval in milliseconds.", low=1)
-    ] = 100
-    election_timeout: Annotated[
-        int,
-        about(
-            CLUSTER,
-            "Election timeout in milliseconds; at least 5 heartbeat intervals.",
-            low=1,
-            high=50_000,
-        ),
-    ] = 1000
-    pre_vote: Annotated[
-        bool, about(CLUSTER, "Enable Raft pre-vote, which avoids needless elections.")
-    ] = True
-    snapshot_count: Annotated[
-        int,
-        about(
-            CLUSTER,
-            "Applied entries between two snapshots.",
-            low=1,
-            zero=True,
-        ),
-    ] = 10_000
-    snapshot_catchup_entries: Annotated[
-        int,
-        about(
-            CLUSTER,
-            "Log entries to keep for slow followers after a snapshot.",
-            low=1,
-            zero=True,
-        ),
-    ] = 5000
-    strict_reconfig_check: Annotated[
-        bool, about(CLUSTER, "Reject membership changes that would lose the quorum.")
-    ] = True
-    max_learners: Annotated[
-        int, about(CLUSTER, "Maximum number of learners.", low=1, zero=True)
-    ] = 1
+    initial_cluster: Mapping[str, tuple[str, ...]] = _cluster(
+        {}, "Initial members; empty means only this one.", Format.CLUSTER
+    )
+    discovery_srv: str = _cluster(
+        "", "Domain for DNS SRV discovery; replaces initial-cluster."
+    )
+    discovery_srv_name: str = _cluster("", "SRV service name suffix.")
+    discovery_token: str = _cluster(
+        "", "Token for v3 discovery; replaces initial-cluster."
+    )
+    discovery_endpoints: tuple[str, ...] = _cluster((), "Discovery cluster URLs.")
+    discovery_dial_timeout: float = _cluster(
+        2.0, "Timeout for connecting to the discovery cluster.", low=0.001, zero=True
+    )
+    discovery_request_timeout: float = _cluster(
+        5.0, "Timeout for requests to the discovery cluster.", low=0.001, zero=True
+    )
+    discovery_insecure_transport: bool = _cluster(
+        True, "Connect to the discovery cluster without TLS."
+    )
+    discovery_insecure_skip_tls_verify: bool = _cluster(
+        False, "Skip verifying the discovery cluster's certificate."
+    )
+    discovery_cert: str = _cluster.path("Certificate for the discovery cluster (PEM).")
+    discovery_key: str = _cluster.path("Private key for discovery-cert (PEM).")
+    discovery_cacert: str = _cluster.path(
+        "CA bundle that verifies the discovery cluster."
+    )
+    discovery_user: str = _cluster("", "USER[:PASSWORD] for the discovery cluster.")
+    discovery_password: str = _cluster("", "Password for discovery-user.")
+    initial_cluster_state: str = _cluster(
+        "new",
+        "Create a new cluster or join an existing one.",
+        choices=("new", "existing"),
+    )
+    initial_cluster_token: str = _cluster(
+        "etcd-cluster", "Token from which cluster and member IDs are derived."
+    )
+    listen_peer_urls: tuple[str, ...] = _cluster(
+        ("http://localhost:2380",), "URLs to listen on for peers.", Format.BIND_URLS
+    )
+    initial_advertise_peer_urls: tuple[str, ...] = _cluster(
+        ("http://localhost:2380",),
+        "Peer URLs to advertise to the cluster.",
+        Format.URLS,
+    )
+    heartbeat_interval: int = _cluster(
+        100, "Heartbeat interval in milliseconds.", low=1
+    )
+    election_timeout: int = _cluster(
+        1000,
+        "Election timeout in milliseconds; at least 5 heartbeat intervals.",
+        low=1,
+        high=50_000,
+    )
+    pre_vote: bool = _cluster(
+        True, "Enable Raft pre-vote, which avoids needless elections."
+    )
+    snapshot_count: int = _cluster(
+        10_000, "Applied entries between snapshots.", low=1, zero=True
+    )
+    snapshot_catchup_entries: int = _cluster(
+        5000,
+        "Log entries to keep for slow followers after a snapshot.",
+        low=1,
+        zero=True,
+    )
+    strict_reconfig_check: bool = _cluster(
+        True, "Reject membership changes that would lose quorum."
+    )
+    max_learners: int = _cluster(1, "Maximum number of learners.", low=1, zero=True)
 
-    # Clients and requests.
-    listen_client_urls: Annotated[
-        tuple[str, ...],
-        about(CLIENTS, "URLs to listen on for clients.", Form.BIND_URLS),
-    ] = ("http://localhost:2379",)
-    listen_client_http_urls: Annotated[
-        tuple[str, ...],
-        about(CLIENTS, "URLs to listen on for HTTP clients only.", Form.BIND_URLS),
-    ] = ()
-    listen_metrics_urls: Annotated[
-        tuple[str, ...],
-        about(CLIENTS, "Additional URLs for /metrics and /health.", Form.BIND_URLS),
-    ] = ()
-    advertise_client_urls: Annotated[
-        tuple[str, ...],
-        about(
-            CLIENTS,
-            "Client URLs to advertise; defaults to listen-client-urls.",
-            Form.URLS,
-        ),
-    ] = ("http://localhost:2379",)
-    max_request_bytes: Annotated[
-        int, about(CLIENTS, "Maximum request size in bytes; at most 255 MiB.", low=1)
-    ] = 1_572_864
-    max_txn_ops: Annotated[
-        int,
-        about(CLIENTS, "Maximum number of operations in a transaction branch.", low=1),
-    ] = 128
-    max_concurrent_streams: Annotated[
-        int,
-        about(
-            CLIENTS,
-            "Maximum number of streams per connection.",
-            low=1,
-            zero=True,
-            high=MAX_UINT32,
-        ),
-    ] = MAX_UINT32
-    grpc_keepalive_min_time: Annotated[
-        float, about(CLIENTS, "Minimum interval between client pings.", low=0)
-    ] = 5.0
-    grpc_keepalive_interval: Annotated[
-        float, about(CLIENTS, "Interval between server pings; 0 disables them.", low=0)
-    ] = 7200.0
-    grpc_keepalive_timeout: Annotated[
-        float, about(CLIENTS, "Time to wait for a ping response before closing.", low=0)
-    ] = 20.0
-    host_whitelist: Annotated[
-        tuple[str, ...],
-        about(CLIENTS, "Accepted Host headers for requests without TLS."),
-    ] = ("*",)
-    cors: Annotated[
-        tuple[str, ...],
-        about(CLIENTS, "Allowed CORS origins."),
-    ] = ("*",)
-    enable_grpc_gateway: Annotated[
-        bool, about(CLIENTS, "Enable the JSON gateway at /v3/.")
-    ] = True
-    grpc_reflection: Annotated[
-        bool, about(CLIENTS, "Enable gRPC server reflection, for grpcurl and others.")
-    ] = False
-    watch_progress_notify_interval: Annotated[
-        float,
-        about(
-            CLIENTS,
-            "Interval between progress notifications of a watch.",
-            low=0.1,
-            zero=True,
-        ),
-    ] = 600.0
+    listen_client_urls: tuple[str, ...] = _clients(
+        ("http://localhost:2379",), "URLs to listen on for clients.", Format.BIND_URLS
+    )
+    listen_client_http_urls: tuple[str, ...] = _clients(
+        (), "URLs to listen on for HTTP clients only.", Format.BIND_URLS
+    )
+    listen_metrics_urls: tuple[str, ...] = _clients(
+        (), "Additional URLs for /metrics and /health.", Format.BIND_URLS
+    )
+    advertise_client_urls: tuple[str, ...] = _clients(
+        ("http://localhost:2379",),
+        "Client URLs to advertise; defaults to listen-client-urls.",
+        Format.URLS,
+    )
+    max_request_bytes: int = _clients(
+        1_572_864, "Maximum request size in bytes; at most 255 MiB.", low=1
+    )
+    max_txn_ops: int = _clients(
+        128, "Maximum number of operations in a transaction branch.", low=1
+    )
+    max_concurrent_streams: int = _clients(
+        MAX_UINT32,
+        "Maximum number of streams per connection.",
+        low=1,
+        zero=True,
+        high=MAX_UINT32,
+    )
+    grpc_keepalive_min_time: float = _clients(
+        5.0, "Minimum interval between client pings.", low=0
+    )
+    grpc_keepalive_interval: float = _clients(
+        7200.0, "Interval between server pings; 0 disables them.", low=0
+    )
+    grpc_keepalive_timeout: float = _clients(
+        20.0, "Time to wait for a ping response before closing.", low=0
+    )
+    host_whitelist: tuple[str, ...] = _clients(
+        ("*",), "Accepted Host headers for requests without TLS."
+    )
+    cors: tuple[str, ...] = _clients(("*",), "Allowed CORS origins.")
+    enable_grpc_gateway: bool = _clients(True, "Enable the JSON gateway at /v3/.")
+    grpc_reflection: bool = _clients(
+        False, "Enable gRPC server reflection, for grpcurl and others."
+    )
+    watch_progress_notify_interval: float = _clients(
+        600.0, "Interval between watch progress notifications.", low=0.1, zero=True
+    )
 
-    # Store, compaction and checks.
-    quota_backend_bytes: Annotated[
-        int,
-        about(STORE, "Backend quota in bytes; 0 means 2 GiB, negative disables it."),
-    ] = 0
-    backend_batch_limit: Annotated[
-        int,
-        about(STORE, "Maximum changes per backend write; 0 means 20,000.", low=0),
-    ] = 0
-    backend_batch_interval: Annotated[
-        float,
-        about(STORE, "Maximum time between backend writes; 0 means 1 s.", low=0),
-    ] = 0.0
-    auto_compaction_mode: Annotated[
-        str,
-        about(
-            STORE,
-            "Unit of auto-compaction-retention: time or revisions.",
-            choices=("periodic", "revision"),
-        ),
-    ] = "periodic"
-    auto_compaction_retention: Annotated[
-        float,
-        about(
-            STORE,
-            "History to keep: duration, hours or revisions; 0 disables it.",
-            Form.RETENTION,
-        ),
-    ] = 0.0
-    compaction_batch_limit: Annotated[
-        int,
-        about(
-            STORE, "Maximum revisions deleted per compaction step.", low=1, zero=True
-        ),
-    ] = 1000
-    compaction_sleep_interval: Annotated[
-        float,
-        about(STORE, "Pause between compaction steps.", low=0, zero=True),
-    ] = 0.01
-    corrupt_check_time: Annotated[
-        float,
-        about(
-            STORE, "Interval of data checks between members; 0 disables them.", low=0
-        ),
-    ] = 0.0
-    compact_hash_check_time: Annotated[
-        float, about(STORE, "Interval of compaction hash checks.", low=1)
-    ] = 60.0
-    feature_gates: Annotated[
-        dict[str, bool], about(STORE, "Feature gates to enable or disable.", Form.GATES)
-    ] = {}
+    quota_backend_bytes: int = _store(
+        0, "Backend quota in bytes; 0 means 2 GiB, negative disables it."
+    )
+    backend_batch_limit: int = _store(
+        0, "Maximum changes per backend write; 0 means 20,000.", low=0
+    )
+    backend_batch_interval: float = _store(
+        0.0, "Maximum time between backend writes; 0 means 1 s.", low=0
+    )
+    auto_compaction_mode: str = _store(
+        "periodic",
+        "Unit of auto-compaction-retention: time or revisions.",
+        choices=("periodic", "revision"),
+    )
+    auto_compaction_retention: float = _store(
+        0.0,
+        "History to keep: duration, hours or revisions; 0 disables it.",
+        Format.RETENTION,
+    )
+    compaction_batch_limit: int = _store(
+        1000, "Maximum revisions deleted per compaction step.", low=1, zero=True
+    )
+    compaction_sleep_interval: float = _store(
+        0.01, "Pause between compaction steps.", low=0, zero=True
+    )
+    corrupt_check_time: float = _store(
+        0.0, "Interval between corruption checks; 0 disables them.", low=0
+    )
+    compact_hash_check_time: float = _store(
+        60.0, "Interval between compaction hash checks.", low=1
+    )
+    feature_gates: Mapping[str, bool] = _store(
+        {}, "Feature gates to enable or disable.", Format.GATES
+    )
 
-    # Security.
-    cert_file: Annotated[
-        str, about(SECURITY, "Server certificate for clients (PEM).", Form.PATH)
-    ] = ""
-    key_file: Annotated[
-        str, about(SECURITY, "Private key of cert-file (PEM).", Form.PATH)
-    ] = ""
-    trusted_ca_file: Annotated[
-        str,
-        about(
-            SECURITY, "CA bundle that verifies client certificates (PEM).", Form.PATH
-        ),
-    ] = ""
-    client_cert_auth: Annotated[
-        bool,
-        about(
-            SECURITY,
-            "Require client certificates; the common name is the user.",
-        ),
-    ] = False
-    client_cert_allowed_cn: Annotated[
-        tuple[str, ...],
-        about(SECURITY, "Allowed common names of client certificates."),
-    ] = ()
-    client_cert_allowed_hostname: Annotated[
-        tuple[str, ...],
-        about(SECURITY, "Allowed host names of client certificates."),
-    ] = ()
-    client_crl_file: Annotated[
-        str,
-        about(
-            SECURITY, "Revocation list for client certificates (PEM or DER).", Form.PATH
-        ),
-    ] = ""
-    auto_tls: Annotated[
-        bool, about(SECURITY, "Generate a self-signed certificate for clients.")
-    ] = False
-    peer_cert_file: Annotated[
-        str, about(SECURITY, "Certificate for peers (PEM).", Form.PATH)
-    ] = ""
-    peer_key_file: Annotated[
-        str, about(SECURITY, "Private key of peer-cert-file (PEM).", Form.PATH)
-    ] = ""
-    peer_client_cert_file: Annotated[
-        str,
-        about(
-            SECURITY,
-            "Certificate for outgoing connections; defaults to peer-cert-file.",
-            Form.PATH,
-        ),
-    ] = ""
-    peer_client_key_file: Annotated[
-        str, about(SECURITY, "Private key of peer-client-cert-file (PEM).", Form.PATH)
-    ] = ""
-    peer_trusted_ca_file: Annotated[
-        str,
-        about(SECURITY, "CA bundle that verifies peer certificates (PEM).", Form.PATH),
-    ] = ""
-    peer_client_cert_auth: Annotated[
-        bool, about(SECURITY, "Require peer certificates.")
-    ] = False
-    peer_cert_allowed_cn: Annotated[
-        tuple[str, ...],
-        about(SECURITY, "Allowed common names of peer certificates."),
-    ] = ()
-    peer_cert_allowed_hostname: Annotated[
-        tuple[str, ...],
-        about(
-            SECURITY,
-            "Allowed host names of peer certificates; excludes peer-cert-allowed-cn.",
-        ),
-    ] = ()
-    peer_skip_client_san_verification: Annotated[
-        bool,
-        about(SECURITY, "Skip the check of a peer's address against its certificate."),
-    ] = False
-    peer_crl_file: Annotated[
-        str,
-        about(
-            SECURITY, "Revocation list for peer certificates (PEM or DER).", Form.PATH
-        ),
-    ] = ""
-    peer_auto_tls: Annotated[
-        bool,
-        about(
-            SECURITY,
-            "Generate a self-signed certificate for peers; encrypts without "
-            "authentication.",
-        ),
-    ] = False
-    self_signed_cert_validity: Annotated[
-        int,
-        about(
-            SECURITY, "Validity of self-signed certificates in years.", low=1, zero=True
-        ),
-    ] = 1
-    cipher_suites: Annotated[
-        tuple[str, ...],
-        about(
-            SECURITY,
-            "Cipher suites of TLS 1.2, by etcd's names; empty means the default ones.",
-        ),
-    ] = ()
-    tls_min_version: Annotated[
-        str,
-        about(SECURITY, "Minimum TLS version.", choices=("TLS1.2", "TLS1.3", "")),
-    ] = "TLS1.2"
-    tls_max_version: Annotated[
-        str,
-        about(
-            SECURITY,
-            "Maximum TLS version; empty means any.",
-            choices=("", "TLS1.2", "TLS1.3"),
-        ),
-    ] = ""
-    auth_token: Annotated[
-        str,
-        about(SECURITY, "Token type: simple, or jwt,sign-method=...,pub-key=..."),
-    ] = "simple"
-    auth_token_ttl: Annotated[
-        int, about(SECURITY, "Lifetime of simple tokens in seconds.", low=1, zero=True)
-    ] = 300
-    bcrypt_cost: Annotated[
-        int,
-        about(SECURITY, "Cost of bcrypt password hashes.", low=4, zero=True, high=31),
-    ] = 10
+    cert_file: str = _security.path("Server certificate for clients (PEM).")
+    key_file: str = _security.path("Private key for cert-file (PEM).")
+    trusted_ca_file: str = _security.path(
+        "CA bundle that verifies client certificates (PEM)."
+    )
+    client_cert_auth: bool = _security(
+        False, "Require client certificates; the common name is the user."
+    )
+    client_cert_allowed_cn: tuple[str, ...] = _security(
+        (), "Allowed common names in client certificates."
+    )
+    client_cert_allowed_hostname: tuple[str, ...] = _security(
+        (), "Allowed host names in client certificates."
+    )
+    client_crl_file: str = _security.path(
+        "Revocation list for client certificates (PEM or DER)."
+    )
+    auto_tls: bool = _security(False, "Generate a self-signed certificate for clients.")
+    peer_cert_file: str = _security.path("Certificate for peers (PEM).")
+    peer_key_file: str = _security.path("Private key for peer-cert-file (PEM).")
+    peer_client_cert_file: str = _security.path(
+        "Certificate for outgoing connections; defaults to peer-cert-file."
+    )
+    peer_client_key_file: str = _security.path(
+        "Private key for peer-client-cert-file (PEM)."
+    )
+    peer_trusted_ca_file: str = _security.path(
+        "CA bundle that verifies peer certificates (PEM)."
+    )
+    peer_client_cert_auth: bool = _security(False, "Require peer certificates.")
+    peer_cert_allowed_cn: tuple[str, ...] = _security(
+        (), "Allowed common names in peer certificates."
+    )
+    peer_cert_allowed_hostname: tuple[str, ...] = _security(
+        (),
+        "Allowed host names in peer certificates; conflicts with peer-cert-allowed-cn.",
+    )
+    peer_skip_client_san_verification: bool = _security(
+        False, "Do not check a peer's address against its certificate."
+    )
+    peer_crl_file: str = _security.path(
+        "Revocation list for peer certificates (PEM or DER)."
+    )
+    peer_auto_tls: bool = _security(
+        False,
+        "Generate a self-signed certificate for peers; encrypts without "
+        "authentication.",
+    )
+    self_signed_cert_validity: int = _security(
+        1, "Validity of self-signed certificates in years.", low=1, zero=True
+    )
+    cipher_suites: tuple[str, ...] = _security(
+        (), "TLS 1.2 cipher suites, named as in etcd; empty means the defaults."
+    )
+    tls_min_version: str = _security(
+        "TLS1.2", "Minimum TLS version.", choices=("TLS1.2", "TLS1.3", "")
+    )
+    tls_max_version: str = _security(
+        "", "Maximum TLS version; empty means any.", choices=("", "TLS1.2", "TLS1.3")
+    )
+    auth_token: str = _security(
+        "simple", "Token type: simple, or jwt,sign-method=...,pub-key=..."
+    )
+    auth_token_ttl: int = _security(
+        300, "Lifetime of simple tokens in seconds.", low=1, zero=True
+    )
+    bcrypt_cost: int = _security(
+        10, "bcrypt cost for password hashing.", low=4, zero=True, high=31
+    )
 
-    # Logs and metrics.
-    log_level: Annotated[
-        str,
-        about(
-            LOGS,
-            "Minimum log level.",
-            choices=("debug", "info", "warn", "error", "panic", "fatal"),
-            aliases={"": "info", "warning": "warn", "dpanic": "panic"},
-        ),
-    ] = "info"
-    log_format: Annotated[
-        str,
-        about(
-            LOGS,
-            "Log format.",
-            choices=("json", "console"),
-            aliases={"": "json"},
-        ),
-    ] = "json"
-    log_outputs: Annotated[
-        tuple[str, ...],
-        about(LOGS, "Log outputs: stderr, stdout or files; default means stderr."),
-    ] = ("default",)
-    enable_log_rotation: Annotated[
-        bool, about(LOGS, "Enable rotation of the log file in log-outputs.")
-    ] = False
-    log_rotation_config_json: Annotated[
-        str,
-        about(LOGS, "Log rotation: maxsize in MB, maxbackups in files."),
-    ] = '{"maxsize":100,"maxage":0,"maxbackups":0,"localtime":false,"compress":false}'
-    metrics: Annotated[
-        str,
-        about(
-            LOGS,
-            "Metrics level: extensive adds durations of calls, others mean basic.",
-        ),
-    ] = "basic"
-    warning_apply_duration: Annotated[
-        float, about(LOGS, "Log a warning if applying a request takes longer.", low=0)
-    ] = 0.1
-    warning_unary_request_duration: Annotated[
-        float,
-        about(LOGS, "Log a warning if a request takes longer.", low=0, zero=True),
-    ] = 0.3
+    log_level: str = _logs(
+        "info",
+        "Minimum log level.",
+        choices=("debug", "info", "warn", "error", "panic", "fatal"),
+        aliases={"": "info", "warning": "warn", "dpanic": "panic"},
+    )
+    log_format: str = _logs(
+        "json", "Log format.", choices=("json", "console"), aliases={"": "json"}
+    )
+    log_outputs: tuple[str, ...] = _logs(
+        ("default",), "Log outputs: stderr, stdout or files; default means stderr."
+    )
+    enable_log_rotation: bool = _logs(
+        False, "Enable rotation of the log file in log-outputs."
+    )
+    log_rotation_config_json: str = _logs(
+        '{"maxsize":100,"maxage":0,"maxbackups":0,"localtime":false,"compress":false}',
+        "Log rotation: maxsize in MB, maxbackups in files.",
+    )
+    metrics: str = _logs(
+        "basic", "extensive adds RPC latency histograms; any other value means basic."
+    )
+    warning_apply_duration: float = _logs(
+        0.1, "Warn if applying a request takes longer than this.", low=0
+    )
+    warning_unary_request_duration: float = _logs(
+        0.3, "Warn if a request takes longer than this.", low=0, zero=True
+    )
+
+    def get(self, flag: str) -> Any:
+        """Look up a value by its flag name."""
+        return getattr(self, flag.replace("-", "_"))
+
+
+SETTINGS: dict[str, Setting] = {
+    each.name.replace("_", "-"): each.metadata["setting"]
+    for each in fields(ServerConfig)
+}
+"""All settings by flag name, in declaration order."""

@@ -1,8 +1,11 @@
-"""Checks of the configuration against the selected plugins."""
+"""Validates the configuration against the selected plugins."""
 
 from __future__ import annotations
 
-from revstore.config.forms import SCHEMES
+from collections.abc import Iterator
+
+from revstore.config.flags import ServerConfig
+from revstore.config.formats import SCHEMES
 from revstore.config.load import LoadedConfig
 from revstore.errors import ConfigError, PluginError
 from revstore.plugin.kinds import KINDS
@@ -10,9 +13,9 @@ from revstore.plugin.manager import PluginManager
 
 
 def plugin_problems(loaded: LoadedConfig, manager: PluginManager) -> list[str]:
-    """Return problems of the selected plugins and their options.
+    """Return any problems with the selected plugins or their options.
 
-    Imports the modules of the four plugins, not their drivers.
+    This imports the plugin modules, but not their drivers.
     """
     config = loaded.config
     problems = []
@@ -24,61 +27,47 @@ def plugin_problems(loaded: LoadedConfig, manager: PluginManager) -> list[str]:
             problems.append(f"{loaded.origins[kind]}: {exc}")
         except ConfigError as exc:
             problems.append(f"{_option_origin(loaded, kind, str(exc))}: {exc}")
-    if problems:
-        return problems
-    consensus = manager.find("consensus", config.consensus)
-    members = len(config.initial_cluster)
-    if members > 1 and not consensus.capabilities.multi_member:
-        problems.append(
-            f"{loaded.origins['initial-cluster']}: initial-cluster has {members} "
-            f"members but consensus {config.consensus!r} supports only one; use "
-            "consensus=raft"
-        )
-    try:
-        between = manager.find("transport", config.peer_transport)
-    except PluginError as exc:
-        problems.append(f"{loaded.origins['peer-transport']}: {exc}")
-    else:
-        if consensus.capabilities.multi_member and not between.capabilities.peers:
-            problems.append(
-                f"{loaded.origins['peer-transport']}: transport "
-                f"{config.peer_transport!r} does not connect members"
-            )
-    transport = manager.find("transport", config.transport)
-    if not transport.capabilities.clients:
-        problems.append(
-            f"{loaded.origins['transport']}: transport {config.transport!r} does not "
-            "serve clients"
-        )
-    schemes = transport.capabilities.channel_schemes
-    problems += _scheme_problems(loaded, {*SCHEMES, *schemes})
-    if config.cert_file and not transport.capabilities.tls:
-        problems.append(
-            f"{loaded.origins['cert-file']}: transport {config.transport!r} has no TLS"
-        )
-    return problems
-
-
-def _scheme_problems(loaded: LoadedConfig, own: set[str]) -> list[str]:
-    """Return the URLs whose scheme is not known; ``own`` are those for clients."""
-    known = {
-        "listen-client-urls": own,
-        "advertise-client-urls": own,
-        "listen-peer-urls": {*SCHEMES},
-        "initial-advertise-peer-urls": {*SCHEMES},
-    }
-    return [
-        f"{loaded.origins[name]}: {url!r} must start with one of "
-        f"{', '.join(f'{scheme}://' for scheme in sorted(schemes))}; choose the "
-        "transport of other URLs with --transport"
-        for name, schemes in known.items()
-        for url in getattr(loaded.config, name.replace("-", "_"))
-        if url.partition(":")[0] not in schemes
+    return problems or [
+        f"{loaded.origins[name]}: {reason}"
+        for name, reason in _capability_problems(config, manager)
     ]
 
 
+def _capability_problems(
+    config: ServerConfig, manager: PluginManager
+) -> Iterator[tuple[str, str]]:
+    """Yield (flag, reason) for each setting that the plugins cannot support."""
+    clustered = manager.find("consensus", config.consensus).capabilities.multi_member
+    if (count := len(config.initial_cluster)) > 1 and not clustered:
+        reason = f"consensus {config.consensus!r} supports only one; use consensus=raft"
+        yield "initial-cluster", f"initial-cluster has {count} members but {reason}"
+    try:
+        peer = manager.find("transport", config.peer_transport)
+    except PluginError as exc:
+        yield "peer-transport", str(exc)
+    else:
+        if clustered and not peer.capabilities.peers:
+            yield "peer-transport", f"transport {peer.name!r} does not support peers"
+    client = manager.find("transport", config.transport).capabilities
+    if not client.clients:
+        yield "transport", f"transport {config.transport!r} does not serve clients"
+    if config.cert_file and not client.tls:
+        yield "cert-file", f"transport {config.transport!r} does not support TLS"
+    for name, extra_schemes in (
+        ("listen-client-urls", client.channel_schemes),
+        ("advertise-client-urls", client.channel_schemes),
+        ("listen-peer-urls", ()),
+        ("initial-advertise-peer-urls", ()),
+    ):
+        schemes = sorted({*SCHEMES, *extra_schemes})
+        hint = f"use one of {', '.join(schemes)}, or choose a different --transport"
+        for url in config.get(name):
+            if url.partition(":")[0] not in schemes:
+                yield name, f"{url!r} has an unsupported scheme; {hint}"
+
+
 def _option_origin(loaded: LoadedConfig, kind: str, message: str) -> str:
-    """Return the source of the option that a message names."""
+    """Return where the option mentioned in an error message was set."""
     for path, origin in loaded.origins.items():
         if path.startswith(f"{kind}.") and repr(path.rpartition(".")[2]) in message:
             return origin

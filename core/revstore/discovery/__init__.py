@@ -1,33 +1,26 @@
-"""Discovery of the members of a new cluster, by DNS or through another cluster."""
+"""Discovers a new cluster's members through DNS or another cluster."""
 
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import msgspec
 
+from revstore.config import LoadedConfig
 from revstore.replica.startup.datadir import manifest_backend
-
-if TYPE_CHECKING:
-    from revstore.config import LoadedConfig
 
 
 def with_discovered_members(loaded: LoadedConfig) -> LoadedConfig:
-    """Fill ``initial-cluster`` at the first start if discovery is configured.
-
-    Raises:
-        ConfigError: discovery failed; the message says what to change.
-    """
+    """Fill in ``initial-cluster`` on first startup, if discovery is configured."""
     config = loaded.config
     if manifest_backend(Path(config.data_dir)) is not None:
         return loaded
     if config.discovery_srv:
         from revstore.discovery import dns
 
-        config = dns.discovered(config)
+        config = dns.discover(config)
     elif config.discovery_token:
         from revstore.discovery import registry
 
-        config = registry.discovered(config)
+        config = registry.discover(config)
     return msgspec.structs.replace(loaded, config=config)

@@ -1,6 +1,6 @@
-"""The members of a new cluster, from DNS (etcd: ``discovery-srv``).
+"""DNS SRV discovery (``--discovery-srv``).
 
-Each member has a record ``_etcd-server-ssl._tcp.DOMAIN`` (https) or
+Each member has an SRV record ``_etcd-server-ssl._tcp.DOMAIN`` (https) or
 ``_etcd-server._tcp.DOMAIN`` (http) with its host and peer port. This member finds
 itself by comparing addresses, since records hold host names.
 """
@@ -11,13 +11,12 @@ import importlib
 import socket
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any, NamedTuple
-
-import msgspec
 
 from revstore.common import logs
 from revstore.config.flags import ServerConfig
-from revstore.config.forms import host_and_port
+from revstore.config.formats import host_and_port
 from revstore.errors import ConfigError
 
 LOG = logs.get(__name__)
@@ -34,22 +33,20 @@ class Record(NamedTuple):
 
     @property
     def url(self) -> str:
-        """The peer URL that the record stands for."""
         return f"{self.scheme}://{self.host}:{self.port}"
 
 
 Resolve = Callable[[str, int], frozenset[str]]
-"""The IP addresses of a host."""
+"""Maps a host and port to IP addresses; empty if the host is unknown."""
 
 
-def discovered(config: ServerConfig, resolver: Any = None) -> ServerConfig:
-    """The configuration with the members that DNS names.
+def discover(config: ServerConfig, resolver: Any = None) -> ServerConfig:
+    """Return the configuration with the members listed in DNS.
 
-    ``resolver`` is a ``dns.resolver.Resolver``; None means that of the system.
+    ``resolver`` is a ``dns.resolver.Resolver`` and defaults to the system's.
 
     Raises:
-        ConfigError: there are no records, none is for this member, or the package that
-            asks for them is missing.
+        ConfigError: no record matches this member, or dnspython is not installed.
     """
     domain, suffix = config.discovery_srv, config.discovery_srv_name
     records = list(_lookup(domain, suffix, resolver))
@@ -58,26 +55,26 @@ def discovered(config: ServerConfig, resolver: Any = None) -> ServerConfig:
             f"discovery-srv: {domain} has no SRV records for "
             f"{' or '.join(_name(service, suffix, domain) for service in SERVICES)}"
         )
-    own = own_record(records, config.initial_advertise_peer_urls, addresses_of)
+    own = find_own_record(records, config.initial_advertise_peer_urls, resolve_host)
     if own is None:
         raise ConfigError(
             "discovery-srv: none of "
-            f"{', '.join(record.url for record in records)} is at "
+            f"{', '.join(record.url for record in records)} matches "
             "initial-advertise-peer-urls; set them to this member's record"
         )
     others = (record.url for record in records if record != own)
     members = {config.name: (own.url,)}
     members |= {f"{config.name}-{n}": (url,) for n, url in enumerate(others)}
-    LOG.info("found members by DNS", domain=domain, urls=[r.url for r in records])
-    return msgspec.structs.replace(
+    LOG.info("found members in DNS", domain=domain, urls=[r.url for r in records])
+    return replace(
         config, initial_cluster=members, initial_advertise_peer_urls=(own.url,)
     )
 
 
-def own_record(
+def find_own_record(
     records: Iterable[Record], urls: Iterable[str], resolve: Resolve
 ) -> Record | None:
-    """The record that stands for one of this member's URLs; None if none does."""
+    """Return the record that matches one of this member's URLs, if any."""
     own = {
         (url.partition(":")[0], port, address)
         for url in urls
@@ -91,11 +88,10 @@ def own_record(
     return None
 
 
-def addresses_of(host: str, port: int) -> frozenset[str]:
-    """The IP addresses of a host, none if it is unknown."""
+def resolve_host(host: str, port: int) -> frozenset[str]:
     with suppress(OSError):
-        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-        return frozenset(str(place[4][0]) for place in found)
+        infos = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        return frozenset(str(info[4][0]) for info in infos)
     return frozenset()
 
 
@@ -108,19 +104,15 @@ def _lookup(domain: str, suffix: str, resolver: Any) -> Iterable[Record]:
     try:
         dns: Any = importlib.import_module("dns.resolver")
     except ImportError as exc:
-        raise ConfigError(
-            "discovery-srv needs the package dnspython; run: pip install "
-            "'revstore[srv]'"
-        ) from exc
+        hint = "run: pip install 'revstore[srv]'"
+        raise ConfigError(f"discovery-srv requires dnspython; {hint}") from exc
     for scheme in SERVICES:
         name = _name(scheme, suffix, domain)
         try:
             answer = (resolver or dns.get_default_resolver()).resolve(name, "SRV")
-        except dns.NXDOMAIN:
-            continue
-        except dns.NoAnswer:
+        except (dns.NXDOMAIN, dns.NoAnswer):
             continue
         except Exception as exc:
-            raise ConfigError(f"discovery-srv: cannot ask for {name}: {exc}") from exc
+            raise ConfigError(f"discovery-srv: cannot look up {name}: {exc}") from exc
         for each in sorted(answer, key=str):
             yield Record(scheme, str(each.target).rstrip("."), each.port)

@@ -1,25 +1,23 @@
 """Discovery through another cluster (etcd: ``discovery-token``, v3 discovery).
 
-The keys are etcd's, so servers of both kinds can find each other::
+The key layout matches etcd's, so etcd and revstore servers can find each other::
 
     /_etcd/registry/TOKEN/_config/size      number of members, written by the operator
     /_etcd/registry/TOKEN/members/ID        NAME=PEER-URL,... of each member
 
-If more members register than the size allows, those that registered first form the
-cluster.
+If more members register than the size allows, the earliest ones form the cluster.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
-
-import msgspec
+from dataclasses import replace
 
 from revstore.client.aio import AsyncClient, connect
 from revstore.common import logs
 from revstore.config.flags import ServerConfig
-from revstore.config.forms import Form, from_text, to_text
+from revstore.config.formats import Format, format_value, parse_value
 from revstore.errors import ConfigError, Unavailable
 from revstore.interfaces.channel import ChannelTls
 from revstore.replica.ids import member_id
@@ -32,19 +30,17 @@ Members = Mapping[str, tuple[str, ...]]
 """Peer URLs by name."""
 
 
-def discovered(config: ServerConfig) -> ServerConfig:
+def discover(config: ServerConfig) -> ServerConfig:
     """Register this member, and wait until all members have registered.
 
     Raises:
-        ConfigError: the token has no size or no room, or two members clash.
+        ConfigError: the size is missing, the cluster is full, or members conflict.
         ApiError: the cluster rejected a request.
     """
     members = asyncio.run(_discover(config))
-    LOG.info("discovered all members", members=to_text(Form.CLUSTER, members))
-    return msgspec.structs.replace(
-        config,
-        initial_cluster=dict(members),
-        initial_cluster_token=config.discovery_token,
+    LOG.info("discovered all members", members=format_value(Format.CLUSTER, members))
+    return replace(
+        config, initial_cluster=members, initial_cluster_token=config.discovery_token
     )
 
 
@@ -72,52 +68,52 @@ async def _register_and_wait(config: ServerConfig) -> Members:
         timeout_s=config.discovery_request_timeout,
         connect_timeout_s=config.discovery_dial_timeout,
     ) as client:
-        size = await _size(client, f"{prefix}/_config/size")
-        registered = await _registered(client, f"{prefix}/members/", size)
+        size = await _read_size(client, f"{prefix}/_config/size")
+        registered = await _read_members(client, f"{prefix}/members/", size)
         if own_key not in registered and len(registered) == size:
-            raise _full(config, size)
-        put = await client.put(own_key, to_text(Form.CLUSTER, {config.name: urls}))
+            raise _cluster_full(config, size)
+        put = await client.put(
+            own_key, format_value(Format.CLUSTER, {config.name: urls})
+        )
         async with client.watch(
             prefix=f"{prefix}/members/", start_revision=put.revision + 1
         ) as changes:
             while True:
-                registered = await _registered(client, f"{prefix}/members/", size)
+                registered = await _read_members(client, f"{prefix}/members/", size)
                 if len(registered) == size:
                     break
                 LOG.info("waiting for members", found=len(registered), size=size)
                 await changes.next_event()
     if own_key not in registered:
-        raise _full(config, size)
-    return _merged(registered)
+        raise _cluster_full(config, size)
+    return _merge(registered)
 
 
-async def _size(client: AsyncClient, key: str) -> int:
+async def _read_size(client: AsyncClient, key: str) -> int:
     pair = await client.get(key)
     text = pair.value.decode(errors="replace").strip() if pair else ""
     if not text.isdecimal() or int(text) < 1:
         raise ConfigError(
             f"discovery-token: the key {key} must hold the number of members, not "
-            f"{text!r}; write it with etcdctl put"
+            f"{text!r}; set it with etcdctl put"
         )
     return int(text)
 
 
-async def _registered(client: AsyncClient, prefix: str, size: int) -> dict[str, str]:
-    """The first ``size`` members by key, in the order of their registration."""
+async def _read_members(client: AsyncClient, prefix: str, size: int) -> dict[str, str]:
+    """Return the first ``size`` registrations by key, oldest first."""
     pairs = [pair async for pair in client.range(prefix=prefix)]
     pairs.sort(key=lambda pair: pair.create_revision)
     return {pair.key.decode(): pair.value.decode() for pair in pairs[:size]}
 
 
-def _merged(registered: Mapping[str, str]) -> Members:
+def _merge(registered: Mapping[str, str]) -> Members:
     members: dict[str, tuple[str, ...]] = {}
     for key, text in registered.items():
         try:
-            found: Members = from_text(Form.CLUSTER, text.strip())
+            found: Members = parse_value(Format.CLUSTER, text.strip())
         except ValueError as exc:
-            raise ConfigError(
-                f"discovery-token: the key {key} is wrong: {exc}"
-            ) from exc
+            raise ConfigError(f"discovery-token: invalid key {key}: {exc}") from exc
         taken = {url for urls in members.values() for url in urls}
         for name, urls in found.items():
             if name in members or taken & set(urls):
@@ -129,11 +125,11 @@ def _merged(registered: Mapping[str, str]) -> Members:
     return members
 
 
-def _full(config: ServerConfig, size: int) -> ConfigError:
+def _cluster_full(config: ServerConfig, size: int) -> ConfigError:
     return ConfigError(
         f"discovery-token: {size} other members have registered with the token "
-        f"{config.discovery_token}, so the cluster is full; use a new token, or add this "
-        "member with etcdctl member add"
+        f"{config.discovery_token}, so the cluster is full; use a new token, or add "
+        "this member with etcdctl member add"
     )
 
 

@@ -2,27 +2,16 @@
 
 from __future__ import annotations
 
-from contextlib import closing
 from pathlib import Path
 from time import time
 
-import msgspec
-
-from revstore.backup.content import load_log, load_parts
-from revstore.backup.file import Progress, ignore, open_snapshot
+from revstore.backup.content import add_member, load_store
+from revstore.backup.file import Progress, no_progress, open_snapshot
 from revstore.common.paths import AnyPath, absolute_path
 from revstore.embedded.settings import make_settings
-from revstore.interfaces.consensus import ConfChange, ConfChangeSingle, ConfChangeType
-from revstore.offline.building import (
-    Identity,
-    begin_log,
-    make_backend,
-    make_log,
-    new_directory,
-    settle,
-)
+from revstore.interfaces.backend import Backend
+from revstore.offline.datadir import BuildResult, Identity, MemberBuilder, new_directory
 from revstore.plugin.manager import PluginManager
-from revstore.proto import membership_pb2
 from revstore.replica import ids
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import (
@@ -32,15 +21,7 @@ from revstore.replica.startup.bootstrap import (
 )
 from revstore.state.apply.cluster import Cluster, member_context
 from revstore.state.mvcc.store import Store
-from revstore.types import ConfState
-
-
-class Restored(msgspec.Struct, frozen=True):
-    """Result of a restore."""
-
-    revision: int
-    member_id: int
-    cluster_id: int
+from revstore.types import ConfState, HardState
 
 
 def restore_snapshot(
@@ -50,41 +31,35 @@ def restore_snapshot(
     *,
     skip_hash_check: bool = False,
     bump_revision: int = 0,
-    progress: Progress = ignore,
-) -> Restored:
-    """Create the data directory for ``settings``; it must not have data yet.
+    progress: Progress = no_progress,
+) -> BuildResult:
+    """Create ``settings.data_dir``, raising the same errors as ``restore``.
 
-    The new cluster has the members of ``settings.initial_cluster``. Each of them needs
-    a directory that was restored from the same file.
-
-    Raises:
-        ConfigError: the directory already has data, or the settings are inconsistent.
-        CorruptionError: the file is truncated, damaged, or not a backup.
-        PluginError: a plugin cannot be used.
-        StorageError: the file cannot be read, or the directory not written.
+    Every member in ``settings.initial_cluster`` must be restored from the same file.
     """
     members = initial_members(settings)
     member_id = next(m.ID for m in members if m.member_attributes.name == settings.name)
+    voters = tuple(member.ID for member in members)
     identity = Identity(
-        member_id,
-        ids.cluster_id(member.ID for member in members),
-        ids.log_id(member_id, time()),
+        member_id, ids.cluster_id(voters), ids.log_id(member_id, time())
     )
-    with (
-        open_snapshot(
-            file, skip_hash_check=skip_hash_check, progress=progress
-        ) as database,
-        new_directory(settings) as directory,
-    ):
-        with closing(make_backend(settings, plugins, directory)) as backend:
-            load_log(database, backend, progress, bump_revision)
-            store = Store(backend)
-            load_parts(database, store)
-            _bootstrap_cluster(store, members)
-            meta = settle(store, backend, directory, identity)
-        with closing(make_log(settings, plugins, directory, identity)) as wal:
-            begin_log(wal, meta)
-    return Restored(store.revision, member_id, identity.cluster_id)
+    database = open_snapshot(file, skip_hash_check=skip_hash_check, progress=progress)
+
+    def load(backend: Backend) -> Store:
+        store = load_store(database, backend, progress, bump_revision)
+        # Record the initial membership as if its log entries had been applied.
+        cluster = Cluster(store)
+        for member in members:
+            add_member(cluster, member_context(member))
+        cluster.set_conf_state(ConfState(voters))
+        store.set_applied(len(members), BOOTSTRAP_TERM)
+        return store
+
+    with database, new_directory(settings) as directory:
+        builder = MemberBuilder(settings, plugins, directory, identity)
+        revision, meta = builder.write_backend(load)
+        builder.write_log(meta, HardState(term=meta.term, vote=0, commit=meta.index))
+    return BuildResult(identity, revision)
 
 
 def restore(
@@ -95,16 +70,16 @@ def restore(
     skip_hash_check: bool = False,
     plugins: PluginManager | None = None,
 ) -> None:
-    """Restore a backup of revstore or etcd to a new directory.
+    """Restore a revstore or etcd backup to a new directory for ``revstore.open``.
 
-    ``revstore.open`` opens it. The default of ``backend`` is "lmdb". With
-    ``skip_hash_check`` the file can also be the database of a stopped etcd.
+    ``backend`` defaults to "lmdb". With ``skip_hash_check``, the file may also be a
+    stopped etcd's database.
 
     Raises:
         ConfigError: the directory already has data.
         CorruptionError: the file is truncated, damaged, or not a backup.
         PluginError: the backend or its driver is missing.
-        StorageError: the file cannot be read, or the directory not written.
+        StorageError: the file cannot be read, or the directory cannot be written.
     """
     restore_snapshot(
         absolute_path(file),
@@ -112,13 +87,3 @@ def restore(
         plugins or PluginManager(),
         skip_hash_check=skip_hash_check,
     )
-
-
-def _bootstrap_cluster(store: Store, members: list[membership_pb2.Member]) -> None:
-    """Store the initial membership, as if its entries had been applied."""
-    cluster = Cluster(store)
-    for member in members:
-        step = ConfChangeSingle(ConfChangeType.ADD_NODE, member.ID)
-        cluster.apply_change(ConfChange((step,), context=member_context(member)))
-    cluster.set_conf_state(ConfState(tuple(member.ID for member in members)))
-    store.set_applied(len(members), BOOTSTRAP_TERM)

@@ -1,4 +1,4 @@
-"""Listeners for clients: gRPC, HTTP and health probes."""
+"""Client listeners for gRPC, HTTP and health probes."""
 
 from __future__ import annotations
 
@@ -36,18 +36,12 @@ class Listener(msgspec.Struct):
 
     transport: Transport
     options: ServeOptions
-    calls: bool = True
-    """True if gRPC services are served."""
-    pages: bool = True
-    """True if the HTTP API is served, not only probes."""
+    serves_rpc: bool
+    serves_http_api: bool
+    """If both are false, only health probes and metrics are served."""
 
 
-def serve_options(config: ServerConfig) -> ServeOptions:
-    """Convert the configuration to options for transports.
-
-    Raises:
-        ConfigError: a self-signed certificate cannot be created.
-    """
+def _serve_options(config: ServerConfig) -> ServeOptions:
     streams = config.max_concurrent_streams
     return ServeOptions(
         urls=config.listen_client_urls,
@@ -61,23 +55,19 @@ def serve_options(config: ServerConfig) -> ServeOptions:
 
 
 def make_listeners(loaded: LoadedConfig, plugins: PluginManager) -> list[Listener]:
-    """Create a listener for each type of URL.
-
-    Raises:
-        ConfigError, PluginError: a transport cannot be used.
-    """
-    config, options = loaded.config, serve_options(loaded.config)
-    chosen = loaded.plugin_options.get("transport", {})
+    """Create a listener for each kind of URL in the configuration."""
+    config, options = loaded.config, _serve_options(loaded.config)
+    plugin_options = loaded.plugin_options.get("transport", {})
     tcp_urls = tuple(url for url in options.urls if url.startswith("tcp"))
     main_urls = tuple(url for url in options.urls if url not in tcp_urls)
     if config.transport == "tcp":
         main_urls, tcp_urls = tuple(options.urls), ()
     listeners = []
 
-    def add(name: str, urls: Sequence[str], *, calls: bool, pages: bool) -> None:
+    def add(name: str, urls: Sequence[str], *, rpc: bool, http: bool) -> None:
         if urls:
             transport = plugins.make_transport(
-                name, chosen if name == config.transport else {}
+                name, plugin_options if name == config.transport else {}
             )
             if options.tls is not None and not transport.capabilities.tls:
                 raise ConfigError(
@@ -85,13 +75,13 @@ def make_listeners(loaded: LoadedConfig, plugins: PluginManager) -> list[Listene
                     "choose another transport, or remove cert-file and key-file"
                 )
             listener_options = msgspec.structs.replace(options, urls=urls)
-            listeners.append(Listener(transport, listener_options, calls, pages))
+            listeners.append(Listener(transport, listener_options, rpc, http))
 
     has_http_urls = bool(config.listen_client_http_urls)
-    add(config.transport, main_urls, calls=True, pages=not has_http_urls)
-    add("tcp", tcp_urls, calls=True, pages=False)
-    add(HTTP_TRANSPORT, config.listen_client_http_urls, calls=False, pages=True)
-    add(HTTP_TRANSPORT, config.listen_metrics_urls, calls=False, pages=False)
+    add(config.transport, main_urls, rpc=True, http=not has_http_urls)
+    add("tcp", tcp_urls, rpc=True, http=False)
+    add(HTTP_TRANSPORT, config.listen_client_http_urls, rpc=False, http=True)
+    add(HTTP_TRANSPORT, config.listen_metrics_urls, rpc=False, http=False)
     if not any(listener.transport.capabilities.http for listener in listeners):
         LOG.warn(
             "/health and other probes are not served; set listen-metrics-urls",
@@ -103,13 +93,13 @@ def make_listeners(loaded: LoadedConfig, plugins: PluginManager) -> list[Listene
 def groups_calls(listeners: Sequence[Listener]) -> bool:
     """Return whether all transports deliver concurrent calls together.
 
-    Some, such as grpcio, deliver them one by one. Then the loop must not sync the log,
-    because that would delay the next call.
+    Some, such as grpcio, deliver them one by one. In that case the log must not be
+    synced on the event loop, because that would delay the next call.
     """
     return all(
         listener.transport.capabilities.groups_calls
         for listener in listeners
-        if listener.calls
+        if listener.serves_rpc
     )
 
 
@@ -120,15 +110,11 @@ async def listen(
     config: ServerConfig,
     metrics: HttpFunction,
 ) -> ClientServer:
-    """Start a listener.
-
-    Raises:
-        ConfigError: an address or a certificate cannot be used.
-    """
+    """Start a listener. Raises ConfigError for an unusable address or certificate."""
     options = listener.options
-    if listener.pages or not listener.calls:
+    if listener.serves_http_api or not listener.serves_rpc:
         routes = HttpRoutes()
-        if listener.pages:
+        if listener.serves_http_api:
             # An empty list of origins allows all, as in etcd.
             routes = HttpRoutes(config.host_whitelist, config.cors or ANY_HOST)
             add_version(routes, replica)
@@ -138,5 +124,5 @@ async def listen(
         routes.register("/metrics", metrics)
         options = msgspec.structs.replace(options, http=routes)
     return await listener.transport.serve_clients(
-        table if listener.calls else {}, options
+        table if listener.serves_rpc else {}, options
     )

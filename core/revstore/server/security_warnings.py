@@ -15,9 +15,9 @@ OTHER_USERS = stat.S_IRWXG | stat.S_IRWXO
 def security_warnings(
     config: ServerConfig, peers: PeerSettings | None, auth_enabled: bool
 ) -> Iterator[str]:
-    """Yield warnings about the data directory and the peer port of an open member."""
+    """Yield warnings about an open member's data directory and peer port."""
     for name in ("data-dir", "wal-dir"):
-        path = getattr(config, name.replace("-", "_"))
+        path = config.get(name)
         mode = Path(path).stat().st_mode if path else 0
         if mode & OTHER_USERS:
             # etcd's wording, because operators search logs for it.

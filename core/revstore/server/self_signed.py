@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib
 import os
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
@@ -15,36 +14,37 @@ from revstore.common.platform import make_durable
 from revstore.errors import ConfigError
 
 
-def self_signed_pair(folder: Path, hosts: Iterable[str], years: int) -> tuple[str, str]:
-    """Return the paths of a certificate and its key; create them if they do not exist.
+def self_signed_pair(
+    directory: Path, hosts: Iterable[str], years: int
+) -> tuple[str, str]:
+    """Return the certificate and key paths, generating both files if needed.
 
     Raises:
         ConfigError: the files cannot be written, or a package is missing.
     """
-    certificate, key = folder / "cert.pem", folder / "key.pem"
+    certificate, key = directory / "cert.pem", directory / "key.pem"
     try:
         if not (certificate.exists() and key.exists()):
-            make_durable(folder)
-            certificate_pem, key_pem = _make(hosts, years)
+            make_durable(directory)
+            certificate_pem, key_pem = _generate(hosts, years)
             # Write the certificate last, so that an incomplete pair is replaced.
-            _write(key, key_pem)
-            _write(certificate, certificate_pem)
+            _write_private(key, key_pem)
+            _write_private(certificate, certificate_pem)
     except OSError as exc:
-        raise ConfigError(f"cannot write a certificate to {folder}: {exc}") from exc
+        raise ConfigError(f"cannot write a certificate to {directory}: {exc}") from exc
     return str(certificate), str(key)
 
 
-def _make(hosts: Iterable[str], years: int) -> tuple[bytes, bytes]:
-    x509 = x509_package("a certificate of auto-tls")
-    primitives = "cryptography.hazmat.primitives"
-    hashes: Any = importlib.import_module(f"{primitives}.hashes")
-    serialization: Any = importlib.import_module(f"{primitives}.serialization")
-    ec: Any = importlib.import_module(f"{primitives}.asymmetric.ec")
+def _generate(hosts: Iterable[str], years: int) -> tuple[bytes, bytes]:
+    x509 = x509_package("auto-tls")
+    from cryptography.hazmat.primitives import hashes, serialization
+    from cryptography.hazmat.primitives.asymmetric import ec
+
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(x509.NameOID.ORGANIZATION_NAME, "revstore")])
     now = datetime.now(UTC)
     hosts = dict.fromkeys(hosts) or ("localhost",)
-    names = [_alternative(x509, host) for host in hosts]
+    names = [_subject_alt_name(x509, host) for host in hosts]
     certificate = (
         x509.CertificateBuilder()
         .subject_name(name)
@@ -64,14 +64,14 @@ def _make(hosts: Iterable[str], years: int) -> tuple[bytes, bytes]:
     return certificate.public_bytes(pem), key_bytes
 
 
-def _alternative(x509: Any, host: str) -> Any:
+def _subject_alt_name(x509: Any, host: str) -> Any:
     try:
         return x509.IPAddress(ip_address(host))
     except ValueError:
         return x509.DNSName(host)
 
 
-def _write(path: Path, data: bytes) -> None:
+def _write_private(path: Path, data: bytes) -> None:
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
     with open(descriptor, "wb") as file:
         file.write(data)

@@ -1,14 +1,9 @@
-"""``revstore serve``: runs a member and its client listeners until a signal arrives.
+"""Runs a member and its client listeners until a signal arrives.
 
-Invariants:
-
-1. Clients are served after the log is replayed. Then "ready to serve client requests"
-   is logged.
-2. After SIGTERM or SIGINT, the server rejects new calls, completes pending ones, makes
-   all data durable and exits with status 0. After a second signal, it exits
-   immediately.
-3. After a storage failure the process exits with status 1, so that a supervisor
-   restarts it.
+Clients are served only after the log has been replayed. On SIGTERM or SIGINT the server
+rejects new calls, drains pending ones, syncs its data and exits with status 0; a second
+signal makes it exit immediately. A storage failure results in status 1, so that a
+supervisor will restart it.
 """
 
 from __future__ import annotations
@@ -19,20 +14,21 @@ import os
 import signal
 import socket
 import sys
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Coroutine, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from revstore.api.service import build_table
+from revstore.api.http import HttpFunction
+from revstore.api.service import Services, build_table
 from revstore.common import descriptors, logs
+from revstore.config.builder import DEFAULT_ORIGIN
 from revstore.config.flags import ServerConfig
-from revstore.config.layers import DEFAULT_ORIGIN
+from revstore.config.formats import TLS_SCHEMES
 from revstore.config.load import LoadedConfig
-from revstore.errors import ConfigError, RevstoreError
+from revstore.errors import ConfigError
 from revstore.interfaces.peers import peer_transport
-from revstore.interfaces.transport import (
-    ClientServer,
-)
+from revstore.interfaces.transport import ClientServer, Traffic
 from revstore.plugin.manager import PluginManager
 from revstore.replica.peers.peering import PeerSettings
 from revstore.replica.settings import (
@@ -43,7 +39,6 @@ from revstore.replica.settings import (
 )
 from revstore.server.asyncio_shell import AsyncNode
 from revstore.server.listeners import Listener, groups_calls, listen, make_listeners
-from revstore.server.metrics.endpoint import node_metrics
 from revstore.server.security_warnings import security_warnings
 from revstore.server.tls import peer_tls
 from revstore.version import revstore_version
@@ -51,21 +46,20 @@ from revstore.version import revstore_version
 LOG = logs.get(__name__)
 
 SECRETS = ("discovery-user", "discovery-password")
-DRAIN_S = 5.0
+DRAIN_TIMEOUT_S = 5.0
 SWITCH_INTERVAL_S = 0.0005
 GC_THRESHOLD = 10_000
 DEFAULT_QUOTA_BYTES = 2 * 1024**3
 
 
 def has_feature(config: ServerConfig, name: str) -> bool:
-    """Return whether a feature gate is enabled. The default is off, as for etcd's alpha
-    features."""
+    """Return whether a gate is enabled; like etcd's alpha gates, the default is off."""
     gates = config.feature_gates
     return gates.get(name, gates.get("AllAlpha", False))
 
 
 def member_settings(loaded: LoadedConfig) -> MemberSettings:
-    """Convert the configuration to the settings of the member."""
+    """Derive the member settings from the configuration."""
     config, options = loaded.config, loaded.plugin_options
     wal_options = dict(options.get("wal", {}))
     consensus_options = dict(options.get("consensus", {}))
@@ -74,7 +68,7 @@ def member_settings(loaded: LoadedConfig) -> MemberSettings:
     if config.unsafe_no_fsync:
         wal_options["unsafe_no_fsync"] = True
     return MemberSettings(
-        data_dir=Path(config.data_dir or f"{config.name}.revstore"),
+        data_dir=Path(config.data_dir),
         wal_dir=Path(config.wal_dir) if config.wal_dir else None,
         name=config.name,
         backend=PluginChoice(config.backend, options.get("backend", {})),
@@ -122,19 +116,14 @@ def member_settings(loaded: LoadedConfig) -> MemberSettings:
 def peer_settings(
     config: ServerConfig, plugins: PluginManager, consensus_options: Mapping[str, Any]
 ) -> PeerSettings | None:
-    """Convert the configuration to peer settings; None if consensus supports only one
-    member.
-
-    Raises:
-        ConfigError, PluginError: the peer transport cannot be used.
-    """
+    """Derive the peer settings, or return None for single-member consensus."""
     consensus = plugins.find("consensus", config.consensus)
     if not consensus.capabilities.multi_member:
         return None
     transport = plugins.make_transport(config.peer_transport, {})
     if transport.capabilities.etcd_peers and consensus_options.get("lease_reads"):
         raise ConfigError(
-            "raft.lease_reads needs promises that members of etcd do not make; disable "
+            "raft.lease_reads relies on guarantees that etcd members lack; disable "
             "it, or choose another --peer-transport"
         )
     return PeerSettings(
@@ -150,7 +139,12 @@ def run(loaded: LoadedConfig) -> int:
     Raises:
         RevstoreError: the member cannot be opened, or an address cannot be used.
     """
-    with asyncio.Runner(loop_factory=_loop_factory()) as runner:
+    loop_factory = None
+    with suppress(ModuleNotFoundError):
+        import uvloop
+
+        loop_factory = uvloop.new_event_loop
+    with asyncio.Runner(loop_factory=loop_factory) as runner:
         return runner.run(serve(loaded))
 
 
@@ -158,10 +152,10 @@ def _tune_interpreter() -> None:
     """Make Python collect garbage less often, and switch threads sooner.
 
     Requests do not create reference cycles. With the default threshold of 700 objects,
-    garbage collection takes a tenth of the time of a put.
+    garbage collection accounts for 10% of a put.
 
-    A put needs the log's thread. While the loop is busy, that thread waits for the GIL,
-    by default up to 5 ms at a time. With 0.5 ms, 1000 concurrent puts are 10 % faster,
+    A put needs the WAL thread. While the loop is busy, that thread waits for the GIL,
+    by default up to 5 ms at a time. With 0.5 ms, 1000 concurrent puts are 10% faster,
     and a put during a sort of 100,000 keys takes 24 ms instead of 65 ms.
     """
     gc.freeze()
@@ -169,29 +163,20 @@ def _tune_interpreter() -> None:
     sys.setswitchinterval(SWITCH_INTERVAL_S)
 
 
-def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
-    """Return the factory of uvloop, which is faster; None if it is not installed."""
-    try:
-        import uvloop
-    except ModuleNotFoundError:
-        return None
-    return uvloop.new_event_loop
-
-
 def explicit_settings(loaded: LoadedConfig) -> dict[str, object]:
-    """Return the settings that are not defaults, without passwords, for the log."""
+    """Return the non-default settings for logging, with secrets omitted."""
     return {
-        name: getattr(loaded.config, name.replace("-", "_"))
+        name: loaded.config.get(name)
         for name, origin in loaded.origins.items()
         if origin != DEFAULT_ORIGIN and "." not in name and name not in SECRETS
     }
 
 
 async def serve(loaded: LoadedConfig) -> int:
-    """Open a member, and serve until a signal or a failure. Raises: as ``run``."""
+    """Open a member and serve until a signal arrives or the member fails."""
     config = loaded.config
     stop = asyncio.Event()
-    _on_signals(stop)
+    _install_signal_handlers(stop)
     settings = member_settings(loaded)
     LOG.info(
         "starting revstore",
@@ -230,9 +215,9 @@ async def serve(loaded: LoadedConfig) -> int:
 async def _open_node(
     opening: Coroutine[Any, Any, AsyncNode], stop: asyncio.Event
 ) -> AsyncNode | None:
-    """Return the open node; None if a signal arrives first.
+    """Wait for the node to open, or return None if a signal arrives first.
 
-    Opening waits for a leader, possibly forever. Raises: as ``AsyncNode.open``.
+    Opening blocks until there is a leader, which may never happen.
     """
     task = asyncio.ensure_future(opening)
     signal_task = asyncio.ensure_future(stop.wait())
@@ -254,31 +239,39 @@ async def _serve(
 ) -> None:
     table = build_table(node.replica, reflect=config.grpc_reflection)
     node.replica.on_leader_lost = table.leader_lost
-    metrics = node_metrics(
-        node,
-        table,
-        listeners[0].options.traffic,
-        extensive=config.metrics == "extensive",
-    )
+    metrics = _metrics_page(node, table, listeners[0].options.traffic, config)
     servers: list[ClientServer] = []
     try:
-        calls: list[str] = []
-        pages: list[str] = []
+        rpc_urls: list[str] = []
+        http_urls: list[str] = []
         for listener in listeners:
             server = await listen(listener, node.replica, table, config, metrics)
             servers.append(server)
-            (calls if listener.calls else pages).extend(server.addresses())
-        if pages:
-            LOG.info("serving plain HTTP", addresses=pages)
+            (rpc_urls if listener.serves_rpc else http_urls).extend(server.addresses())
+        if http_urls:
+            LOG.info("serving plain HTTP", addresses=http_urls)
         _tune_interpreter()
-        _log_ready(node, calls)
-        await _wait_for_stop(node, stop)
+        _log_ready(node, rpc_urls)
+        while not stop.is_set() and not node.replica.stopped:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(stop.wait(), 0.2)
     finally:
         LOG.info("stopping")
-        await asyncio.gather(*(server.drain(DRAIN_S) for server in servers))
+        await asyncio.gather(*(server.drain(DRAIN_TIMEOUT_S) for server in servers))
 
 
-def _on_signals(stop: asyncio.Event) -> None:
+def _metrics_page(
+    node: AsyncNode, table: Services, traffic: Traffic, config: ServerConfig
+) -> HttpFunction:
+    try:
+        from revstore.server.metrics import MetricsPage
+    except ModuleNotFoundError:
+        text = "Metrics require prometheus-client; install revstore[metrics].\n"
+        return lambda call: call.text(501, text)
+    return MetricsPage(node, table, traffic, extensive=config.metrics == "extensive")
+
+
+def _install_signal_handlers(stop: asyncio.Event) -> None:
     loop = asyncio.get_running_loop()
 
     def on_signal(number: signal.Signals) -> None:
@@ -301,14 +294,13 @@ def _log_ready(node: AsyncNode, urls: list[str]) -> None:
         revision=node.replica.store.revision,
     )
     for url in urls:
-        secure = url.startswith(("https", "unixs", "tcps"))
-        security = "securely" if secure else "insecurely"
+        security = "securely" if url.startswith(TLS_SCHEMES) else "insecurely"
         LOG.info(f"serving client traffic {security}", address=url)
-    # If stdout is not a terminal, a log collector may read it, and expects only JSON.
+    # If stdout is not a terminal, it may feed a log collector that expects only JSON.
     if urls and sys.stdout.isatty():
         endpoint = next((url for url in urls if url.startswith("http")), urls[0])
         sys.stdout.write(
-            f"\nrevstore listens on {', '.join(urls)}\n"
+            f"\nrevstore is listening on {', '.join(urls)}\n"
             f"try:  ETCDCTL_API=3 etcdctl --endpoints {endpoint} put hello world\n\n"
         )
         sys.stdout.flush()
@@ -326,16 +318,4 @@ def _notify_supervisor(state: str) -> None:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notifier:
             notifier.sendto(state.encode(), address)
     except OSError as exc:
-        LOG.warn("cannot notify the supervisor", error=str(exc))
-
-
-async def _wait_for_stop(node: AsyncNode, stop: asyncio.Event) -> None:
-    """Wait until a signal arrives or the replica stops."""
-    while not stop.is_set() and not node.replica.stopped:
-        try:
-            await asyncio.wait_for(stop.wait(), 0.2)
-        except TimeoutError:
-            continue
-
-
-__all__ = ["RevstoreError", "member_settings", "run", "serve"]
+        LOG.warn("failed to notify the supervisor", error=str(exc))

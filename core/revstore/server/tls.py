@@ -6,18 +6,14 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from revstore.config.flags import ServerConfig
-from revstore.config.forms import host_and_port
+from revstore.config.formats import host_and_port
 from revstore.interfaces.peers import PeerTls
 from revstore.interfaces.transport import TlsLimits, TlsOptions
 from revstore.server.self_signed import self_signed_pair
 
 
 def client_tls(config: ServerConfig) -> TlsOptions | None:
-    """Return the TLS options for clients; None without certificates.
-
-    Raises:
-        ConfigError: a certificate of ``auto-tls`` cannot be created.
-    """
+    """Return the client TLS options, if any; generates the ``auto-tls`` key pair."""
     pair = config.cert_file, config.key_file
     if config.auto_tls and not config.cert_file:
         pair = _self_signed(config, "client", config.listen_client_urls)
@@ -35,11 +31,7 @@ def client_tls(config: ServerConfig) -> TlsOptions | None:
 
 
 def peer_tls(config: ServerConfig) -> PeerTls | None:
-    """Return the TLS options for peers; None without certificates.
-
-    Raises:
-        ConfigError: a certificate of ``peer-auto-tls`` cannot be created.
-    """
+    """Return the peer TLS options, if any; generates the ``peer-auto-tls`` key pair."""
     if config.peer_auto_tls and not config.peer_cert_file:
         pair = _self_signed(config, "peer", config.listen_peer_urls)
         return PeerTls(*pair, self_signed=True, limits=_limits(config))
@@ -68,7 +60,6 @@ def _limits(config: ServerConfig) -> TlsLimits:
 def _self_signed(
     config: ServerConfig, port: str, urls: Iterable[str]
 ) -> tuple[str, str]:
-    """Return the paths of the self-signed certificate and key for a port."""
     hosts = [host_and_port(url)[0] for url in urls if not url.startswith("unix")]
-    folder = Path(config.data_dir) / "fixtures" / port
-    return self_signed_pair(folder, hosts, config.self_signed_cert_validity)
+    directory = Path(config.data_dir) / "fixtures" / port
+    return self_signed_pair(directory, hosts, config.self_signed_cert_validity)

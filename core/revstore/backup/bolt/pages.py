@@ -1,6 +1,6 @@
-"""Encoding of the pages in a bbolt file.
+"""Page encoding for bbolt files.
 
-A file is a sequence of pages of equal size; all numbers are little endian::
+A file is a sequence of equal-sized pages; all numbers are little-endian::
 
     page        id (8)  flags (2)  count (2)  overflow (4), then the content
     leaf        count elements: flags (4)  position (4)  key size (4)  value size (4);
@@ -18,47 +18,47 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from struct import Struct, pack
-
-import msgspec
+from typing import NamedTuple
 
 from revstore.interfaces.backend import Pair
 
 PAGE_BYTES = 4096
-"""Page size of written files; files with other page sizes can be read."""
+"""The page size we write; any page size can be read."""
 
 BRANCH, LEAF, META, FREELIST = 0x01, 0x02, 0x04, 0x10
 BUCKET = 0x01
-"""Flag of a leaf element whose value is a bucket."""
+"""Marks a leaf element whose value is a bucket."""
 
 MAGIC = 0xED0CDAED
 VERSION = 2
-NO_FREELIST = (1 << 64) - 1
-"""Page number of the freelist if the file has none."""
 
-PAGE_HEAD = Struct("<QHHI")
+PAGE_HEADER = Struct("<QHHI")
 ELEMENT_BYTES = 16
-BUCKET_HEAD = Struct("<QQ")
+BUCKET_HEADER = Struct("<QQ")
 META_BODY = Struct("<IIIIQQQQQ")
-META_BYTES = META_BODY.size + 8
 
-_FNV_START, _FNV_PRIME = 0xCBF29CE484222325, 0x100000001B3
+_FNV_OFFSET, _FNV_PRIME = 0xCBF29CE484222325, 0x100000001B3
 
 
-class Meta(msgspec.Struct, frozen=True, kw_only=True):
-    """Content of a meta page."""
+class Meta(NamedTuple):
+    """A meta page's fields, in file order."""
 
+    magic: int = MAGIC
+    version: int = VERSION
     page_bytes: int = PAGE_BYTES
-    root: int
-    """Page of the root bucket, which contains all other buckets."""
-    freelist: int
-    pages: int
+    flags: int = 0
+    root: int = 0
+    """Page number of the root bucket, which contains all other buckets."""
+    sequence: int = 0
+    freelist: int = 0
+    pages: int = 0
     """Number of pages, used or free; the rest of the file is ignored."""
-    transaction: int
+    transaction: int = 0
 
 
 def fnv1a(data: bytes) -> int:
-    """Compute the 64-bit FNV-1a hash, the checksum of meta pages."""
-    digest = _FNV_START
+    """Compute the 64-bit FNV-1a hash, which meta pages use as a checksum."""
+    digest = _FNV_OFFSET
     for byte in data:
         digest = (digest ^ byte) * _FNV_PRIME & 0xFFFFFFFFFFFFFFFF
     return digest
@@ -67,13 +67,13 @@ def fnv1a(data: bytes) -> int:
 def page(number: int, flags: int, count: int, content: bytes) -> bytes:
     """Encode a page, with overflow pages if the content needs them."""
     pages = pages_for(len(content))
-    head = PAGE_HEAD.pack(number, flags, count, pages - 1)
-    return (head + content).ljust(pages * PAGE_BYTES, b"\x00")
+    header = PAGE_HEADER.pack(number, flags, count, pages - 1)
+    return (header + content).ljust(pages * PAGE_BYTES, b"\x00")
 
 
 def pages_for(content_bytes: int) -> int:
     """Return the number of pages needed for this many bytes."""
-    return -(-(PAGE_HEAD.size + content_bytes) // PAGE_BYTES)
+    return -(-(PAGE_HEADER.size + content_bytes) // PAGE_BYTES)
 
 
 def leaf(number: int, rows: Sequence[Pair], flags: int = 0) -> bytes:
@@ -92,7 +92,7 @@ def leaf(number: int, rows: Sequence[Pair], flags: int = 0) -> bytes:
 
 
 def branch(number: int, children: Sequence[tuple[bytes, int]]) -> bytes:
-    """Encode a branch page from (first key, page) of its children."""
+    """Encode a branch page from each child's first key and page number."""
     elements: list[bytes] = []
     position = ELEMENT_BYTES * len(children)
     for key, child in children:
@@ -104,35 +104,15 @@ def branch(number: int, children: Sequence[tuple[bytes, int]]) -> bytes:
 
 def meta_page(number: int, meta: Meta) -> bytes:
     """Encode page 0 or 1."""
-    body = META_BODY.pack(
-        MAGIC,
-        VERSION,
-        meta.page_bytes,
-        0,
-        meta.root,
-        0,
-        meta.freelist,
-        meta.pages,
-        meta.transaction,
-    )
+    body = META_BODY.pack(*meta)
     return page(number, META, 0, body + pack("<Q", fnv1a(body)))
 
 
 def read_meta(data: bytes) -> Meta | None:
-    """Decode a meta page at the start of ``data``; None if it is not valid."""
-    body = data[PAGE_HEAD.size : PAGE_HEAD.size + META_BYTES]
-    if len(body) < META_BYTES:
+    """Decode the meta page at the start of ``data``, or return None if invalid."""
+    end = PAGE_HEADER.size + META_BODY.size
+    body = data[PAGE_HEADER.size : end]
+    if data[end : end + 8] != pack("<Q", fnv1a(body)):
         return None
-    magic, version, size, _, root, _, freelist, pages, transaction = META_BODY.unpack(
-        body[:-8]
-    )
-    checksum = int.from_bytes(body[-8:], "little")
-    if (magic, version) != (MAGIC, VERSION) or checksum != fnv1a(body[:-8]):
-        return None
-    return Meta(
-        page_bytes=size,
-        root=root,
-        freelist=freelist,
-        pages=pages,
-        transaction=transaction,
-    )
+    meta = Meta(*META_BODY.unpack(body))
+    return meta if (meta.magic, meta.version) == (MAGIC, VERSION) else None

@@ -1,12 +1,7 @@
-"""Reads a bbolt database, page by page.
+"""Reads a bbolt database, holding one page per tree level in memory.
 
-Invariants:
-
-1. Memory is limited to one page for each level of a tree.
-2. All data is validated. If a page has the wrong type, or its elements are outside of
-   it, CorruptionError is raised with the page number.
-3. The file is read with ``pread`` and not mapped, because a process is killed if a
-   mapped file is truncated.
+Everything is validated; a malformed page raises CorruptionError with its page number.
+We use ``pread`` rather than mmap, because truncating a mapped file kills the process.
 """
 
 from __future__ import annotations
@@ -18,22 +13,14 @@ from itertools import pairwise
 from pathlib import Path
 from struct import unpack_from
 
-from revstore.backup.bolt.pages import (
-    BRANCH,
-    BUCKET,
-    BUCKET_HEAD,
-    ELEMENT_BYTES,
-    LEAF,
-    PAGE_HEAD,
-    Meta,
-    read_meta,
-)
+from revstore.backup.bolt import pages
+from revstore.backup.bolt.pages import BUCKET_HEADER, ELEMENT_BYTES, PAGE_HEADER, Meta
 from revstore.common.closing import Closing
 from revstore.common.platform import try_lock
 from revstore.errors import CorruptionError, LockedError, StorageError
 from revstore.interfaces.backend import Pair
 
-_LEVELS_MAX = 64
+_DEPTH_MAX = 64
 """Maximum depth of a valid tree; a damaged one may have a cycle."""
 _PAGE_SIZES = [1024 << shift for shift in range(15)]
 """Possible positions of the second meta page, if the first one is damaged."""
@@ -65,7 +52,7 @@ class BoltFile(Closing):
                 )
             self._buckets = {
                 key: value
-                for rows in self._walk(self._meta.root, BUCKET)
+                for rows in self._walk(self._meta.root, pages.BUCKET)
                 for key, value in rows
             }
         except BaseException:
@@ -73,21 +60,15 @@ class BoltFile(Closing):
             raise
 
     def close(self) -> None:
-        """Close the file; may be called twice."""
+        """Close the file; idempotent."""
         if self._file >= 0:
             os.close(self._file)
             self._file = -1
 
     def lock(self) -> None:
-        """Lock the file against writers until it is closed.
-
-        Raises:
-            LockedError: another process has it open for writing.
-        """
+        """Lock out writers until closed. Raises LockedError if there is one."""
         if not try_lock(self._file, shared=True):
-            raise LockedError(
-                f"{self._path} is in use by a running etcd; stop etcd first"
-            )
+            raise LockedError(f"{self._path} is in use by a running etcd; stop it")
 
     @property
     def size_bytes(self) -> int:
@@ -109,27 +90,26 @@ class BoltFile(Closing):
         value = self._buckets.get(bucket)
         if value is None:
             return
-        if len(value) < BUCKET_HEAD.size:
+        if len(value) < BUCKET_HEADER.size:
             raise self._damaged(self._meta.root, f"bucket {bucket!r} has no root")
-        root, _ = BUCKET_HEAD.unpack_from(value)
+        root, _ = BUCKET_HEADER.unpack_from(value)
         if root:
             yield from self._walk(root, 0)
-        elif rows := self._rows_of(value[BUCKET_HEAD.size :], self._meta.root, 0):
+        elif rows := self._leaf_rows(value[BUCKET_HEADER.size :], self._meta.root, 0):
             yield rows
 
     def _find_meta(self) -> Meta:
-        meta = read_meta(self._read(0, PAGE_HEAD.size + 64))
+        meta = pages.read_meta(self._read(0, PAGE_HEADER.size + 64))
         sizes = _PAGE_SIZES if meta is None else [meta.page_bytes]
         for size in sizes:
-            other = read_meta(self._read(size, PAGE_HEAD.size + 64))
+            other = pages.read_meta(self._read(size, PAGE_HEADER.size + 64))
             if other is not None and other.page_bytes == size:
                 if meta is None or other.transaction > meta.transaction:
                     meta = other
                 break
         if meta is None and self._size < 2 * _PAGE_SIZES[0]:
             raise CorruptionError(
-                f"{self._path} is truncated: it has only {self._size} bytes; copy it "
-                "again"
+                f"{self._path} is truncated: only {self._size} bytes; copy it again"
             )
         if meta is None:
             raise CorruptionError(f"{self._path} is not a bbolt database")
@@ -142,16 +122,16 @@ class BoltFile(Closing):
         while stack:
             number, level = stack.pop()
             data = self._page(number)
-            kind = PAGE_HEAD.unpack_from(data)[1]
-            if kind == LEAF:
-                rows = self._rows_of(data, number, flags)
+            kind = PAGE_HEADER.unpack_from(data)[1]
+            if kind == pages.LEAF:
+                rows = self._leaf_rows(data, number, flags)
                 if rows:
                     if last is not None and rows[0][0] <= last:
                         raise self._damaged(number, "its keys are out of order")
                     last = rows[-1][0]
                     yield rows
-            elif kind == BRANCH and level < _LEVELS_MAX:
-                children = self._children_of(data, number)
+            elif kind == pages.BRANCH and level < _DEPTH_MAX:
+                children = self._child_pages(data, number)
                 stack += [(child, level + 1) for child in reversed(children)]
             else:
                 raise self._damaged(number, f"it is not a tree page (flags {kind})")
@@ -159,10 +139,10 @@ class BoltFile(Closing):
     def _page(self, number: int) -> bytes:
         size = self._meta.page_bytes
         if not 2 <= number < self._meta.pages:
-            raise self._damaged(number, "it is outside of the file")
+            raise self._damaged(number, "it is outside the file")
         data = self._read(number * size, size)
         try:
-            page_id, _, _, overflow = PAGE_HEAD.unpack_from(data)
+            page_id, _, _, overflow = PAGE_HEADER.unpack_from(data)
         except struct.error as exc:
             raise self._damaged(number, "it is truncated") from exc
         if page_id != number or number + overflow >= self._meta.pages:
@@ -171,10 +151,10 @@ class BoltFile(Closing):
             data += self._read((number + 1) * size, overflow * size)
         return data
 
-    def _rows_of(self, data: bytes, number: int, expected_flags: int) -> list[Pair]:
-        count = PAGE_HEAD.unpack_from(data)[2]
+    def _leaf_rows(self, data: bytes, number: int, expected_flags: int) -> list[Pair]:
+        count = PAGE_HEADER.unpack_from(data)[2]
         rows: list[Pair] = []
-        start = PAGE_HEAD.size
+        start = PAGE_HEADER.size
         try:
             numbers = unpack_from(f"<{4 * count}I", data, start)
         except struct.error as exc:
@@ -194,11 +174,11 @@ class BoltFile(Closing):
                 raise self._damaged(number, "its keys are out of order")
         return rows
 
-    def _children_of(self, data: bytes, number: int) -> list[int]:
-        count = PAGE_HEAD.unpack_from(data)[2]
+    def _child_pages(self, data: bytes, number: int) -> list[int]:
+        count = PAGE_HEADER.unpack_from(data)[2]
         try:
             return [
-                unpack_from("<Q", data, PAGE_HEAD.size + ELEMENT_BYTES * index + 8)[0]
+                unpack_from("<Q", data, PAGE_HEADER.size + ELEMENT_BYTES * index + 8)[0]
                 for index in range(count)
             ]
         except struct.error as exc:

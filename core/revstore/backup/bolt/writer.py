@@ -1,13 +1,12 @@
 """Writes a bbolt database from sorted rows to a stream.
 
-The meta pages are at the start and contain the number of the last page, so the layout
-must be known before the first byte. ``measure`` computes it from the sizes of the rows.
-Then ``pieces`` reads the rows again and writes the pages in order. So no temporary file
-is needed.
+The meta pages come first but refer to the last page, so the layout must be known before
+anything is written. To avoid a temporary file we encode two passes over the rows:
+``measure`` computes the layout, and ``pieces`` writes the pages in order.
 
 Invariants:
 
-1. Trees are built from the leaves up. Memory is limited to one page for each level.
+1. Trees are built bottom-up, holding one page per level in memory.
 2. ``measure`` and ``pieces`` run the same code, so they compute the same layout.
 3. A branch page has at least two children, as bbolt expects.
 """
@@ -16,31 +15,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 
-from revstore.backup.bolt.pages import (
-    BUCKET,
-    BUCKET_HEAD,
-    ELEMENT_BYTES,
-    FREELIST,
-    PAGE_BYTES,
-    PAGE_HEAD,
-    Meta,
-    branch,
-    leaf,
-    meta_page,
-    page,
-    pages_for,
-)
+from revstore.backup.bolt import pages as bolt
+from revstore.backup.bolt.pages import ELEMENT_BYTES, PAGE_BYTES
 from revstore.errors import InvariantViolation
 from revstore.interfaces.backend import Pair
 
 Rows = Callable[[], Iterable[list[Pair]]]
-"""Returns the rows of a bucket in lists, sorted by key; the same at each call."""
+"""Returns a bucket's rows in sorted batches; every call must return the same rows."""
 
-_ROOM = PAGE_BYTES - PAGE_HEAD.size
+_CAPACITY = PAGE_BYTES - bolt.PAGE_HEADER.size
 _FREELIST_PAGE = 2
 _FIRST_PAGE = 3
-_KEPT = 2
-"""Number of children that a full branch page leaves for the next one (rule 3)."""
+_CARRY_OVER = 2
+"""Children that a full branch page leaves for the next one (invariant 3)."""
 
 
 class _Pages:
@@ -53,21 +40,21 @@ class _Pages:
 
     def add_leaf(self, rows: list[Pair], size: int, flags: int = 0) -> int:
         """Add a leaf page with ``size`` bytes of content; return its number."""
-        return self._add(size, lambda number: leaf(number, rows, flags))
+        return self._add(size, lambda number: bolt.leaf(number, rows, flags))
 
     def add_branch(self, children: list[tuple[bytes, int]]) -> int:
         """Add a branch page; return its number."""
         size = sum(ELEMENT_BYTES + len(key) for key, _ in children)
-        return self._add(size, lambda number: branch(number, children))
+        return self._add(size, lambda number: bolt.branch(number, children))
 
-    def _add(self, size: int, make: Callable[[int], bytes]) -> int:
+    def _add(self, size: int, encode: Callable[[int], bytes]) -> int:
         number = self.next
-        self.next += pages_for(size)
+        self.next += bolt.pages_for(size)
         if self._writing:
-            self._written.append(make(number))
+            self._written.append(encode(number))
         return number
 
-    def take(self) -> bytes:
+    def drain(self) -> bytes:
         """Return the bytes that were written since the last call."""
         written, self._written = self._written, []
         return b"".join(written)
@@ -89,10 +76,10 @@ class _Branches:
         children = self._levels[level]
         children.append((key, number))
         self._sizes[level] += ELEMENT_BYTES + len(key)
-        if self._sizes[level] > _ROOM and len(children) >= 2 * _KEPT:
-            full, kept = children[:-_KEPT], children[-_KEPT:]
-            self._levels[level] = kept
-            self._sizes[level] = sum(ELEMENT_BYTES + len(name) for name, _ in kept)
+        if self._sizes[level] > _CAPACITY and len(children) >= 2 * _CARRY_OVER:
+            full, rest = children[:-_CARRY_OVER], children[-_CARRY_OVER:]
+            self._levels[level] = rest
+            self._sizes[level] = sum(ELEMENT_BYTES + len(name) for name, _ in rest)
             self.add(full[0][0], self._pages.add_branch(full), level + 1)
 
     def finish(self) -> int:
@@ -110,15 +97,12 @@ class DatabaseWriter:
     """Writes a database; call ``measure`` before ``pieces``."""
 
     def __init__(self, buckets: Mapping[bytes, Rows]) -> None:
-        """``buckets`` maps the names of the buckets to their rows."""
+        """``buckets`` maps bucket names to their rows."""
         self._buckets = sorted(buckets.items())
         self._layout: tuple[int, int] | None = None
 
     def measure(self) -> Iterator[None]:
-        """Compute the layout; yields after every list of rows.
-
-        Raises: any error from reading the rows.
-        """
+        """Compute the layout, yielding after each batch of rows."""
         pages = _Pages(writing=False)
         root = yield from self._write(pages)
         self._layout = root, pages.next
@@ -130,34 +114,29 @@ class DatabaseWriter:
         return self._layout[1] * PAGE_BYTES
 
     def pieces(self) -> Iterator[bytes]:
-        """Yield the file from start to end; call it after ``measure``.
-
-        There is one piece for each list of rows; it may be empty.
-
-        Raises: any error from reading the rows.
-        """
+        """Yield the file in order: one piece, possibly empty, per batch of rows."""
         assert self._layout is not None
         root, count = self._layout
         for number in (0, 1):
-            meta = Meta(
+            meta = bolt.Meta(
                 root=root, freelist=_FREELIST_PAGE, pages=count, transaction=number
             )
-            yield meta_page(number, meta)
-        yield page(_FREELIST_PAGE, FREELIST, 0, b"")
+            yield bolt.meta_page(number, meta)
+        yield bolt.page(_FREELIST_PAGE, bolt.FREELIST, 0, b"")
         pages = _Pages(writing=True)
         for _ in self._write(pages):
-            yield pages.take()
+            yield pages.drain()
         if pages.next != count:
-            raise InvariantViolation("the rows changed while a database was written")
-        yield pages.take()
+            raise InvariantViolation("the rows changed between the two passes")
+        yield pages.drain()
 
     def _write(self, pages: _Pages) -> Generator[None, None, int]:
         """Write all buckets; return the page number of the root."""
         roots: list[Pair] = []
         for name, rows in self._buckets:
             root = yield from _write_tree(pages, rows())
-            roots.append((name, BUCKET_HEAD.pack(root, 0)))
-        return (yield from _write_tree(pages, [roots], BUCKET))
+            roots.append((name, bolt.BUCKET_HEADER.pack(root, 0)))
+        return (yield from _write_tree(pages, [roots], bolt.BUCKET))
 
 
 def _write_tree(
@@ -170,7 +149,7 @@ def _write_tree(
     for part in rows:
         for row in part:
             row_bytes = ELEMENT_BYTES + len(row[0]) + len(row[1])
-            if size + row_bytes > _ROOM and pending:
+            if size + row_bytes > _CAPACITY and pending:
                 branches.add(pending[0][0], pages.add_leaf(pending, size, flags))
                 pending = []
                 size = 0

@@ -1,1 +1,1 @@
-"""Members in a cluster with etcd servers: etcd's peer requests and snapshots."""
+"""Support for mixed clusters: etcd's peer requests and snapshot format."""

@@ -1,18 +1,19 @@
-"""Calls to other members, as the HTTP requests of etcd.
+"""Translates peer calls into etcd's HTTP requests.
 
     leases      POST /leases, /leases/internal            (lease/leasehttp/http.go)
     promotion   POST /members/promote/ID                  (etcdserver/cluster_util.go)
     hashes      GET  /members/hashkv                      (etcdserver/corrupt.go)
 
-Other membership changes have no request. As in etcd, the member proposes them, and Raft
-forwards the proposal to the leader.
+Other membership changes need no request: as in etcd, they are proposed locally and
+Raft forwards them to the leader.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from typing import Any
 
 import msgspec
 from google.protobuf.message import DecodeError
@@ -24,10 +25,8 @@ from revstore.interfaces.etcd_peers import EtcdPeers, HttpReply
 from revstore.proto import lease_pb2, rpc_pb2
 from revstore.replica import corruption, forwarding
 from revstore.replica.peers.calls import NOT_SENT
+from revstore.replica.replica import Replica
 from revstore.requests import MemberChange, MemberChangeKind, OnResponse
-
-if TYPE_CHECKING:
-    from revstore.replica.replica import Replica
 
 LOG = logs.get(__name__)
 
@@ -45,7 +44,7 @@ class EtcdHashRequest(msgspec.Struct):
 
 
 class HashHeader(msgspec.Struct, omit_defaults=True):
-    """The required part of etcdserverpb.ResponseHeader."""
+    """The part we need from etcdserverpb.ResponseHeader."""
 
     revision: int = 0
 
@@ -60,13 +59,13 @@ class EtcdHashResponse(msgspec.Struct, omit_defaults=True):
 
 
 class EtcdCalls:
-    """The requests of one member to others."""
+    """A member's outgoing peer requests."""
 
     def __init__(self, replica: Replica, peers: EtcdPeers) -> None:
         self._replica = replica
-        self.peers = peers
+        self._peers = peers
         self._tasks: set[asyncio.Task[None]] = set()
-        self._kinds: dict[str, Callable[[int, bytes], Awaitable[bytes]]] = {
+        self._handlers: dict[str, Callable[[int, bytes], Awaitable[bytes]]] = {
             forwarding.BATCH: self._batch,
             forwarding.MEMBER_CHANGE: self._change_members,
             corruption.HASH_KV: self._hash,
@@ -79,7 +78,7 @@ class EtcdCalls:
 
         async def run() -> None:
             try:
-                response: bytes | ApiError = await self._kinds[name](member, body)
+                response: bytes | ApiError = await self._handlers[name](member, body)
             except ApiError as exc:
                 response = exc
             except (DecodeError, msgspec.MsgspecError) as exc:
@@ -104,14 +103,12 @@ class EtcdCalls:
     async def request(
         self, member: int, method: str, path: str, body: bytes = b"", token: str = ""
     ) -> HttpReply:
-        """Send a request and return the response. Raises: ApiError if there is none."""
+        """Send an HTTP request, raising ApiError if there is no response."""
         try:
-            return await self.peers.request(member, method, path, body, token)
+            return await self._peers.request(member, method, path, body, token)
         except TransportError as exc:
             LOG.debug("no response", member=f"{member:x}", path=path, error=f"{exc}")
             raise NOT_SENT.fresh() from exc
-
-    # ----- leases
 
     async def _batch(self, member: int, body: bytes) -> bytes:
         batch = forwarding.decode_batch(body)
@@ -137,11 +134,9 @@ class EtcdCalls:
 
     async def _time_to_live(self, member: int, message: bytes) -> bytes:
         request = rpc_pb2.LeaseTimeToLiveRequest.FromString(message)
-        internal_request = lease_pb2.LeaseInternalRequest(
-            LeaseTimeToLiveRequest=request
-        )
+        wrapped = lease_pb2.LeaseInternalRequest(LeaseTimeToLiveRequest=request)
         reply = await self.request(
-            member, "POST", LEASES_INTERNAL, internal_request.SerializeToString()
+            member, "POST", LEASES_INTERNAL, wrapped.SerializeToString()
         )
         if reply.status == 404:
             response = rpc_pb2.LeaseTimeToLiveResponse(ID=request.ID, TTL=-1)
@@ -151,20 +146,13 @@ class EtcdCalls:
             response.ClearField("header")
         return response.SerializeToString()
 
-    # ----- members
-
     async def _change_members(self, member: int, body: bytes) -> bytes:
         change = forwarding.decode_change(body)
         if change.kind == MemberChangeKind.PROMOTE:
             await self._promote(member, change)
         else:
-            await self._propose(change)
+            await _wait(partial(self._replica.membership.change, change))
         return forwarding.encode_index(self._replica.applied)
-
-    async def _propose(self, change: MemberChange) -> None:
-        done: asyncio.Future[ApiError | None] = asyncio.Future()
-        self._replica.membership.change(change, done.set_result)
-        _raise_if_failed(await done)
 
     async def _promote(self, member: int, change: MemberChange) -> None:
         path = f"{PROMOTE}{change.member_id}"
@@ -172,9 +160,7 @@ class EtcdCalls:
         text = reply.body.decode(errors="replace")
         if reply.status == 200:
             # Wait until the change is also applied on this member.
-            done: asyncio.Future[ApiError | None] = asyncio.Future()
-            self._replica.read(done.set_result)
-            _raise_if_failed(await done)
+            await _wait(self._replica.read)
             return
         if reply.status == 404:
             raise errors.MEMBER_NOT_FOUND.fresh()
@@ -184,15 +170,12 @@ class EtcdCalls:
             raise errors.MEMBER_NOT_LEARNER.fresh()
         raise ApiError(errors.Code.UNKNOWN, f"member promote: {text.strip()}")
 
-    # ----- hashes
-
     async def _hash(self, member: int, body: bytes) -> bytes:
         request = corruption.decode_hash_request(body)
         etcd_request = msgspec.json.encode(EtcdHashRequest(request.revision))
         reply = await self.request(member, "GET", HASH_KV, etcd_request)
         if reply.status != 200:
-            # etcd also returns an error if the member lags behind, so this does not
-            # mean corruption.
+            # Not a sign of corruption: etcd also fails if the member is lagging.
             text = reply.body.decode(errors="replace").strip()
             raise ApiError(errors.Code.UNAVAILABLE, f"no hash: {text}")
         response = msgspec.json.decode(reply.body, type=EtcdHashResponse)
@@ -203,17 +186,18 @@ class EtcdCalls:
         )
 
 
-def _raise_if_failed(outcome: ApiError | None) -> None:
-    """Raise the error if there is one. Raises: ApiError."""
-    if outcome is not None:
-        raise outcome.fresh()
+async def _wait(start: Callable[[Callable[[ApiError | None], None]], None]) -> None:
+    """Run a callback-style operation to completion, raising its error."""
+    done: asyncio.Future[ApiError | None] = asyncio.Future()
+    start(done.set_result)
+    if (error := await done) is not None:
+        raise error.fresh()
 
 
 def _lease_body(reply: HttpReply) -> bytes:
-    """Return the body of a successful response. Raises: ApiError."""
     if reply.status == 200:
         return reply.body
     if reply.status == 408:
         raise errors.TIMEOUT.fresh()
-    # For example "not primary lessor", during a change of the leader.
+    # For example "not primary lessor", during a leader change.
     raise errors.LEADER_CHANGED.fresh()

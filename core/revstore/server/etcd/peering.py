@@ -1,11 +1,8 @@
 """Connects a replica to peers that may be etcd servers.
 
-Invariants:
-
-1. Members send only what etcd supports: Raft messages, database snapshots and the HTTP
-   requests of ``calls``. Every request also contains the sender's URLs.
-2. Members of revstore also use this protocol with each other, so any mix of revstore
-   and etcd members works.
+We send only what etcd understands: Raft messages, database snapshots and the HTTP
+requests in ``calls``. revstore members use the same protocol among themselves, so any
+mix of revstore and etcd members works.
 """
 
 from __future__ import annotations
@@ -19,7 +16,7 @@ from revstore.replica.replica import Replica
 from revstore.server.etcd.calls import EtcdCalls
 from revstore.server.etcd.routes import peer_routes
 from revstore.server.etcd.snapshots import EtcdSnapshotCodec
-from revstore.server.etcd.versions import ClusterVersions
+from revstore.server.etcd.versions import monitor_version
 
 
 def peering_kind(transport: PeerTransport) -> type[Peering]:
@@ -28,7 +25,7 @@ def peering_kind(transport: PeerTransport) -> type[Peering]:
 
 
 class EtcdPeering(Peering):
-    """Peer links with etcd's protocol; created by ``EtcdPeering.join``."""
+    """Peer links that speak etcd's protocol; created by ``EtcdPeering.join``."""
 
     def __init__(self, replica: Replica) -> None:
         super().__init__(replica)
@@ -36,22 +33,20 @@ class EtcdPeering(Peering):
         self._calls: EtcdCalls | None = None
 
     def use(self, peers: Peers) -> None:
-        """See ``Peering``."""
         assert isinstance(peers, EtcdPeers)
         replica = self._replica
         self._calls = EtcdCalls(replica, peers)
         replica.cluster.max_learners = replica.settings.max_learners
         replica.calls.send_request = self._calls.send_request
         replica.snapshots.codec = EtcdSnapshotCodec(replica)
-        ClusterVersions(replica, self._calls).start()
+        self._calls.start(monitor_version(replica, self._calls))
         super().use(peers)
 
     async def close(self) -> None:
-        """See ``Peering``."""
         if self._calls is not None:
             await self._calls.close()
         await super().close()
 
     def introduce(self, member: int, now: float) -> None:
-        """Do nothing: every request contains the URLs (invariant 1)."""
+        """Do nothing: every request already carries the sender's URLs."""
         self._introduce_at[member] = inf

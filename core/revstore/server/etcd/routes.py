@@ -1,15 +1,13 @@
-"""Serves the HTTP requests that members of etcd send to each other.
+"""Serves the HTTP requests that etcd members send to each other.
 
-Paths, status codes and texts are those of etcdserver/api/etcdhttp/peer.go,
-lease/leasehttp/http.go and etcdserver/corrupt.go. The transport serves requests with
-Raft messages.
+Paths, status codes and messages follow etcdserver/api/etcdhttp/peer.go,
+lease/leasehttp/http.go and etcdserver/corrupt.go. The transport handles Raft messages.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -20,20 +18,10 @@ from revstore.errors import ApiError
 from revstore.interfaces.transport_tools import TEXT
 from revstore.proto import lease_pb2, rpc_pb2
 from revstore.replica import corruption, forwarding
+from revstore.replica.replica import Replica
 from revstore.requests import MemberChange, MemberChangeKind, OnResponse
-from revstore.server.etcd.calls import (
-    HASH_KV,
-    LEASES,
-    LEASES_INTERNAL,
-    PROMOTE,
-    EtcdHashRequest,
-    EtcdHashResponse,
-    HashHeader,
-)
+from revstore.server.etcd import calls
 from revstore.state.apply.cluster import member_context
-
-if TYPE_CHECKING:
-    from revstore.replica.replica import Replica
 
 PROTOBUF = {"content-type": "application/protobuf"}
 
@@ -52,10 +40,10 @@ def peer_routes(replica: Replica) -> HttpRoutes:
     add_version(routes, replica)
     for path, function in {
         "/members": _members,
-        PROMOTE: _promote,
-        HASH_KV: _hash,
-        LEASES: _renew,
-        LEASES_INTERNAL: _time_to_live,
+        calls.PROMOTE: _promote,
+        calls.HASH_KV: _hash,
+        calls.LEASES: _renew,
+        calls.LEASES_INTERNAL: _time_to_live,
         "/downgrade/enabled": _downgrade,
     }.items():
         routes.register(path, partial(function, replica))
@@ -73,7 +61,7 @@ def _members(replica: Replica, call: HttpCall) -> None:
 
 
 def _promote(replica: Replica, call: HttpCall) -> None:
-    number = call.path.removeprefix(PROMOTE)
+    number = call.path.removeprefix(calls.PROMOTE)
     if not number.isdecimal():
         call.text(404, f"member {number} not found in cluster\n")
         return
@@ -96,7 +84,7 @@ def _promote(replica: Replica, call: HttpCall) -> None:
 
 def _hash(replica: Replica, call: HttpCall) -> None:
     try:
-        request = msgspec.json.decode(call.body, type=EtcdHashRequest)
+        request = msgspec.json.decode(call.body, type=calls.EtcdHashRequest)
     except msgspec.MsgspecError:
         call.text(400, "error unmarshalling request\n")
         return
@@ -109,9 +97,9 @@ def _hash(replica: Replica, call: HttpCall) -> None:
         if report.missing:
             call.text(400, "mvcc: required revision is a future revision\n")
             return
-        header = HashHeader(report.revision)
+        header = calls.HashHeader(report.revision)
         revision = request.revision or report.revision
-        etcd_response = EtcdHashResponse(
+        etcd_response = calls.EtcdHashResponse(
             header, report.hash, report.compact_revision, revision
         )
         call.json(200, etcd_response)
@@ -152,7 +140,7 @@ def _lease_response(
 ) -> OnResponse:
     """Return a callback that responds to the HTTP call.
 
-    ``convert`` converts the leader's response; it returns None for an unknown lease.
+    ``convert`` translates the leader's response, or returns None for an unknown lease.
     """
 
     def on_response(response: bytes | ApiError) -> None:

@@ -11,7 +11,6 @@ import shutil
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -23,6 +22,7 @@ from revstore.interfaces.backend import Snapshot as Reader
 from revstore.interfaces.consensus import Message, Snapshot
 from revstore.plugin.manager import PluginManager
 from revstore.replica.peers.codec import decode_message, encode_message
+from revstore.replica.replica import Replica
 from revstore.replica.settings import PluginChoice
 from revstore.replica.snapshot_inbox import Inbox
 from revstore.replica.snapshots import IncomingSnapshot, SnapshotCodec
@@ -30,9 +30,6 @@ from revstore.state.mvcc import tables
 from revstore.state.snapshot.format import SnapshotHeader
 from revstore.state.snapshot.writer import describe, write_snapshot
 from revstore.version import ETCD_API_VERSION
-
-if TYPE_CHECKING:
-    from revstore.replica.replica import Replica
 
 
 class EtcdSnapshotCodec(SnapshotCodec):
@@ -44,20 +41,17 @@ class EtcdSnapshotCodec(SnapshotCodec):
         self._directory = replica.settings.data_dir / "member" / "snapshot.db"
 
     def offer(self, message: Message, header: SnapshotHeader) -> bytes:
-        """See ``SnapshotCodec``."""
         return encode_message(message)
 
     def pieces(self, reader: Reader, header: SnapshotHeader) -> Iterator[bytes]:
-        """See ``SnapshotCodec``."""
         last = b""
         for piece in Backup(reader).steps():
             if last:
                 yield last
             last = piece
-        # Omit the last piece, the checksum of a backup file, which etcd does not send.
+        # Omit the last piece, the backup checksum, which etcd does not send.
 
     def read_offer(self, offer: bytes) -> tuple[Message, SnapshotHeader]:
-        """See ``SnapshotCodec``."""
         message = decode_message(offer)
         if message.snapshot is None:
             raise CorruptionError("the message does not contain a snapshot")
@@ -72,14 +66,12 @@ class EtcdSnapshotCodec(SnapshotCodec):
             revision=0,
             compact_revision=0,
         )
-        # Omit the data: the membership in the format of etcd 2, which is also in the
-        # database.
+        # Omit the data: the membership in etcd v2 format, which the database repeats.
         return msgspec.structs.replace(message, snapshot=Snapshot(meta)), header
 
     def incoming(
         self, message: Message, header: SnapshotHeader, token: bytes, inbox: Inbox
     ) -> IncomingSnapshot:
-        """See ``SnapshotCodec``."""
         return IncomingDatabase(
             message, header, token, inbox, self._directory, self._backend
         )
@@ -109,14 +101,12 @@ class IncomingDatabase(IncomingSnapshot):
             raise StorageError(f"the snapshot cannot be stored: {exc}") from exc
 
     def write(self, piece: bytes) -> None:
-        """See ``IncomingSnapshot``."""
         try:
             self._file.write(piece)
         except OSError as exc:
             raise StorageError(f"the snapshot could not be written: {exc}") from exc
 
     def finish(self) -> None:
-        """See ``IncomingSnapshot``."""
         self._file.close()
         backend = PluginManager().make_backend(
             self._choice.name,
@@ -143,7 +133,6 @@ class IncomingDatabase(IncomingSnapshot):
         super().finish()
 
     def discard(self) -> None:
-        """See ``IncomingSnapshot``."""
         self._file.close()
         shutil.rmtree(self._directory, ignore_errors=True)
         super().discard()

@@ -1,8 +1,8 @@
-"""Flags of etcd without effect in revstore.
+"""etcd flags that have no effect in revstore.
 
-Every flag of etcd is either in one of these tables or in ``model``; a test checks that.
-A value that makes no difference is ignored silently, others with a warning. A value is
-rejected if ignoring it would weaken security or create a different cluster.
+Every etcd flag is either listed here or defined in ``flags``. Harmless values are
+ignored silently and others with a warning. A value is rejected if ignoring it would
+weaken security or create a different cluster.
 """
 
 from __future__ import annotations
@@ -10,68 +10,64 @@ from __future__ import annotations
 import msgspec
 
 
-class ForeignFlag(msgspec.Struct, frozen=True):
-    """A flag without effect."""
+class IgnoredFlag(msgspec.Struct, frozen=True):
+    """A flag that has no effect."""
 
     reason: str
-    """Reason, or what to do instead."""
     silent: tuple[str, ...] = ()
-    """Values that are ignored without a warning, mostly the default."""
-    refused: bool = False
+    """Values that are ignored without a warning, usually just the default."""
+    fatal: bool = False
     """Reject other values instead of logging a warning."""
     switch: bool = False
     """The flag can be given without a value."""
 
 
-def _switch(reason: str, silent: str = "false") -> ForeignFlag:
-    return ForeignFlag(reason, (silent,), switch=True)
+def _switch(reason: str, silent: str = "false") -> IgnoredFlag:
+    return IgnoredFlag(reason, (silent,), switch=True)
 
 
-_TRACES = "tracing is not supported"
-_PROBED = "dead peer connections are detected by pings"
-_PINGED = "discovery pings its connection every 10 seconds"
+_NO_TRACING = "tracing is not supported"
+_PEER_PINGS = "dead peer connections are detected by pings"
+_DISCOVERY_PINGS = "discovery pings its connection every 10 seconds"
 _LOOPBACK = "the server does not connect to itself"
 
-FLAGS: dict[str, ForeignFlag] = {
-    "max-snapshots": ForeignFlag("snapshots are part of the store", ("5",)),
-    "max-wals": ForeignFlag(
-        "WAL files are deleted when they are no longer needed", ("5",)
-    ),
-    "backend-bbolt-freelist-type": ForeignFlag("revstore does not use bbolt", ("",)),
-    "memory-mlock": _switch("the storage engine manages its memory"),
-    "bootstrap-defrag-threshold-megabytes": ForeignFlag(
+FLAGS: dict[str, IgnoredFlag] = {
+    "max-snapshots": IgnoredFlag("snapshots are part of the store", ("5",)),
+    "max-wals": IgnoredFlag("obsolete WAL files are always deleted", ("5",)),
+    "backend-bbolt-freelist-type": IgnoredFlag("revstore does not use bbolt", ("",)),
+    "memory-mlock": _switch("the storage engine manages its own memory"),
+    "bootstrap-defrag-threshold-megabytes": IgnoredFlag(
         "defragmentation works while the server runs", ("0",)
     ),
     "enable-pprof": _switch("pprof is a Go profiler"),
-    "logger": ForeignFlag("there is only one logger; see log-format", ("zap",)),
-    "enable-distributed-tracing": _switch(_TRACES),
-    "distributed-tracing-address": ForeignFlag(_TRACES, ("localhost:4317",)),
-    "distributed-tracing-service-name": ForeignFlag(_TRACES, ("etcd",)),
-    "distributed-tracing-instance-id": ForeignFlag(_TRACES, ("",)),
-    "distributed-tracing-sampling-rate": ForeignFlag(_TRACES, ("0",)),
-    "v2-deprecation": ForeignFlag("the v2 store is not supported", ("", "write-only")),
-    "raft-read-timeout": ForeignFlag(_PROBED, ("5s",)),
-    "raft-write-timeout": ForeignFlag(_PROBED, ("5s",)),
-    "downgrade-check-time": ForeignFlag("downgrades need no monitoring", ("5s",)),
+    "logger": IgnoredFlag("there is only one logger; see log-format", ("zap",)),
+    "enable-distributed-tracing": _switch(_NO_TRACING),
+    "distributed-tracing-address": IgnoredFlag(_NO_TRACING, ("localhost:4317",)),
+    "distributed-tracing-service-name": IgnoredFlag(_NO_TRACING, ("etcd",)),
+    "distributed-tracing-instance-id": IgnoredFlag(_NO_TRACING, ("",)),
+    "distributed-tracing-sampling-rate": IgnoredFlag(_NO_TRACING, ("0",)),
+    "v2-deprecation": IgnoredFlag("the v2 store is not supported", ("", "write-only")),
+    "raft-read-timeout": IgnoredFlag(_PEER_PINGS, ("5s",)),
+    "raft-write-timeout": IgnoredFlag(_PEER_PINGS, ("5s",)),
+    "downgrade-check-time": IgnoredFlag("downgrades need no monitoring", ("5s",)),
     "initial-election-tick-advance": _switch(
         "a member always waits for a full election timeout", "true"
     ),
-    "socket-reuse-address": ForeignFlag(
+    "socket-reuse-address": IgnoredFlag(
         "SO_REUSEADDR is always enabled", ("false", "true"), switch=True
     ),
-    "socket-reuse-port": ForeignFlag(
+    "socket-reuse-port": IgnoredFlag(
         "two servers cannot share a port; use different ports",
         ("false",),
-        refused=True,
+        fatal=True,
         switch=True,
     ),
-    "client-cert-file": ForeignFlag(_LOOPBACK, ("",)),
-    "client-key-file": ForeignFlag(_LOOPBACK, ("",)),
-    "discovery-fallback": ForeignFlag("the v2 proxy is not supported", ("exit",)),
-    "discovery-keepalive-time": ForeignFlag(_PINGED, ("2s",)),
-    "discovery-keepalive-timeout": ForeignFlag(_PINGED, ("6s",)),
+    "client-cert-file": IgnoredFlag(_LOOPBACK, ("",)),
+    "client-key-file": IgnoredFlag(_LOOPBACK, ("",)),
+    "discovery-fallback": IgnoredFlag("the v2 proxy is not supported", ("exit",)),
+    "discovery-keepalive-time": IgnoredFlag(_DISCOVERY_PINGS, ("2s",)),
+    "discovery-keepalive-timeout": IgnoredFlag(_DISCOVERY_PINGS, ("6s",)),
 }
-"""Flags of etcd 3.7 without effect."""
 
 RENAMED: dict[str, str] = {
     f"experimental-{name}": name
@@ -144,7 +140,7 @@ GATES: dict[str, str] = {
     "LeaseCheckpointPersist": "",
     "PriorityRequest": "requests are applied in order",
     "SetMemberLocalAddr": "the system chooses the local address",
-    "StopGRPCServiceOnDefrag": "defragmentation does not interrupt the service",
+    "StopGRPCServiceOnDefrag": "defragmentation does not interrupt service",
     "TxnModeWriteWithSharedBuffer": ALWAYS,
 }
-"""Known feature gates. A string is the reason why the gate has no effect."""
+"""Known feature gates, each with the reason it has no effect ("" if supported)."""

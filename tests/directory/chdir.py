@@ -1,6 +1,6 @@
-"""A store in a program that changes its directory; run by ``test_paths``.
+"""Changes the working directory under an open store; run by ``test_paths``.
 
-``python -m tests.directory.life BACKEND``, in an empty directory. Fails if Python
+Run ``python -m tests.directory.chdir BACKEND`` in an empty directory. Fails if Python
 opens, renames or removes anything by a relative path after the store is open.
 """
 

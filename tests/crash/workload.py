@@ -9,6 +9,7 @@ from __future__ import annotations
 from random import Random
 
 import msgspec
+from google.protobuf.message import Message
 
 from revstore.proto import rpc_pb2
 from revstore.requests import Tag
@@ -26,13 +27,13 @@ class Op(msgspec.Struct, frozen=True, array_like=True):
     """True for a transaction that only puts distinct keys."""
 
 
-def writer_of(key: bytes) -> int:
+def key_owner(key: bytes) -> int:
     """Return the writer that owns a key."""
     return int(key.partition(b"/")[0])
 
 
-class Load:
-    """One writer's requests; lease ids are unique per writer and run."""
+class Workload:
+    """One writer's requests; lease IDs are unique per writer and run."""
 
     def __init__(self, random: Random, writer: int, run: int) -> None:
         self._random = random
@@ -124,8 +125,8 @@ class Load:
         return Op(Tag.TXN, request.SerializeToString(), plain_puts=True)
 
 
-def _op(tag: Tag, request: object) -> Op:
-    return Op(tag, request.SerializeToString())  # type: ignore[attr-defined]  # any message has it
+def _op(tag: Tag, request: Message) -> Op:
+    return Op(tag, request.SerializeToString())
 
 
 def check_sums(pairs: dict[bytes, bytes]) -> None:

@@ -1,0 +1,119 @@
+"""``revstore ctl``: the command group and its connection flags.
+
+This module imports nothing heavier than click, to keep --help fast.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+import click
+from click.core import ParameterSource
+
+from revstore.cli.lazy import LazyGroup
+
+_COMMANDS: dict[str, tuple[str, str]] = {
+    "get": ("ctl.kv:get", "Read a key, a range or a prefix."),
+    "put": ("ctl.kv:put", "Set a key."),
+    "del": ("ctl.kv:delete", "Delete a key, a range or a prefix."),
+    "txn": ("ctl.txn:txn", "Run a transaction read from standard input."),
+    "compaction": ("ctl.kv:compaction", "Discard the history before a revision."),
+    "watch": ("ctl.kv:watch", "Print changes as they happen."),
+    "lease": ("ctl.lease:lease", "Grant, renew, inspect and revoke leases."),
+    "endpoint": ("ctl.maintenance:endpoint", "Show endpoint status, health or hash."),
+    "member": ("ctl.member:member", "Manage cluster members."),
+    "move-leader": ("ctl.member:move_leader", "Transfer leadership to another member."),
+    "alarm": ("ctl.maintenance:alarm", "List and disarm alarms."),
+    "defrag": ("ctl.maintenance:defrag", "Release free disk space."),
+    "snapshot": ("ctl.maintenance:snapshot", "Save a snapshot of a member."),
+    "auth": ("ctl.auth:auth", "Enable or disable authentication."),
+    "user": ("ctl.auth:user", "Manage users."),
+    "role": ("ctl.auth:role", "Manage roles and their permissions."),
+}
+DEFAULT_ENDPOINT = "http://127.0.0.1:2379"
+DURATION_UNITS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0}
+
+
+@dataclass
+class Flags:
+    """The connection flags that all commands share. Timeouts are in seconds."""
+
+    endpoints: str = ""
+    user: str = ""
+    password: str | None = None
+    cacert: str = ""
+    cert: str = ""
+    key: str = ""
+    server_name: str = ""
+    insecure_skip_tls_verify: bool = False
+    command_timeout: float = 5.0
+    dial_timeout: float = 2.0
+    output: str = "text"
+
+
+def duration(text: str) -> float:
+    """Convert 500ms, 5s, 1m or a bare number to seconds."""
+    text = text.strip()
+    unit = next(filter(text.endswith, DURATION_UNITS), "")
+    with suppress(ValueError):
+        if (number := float(text.removesuffix(unit))) > 0:
+            return number * DURATION_UNITS.get(unit, 1.0)
+    raise click.BadParameter(f"{text!r} is not a duration such as 500ms, 5s or 1m")
+
+
+def _option(names: str, text: str, **settings: Any) -> click.Option:
+    """Create an option that stores its value in the context's ``Flags``."""
+    field = names.split()[0].removeprefix("--").replace("-", "_")
+
+    def store(ctx: click.Context, param: click.Parameter, value: Any) -> None:
+        # The group is parsed first; a subcommand overrides it only with explicit flags.
+        source = ctx.get_parameter_source(f"flag_{field}")
+        from_environment = source is ParameterSource.ENVIRONMENT and ctx.command is ctl
+        if from_environment or source is ParameterSource.COMMANDLINE:
+            setattr(ctx.ensure_object(Flags), field, value)
+
+    return click.Option(
+        [*names.split(), f"flag_{field}"],  # Keeps --key apart from the KEY argument.
+        help=text,
+        envvar=[f"{prefix}_{field.upper()}" for prefix in ("REVSTORECTL", "ETCDCTL")],
+        callback=store,
+        expose_value=False,
+        **settings,
+    )
+
+
+CONNECTION_OPTIONS = (
+    _option("--endpoints", f"Servers (default: {DEFAULT_ENDPOINT}).", metavar="URLS"),
+    _option(
+        "--user", "User; prompts for a password if needed.", metavar="NAME[:PASSWORD]"
+    ),
+    _option("--password", "Password for --user."),
+    _option("--cacert", "CA bundle that verifies the server (PEM).", metavar="FILE"),
+    _option("--cert", "Client certificate (PEM).", metavar="FILE"),
+    _option("--key", "Private key for --cert (PEM).", metavar="FILE"),
+    _option("--server-name", "Host name to expect in the server's certificate."),
+    _option(
+        "--insecure-skip-tls-verify", "Do not verify the server (tcps).", is_flag=True
+    ),
+    _option(
+        "--command-timeout", "Timeout, except for watch (default: 5s).", type=duration
+    ),
+    _option("--dial-timeout", "Connection timeout (default: 2s).", type=duration),
+    _option(
+        "--output -w --write-out",
+        "Output format (default: text).",
+        type=click.Choice(["text", "table", "json"]),
+    ),
+)
+
+
+@click.group(cls=LazyGroup, table=_COMMANDS, params=list(CONNECTION_OPTIONS))
+def ctl() -> None:
+    """Read, write and manage a cluster.
+
+    Flags may come before or after the command. Endpoints are comma-separated URLs:
+    http:// or https:// for gRPC, tcp:// or tcps:// for the tcp transport. Flags can
+    also be set in the environment, e.g. REVSTORECTL_ENDPOINTS or ETCDCTL_ENDPOINTS.
+    """

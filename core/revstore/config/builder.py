@@ -1,0 +1,151 @@
+"""Merges settings from several sources; later sources override earlier ones.
+
+Every value is validated, even if it is overridden later. Problems are collected rather
+than raised, so that they can all be reported at once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from revstore.config import unsupported
+from revstore.config.flags import SETTINGS
+from revstore.config.formats import Format, format_value, parse_value
+from revstore.config.parser import suggest_flag
+from revstore.config.profiles import PROFILES
+from revstore.plugin.kinds import KINDS, Kind
+from revstore.plugin.options import OptionText
+
+DEFAULT_ORIGIN = "default"
+
+
+class PluginOption(NamedTuple):
+    """An option for a plugin that may or may not end up being used."""
+
+    kind: str
+    """Empty if not specified."""
+    plugin: str
+    name: str
+    value: Any
+    origin: str
+
+
+class ConfigBuilder:
+    """The values merged so far, where each came from, and any warnings or problems."""
+
+    def __init__(self) -> None:
+        self.values = {name: setting.default for name, setting in SETTINGS.items()}
+        self.origins = dict.fromkeys(SETTINGS, DEFAULT_ORIGIN)
+        self.options: list[PluginOption] = []
+        self.warnings: list[str] = []
+        self.problems: list[str] = []
+
+    def __getitem__(self, name: str) -> Any:
+        return self.values[name]
+
+    def is_set(self, name: str) -> bool:
+        """Return whether any source has provided a value."""
+        return self.origins[name] != DEFAULT_ORIGIN
+
+    def reject(self, name: str, reason: str, *related: str) -> None:
+        """Report an invalid setting, blaming a ``related`` one if it was never set."""
+        culprit = next(filter(self.is_set, (name, *related)), name)
+        self.problems.append(f"{self.origins[culprit]}: {name} {reason}")
+
+    def warn(self, name: str, reason: str) -> None:
+        """Report a questionable setting."""
+        self.warnings.append(f"{self.origins[name]}: {name} {reason}")
+
+    def warn_unknown(self, name: str, origin: str) -> None:
+        """Report an unknown or obsolete name from a source that tolerates them."""
+        reason = unsupported.REMOVED.get(name)
+        hint = f" ({reason})" if reason else suggest_flag(name)
+        self.warnings.append(f"{origin}: ignoring unknown setting {name}{hint}")
+
+    def set(self, name: str, value: Any, origin: str) -> None:
+        """Store a value that is already parsed and validated."""
+        if name == "feature-gates":
+            # Merge gate by gate, so that one flag does not undo another.
+            value = self[name] | value
+        self.values[name], self.origins[name] = value, origin
+
+    def add(
+        self,
+        name: str,
+        raw: Any,
+        origin: str,
+        parse: Callable[[Format, Any], Any] = parse_value,
+    ) -> None:
+        """Parse, validate and store a value supplied by the user."""
+        if new_name := unsupported.RENAMED.get(name):
+            self.warnings.append(f"{origin}: {name} has been renamed to {new_name}")
+            name = new_name
+        try:
+            if setting := SETTINGS.get(name):
+                self.set(name, setting.validate(parse(setting.format, raw)), origin)
+            elif gate := unsupported.GATED.get(name):
+                self.set("feature-gates", {gate: parse(Format.BOOLEAN, raw)}, origin)
+                self.warnings.append(
+                    f"{origin}: {name} is now feature-gates={gate}=true|false"
+                )
+            elif name in unsupported.FLAGS:
+                self._add_unsupported(name, str(raw), origin)
+            elif reason := unsupported.REMOVED.get(name):
+                self.problems.append(f"{origin}: {name} does not exist: {reason}")
+            else:
+                hint = suggest_flag(name)
+                self.problems.append(f"{origin}: unknown setting {name}{hint}")
+        except ValueError as exc:
+            self.problems.append(f"{origin}: {name}: {exc}")
+
+    def _add_unsupported(self, name: str, text: str, origin: str) -> None:
+        flag = unsupported.FLAGS[name]
+        if flag.switch:
+            with suppress(ValueError):  # Normalize the spelling.
+                text = format_value(Format.BOOLEAN, parse_value(Format.BOOLEAN, text))
+        if text in flag.silent:
+            return
+        if flag.fatal:
+            self.problems.append(f"{origin}: {name} is not supported: {flag.reason}")
+        else:
+            self.warnings.append(f"{origin}: {name} has no effect: {flag.reason}")
+
+    def apply_profile(self) -> None:
+        """Use the selected profile for anything that was not set explicitly."""
+        if not self["profile"]:
+            return
+        profile, origin = PROFILES[self["profile"]], f"profile {self['profile']}"
+        for name, value in profile.settings.items():
+            if not self.is_set(name):
+                self.set(name, value, origin)
+            elif name == "feature-gates":
+                self.values[name] = value | self[name]
+        self.options[:0] = [
+            PluginOption(kind, plugin, name, value, origin)
+            for (kind, plugin), options in profile.options.items()
+            for name, value in options.items()
+            if self[kind] == plugin
+        ]
+
+    def resolve_options(self) -> dict[Kind, dict[str, Any]]:
+        """Return the selected plugins' options by kind, and record their origins.
+
+        An option for any other plugin is a warning in a file and an error elsewhere.
+        """
+        options: dict[Kind, dict[str, Any]] = {kind: {} for kind in KINDS}
+        in_use = ", ".join(f"{kind} {self[kind]}" for kind in KINDS)
+        for given_kind, plugin, name, value, origin in self.options:
+            kinds = [k for k in KINDS if self[k] == plugin and given_kind in ("", k)]
+            field = name.replace("-", "_")
+            for kind in kinds:
+                options[kind][field] = value
+                self.origins[f"{kind}.{plugin}.{field}"] = origin
+            if not kinds:
+                log = self.problems if isinstance(value, OptionText) else self.warnings
+                log.append(
+                    f"{origin}: {name} has no effect: plugin {plugin!r} is not in use "
+                    f"(using {in_use})"
+                )
+        return options

@@ -1,0 +1,76 @@
+"""Command-line parser that follows the syntax of Go's flag package.
+
+``-name value``, ``--name value`` and ``--name=value`` are equivalent. Boolean flags
+accept a value only after ``=``, and ``--`` terminates the flags. If a flag is repeated
+the last value wins, except for ``--set``, which accumulates.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from difflib import get_close_matches
+
+from revstore.config import unsupported
+from revstore.config.flags import SETTINGS
+from revstore.config.formats import Format
+from revstore.errors import UsageError
+
+COMMAND_SWITCHES = ("debug", "version", "help")
+COMMAND_FLAGS = ("config", "config-file", "set", *COMMAND_SWITCHES)
+"""``serve`` flags that are not settings."""
+KNOWN_FLAGS = (
+    *SETTINGS,
+    *COMMAND_FLAGS,
+    *unsupported.FLAGS,
+    *unsupported.RENAMED,
+    *unsupported.GATED,
+    *unsupported.REMOVED,
+)
+
+
+def parse_flags(arguments: Iterable[str]) -> dict[str, str | list[str]]:
+    """Return flag values by name, without the leading dashes.
+
+    Raises:
+        UsageError: there is an unknown flag, a missing value or a stray argument.
+    """
+    flags: dict[str, str | list[str]] = {}
+    rest = list(arguments)
+    while rest and rest != ["--"]:
+        word = rest.pop(0)
+        if not word.startswith("-") or word in ("-", "--"):
+            raise UsageError(
+                f"{rest[0] if word == '--' else word!r} is not a flag; a boolean takes "
+                "its value after '=', for example --pre-vote=false"
+            )
+        word = "--help" if word == "-h" else word
+        name, equals, value = word.removeprefix("-").removeprefix("-").partition("=")
+        if name not in KNOWN_FLAGS:
+            raise UsageError(
+                f"unknown flag --{name}{suggest_flag(name, '--')} "
+                "(see 'revstore serve --help')"
+            )
+        if not equals:
+            if not rest and not is_switch(name):
+                raise UsageError(f"--{name} needs a value: --{name}=VALUE")
+            value = "true" if is_switch(name) else rest.pop(0)
+        flags[name] = [*flags.get(name, []), value] if name == "set" else value
+    return flags
+
+
+def is_switch(name: str) -> bool:
+    """Return whether the flag can be given without a value."""
+    name = unsupported.RENAMED.get(name, name)
+    if name in SETTINGS:
+        return SETTINGS[name].format is Format.BOOLEAN
+    if name in unsupported.FLAGS:
+        return unsupported.FLAGS[name].switch
+    return name in COMMAND_SWITCHES or name in unsupported.GATED
+
+
+def suggest_flag(name: str, prefix: str = "") -> str:
+    """Return "; did you mean ...?" with up to two similar flags, if there are any."""
+    name = name.lower().replace("_", "-")
+    matches = get_close_matches(name, [*SETTINGS, *COMMAND_FLAGS], n=2, cutoff=0.7)
+    names = " or ".join(prefix + match for match in matches)
+    return f"; did you mean {names}?" if names else ""

@@ -1,0 +1,145 @@
+"""Opens a stopped member's data directory, or builds a new one from existing data.
+
+Invariants:
+
+1. A new directory is valid only after ``DataDir.complete``. An interrupted attempt is
+   cleaned up, either immediately or by the next attempt.
+2. As in a running member, the backend is synced before the log gets a snapshot marker.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import msgspec
+
+from revstore.errors import ConfigError
+from revstore.interfaces.backend import Backend
+from revstore.replica.settings import MemberSettings
+from revstore.replica.snapshot_inbox import FileInbox
+from revstore.replica.startup.bootstrap import PluginFactory
+from revstore.replica.startup.datadir import DataDir, manifest_backend, read_manifest
+from revstore.state.apply import entries
+from revstore.state.apply.cluster import Cluster
+from revstore.state.mvcc import tables
+from revstore.state.mvcc.store import Store
+from revstore.state.snapshot.writer import describe, write_snapshot
+from revstore.types import ConfState, Entry, HardState, SnapshotMeta
+
+
+class Identity(msgspec.Struct, frozen=True):
+    """A member's IDs."""
+
+    member_id: int
+    cluster_id: int
+    log_id: int
+    """See ``revstore.replica.lost_log``: votes with a different log ID are ignored."""
+
+
+class BuildResult(msgspec.Struct, frozen=True):
+    """The outcome of a restore or migration."""
+
+    identity: Identity
+    revision: int
+    entries: int = 0
+    """Number of log entries left to apply on the next startup."""
+
+
+def open_stopped(
+    path: Path, wal_dir: Path | None, plugins: PluginFactory, stack: ExitStack
+) -> tuple[DataDir, Backend]:
+    """Lock a stopped member's directory and open its backend; ``stack`` closes both."""
+    manifest = read_manifest(path)
+    if wal_dir is None and not (path / "member" / "wal").exists():
+        wal_dir = Path(manifest["wal_dir"])
+    name = manifest["backend"]
+    directory = DataDir(path, wal_dir, name, manifest["wal"])
+    stack.callback(directory.close)
+    backend = plugins.make_backend(name, directory.backend_path, tables.KEYSPACES, {})
+    stack.callback(backend.close)
+    return directory, backend
+
+
+@contextmanager
+def new_directory(settings: MemberSettings) -> Iterator[DataDir]:
+    """Create a data directory, and mark it complete if the block succeeds."""
+    path = settings.data_dir
+    not_empty = f"{path} already contains data; remove it, or choose another --data-dir"
+    if manifest_backend(path) is not None:
+        raise ConfigError(not_empty)
+    directory = DataDir(
+        path, settings.wal_dir, settings.backend.name, settings.wal.name
+    )
+    with closing(directory):
+        if not directory.is_new:  # Another process got there first.
+            raise ConfigError(not_empty)
+        yield directory
+        directory.complete()
+
+
+@dataclass
+class MemberBuilder:
+    """Populates a new data directory: first the backend, then the log."""
+
+    settings: MemberSettings
+    plugins: PluginFactory
+    directory: DataDir
+    identity: Identity
+
+    def write_backend(
+        self, load: Callable[[Backend], Store]
+    ) -> tuple[int, SnapshotMeta]:
+        """Create, ``load`` and sync the backend; return its revision and position."""
+        choice, path = self.settings.backend, self.directory.backend_path
+        backend = self.plugins.make_backend(
+            choice.name, path, tables.KEYSPACES, dict(choice.options)
+        )
+        with closing(backend):
+            store = load(backend)
+            store.flush(sync=True)
+            conf = Cluster(store).conf_state() or ConfState()
+            store.close()
+            if not backend.capabilities.persistent:
+                self._save_snapshot(backend)
+        return store.revision, SnapshotMeta(
+            store.applied_index, store.applied_term, conf
+        )
+
+    def _save_snapshot(self, backend: Backend) -> None:
+        """Save a snapshot for a non-persistent backend to load on every startup."""
+        ids = self.identity
+        spool = FileInbox(self.directory.path / "member" / "snapshot.in").spool()
+        try:
+            with backend.snapshot() as reader:
+                header = describe(reader, ids.cluster_id, ids.member_id)
+                for piece in write_snapshot(reader, header):
+                    spool.write(piece)
+            spool.finish()
+            spool.commit()
+        finally:
+            spool.discard()
+
+    def write_log(
+        self, meta: SnapshotMeta, state: HardState, batches: Iterable[list[Entry]] = ()
+    ) -> None:
+        """Create a log that starts after ``meta``.
+
+        No log entry contains the loaded state, so later members will get a snapshot.
+        """
+        choice, ids = self.settings.wal, self.identity
+        metadata = entries.encode_metadata(ids.member_id, ids.cluster_id, ids.log_id)
+        wal = self.plugins.make_wal(
+            choice.name, self.directory.wal_path, metadata, False, dict(choice.options)
+        )
+        with closing(wal):
+            if meta.index:
+                wal.save_snapshot(meta)
+            for batch in batches:
+                wal.append(None, batch)
+                wal.sync()
+            commit = max(state.commit, meta.index)
+            wal.append(msgspec.structs.replace(state, commit=commit), [])
+            wal.sync()

@@ -1,1 +1,0 @@
-"""Metrics for Prometheus: etcd's names, and ``revstore_*`` for all others."""
