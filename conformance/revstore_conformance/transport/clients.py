@@ -110,10 +110,13 @@ async def receive(stream: ChannelStream) -> bytes | None:
 class Recorder(StreamHandler):
     """Handles a single stream, recording each callback and the thread it ran on."""
 
-    def __init__(self) -> None:
+    def __init__(self, stream: Stream | None = None) -> None:
+        """Without a ``stream``, serve ``self.method`` to get one."""
         self.events: list[str] = []
         self.threads: set[int] = set()
-        self.method = bidi("/t.S/In", self._open)
+        self.method = bidi("/t.S/In", self._attach)
+        if stream is not None:
+            self._attach(stream)
 
     async def start(self, client: Channel) -> ChannelStream:
         """Open the stream, and wait until its first message has been handled."""
@@ -137,7 +140,7 @@ class Recorder(StreamHandler):
     def on_writable(self) -> None:
         self._record("writable")
 
-    def _open(self, stream: Stream) -> Self:
+    def _attach(self, stream: Stream) -> Self:
         self.stream = stream
         return self
 
