@@ -140,12 +140,12 @@ class LeaseClient(Actor):
                     self.network.client_hop(finish, response.TTL)
                     stream.on_event = None
                     stream.cancel()
-                elif stream.over:
+                elif stream.closed:
                     self.loop.after(0.0, finish, None)
 
             stream.on_event = on_event
             stream.push(rpc_pb2.LeaseKeepAliveRequest(ID=lease.id).SerializeToString())
-            if stream.over and stream.on_event is not None:
+            if stream.closed and stream.on_event is not None:
                 on_event()
 
         self.network.client_hop(node.open_stream, LEASE + "LeaseKeepAlive", on_open, 8)

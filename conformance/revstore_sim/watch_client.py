@@ -95,7 +95,7 @@ class WatchClient(Actor):
         stream.push(request.SerializeToString())
         if self.random.random() < 0.5:
             stream.push(PROGRESS_REQUEST)
-        if stream.over:
+        if stream.closed:
             self._reconnect(session)  # Rejected: learners do not serve watches.
 
     def _schedule_receive(self, session: _Session) -> None:
@@ -129,7 +129,7 @@ class WatchClient(Actor):
                 self._check_progress(session.node, response.header.revision)
         if stream.queue:
             self._schedule_receive(session)
-        elif stream.over:
+        elif stream.closed:
             self._reconnect(session)
         elif self.random.random() < 0.05:
             stream.push(PROGRESS_REQUEST)

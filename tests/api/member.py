@@ -304,7 +304,7 @@ class FakeMember(Closing):
     def drain(self, stream: DirectStream, response: type[M]) -> list[M]:
         """Read a stream to its end and assert that it succeeded."""
         messages = []
-        while not stream.over or stream.queue:
+        while not stream.closed or stream.queue:
             self.run()
             messages += stream.take_all()
         assert stream.error is None

@@ -78,7 +78,7 @@ def test_lost_leader_ends_streams_that_require_one(member: FakeMember) -> None:
     assert len(strict.take_all()) == len(lenient.take_all()) == 1
     member.services.leader_lost()
     assert strict.error == errors.NO_LEADER
-    assert not lenient.over
+    assert not lenient.closed
     member.services.leader_lost()
     lenient.cancel()
 

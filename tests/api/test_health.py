@@ -31,4 +31,4 @@ def test_watch(member: FakeMember, service: str, status: str) -> None:
     """A watch sends the status and stays open, even for an unknown service."""
     stream = member.stream(WATCH, health_pb2.HealthCheckRequest(service=service))
     assert stream.take_all() == [Response(status=status).SerializeToString()]
-    assert not stream.over
+    assert not stream.closed

@@ -71,10 +71,10 @@ def test_renewal_responses_are_ordered(member: FakeMember) -> None:
     renew(stream, 2, 7, 1)
     stream.half_close()
     assert receive(stream) == []
-    assert not stream.over
+    assert not stream.closed
     member.release_reads()
     assert receive(stream) == [(1, 2, 20), (1, 7, 0), (1, 1, 10)]
-    assert stream.over
+    assert stream.closed
 
 
 def test_renewal_waits_for_pending_grants(member: FakeMember) -> None:
@@ -188,7 +188,7 @@ def test_unread_renewals_are_bounded(
     monkeypatch.setattr(lease_api, "PENDING_RENEWALS_MAX", 10)
     stream = open_keep_alive(member, capacity=3)
     renew(stream, *range(13))
-    assert not stream.over
+    assert not stream.closed
     renew(stream, 1, 1)
     assert stream.error == errors.TOO_MANY_REQUESTS
     stream = open_keep_alive(member)

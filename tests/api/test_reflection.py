@@ -32,5 +32,5 @@ def test_services_and_files(member: FakeMember, path: str) -> None:
             assert files.file_descriptor_proto, name
     assert query(file_containing_symbol="no.Such").error_response.error_code == 5
     stream.half_close()
-    assert stream.over
+    assert stream.closed
     assert stream.error is None

@@ -43,7 +43,7 @@ def test_malformed_request_ends_stream(member: FakeMember) -> None:
     stream = open_watch(member)
     watch(stream, b"a")
     stream.push(b"\xff\xff")
-    assert stream.over
+    assert stream.closed
     assert stream.error is not None
     assert stream.error.code == errors.Code.INVALID_ARGUMENT
     assert not member.hub.active
@@ -80,11 +80,11 @@ def test_unread_responses_are_bounded(
     stream = open_watch(member, capacity=3)
     for _ in range(13):
         watch(stream, b"a")
-    assert not stream.over
+    assert not stream.closed
     stream.take_all()
     for _ in range(13):
         watch(stream, b"a")
-    assert not stream.over
+    assert not stream.closed
     watch(stream, b"a")
     watch(stream, b"a")
     assert stream.error == errors.TOO_MANY_REQUESTS
@@ -122,7 +122,7 @@ def test_watch_needs_read_permission(
     watch(stream, key, range_end)
     (response,) = receive(member, stream)
     assert response.cancel_reason.startswith("rpc error: code = PermissionDenied")
-    assert not stream.over
+    assert not stream.closed
     assert not member.hub.active
     watch(stream, b"k", b"l")
     assert [message.created for message in receive(member, stream)] == [True]

@@ -311,12 +311,14 @@ def test_blocked_stream_becomes_writable() -> None:
     while waiting < 100_000:
         waiting = wire.connection.send(stream_id, bytes(10_000))
         assert waiting >= 0
-    assert wire.connection.waiting(stream_id) == waiting == wire.connection.queued_bytes
+    assert (
+        wire.connection.queue_size(stream_id) == waiting == wire.connection.queued_bytes
+    )
     wire.output()
     more = window(0, 10_005) + window(stream_id, 10_005)
     batches = [wire.feed(more) for _ in range(12)]
     assert [type(event) for events in batches for event in events] == [Writable]
-    assert wire.connection.waiting(stream_id) == wire.connection.queued_bytes
+    assert wire.connection.queue_size(stream_id) == wire.connection.queued_bytes
     wire.feed(rst(stream_id))
     assert wire.connection.queued_bytes == 0
 

@@ -190,9 +190,9 @@ def test_server_goaway(wire: ClientWire) -> None:
     assert not wire.connection.can_call
     with pytest.raises(Unavailable):
         wire.connection.call(UNARY, b"x")
-    assert not wire.connection.over
+    assert not wire.connection.closed
     assert _end(wire.feed(_response(wire, first, b"y"))).code == 0
-    assert wire.connection.over
+    assert wire.connection.closed
 
 
 def test_max_concurrent_streams(wire: ClientWire) -> None:
@@ -211,10 +211,10 @@ def test_max_concurrent_streams(wire: ClientWire) -> None:
 def test_connection_lost(wire: ClientWire) -> None:
     """Every open call ends with UNAVAILABLE, once."""
     stream_ids = {wire.connection.call(STREAM) for _ in range(3)}
-    events = wire.connection.lost("broken pipe")
+    events = wire.connection.connection_lost("broken pipe")
     assert {e.stream_id for e in select(CallEnded, events)} == stream_ids
     assert {e.code for e in select(CallEnded, events)} == {14}
-    assert wire.connection.lost() == []
+    assert wire.connection.connection_lost() == []
     assert not wire.connection.can_call
 
 

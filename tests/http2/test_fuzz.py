@@ -17,7 +17,7 @@ from revstore_http2.events import (
     Event,
     HttpRequest,
     Request,
-    StreamRefused,
+    StreamAborted,
     StreamStarted,
 )
 from revstore_http2.stream import EMPTY
@@ -103,8 +103,8 @@ def check(connection: Connection) -> None:
     assert connection.queued_bytes <= limits.queued_bytes_max or single_sender
     assert not EMPTY
     buffered = sum(len(s.body) + sum(map(len, s.held)) for s in streams)
-    assert connection.kept_bytes == buffered
-    if not connection.over:
+    assert connection.buffered_bytes == buffered
+    if not connection.closed:
         reserved = sum(stream.reserved for stream in streams)
         spare = connection._receiver.spare_credit
         assert reserved + spare == limits.unfinished_bytes_max
@@ -120,7 +120,7 @@ def check(connection: Connection) -> None:
         if stream.queue and stream.send_window > 0:
             assert stream.ready
     assert sum(map(len, connection._reader.pieces)) <= limits.frame_bytes_max + 9
-    if connection.over:
+    if connection.closed:
         assert not connection.open_streams
 
 
@@ -136,7 +136,7 @@ class EventChecker:
         active = []
         for event in events:
             stream_id = getattr(event, "stream_id", None)
-            if stream_id is None or isinstance(event, StreamRefused):
+            if stream_id is None or isinstance(event, StreamAborted):
                 continue
             if isinstance(event, Request | StreamStarted | HttpRequest):
                 assert stream_id not in self.open | self.ended
@@ -192,7 +192,7 @@ def _fuzz_server(seed: int) -> None:
     sent = b"".join(pieces)
     position, now = 0, 0.0
     out = b""
-    while position < len(sent) and not server.over:
+    while position < len(sent) and not server.closed:
         size = random.choice((1, 9, 40, 400, 4000))
         events = server.receive(sent[position : position + size], now)
         position += size
@@ -215,9 +215,9 @@ def _fuzz_server(seed: int) -> None:
         if random.random() < 0.8:
             out += flush(server)
         check(server)
-    server.lost()
+    server.connection_lost()
     out += flush(server)
-    assert server.over
+    assert server.closed
     check(server)
     _check_well_formed(out)
     _check_retry_safety(out, checker.open | checker.ended)
@@ -271,7 +271,7 @@ def test_server_with_random_bytes(noise: bytes, size: int) -> None:
         server.receive(piece, 0.0)
         check(server)
     server.tick(1e6)
-    assert server.over
+    assert server.closed
 
 
 @settings(max_examples=100)
@@ -295,7 +295,7 @@ def test_client_with_mutated_traffic(seed: int) -> None:
     # ``mutate`` spares the first piece, so pad the list to expose all of ours.
     sent = b"".join(mutate([b"", *pieces], random))
     position = 0
-    while position < len(sent) and not client.over:
+    while position < len(sent) and not client.closed:
         while client.can_call and random.random() < 0.7:
             body = random.randbytes(random.choice((0, 50, 2000)))
             single = random.random() < 0.7
@@ -315,6 +315,6 @@ def test_client_with_mutated_traffic(seed: int) -> None:
         check(client)
         if random.random() < 0.8:
             flush(client)
-    checker.observe(client.lost())
+    checker.observe(client.connection_lost())
     assert not checker.open, "a call never ended"
     check(client)

@@ -14,7 +14,7 @@ from revstore_http2.events import (
     ConnectionFailed,
     MessageReceived,
     Request,
-    StreamRefused,
+    StreamAborted,
 )
 from tests.http2.wire import (
     ACK,
@@ -53,11 +53,11 @@ def test_reset_budget_refills() -> None:
             wire.connection.reply(stream_id, b"x")
         else:
             wire.feed(rst(stream_id))
-    assert not wire.connection.over
+    assert not wire.connection.closed
     for _ in range(50):
         wire.now += 1
         wire.feed(rst(wire.start(STREAM)))
-    assert not wire.connection.over
+    assert not wire.connection.closed
 
 
 def test_provoked_resets() -> None:
@@ -111,7 +111,7 @@ def test_cheap_frame_flood(sent: bytes) -> None:
     for _ in range(20):
         wire.feed(sent * 40)
         wire.now += 1
-    assert not wire.connection.over
+    assert not wire.connection.closed
     assert wire.must_fail(ErrorCode.ENHANCE_YOUR_CALM, sent * 101).hostile
 
 
@@ -141,7 +141,7 @@ def test_unread_ping_acks() -> None:
     for _ in range(101):
         wire.feed(ping())
         wire.output()
-    assert not wire.connection.over
+    assert not wire.connection.closed
 
 
 def test_zero_window() -> None:
@@ -153,7 +153,7 @@ def test_zero_window() -> None:
     resets = wire.resets()
     assert resets == dict.fromkeys(stream_ids[9:], ErrorCode.ENHANCE_YOUR_CALM)
     events = wire.connection.take_pending()
-    assert {type(event) for event in events} <= {StreamRefused, Cancelled}
+    assert {type(event) for event in events} <= {StreamAborted, Cancelled}
     # The other streams still work.
     wire.feed(window(stream_ids[0], 20_000))
     assert wire.response(stream_ids[0])[1] == message(bytes(10_000))
@@ -175,7 +175,7 @@ def test_stalled_response_times_out() -> None:
     wire.feed(window(stream_ids[0], 10))
     wire.output()
     assert wire.tick(50.0) == []
-    assert types(wire.tick(105.0)) == [StreamRefused]
+    assert types(wire.tick(105.0)) == [StreamAborted]
     assert wire.resets() == {stream_ids[1]: ErrorCode.ENHANCE_YOUR_CALM}
     assert wire.connection.next_tick() == 150
     wire.tick(1000.0)
@@ -189,7 +189,7 @@ def test_excess_streams_before_limit_is_known() -> None:
     wire = ServerWire(streams_max=10, errors_burst=5, errors_per_s=1)
     sent = [wire.call(UNARY)[1] for _ in range(500)]
     wire.feed(*sent)
-    assert not wire.connection.over
+    assert not wire.connection.closed
     assert set(wire.resets().values()) == {ErrorCode.REFUSED_STREAM}
     assert wire.connection.open_streams == 10
 
@@ -210,7 +210,7 @@ def test_stalled_stream_does_not_block_others(wire: ServerWire) -> None:
     wire.feed(window(0, 10_000_000))
     wire.connection.send(stalled, bytes(1_000_000))
     wire.skip()
-    assert wire.connection.waiting(stalled) > 0
+    assert wire.connection.queue_size(stalled) > 0
     stream_id = wire.round_trip(bytes(10_000))
     assert wire.response(stream_id)[1] == message(bytes(10_000))
 
@@ -365,7 +365,7 @@ def test_slow_preface() -> None:
     (event,) = wire.tick(10.0)
     assert isinstance(event, ConnectionFailed)
     assert event.hostile
-    assert wire.connection.over
+    assert wire.connection.closed
 
 
 @pytest.mark.parametrize("cut", [3, 12])
@@ -393,7 +393,7 @@ def test_scheduled_ticks_detect_incomplete_frame() -> None:
     due = wire.connection.next_tick()
     wire.now = 20.0
     wire.feed(data(wire.start(STREAM), message(b"abc"))[:12])
-    while not wire.connection.over:
+    while not wire.connection.closed:
         wire.tick(due)
         assert due <= 20 + 30 + 15
         due = wire.connection.next_tick()

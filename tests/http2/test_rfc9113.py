@@ -16,7 +16,7 @@ from revstore_http2.events import (
     OtherProtocol,
     PingReceived,
     Request,
-    StreamRefused,
+    StreamAborted,
 )
 from tests.http2.wire import (
     ACK,
@@ -136,7 +136,7 @@ def test_3_4_other_protocols(sent: bytes) -> None:
         events = wire.feed(sent[:cut]) + wire.feed(sent[cut:])
         returned = b"".join(e.data for e in events if isinstance(e, OtherProtocol))
         assert returned + (sent[cut:] if len(returned) == cut else b"") == sent
-        assert wire.connection.over
+        assert wire.connection.closed
         assert wire.output() == b""
 
 
@@ -206,7 +206,7 @@ def test_5_1_data_after_end_stream() -> None:
         events = wire.must_reset(
             stream_id, ErrorCode.STREAM_CLOSED, data(stream_id, b"x")
         )
-        assert types(events) == [StreamRefused, Cancelled]
+        assert types(events) == [StreamAborted, Cancelled]
 
 
 def test_5_1_frames_after_client_reset(wire: ServerWire) -> None:
@@ -251,12 +251,12 @@ def test_5_1_1_stream_ids(wire: ServerWire) -> None:
 
 def test_5_1_2_concurrent_streams() -> None:
     """5.1.2: excess streams get REFUSED_STREAM until another stream closes."""
-    wire = ServerWire(streams_max=2, tell_streams_max=True)
+    wire = ServerWire(streams_max=2, advertise_streams_max=True)
     first = wire.start(STREAM)
     wire.start(UNARY)
     stream_id, sent = wire.call(UNARY)
     events = wire.must_reset(stream_id, ErrorCode.REFUSED_STREAM, sent)
-    assert types(events) == [StreamRefused]
+    assert types(events) == [StreamAborted]
     wire.feed(rst(first))
     stream_id, sent = wire.call(UNARY)
     wire.expect(Request, sent)
@@ -264,7 +264,7 @@ def test_5_1_2_concurrent_streams() -> None:
 
 def test_5_1_2_stream_limit_is_advertised() -> None:
     """5.1.2, 6.5.2: SETTINGS includes the stream limit only if configured to."""
-    advertising = ServerWire(streams_max=7, tell_streams_max=True, handshake=False)
+    advertising = ServerWire(streams_max=7, advertise_streams_max=True, handshake=False)
     assert (3).to_bytes(2, "big") + (7).to_bytes(4, "big") in advertising.output()
     wire = ServerWire(handshake=False)
     payload = wire.frames()[0].payload
@@ -383,7 +383,7 @@ def test_6_5_2_enable_push() -> None:
     ClientWire().must_fail(ErrorCode.PROTOCOL_ERROR, settings((Setting.ENABLE_PUSH, 1)))
     wire = ServerWire()
     assert wire.feed(settings((Setting.ENABLE_PUSH, 1))) == []
-    assert not wire.connection.over
+    assert not wire.connection.closed
 
 
 def test_6_5_2_smaller_table_with_larger_window(wire: ServerWire) -> None:
@@ -440,10 +440,10 @@ def test_6_7_ping(wire: ServerWire) -> None:
 
 def test_6_7_delayed_ping_acks() -> None:
     """A shell may delay PING acks and then send them all together."""
-    wire = ServerWire(delay_ping_responses=True)
+    wire = ServerWire(delay_ping_acks=True)
     wire.expect(PingReceived, ping(b"abcdefgh"), ping(b"ijklmnop"))
     assert wire.output() == b""
-    wire.connection.answer_pings()
+    wire.connection.ack_pings()
     payloads = [(f.flags, f.payload) for f in wire.frames()]
     assert payloads == [(ACK, b"abcdefgh"), (ACK, b"ijklmnop")]
     wire.expect(PingReceived, ping(b"qrstuvwx"))
@@ -472,7 +472,7 @@ def test_6_9_1_window_overflow() -> None:
         wire.must_reset(stream_id, code, window(stream_id, WINDOW_MAX))
     wire = ServerWire()
     assert wire.feed(window(0, WINDOW_MAX - 65_535)) == []
-    assert not wire.connection.over
+    assert not wire.connection.closed
 
 
 def test_6_9_1_stream_window_exceeded() -> None:
@@ -511,8 +511,8 @@ def test_6_9_2_initial_window_size_change(wire: ServerWire) -> None:
     wire.feed(window(stream_id, 15))
     assert len(wire.frames()[0].payload) == 15
     wire.feed(window(stream_id, 600))
-    over = settings((Setting.INITIAL_WINDOW_SIZE, WINDOW_MAX))
-    wire.must_fail(ErrorCode.FLOW_CONTROL_ERROR, over)
+    overflow = settings((Setting.INITIAL_WINDOW_SIZE, WINDOW_MAX))
+    wire.must_fail(ErrorCode.FLOW_CONTROL_ERROR, overflow)
 
 
 def test_6_10_continuation(wire: ServerWire) -> None:
@@ -599,7 +599,7 @@ def test_8_malformed_requests(section: str, fields: list[Pair]) -> None:
             sent = wire.head(stream_id, fields)
         sent += data(stream_id, message(b"x"), END)
         events = wire.must_reset(stream_id, ErrorCode.PROTOCOL_ERROR, sent)
-        assert types(events) == [StreamRefused], section
+        assert types(events) == [StreamAborted], section
 
 
 @pytest.mark.parametrize(

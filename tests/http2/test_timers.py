@@ -27,7 +27,7 @@ def _ping_at(wire: ServerWire, now: float) -> bool:
     """Send a ping and return True if the connection survives."""
     wire.now = now
     wire.feed(ping())
-    return not wire.connection.over
+    return not wire.connection.closed
 
 
 def test_too_many_pings() -> None:
@@ -130,9 +130,9 @@ def test_drain_takes_two_steps(wire: ServerWire) -> None:
     assert wire.feed(sent) == []
     wire.connection.reply(stream_id, b"x")
     wire.response(stream_id)
-    assert not wire.connection.over
+    assert not wire.connection.closed
     wire.connection.reply(in_flight, b"y")
-    assert wire.connection.over
+    assert wire.connection.closed
     assert types(wire.connection.take_pending()) == [Drained]
     wire.response(in_flight)
 
@@ -155,13 +155,13 @@ def test_drain_without_calls(acked: bool) -> None:
     wire = ServerWire(drain_timeout_s=5)
     wire.connection.drain(0.0)
     _, probe = wire.frames()
-    assert not wire.connection.over
+    assert not wire.connection.closed
     assert wire.connection.next_tick() == 5
     if acked:
         wire.feed(ping(probe.payload, ACK))
     else:
         wire.tick(5.0)
-    assert wire.connection.over
+    assert wire.connection.closed
     assert wire.goaway().code == ErrorCode.NO_ERROR
 
 
@@ -171,9 +171,9 @@ def test_drain_ends_when_last_call_is_reset(wire: ServerWire) -> None:
     wire.connection.drain(0.0)
     wire.tick(5.0)
     for stream_id in streams:
-        assert not wire.connection.over
+        assert not wire.connection.closed
         wire.feed(rst(stream_id))
-    assert wire.connection.over
+    assert wire.connection.closed
 
 
 def test_drain_before_preface() -> None:
@@ -182,7 +182,7 @@ def test_drain_before_preface() -> None:
     wire.connection.drain(0.0)
     wire.feed(PREFACE)
     wire.tick(5.0)
-    assert wire.connection.over
+    assert wire.connection.closed
 
 
 def test_close(wire: ServerWire) -> None:
@@ -197,6 +197,6 @@ def test_close(wire: ServerWire) -> None:
     wire.connection.drain(0.0)
     wire.connection.close()
     assert wire.feed(wire.head(3, call_fields())) == []
-    assert wire.connection.lost() == []
+    assert wire.connection.connection_lost() == []
     assert wire.output() == b""
     assert wire.connection.next_tick() == inf

@@ -17,7 +17,7 @@ UNARY, STREAM, REJECTED = "/t.S/Single", "/t.S/Stream", "/t.S/Refused"
 ROUTES = {
     UNARY: Route("single", single=True),
     STREAM: Route("stream"),
-    REJECTED: Route(refusal=(12, "unknown method Refused for service t.S")),
+    REJECTED: Route(rejection=(12, "unknown method Refused for service t.S")),
 }
 END, ACK = Flag.END_STREAM, Flag.ACK
 END_HEADERS = Flag.END_HEADERS
@@ -31,7 +31,7 @@ E = TypeVar("E", bound=Event)
 
 
 def route(path: str) -> Route:
-    return ROUTES.get(path, Route(refusal=(12, f"no {path}")))
+    return ROUTES.get(path, Route(rejection=(12, f"no {path}")))
 
 
 class Frame(msgspec.Struct, frozen=True):
@@ -196,7 +196,7 @@ class Wire:
         (failure,) = select(ConnectionFailed, self.feed(*pieces))
         assert failure.code == code, failure
         assert self.goaway().code == code
-        assert self.connection.over
+        assert self.connection.closed
         assert self.feed(b"anything") == []
         return failure
 
@@ -206,7 +206,7 @@ class Wire:
         """Assert that the input resets the stream but not the connection."""
         events = self.feed(*pieces)
         assert self.resets().get(stream_id) == code, events
-        assert not self.connection.over
+        assert not self.connection.closed
         return events
 
 

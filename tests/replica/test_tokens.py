@@ -86,7 +86,7 @@ def test_stream_buffer_limit(
     cluster: VirtualCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """While a stream waits for its token, its buffer is limited."""
-    monkeypatch.setattr(gate, "LATE_BYTES_MAX", 2 * gate.LATE_MESSAGE_COST_BYTES)
+    monkeypatch.setattr(gate, "DEFERRED_BYTES_MAX", 2 * gate.MESSAGE_OVERHEAD_BYTES)
     cluster.drop_raft_messages_to("c")
     metadata = FUTURE_TOKEN
     full = cluster["c"].stream("Watch/Watch", metadata)

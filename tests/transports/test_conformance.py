@@ -55,7 +55,7 @@ class DirectClientStream(ChannelStream):
 
     async def receive(self) -> bytes | None:
         while (message := self._stream.take()) is None:
-            if self._stream.over:
+            if self._stream.closed:
                 if self._stream.error is not None:
                     raise self._stream.error.fresh()
                 return None

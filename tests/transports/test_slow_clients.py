@@ -31,7 +31,7 @@ from tests.transports.support import (
 from tests.transports.tcp_support import HELLO, open_record
 
 from revstore_conformance.transport.clients import expect_failure, until
-from revstore_http2.codes import PREFACE, WINDOW_MAX, WINDOW_START, FrameType, Setting
+from revstore_http2.codes import INITIAL_WINDOW, PREFACE, WINDOW_MAX, FrameType, Setting
 from revstore_net.backlog import TOO_SLOW, Backlog
 from revstore_tcp import framing
 
@@ -49,7 +49,7 @@ def large_request(kind: str, size: int, window_bytes: int = WINDOW_MAX) -> bytes
     return (
         PREFACE
         + settings((Setting.INITIAL_WINDOW_SIZE, window_bytes))
-        + window(0, WINDOW_MAX - WINDOW_START)
+        + window(0, WINDOW_MAX - INITIAL_WINDOW)
         + frame(FrameType.HEADERS, END_HEADERS, 1, head)
         + data(1, message(b"%d" % size), END)
     )

@@ -132,7 +132,7 @@ class GrpcStream(ServerStream):
         if self._queued < STREAM_QUEUE_BYTES_FLOOR or self.done:
             return True
         link = self.link
-        queued = self._queued = link.connection.waiting(self.id)
+        queued = self._queued = link.connection.queue_size(self.id)
         if link.server.backlog.is_writable(queued):
             return True
         self._congested = True
@@ -171,7 +171,7 @@ class GrpcStream(ServerStream):
     def on_writable(self) -> None:
         if self.done:
             return
-        self._queued = self.link.connection.waiting(self.id)
+        self._queued = self.link.connection.queue_size(self.id)
         if self._congested:
             self._congested = False
             self.notify("on_writable")

@@ -90,7 +90,7 @@ class ClientLink(Link, ChannelLink):
 
     @property
     def usable(self) -> bool:
-        return not self.closing and not self.draining and not self.connection.over
+        return not self.closing and not self.draining and not self.connection.closed
 
     async def wait_for_slot(self) -> None:
         """Wait until a call can be started or the connection becomes unusable."""

@@ -15,7 +15,7 @@ from math import inf
 from revstore.common import logs
 from revstore.interfaces.transport import Traffic
 from revstore_http2.connection import Connection
-from revstore_http2.events import ConnectionFailed, Event, StreamRefused
+from revstore_http2.events import ConnectionFailed, Event, StreamAborted
 from revstore_net.link import INTERRUPTS, BaseLink
 
 _log = logs.get(__name__)
@@ -36,7 +36,7 @@ class Link(BaseLink):
         if isinstance(event, ConnectionFailed):
             write = _log.warn if event.hostile else _log.debug
             write("connection ended", peer=self.peer_name, reason=event.reason)
-        elif isinstance(event, StreamRefused):
+        elif isinstance(event, StreamAborted):
             _log.debug("stream refused", peer=self.peer_name, reason=event.reason)
 
     def on_backlog(self, queued_bytes: int) -> None:
@@ -49,7 +49,7 @@ class Link(BaseLink):
         self._schedule_tick()
 
     def on_disconnect(self, reason: str) -> None:
-        for event in self.connection.lost(reason):
+        for event in self.connection.connection_lost(reason):
             self.on_event(event)
 
     def pause_writing(self) -> None:
@@ -81,7 +81,7 @@ class Link(BaseLink):
                 self.dispatch(connection.take_pending())
             if connection.queued_bytes or self._backlogged:
                 self.on_backlog(connection.queued_bytes)
-            if connection.over:
+            if connection.closed:
                 self.on_http2_closed()
         except INTERRUPTS:
             self.abort()

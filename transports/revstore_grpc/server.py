@@ -41,7 +41,7 @@ from revstore_grpc.limits import (
 )
 from revstore_grpc.link import Link
 from revstore_grpc.plain_http import Http1, Http2Response
-from revstore_http2.codes import FRAME_BYTES_LEAST, PREFACE
+from revstore_http2.codes import DEFAULT_FRAME_BYTES, PREFACE
 from revstore_http2.events import (
     Cancelled,
     Event,
@@ -92,7 +92,7 @@ class GrpcServer(LinkServer["ServerLink"]):
         route = self._routes.get(path)
         if route is None:
             error = unimplemented(self.services, path)
-            route = Route(refusal=(error.code, error.message))
+            route = Route(rejection=(error.code, error.message))
         return route
 
     def schedule_ping_ack(self, link: ServerLink) -> None:
@@ -103,7 +103,7 @@ class GrpcServer(LinkServer["ServerLink"]):
 
     def _ack_pings(self) -> None:
         for link in self._pending_acks:
-            link.connection.answer_pings()
+            link.connection.ack_pings()
             link.schedule_flush()
         self._pending_acks.clear()
 
@@ -119,19 +119,19 @@ def connection_limits(options: ServeOptions) -> Limits:
     streams_max = options.concurrent_streams_max
     extra: dict[str, Any] = {}
     if streams_max:
-        extra = {"streams_max": streams_max, "tell_streams_max": True}
+        extra = {"streams_max": streams_max, "advertise_streams_max": True}
     return Limits(
         message_bytes_max=options.request_bytes_max,
         unfinished_bytes_max=max(UNFINISHED_BYTES_MAX, 2 * options.request_bytes_max),
         plain_http=options.http is not None,
         header_block_bytes_max=HEADER_BLOCK_BYTES_MAX,
-        continuations_max=HEADER_BLOCK_BYTES_MAX // FRAME_BYTES_LEAST + 1,
+        continuations_max=HEADER_BLOCK_BYTES_MAX // DEFAULT_FRAME_BYTES + 1,
         body_bytes_max=max(
             HTTP_BODY_BYTES_MAX, JSON_EXPANSION * options.request_bytes_max
         ),
         stream_high_bytes=STREAM_QUEUE_BYTES_FLOOR,
         stream_low_bytes=STREAM_QUEUE_BYTES_RESUME,
-        delay_ping_responses=True,
+        delay_ping_acks=True,
         ping_min_interval_s=options.keepalive_min_time_s,
         keepalive_interval_s=options.keepalive_interval_s,
         keepalive_timeout_s=options.keepalive_timeout_s,
@@ -231,8 +231,8 @@ class ServerLink(Link):
         if self.requests.count and self.requests.should_pause():
             self._requests_full = True
             self._update_reading()
-        if self._has_partial or self.connection.kept_bytes > SMALL_MESSAGE_BYTES:
-            self._track_partial(self.connection.kept_bytes)
+        if self._has_partial or self.connection.buffered_bytes > SMALL_MESSAGE_BYTES:
+            self._track_partial(self.connection.buffered_bytes)
 
     def pause_writing(self) -> None:
         if self._http1 is not None:
@@ -365,7 +365,7 @@ class ServerLink(Link):
             self.transport.resume_reading()
         else:
             self.transport.pause_reading()
-        self._track_partial(self.connection.kept_bytes)
+        self._track_partial(self.connection.buffered_bytes)
 
     def _track_partial(self, size: int) -> None:
         """Account for the memory held by partially received requests."""

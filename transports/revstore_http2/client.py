@@ -16,7 +16,7 @@ import msgspec
 from revstore.errors import Unavailable
 from revstore_http2 import frames
 from revstore_http2.codes import (
-    FRAME_BYTES_LEAST,
+    DEFAULT_FRAME_BYTES,
     FRAME_HEADER_BYTES,
     MESSAGE_PREFIX_BYTES,
     PREFACE,
@@ -131,7 +131,9 @@ class ClientConnection(Connection):
         If all streams are in use, ``CallsAllowed`` follows; after GOAWAY it does not.
         """
         if len(self._streams.open) < self._peer_streams_max:
-            return not (self._closing or self.over or self._next_stream > STREAM_ID_MAX)
+            return not (
+                self._closing or self.closed or self._next_stream > STREAM_ID_MAX
+            )
         self._blocked = True
         return False
 
@@ -172,7 +174,7 @@ class ClientConnection(Connection):
         stream = Stream(stream_id, self._sender.peer_window, credit)
         stream.active = stream.head_sent = True
         self._streams.open[stream_id] = stream
-        if len(block) <= FRAME_BYTES_LEAST:
+        if len(block) <= DEFAULT_FRAME_BYTES:
             header = frames.pack_header(len(block) << 8 | _HEADERS, 4, stream_id)
             self._sender.out += header, block
         else:
@@ -250,7 +252,7 @@ class ClientConnection(Connection):
                         self._handle_headers(stream_id, headers, flags == _END_BOTH)
                     except StreamError as error:
                         self._on_stream_error(stream_id, error)
-                    if self.over:
+                    if self.closed:
                         break
                     continue
                 if (
@@ -262,7 +264,7 @@ class ClientConnection(Connection):
             self._dispatch_frame(
                 kind, flags, stream_id & STREAM_ID_MAX, data[start:end]
             )
-            if self._blocks.stream_id or self.over:
+            if self._blocks.stream_id or self.closed:
                 break
         return position
 

@@ -8,11 +8,11 @@ PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 """First bytes sent by a client (section 3.4)."""
 
 FRAME_HEADER_BYTES = 9
-FRAME_BYTES_LEAST = 16_384
+DEFAULT_FRAME_BYTES = 16_384
 """Frame size that every endpoint must accept (section 4.2)."""
 FRAME_BYTES_MAX = 16_777_215
 WINDOW_MAX = 2**31 - 1
-WINDOW_START = 65_535
+INITIAL_WINDOW = 65_535
 """Initial connection window, and the default for streams (section 6.9.2)."""
 STREAM_ID_MAX = 2**31 - 1
 MESSAGE_PREFIX_BYTES = 5

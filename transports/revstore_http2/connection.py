@@ -7,7 +7,7 @@ Times are seconds on any monotonic clock. A shell drives a connection like this:
             ...                                  # commands
         while pieces := connection.output():
             transport.writelines(pieces)         # may call connection.pause()
-        if connection.over:
+        if connection.closed:
             transport.close()
 
 The shell calls ``tick`` at ``next_tick()`` and handles its events the same way.
@@ -49,7 +49,7 @@ from revstore_http2.errors import (
     frame_size_error,
     protocol_error,
 )
-from revstore_http2.events import ConnectionFailed, Event, StreamRefused
+from revstore_http2.events import ConnectionFailed, Event, StreamAborted
 from revstore_http2.hpack import Headers
 from revstore_http2.limits import Limits
 from revstore_http2.rate_limits import RateLimiter
@@ -68,7 +68,7 @@ class Connection(Role, ABC):
 
     def __init__(self, limits: Limits, now: float) -> None:
         self.limits = limits
-        self.over = False
+        self.closed = False
         """Once True, the shell should flush the output and close the socket."""
         self.pending: list[Event] = []
         """Events for the next ``receive``, ``tick`` or ``take_pending`` to return."""
@@ -96,7 +96,7 @@ class Connection(Role, ABC):
             limits, self._reader, self._blocks, self._control, self._streams, now, now
         )
         control = self._control
-        self.answer_pings = control.answer_pings
+        self.ack_pings = control.ack_pings
         self._handlers: tuple[Callable[[int, int, bytes], None], ...] = (
             self._on_data,
             self._on_headers,
@@ -112,7 +112,7 @@ class Connection(Role, ABC):
 
     def receive(self, data: bytes, now: float) -> list[Event]:
         """Process received bytes, in pieces of any size."""
-        if self.over or not data:
+        if self.closed or not data:
             return self.take_pending()
         self._rates.now = now
         self._timeouts.ping_sent = None
@@ -128,13 +128,13 @@ class Connection(Role, ABC):
         except HpackError as error:
             self._fail(FatalError(ErrorCode.COMPRESSION_ERROR, f"{error} (4.3)"))
         else:
-            if not self.over:
-                self._reader.keep(buffer, position, now)
+            if not self.closed:
+                self._reader.save_remainder(buffer, position, now)
         return self.take_pending()
 
-    def lost(self, reason: str = "connection lost") -> list[Event]:
+    def connection_lost(self, reason: str = "connection lost") -> list[Event]:
         """Fail all open calls after the socket has closed."""
-        if not self.over:
+        if not self.closed:
             self._abort_all(ErrorCode.CANCEL, reason)
         return self.take_pending()
 
@@ -163,9 +163,9 @@ class Connection(Role, ABC):
         return self._sender.queued_bytes
 
     @property
-    def kept_bytes(self) -> int:
+    def buffered_bytes(self) -> int:
         """Message bytes received but not yet delivered to the shell."""
-        return self._receiver.kept_bytes
+        return self._receiver.buffered_bytes
 
     def send(self, stream_id: int, message: bytes) -> int:
         """Send a message as soon as flow control allows it.
@@ -183,7 +183,7 @@ class Connection(Role, ABC):
             return -1
         return stream.queued
 
-    def waiting(self, stream_id: int) -> int:
+    def queue_size(self, stream_id: int) -> int:
         """Return the number of bytes queued in a stream."""
         stream = self._streams.open.get(stream_id)
         return 0 if stream is None else stream.queued
@@ -214,13 +214,13 @@ class Connection(Role, ABC):
 
     def close(self, code: ErrorCode = ErrorCode.NO_ERROR, reason: str = "") -> None:
         """Send GOAWAY and close the connection; open calls get no events."""
-        if not self.over:
+        if not self.closed:
             self._write_goaway(self._last_stream, code, reason)
             self._drop_all()
 
     def tick(self, now: float) -> list[Event]:
         """Check keepalive and timeouts."""
-        if not self.over:
+        if not self.closed:
             try:
                 self._timeouts.check(now)
             except FatalError as error:
@@ -233,7 +233,7 @@ class Connection(Role, ABC):
         Call this initially, after each ``tick`` and after ``drain``. Timeouts that
         start in between can be late by up to ``tick_interval_s``.
         """
-        if self.over:
+        if self.closed:
             return inf
         return min(self._timeouts.deadlines())
 
@@ -294,7 +294,7 @@ class Connection(Role, ABC):
                 raise protocol_error("the first frame is not SETTINGS (3.4)")
             self._reader.handshake_done = True
         blocks = self._blocks
-        while not self.over:
+        while not self.closed:
             if blocks.stream_id:
                 stream_id, flags = blocks.stream_id, blocks.flags
                 position, block = blocks.read_continuations(data, position)
@@ -364,7 +364,7 @@ class Connection(Role, ABC):
         except CallError as error:
             self._fail_call(stream, error)
         finally:
-            if stream.body or stream.kept_bytes or stream.held_bytes:
+            if stream.body or stream.buffered_bytes or stream.held_bytes:
                 self._receiver.update_buffered(stream)
 
     def _handle_late_frame(self, stream_id: int, frame_name: str) -> None:
@@ -414,7 +414,7 @@ class Connection(Role, ABC):
     # Errors and shutdown.
 
     def _on_stream_error(self, stream_id: int, error: StreamError) -> None:
-        self.pending.append(StreamRefused(stream_id, error.code, error.reason))
+        self.pending.append(StreamAborted(stream_id, error.code, error.reason))
         self._streams.write_reset(stream_id, error.code)
         if stream_id in self._streams.open:
             self._report_abort(stream_id, error.code, Status.INTERNAL, error.reason)
@@ -434,7 +434,7 @@ class Connection(Role, ABC):
         self._drop_all()
 
     def _drop_all(self) -> None:
-        self.over = True
+        self.closed = True
         self._streams.open.clear()
         self._sender.close()
         self._receiver.close()

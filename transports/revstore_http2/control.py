@@ -9,10 +9,10 @@ from dataclasses import dataclass, field
 
 from revstore_http2 import frames
 from revstore_http2.codes import (
-    FRAME_BYTES_LEAST,
+    DEFAULT_FRAME_BYTES,
     FRAME_BYTES_MAX,
+    INITIAL_WINDOW,
     WINDOW_MAX,
-    WINDOW_START,
     ErrorCode,
     Flag,
     Setting,
@@ -66,13 +66,13 @@ class Control:
     def write_settings(self, settings: list[tuple[int, int]]) -> None:
         """Write the initial SETTINGS, starting with the role-specific ones."""
         limits = self.limits
-        if limits.stream_window_bytes != WINDOW_START:
+        if limits.stream_window_bytes != INITIAL_WINDOW:
             settings.append((Setting.INITIAL_WINDOW_SIZE, limits.stream_window_bytes))
-        if limits.frame_bytes_max != FRAME_BYTES_LEAST:
+        if limits.frame_bytes_max != DEFAULT_FRAME_BYTES:
             settings.append((Setting.MAX_FRAME_SIZE, limits.frame_bytes_max))
         settings.append((Setting.MAX_HEADER_LIST_SIZE, limits.header_list_bytes_max))
         self.sender.out.append(frames.settings(settings))
-        if increment := limits.connection_window_bytes - WINDOW_START:
+        if increment := limits.connection_window_bytes - INITIAL_WINDOW:
             self.sender.out.append(frames.window_update(0, increment))
 
     def on_settings(self, flags: int, stream_id: int, payload: bytes) -> None:
@@ -125,7 +125,7 @@ class Control:
         self.rates.count_control()
         if not flags & Flag.ACK:
             self.role.check_ping()
-            if not self.limits.delay_ping_responses:
+            if not self.limits.delay_ping_acks:
                 self._send_ack(frames.ping(payload, ack=True))
                 return
             if not self.unacked_pings:
@@ -134,7 +134,7 @@ class Control:
         elif payload == DRAIN_PING:
             self.role.finish_drain()
 
-    def answer_pings(self) -> None:
+    def ack_pings(self) -> None:
         """Acknowledge all pings received since the last ``PingReceived``."""
         if not self.sender.closed:
             self.sender.out += [frames.ping(p, ack=True) for p in self.unacked_pings]
@@ -182,6 +182,6 @@ def _check_setting(key: int, value: int) -> None:
         raise flow_control_error("initial window is too large (6.5.2)")
     if (
         key == Setting.MAX_FRAME_SIZE
-        and not FRAME_BYTES_LEAST <= value <= FRAME_BYTES_MAX
+        and not DEFAULT_FRAME_BYTES <= value <= FRAME_BYTES_MAX
     ) or (key == Setting.ENABLE_PUSH and value > 1):
         raise protocol_error(f"invalid value {value} for setting {key} (6.5.2)")

@@ -31,7 +31,7 @@ class Route(msgspec.Struct, frozen=True, eq=False):
     counts: Any = None
     single: bool = False
     """True if the client sends exactly one message."""
-    refusal: tuple[int, str] | None = None
+    rejection: tuple[int, str] | None = None
     """If set, calls fail with this status and message and produce no events."""
 
 
@@ -136,7 +136,7 @@ class GoingAway(Event, frozen=True):
 
 
 class PingReceived(Event, frozen=True):
-    """Pings are waiting for ``answer_pings`` (``Limits.delay_ping_responses``)."""
+    """Pings are waiting for ``ack_pings`` (``Limits.delay_ping_acks``)."""
 
 
 class OtherProtocol(Event, frozen=True):
@@ -146,7 +146,7 @@ class OtherProtocol(Event, frozen=True):
     """All received bytes."""
 
 
-class StreamRefused(StreamEvent, frozen=True):
+class StreamAborted(StreamEvent, frozen=True):
     """We reset a stream because of a stream error. Used only for logging."""
 
     code: ErrorCode

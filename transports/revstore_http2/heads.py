@@ -98,8 +98,8 @@ def parse_head(
         text = f"malformed binary metadata: {exc}"
         return ParsedHead(rejection=Rejection(400, Status.INTERNAL, text))
     resolved = route(path)
-    if resolved.refusal is not None:
-        return ParsedHead(rejection=Rejection(200, *resolved.refusal))
+    if resolved.rejection is not None:
+        return ParsedHead(rejection=Rejection(200, *resolved.rejection))
     metadata = {key: regular[key] for key, value in pairs if isinstance(value, str)}
     head = RequestHead(path, resolved, metadata, pairs, authority, encoding == "gzip")
     fast = resolved.single and length is None

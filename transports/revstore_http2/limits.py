@@ -6,10 +6,10 @@ import msgspec
 
 from revstore.errors import ConfigError
 from revstore_http2.codes import (
-    FRAME_BYTES_LEAST,
+    DEFAULT_FRAME_BYTES,
     FRAME_BYTES_MAX,
+    INITIAL_WINDOW,
     WINDOW_MAX,
-    WINDOW_START,
 )
 
 
@@ -20,7 +20,7 @@ class Limits(msgspec.Struct, frozen=True):
     """Maximum size of a message, before and after decompression."""
     streams_max: int = 100_000
     """Maximum number of open streams; further ones are rejected."""
-    tell_streams_max: bool = False
+    advertise_streams_max: bool = False
     """Advertise ``streams_max`` in SETTINGS; many clients then queue further calls."""
 
     stream_window_bytes: int = 256 * 1024
@@ -30,7 +30,7 @@ class Limits(msgspec.Struct, frozen=True):
     held_messages_max: int = 1024
     """Maximum number of messages buffered while a stream is on hold."""
 
-    frame_bytes_max: int = FRAME_BYTES_LEAST
+    frame_bytes_max: int = DEFAULT_FRAME_BYTES
     """Maximum frame size accepted (SETTINGS_MAX_FRAME_SIZE)."""
     header_list_bytes_max: int = 64 * 1024
     header_block_bytes_max: int = 64 * 1024
@@ -79,7 +79,7 @@ class Limits(msgspec.Struct, frozen=True):
     stall_timeout_s: float = 120.0
     """Maximum time a finished response may stay blocked on flow control."""
 
-    delay_ping_responses: bool = False
+    delay_ping_acks: bool = False
     """Report pings with ``PingReceived`` instead of responding immediately."""
     ping_min_interval_s: float = 5.0
     """Clients that ping more often than this are disconnected after three strikes."""
@@ -95,12 +95,15 @@ class Limits(msgspec.Struct, frozen=True):
     def __post_init__(self) -> None:
         bounds = {
             "stream_window_bytes": (1, WINDOW_MAX),
-            "connection_window_bytes": (WINDOW_START, WINDOW_MAX),
-            "frame_bytes_max": (FRAME_BYTES_LEAST, FRAME_BYTES_MAX),
+            "connection_window_bytes": (INITIAL_WINDOW, WINDOW_MAX),
+            "frame_bytes_max": (DEFAULT_FRAME_BYTES, FRAME_BYTES_MAX),
             "streams_max": (1, WINDOW_MAX),
             "message_bytes_max": (1, 2**32 - 1),
             # The largest message must fit in the pool, or it could never complete.
-            "unfinished_bytes_max": (self.message_bytes_max + FRAME_BYTES_LEAST, 2**40),
+            "unfinished_bytes_max": (
+                self.message_bytes_max + DEFAULT_FRAME_BYTES,
+                2**40,
+            ),
             "stream_low_bytes": (1, self.stream_high_bytes),
         }
         for name, (low, high) in bounds.items():

@@ -42,7 +42,7 @@ class FrameReader:
         pieces.clear()
         return data
 
-    def keep(self, data: bytes, position: int, now: float) -> None:
+    def save_remainder(self, data: bytes, position: int, now: float) -> None:
         """Buffer the unparsed input from ``position``."""
         remaining = len(data) - position
         if not remaining:

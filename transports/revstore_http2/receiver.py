@@ -38,7 +38,7 @@ class Receiver:
     sender: Sender
     spare_credit: int
     """The unreserved part of ``unfinished_bytes_max``."""
-    kept_bytes: int = 0
+    buffered_bytes: int = 0
     """Message bytes received but not yet delivered to the shell."""
     received: int = 0
     """DATA bytes received since the last connection-level WINDOW_UPDATE."""
@@ -76,22 +76,22 @@ class Receiver:
             self.replenish(stream)
 
     def update_buffered(self, stream: Stream) -> None:
-        """Update ``kept_bytes`` with the current size of one stream."""
+        """Update ``buffered_bytes`` with the current size of one stream."""
         buffered = 0
         if stream.stream_id in self.streams:
             buffered = len(stream.body) + stream.held_bytes
-        self.kept_bytes += buffered - stream.kept_bytes
-        stream.kept_bytes = buffered
+        self.buffered_bytes += buffered - stream.buffered_bytes
+        stream.buffered_bytes = buffered
 
     def remove(self, stream: Stream) -> None:
         if stream.reserved or stream.wanted:
             self._release_reservation(stream)
-        if stream.kept_bytes:
+        if stream.buffered_bytes:
             self.update_buffered(stream)
 
     def close(self) -> None:
         self.waiters.clear()
-        self.kept_bytes = 0
+        self.buffered_bytes = 0
 
     def replenish_connection(self) -> None:
         received = self.received

@@ -228,8 +228,8 @@ class Responder:
 
 def _status(code: int, message: str, details: bytes = b"") -> Fields:
     fields = [(b"grpc-status", b"%d" % code)]
-    if message:
+    if code and message:
         fields.append((b"grpc-message", percent_encode(message[:STATUS_CHARS_MAX])))
-    if details:
+    if code and details:
         fields.append((b"grpc-status-details-bin", encode_binary(details)))
     return fields

@@ -17,7 +17,11 @@ from collections import OrderedDict, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from revstore_http2.codes import FRAME_BYTES_LEAST, MESSAGE_PREFIX_BYTES, WINDOW_START
+from revstore_http2.codes import (
+    DEFAULT_FRAME_BYTES,
+    INITIAL_WINDOW,
+    MESSAGE_PREFIX_BYTES,
+)
 from revstore_http2.events import Event, Writable
 from revstore_http2.frames import pack_header, pack_message_header
 from revstore_http2.limits import Limits
@@ -32,12 +36,12 @@ class Sender:
     """DATA bytes that may still be added to ``out`` before the next ``take``."""
     out: list[bytes] = field(default_factory=list)
     queued_bytes: int = 0
-    window: int = WINDOW_START
-    peer_window: int = WINDOW_START
+    window: int = INITIAL_WINDOW
+    peer_window: int = INITIAL_WINDOW
     """The initial send window for new streams."""
-    peer_frame_max: int = FRAME_BYTES_LEAST
+    peer_frame_max: int = DEFAULT_FRAME_BYTES
     fast_path_allowed: bool = True
-    fast_bytes_max: int = FRAME_BYTES_LEAST
+    fast_bytes_max: int = DEFAULT_FRAME_BYTES
     """The largest DATA frame the fast path may send, or 0 if it is unavailable."""
     sent_since_ping: bool = True
     controls_queued: int = 0

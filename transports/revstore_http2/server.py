@@ -98,16 +98,16 @@ class ServerConnection(Connection):
         )
         """The corresponding limit for fast-path DATA frames."""
         settings: list[tuple[int, int]] = []
-        if limits.tell_streams_max:
+        if limits.advertise_streams_max:
             settings.append((Setting.MAX_CONCURRENT_STREAMS, limits.streams_max))
         self._control.write_settings(settings)
 
     def drain(self, now: float) -> None:
         """Shut down gracefully, using two GOAWAYs so that no in-flight call is lost.
 
-        After the last call finishes, ``over`` is set and ``Drained`` is emitted.
+        After the last call finishes, ``closed`` is set and ``Drained`` is emitted.
         """
-        if self.over or self._responder.draining:
+        if self.closed or self._responder.draining:
             return
         self._responder.draining = True
         self._drain_deadline = now + self.limits.drain_timeout_s

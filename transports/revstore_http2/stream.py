@@ -49,8 +49,8 @@ class Stream(msgspec.Struct, eq=False):
     on_hold: bool = False
     held: deque[bytes] = EMPTY
     held_bytes: int = 0
-    kept_bytes: int = 0
-    """This stream's share of the connection's ``kept_bytes``."""
+    buffered_bytes: int = 0
+    """This stream's share of the connection's ``buffered_bytes``."""
     remote_closed: bool = False
 
     # Sending.

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from revstore_http2 import frames
 from revstore_http2.codes import ErrorCode
-from revstore_http2.events import Cancelled, Event, StreamRefused
+from revstore_http2.events import Cancelled, Event, StreamAborted
 from revstore_http2.receiver import Receiver
 from revstore_http2.sender import Sender
 from revstore_http2.stream import Stream
@@ -57,6 +57,6 @@ class Streams:
         notify = stream.active and stream.trailers is None
         self.write_reset(stream_id, code)
         self.remove(stream_id)
-        self.events.append(StreamRefused(stream_id, code, reason))
+        self.events.append(StreamAborted(stream_id, code, reason))
         if notify:
             self.events.append(Cancelled(stream_id, code, reason))

@@ -22,8 +22,8 @@ from google.protobuf.message import Message
 from revstore import errors
 from revstore.api.messages import (
     RequestContext,
-    answer_to,
     on_success,
+    reply_callback,
     reply_with,
     unary_methods,
 )
@@ -190,7 +190,7 @@ def _authenticate(
             if result == errors.AUTH_OLD_REVISION:
                 on_success(call, attempt)(check.hashed)
             else:
-                answer_to(replica, call)(result)
+                reply_callback(replica, call)(result)
 
         login = raft_internal_pb2.InternalAuthenticateRequest(
             name=name, simple_token=replica.auth.tokens.make_prefix()

@@ -34,8 +34,8 @@ SNAPSHOT = "/etcdserverpb.Maintenance/Snapshot"
 
 _SURROGATE = re.compile(r"[\ud800-\udfff]")
 
-LATE_BYTES_MAX = 64 * 1024
-LATE_MESSAGE_COST_BYTES = 64
+DEFERRED_BYTES_MAX = 64 * 1024
+MESSAGE_OVERHEAD_BYTES = 64
 """Limits on input buffered for a deferred stream, excluding its first message."""
 
 
@@ -133,9 +133,9 @@ class DeferredHandler(StreamHandler):
             self._handler.on_message(message)
         elif not self._closed:
             if self._messages:
-                self._bytes += len(message) + LATE_MESSAGE_COST_BYTES
+                self._bytes += len(message) + MESSAGE_OVERHEAD_BYTES
             self._messages.append(message)
-            if self._bytes > LATE_BYTES_MAX:
+            if self._bytes > DEFERRED_BYTES_MAX:
                 self._closed = True
                 self._messages = []
                 self._stream.fail(errors.TOO_MANY_REQUESTS)

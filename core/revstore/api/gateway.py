@@ -181,7 +181,7 @@ class Exchange:
 
     def _on_stream_event(self, stream: DirectStream) -> None:
         """Start the response once the stream produces a message or an error."""
-        if not stream.queue and not stream.over:
+        if not stream.queue and not stream.closed:
             return
         stream.on_event = None
         if not self._rule.server_streaming:
@@ -191,14 +191,14 @@ class Exchange:
         elif not stream.queue and stream.error is not None:
             error = stream.error
             self._unregister()
-            self._call.answer(
+            self._call.respond(
                 _http_status(error), JSON, _line("error", _error_json(error))
             )
         else:
             body = StreamBody(
                 self._gateway, stream, self._rule.response, self._unregister
             )
-            self._call.answer(200, JSON, body)
+            self._call.respond(200, JSON, body)
 
     def _respond(self, outcome: bytes | ApiError) -> None:
         if isinstance(outcome, ApiError):
@@ -211,7 +211,7 @@ class Exchange:
         if isinstance(body, ApiError):
             _send_error(self._call, body)
         else:
-            self._call.answer(200, JSON, body)
+            self._call.respond(200, JSON, body)
 
 
 @dataclass(eq=False)
@@ -262,7 +262,7 @@ class StreamBody(HttpBody):
                 self._on_converted,
                 lambda: self._wake is None,
             )
-        elif stream.over:
+        elif stream.closed:
             self._closed = True
             self._unregister()
             if stream.error is not None:
@@ -281,7 +281,7 @@ def _send_error(call: HttpCall, error: ApiError) -> None:
     headers = JSON
     if error.code == Code.UNAUTHENTICATED:
         headers = {**JSON, "www-authenticate": error.message}
-    call.answer(_http_status(error), headers, write_value(_error_json(error)))
+    call.respond(_http_status(error), headers, write_value(_error_json(error)))
 
 
 def extract_metadata(headers: Mapping[str, str]) -> Mapping[str, str]:

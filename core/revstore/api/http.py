@@ -42,20 +42,20 @@ class HttpCall(msgspec.Struct, frozen=True):
     headers: Mapping[str, str]
     """The first value for each header, keyed by lowercase name."""
     body: bytes
-    answer: HttpAnswer
+    respond: HttpAnswer
 
     def is_get(self) -> bool:
         """Return True for GET; otherwise respond with 405 and return False."""
         if self.method == "GET":
             return True
-        self.answer(405, {**TEXT, "allow": "GET"}, b"Method Not Allowed\n")
+        self.respond(405, {**TEXT, "allow": "GET"}, b"Method Not Allowed\n")
         return False
 
     def text(self, status: int, body: str) -> None:
-        self.answer(status, TEXT, body.encode())
+        self.respond(status, TEXT, body.encode())
 
     def json(self, status: int, value: object) -> None:
-        self.answer(status, JSON, msgspec.json.encode(value))
+        self.respond(status, JSON, msgspec.json.encode(value))
 
 
 HttpFunction = Callable[[HttpCall], GiveUp | None]
@@ -88,7 +88,7 @@ class HttpRoutes:
         target: str,
         headers: Mapping[str, str],
         body: bytes,
-        answer: HttpAnswer,
+        respond: HttpAnswer,
         *,
         secure: bool = False,
     ) -> GiveUp | None:
@@ -96,7 +96,7 @@ class HttpRoutes:
         if self._hosts and not secure:
             host = _parse_host(headers.get("host", ""))
             if host not in self._hosts:
-                answer(421, TEXT, WRONG_HOST.format(host=host).encode())
+                respond(421, TEXT, WRONG_HOST.format(host=host).encode())
                 return None
         cors = self._cors_headers(headers.get("origin", ""))
         responded = False
@@ -107,13 +107,13 @@ class HttpRoutes:
             nonlocal responded
             if not responded:
                 responded = True
-                answer(status, {**headers, **cors}, body)
+                respond(status, {**headers, **cors}, body)
 
         path, _, query = target.partition("?")
         params = parse_qs(query, keep_blank_values=True)
         call = HttpCall(method, path, params, headers, body, respond_once)
         if method == "OPTIONS" and self._origins:
-            call.answer(200, {}, b"")
+            call.respond(200, {}, b"")
             return None
         function = self._functions.get(path)
         prefix = path

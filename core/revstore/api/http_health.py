@@ -71,9 +71,9 @@ def _health(replica: Replica, call: HttpCall) -> None:
         healthy = "false" if reason else "true"
         body = json.dumps({"health": healthy, "reason": reason}, separators=(",", ":"))
         if reason:
-            call.answer(503, NO_SNIFF, f"{body}\n".encode())
+            call.respond(503, NO_SNIFF, f"{body}\n".encode())
         else:
-            call.answer(200, TEXT, body.encode())
+            call.respond(200, TEXT, body.encode())
 
     alarms = [rpc_pb2.AlarmType.Name(m.alarm) for m in replica.alarms.members()]
     if active := [name for name in alarms if name not in call.query.get("exclude", [])]:
@@ -128,10 +128,10 @@ def _run_checks(replica: Replica, checks: dict[str, Check], call: HttpCall) -> N
         )
         if any(outcomes.values()):
             # Like etcd, add an extra newline after the report.
-            call.answer(503, NO_SNIFF, f"{report}\n".encode())
+            call.respond(503, NO_SNIFF, f"{report}\n".encode())
         else:
             details = report if "verbose" in call.query else ""
-            call.answer(200, NO_SNIFF, f"{details}ok\n".encode())
+            call.respond(200, NO_SNIFF, f"{details}ok\n".encode())
 
     def on_result(name: str, reason: str) -> None:
         outcomes[name] = reason

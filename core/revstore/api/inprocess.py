@@ -92,7 +92,7 @@ class DirectStream(_InProcessCall, Stream):
     queue_messages_max: int = QUEUE_MESSAGES_MAX
     handler: StreamHandler = field(default_factory=StreamHandler)
     queue: deque[bytes] = field(default_factory=deque)
-    over: bool = False
+    closed: bool = False
     """True once either side has closed the stream. Queued messages remain readable."""
     error: ApiError | None = None
     on_event: Callable[[], None] | None = None
@@ -109,7 +109,7 @@ class DirectStream(_InProcessCall, Stream):
         self._complete(error)
 
     def send(self, message: bytes) -> None:
-        if self.over:
+        if self.closed:
             return
         self.queue.append(message)
         self._notify()
@@ -127,19 +127,19 @@ class DirectStream(_InProcessCall, Stream):
 
     def push(self, message: bytes) -> None:
         """Send a message to the service; ignored after the stream has ended."""
-        if not self.over:
+        if not self.closed:
             self._guard(lambda: self.handler.on_message(message))
 
     def half_close(self) -> None:
-        if not self.over:
+        if not self.closed:
             self._guard(self.handler.on_half_close)
 
     def cancel(self) -> None:
         """Cancel the stream; the service gets ``on_cancel`` unless it has ended."""
-        if self.over:
+        if self.closed:
             return
         self._cancelled = True
-        self.over = True
+        self.closed = True
         self._guard(self.handler.on_cancel)
         self._notify()
 
@@ -150,7 +150,7 @@ class DirectStream(_InProcessCall, Stream):
         message = self.queue.popleft()
         if self._blocked and len(self.queue) < self.queue_messages_max:
             self._blocked = False
-            if not self.over:
+            if not self.closed:
                 self._guard(self.handler.on_writable)
         return message
 
@@ -159,9 +159,9 @@ class DirectStream(_InProcessCall, Stream):
         return list(iter(self.take, None))
 
     def _complete(self, error: ApiError | None) -> None:
-        if self.over:
+        if self.closed:
             return
-        self.over = True
+        self.closed = True
         self.error = error
         self._notify()
 
@@ -245,7 +245,7 @@ class InProcessServer(ClientServer):
         self, path: str, metadata: Mapping[str, str] = NO_METADATA
     ) -> DirectStream:
         stream = open_stream(self.table, path, metadata)
-        self._streams = [other for other in self._streams if not other.over]
+        self._streams = [other for other in self._streams if not other.closed]
         self._streams.append(stream)
         return stream
 

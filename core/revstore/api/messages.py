@@ -61,7 +61,7 @@ class RequestContext(msgspec.Struct):
 
     def propose(self, tag: int, request: Message, info: AuthInfo | None) -> None:
         """Propose ``payload`` and respond once it has been applied."""
-        done = answer_to(self.replica, self.call)
+        done = reply_callback(self.replica, self.call)
         self.replica.propose(tag, self.payload, request, done, info)
 
     def run(self, steps: Steps[T], step: Callable[[T], None]) -> None:
@@ -153,7 +153,7 @@ def reply_parts(call: Call, parts: list[bytes]) -> None:
         call.reply(b"".join(parts))
 
 
-def answer_to(replica: Replica, call: Call) -> OnApplied:
+def reply_callback(replica: Replica, call: Call) -> OnApplied:
     """Return a callback that responds with the result of a proposal."""
 
     def done(result: ApplyResult | ApiError) -> None:

@@ -152,7 +152,7 @@ class Events(AsyncIterator[HeaderAndEvent]):
     async def __anext__(self) -> HeaderAndEvent:
         while not self._ready:
             while (message := self.stream.take()) is None:
-                if self.stream.over:
+                if self.stream.closed:
                     raise (self.stream.error or WATCH_CLOSED).fresh()
                 await self.caller.wait()
             response = rpc_pb2.WatchResponse.FromString(message)

@@ -7,7 +7,7 @@ from typing import Any, Generic, TypeVar, cast
 
 import msgspec
 
-from revstore.api.messages import answer_to
+from revstore.api.messages import reply_callback
 from revstore.api.quota import PUT_COST
 from revstore.backup.source import save_steps
 from revstore.common.paths import AnyPath, absolute_path
@@ -112,7 +112,7 @@ class Caller:
                 check_puts(request.items, replica.max_txn_ops)
             elif method is methods.TXN:
                 check_txn_request(request, replica.max_txn_ops)
-            done = answer.reply if plain else answer_to(replica, LocalCall(answer))
+            done = answer.reply if plain else reply_callback(replica, LocalCall(answer))
             replica.propose(WRITES[method.path], payload, request, done)
 
         return begin

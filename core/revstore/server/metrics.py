@@ -59,7 +59,7 @@ class MetricsPage:
 
     def __call__(self, call: HttpCall) -> None:
         if call.is_get():
-            call.answer(200, TEXT_FORMAT, generate_latest(cast("Any", self)))
+            call.respond(200, TEXT_FORMAT, generate_latest(cast("Any", self)))
 
     def collect(self) -> Iterator[Metric]:
         """Yield every metric family that has samples."""

@@ -57,7 +57,7 @@ def _fail(call: HttpCall, error: ApiError) -> None:
 def _members(replica: Replica, call: HttpCall) -> None:
     if call.is_get():
         members = b",".join(map(member_context, replica.cluster.members()))
-        call.answer(200, {"content-type": "application/json"}, b"[%b]\n" % members)
+        call.respond(200, {"content-type": "application/json"}, b"[%b]\n" % members)
 
 
 def _promote(replica: Replica, call: HttpCall) -> None:
@@ -149,7 +149,7 @@ def _lease_response(
         elif (body := convert(response)) is None:
             call.text(404, "lease not found\n")
         else:
-            call.answer(200, PROTOBUF, body)
+            call.respond(200, PROTOBUF, body)
 
     return on_response
 
@@ -160,7 +160,7 @@ def _downgrade(replica: Replica, call: HttpCall) -> None:
             call.text(500, f"failed linearized read: {error.message}\n")
         else:
             enabled = bool(replica.cluster.downgrade_target())
-            call.answer(200, TEXT, b"true" if enabled else b"false")
+            call.respond(200, TEXT, b"true" if enabled else b"false")
 
     if call.is_get():
         replica.read(on_read)
