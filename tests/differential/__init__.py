@@ -1,1 +1,1 @@
-"""Differential tests: revstore and a real etcd must respond alike."""
+"""Differential tests: revstore must respond exactly like a real etcd."""

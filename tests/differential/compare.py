@@ -9,6 +9,7 @@ from google.protobuf.message import Message
 
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2 as rpc
+from tests.differential.ops import one_line
 
 TTL_TOLERANCE_S = 120
 """The TTLs that the tests grant differ by far more than this."""
@@ -34,48 +35,38 @@ def normalize(response: Any) -> Any:
         header.ClearField("member_id")
         header.ClearField("raft_term")
     if isinstance(response, rpc.LeaseTimeToLiveResponse):
-        keys = sorted(response.keys)
-        del response.keys[:]
-        response.keys.extend(keys)
+        response.keys.sort()
     if isinstance(response, rpc.LeaseLeasesResponse):
-        leases = sorted(response.leases, key=lambda lease: lease.ID)
-        del response.leases[:]
-        response.leases.extend(leases)
+        response.leases.sort(key=lambda lease: lease.ID)
     return response
 
 
-def difference(request: Message, expected: Any, got: Any) -> str | None:
+def difference(request: Message, expected: Any, actual: Any) -> str | None:
     """Describe how two normalized responses differ, or return None."""
-    if isinstance(expected, ApiError) or isinstance(got, ApiError):
-        same = (
-            isinstance(expected, ApiError)
-            and isinstance(got, ApiError)
-            and (expected.code, expected.message) == (got.code, got.message)
-        )
-        return None if same else _describe(expected, got)
+    if isinstance(expected, ApiError) or isinstance(actual, ApiError):
+        return None if expected == actual else describe(expected, actual)
     if isinstance(expected, rpc.LeaseTimeToLiveResponse):
-        if abs(expected.TTL - got.TTL) > TTL_TOLERANCE_S:
-            return _describe(expected, got)
-        expected.TTL = got.TTL
+        if abs(expected.TTL - actual.TTL) > TTL_TOLERANCE_S:
+            return describe(expected, actual)
+        expected.TTL = actual.TTL
     if isinstance(request, rpc.RangeRequest):
-        normalize_ties(request, expected, got)
+        normalize_ties(request, expected, actual)
     elif isinstance(request, rpc.TxnRequest):
-        _normalize_txn(request, expected, got)
-    return None if expected == got else _describe(expected, got)
+        _normalize_txn(request, expected, actual)
+    return None if expected == actual else describe(expected, actual)
 
 
-def _describe(expected: Any, got: Any) -> str:
-    return f"  etcd:     {_text(expected)}\n  revstore: {_text(got)}"
+def describe(expected: Any, actual: Any) -> str:
+    return f"  etcd:     {_text(expected)}\n  revstore: {_text(actual)}"
 
 
 def _text(response: Any) -> str:
     if isinstance(response, ApiError):
         return f"error {response.code} {response.message}"
-    text = " ".join(str(response).split())
-    return text if len(text) < 3000 else f"{text[:3000]}..."
+    return one_line(response, 3000)
 
 
-def normalize_ties(request: rpc.RangeRequest, expected: Any, got: Any) -> None:
+def normalize_ties(request: rpc.RangeRequest, expected: Any, actual: Any) -> None:
     """Put rows with equal sort keys in the same order on both sides.
 
     Go's sort is unstable for more than a few rows. A limit may then keep any rows of
@@ -85,42 +76,32 @@ def normalize_ties(request: rpc.RangeRequest, expected: Any, got: Any) -> None:
     if sort_key is None or expected.count <= STABLE_SORT_MAX:
         return
     if request.keys_only and request.sort_target == rpc.RangeRequest.VALUE:
-        _ignore_order(expected, got)
+        _ignore_order(expected, actual)
         return
-    rows, others = list(expected.kvs), list(got.kvs)
-    if list(map(sort_key, rows)) != list(map(sort_key, others)):
+    keys = list(map(sort_key, expected.kvs))
+    if keys != list(map(sort_key, actual.kvs)):
         return
-    if expected.more and rows:
-        last = sort_key(rows[-1])
-        rows = [row for row in rows if sort_key(row) != last]
-        others = [row for row in others if sort_key(row) != last]
-    for response, kvs in ((expected, rows), (got, others)):
-        order = {
-            value: index
-            for index, value in enumerate(dict.fromkeys(map(sort_key, kvs)))
-        }
-        kvs.sort(key=lambda row: (order[sort_key(row)], row.key))
-        del response.kvs[:]
-        response.kvs.extend(kvs)
+    for response in (expected, actual):
+        if expected.more and keys:
+            del response.kvs[keys.index(keys[-1]) :]
+        response.kvs.sort(key=lambda row: (sort_key(row), row.key))
 
 
-def _ignore_order(expected: Any, got: Any) -> None:
+def _ignore_order(expected: Any, actual: Any) -> None:
     """Handle a sort by values that the response does not include."""
-    if expected.more or len(expected.kvs) != len(got.kvs):
-        if len(expected.kvs) == len(got.kvs):
-            del expected.kvs[:], got.kvs[:]
-        return
-    for response in (expected, got):
-        rows = sorted(response.kvs, key=lambda row: row.key)
-        del response.kvs[:]
-        response.kvs.extend(rows)
+    if expected.more and len(expected.kvs) == len(actual.kvs):
+        del expected.kvs[:], actual.kvs[:]
+    for response in (expected, actual):
+        response.kvs.sort(key=lambda row: row.key)
 
 
-def _normalize_txn(request: rpc.TxnRequest, expected: Any, got: Any) -> None:
+def _normalize_txn(request: rpc.TxnRequest, expected: Any, actual: Any) -> None:
     branch = request.success if expected.succeeded else request.failure
-    if len(expected.responses) != len(branch) or len(got.responses) != len(branch):
+    if len(expected.responses) != len(branch) or len(actual.responses) != len(branch):
         return
-    for op, left, right in zip(branch, expected.responses, got.responses, strict=True):
+    for op, left, right in zip(
+        branch, expected.responses, actual.responses, strict=True
+    ):
         if left.WhichOneof("response") != right.WhichOneof("response"):
             return
         if op.HasField("request_range"):

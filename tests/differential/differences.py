@@ -1,4 +1,4 @@
-"""Every known difference between revstore and etcd 3.4.23, with its reason.
+"""Rules for the known differences from etcd 3.4.23; docs/compatibility.md has details.
 
 A rule maps an operation and etcd's response to the response expected from revstore. A
 run fails if a rule is never used: either the difference is gone, or the run does not
@@ -18,53 +18,30 @@ from revstore.errors import ApiError
 from revstore.proto import rpc_pb2 as rpc
 from tests.differential.ops import TXN_OPS_MAX
 
-DIFFERENCES = {
-    "sort option": (
-        "3.6 rejects unknown sort orders and targets with InvalidSortOption; 3.4.23 "
-        "ignores an unknown order and crashes on an unknown target"
-    ),
-    "twice in one revision": (
-        "a key that a branch puts may not lie in a range that it deletes; etcd's check "
-        "misses deletes to the end of the key space and those of a later sibling"
-    ),
-    "hash revision": "3.6 reports the hashed revision in hash_revision",
-    "hash at the compact revision": (
-        "3.6 hashes the compacted revision, too, and remembers the hashes of the last "
-        "compactions; 3.4.23 returns Compacted"
-    ),
-    "negative hash revision": (
-        "a negative revision of HashKV means the current one, as it does for Range; "
-        "etcd then hashes nothing at all"
-    ),
-    "negative watch": (
-        "3.6 rejects a negative start revision without creating a watcher; 3.4.23 "
-        "creates one and uses the number as is"
-    ),
-    "progress beside a future watch": (
-        "3.6 responds to a progress request only once every watcher on the stream has "
-        "started; 3.4.23 responds immediately"
-    ),
-    "kept tombstone": (
-        "3.6 keeps a deletion at the compacted revision, so that a watch from there "
-        "sees it; 3.4.23 removes it"
-    ),
-    "id of an ended watch": (
-        "the id of a watcher canceled by compaction can be reused; etcd keeps it "
-        "reserved, and still responds to a request to cancel it"
-    ),
-    "nested puts without space": (
-        "puts in nested transactions need room, too, since 2026's patches (#22139)"
-    ),
-    "alarm header": "the Alarm response has had a header since 3.5",
-    "range stream": "RangeStream is new in 3.7; it is compared with etcd's Range",
-    "range stream sort": "RangeStream supports key order only, as in 3.7",
-}
-"""Name -> reason."""
+DIFFERENCES = (
+    "sort option",
+    "twice in one revision",
+    "hash revision",
+    "hash at the compact revision",
+    "negative hash revision",
+    "negative watch",
+    "progress with a future watch",
+    "kept tombstone",
+    "watch id reuse",
+    "nested puts without space",
+    "alarm header",
+    "range stream",
+    "range stream sort",
+)
 
 ORDERS = frozenset(rpc.RangeRequest.SortOrder.values())
 TARGETS = frozenset(rpc.RangeRequest.SortTarget.values())
-CUSTOM_SORT = "RangeStream does not support custom sort orders"
-REVISION_FILTER = "RangeStream does not support revision filters"
+SORT_UNSUPPORTED = "RangeStream does not support custom sort orders"
+FILTERS_UNSUPPORTED = "RangeStream does not support revision filters"
+
+REVISION_FILTERS = [
+    f"{bound}_{kind}_revision" for kind in ("mod", "create") for bound in ("min", "max")
+]
 
 
 class Differences:
@@ -84,57 +61,31 @@ class Differences:
         """Return the differences that were never exercised."""
         return [name for name in DIFFERENCES if not self.used[name]]
 
-    def not_for_etcd(self, request: Message) -> ApiError | None:
+    def rejection(self, request: Message) -> ApiError | None:
         """Return revstore's expected error if etcd 3.4.23 must not get the request."""
-        if (
-            isinstance(request, rpc.RangeRequest)
-            and request.key
-            and not valid_sort(request)
-        ):
+        if not all(map(valid_sort, ranges(request))):
             self.use("sort option")
             return errors.INVALID_SORT_OPTION
         if isinstance(request, rpc.TxnRequest):
-            if not all(map(valid_sort, ranges(request))):
-                self.use("sort option")
-                return errors.INVALID_SORT_OPTION
-            if self.no_space and not puts(request) and puts(request, nested=True):
+            if self.no_space and not has_put(request) and has_put(request, nested=True):
                 self.use("nested puts without space")
                 return errors.NO_SPACE
-            twice = admitted(request, etcd=True) and not admitted(request, etcd=False)
-            if twice and well_formed(request, TXN_OPS_MAX):
+            conflicts = not is_disjoint(request, etcd=False)
+            etcd_misses_it = conflicts and is_disjoint(request, etcd=True)
+            if etcd_misses_it and well_formed(request, TXN_OPS_MAX):
                 self.use("twice in one revision")
                 return errors.DUPLICATE_KEY
         return None
 
-    def for_etcd(self, request: Message) -> Message:
-        """Translate a request that etcd would interpret differently."""
-        if isinstance(request, rpc.HashKVRequest) and request.revision < 0:
-            self.use("negative hash revision")
-            return rpc.HashKVRequest()
-        return request
-
-    def expected(self, request: Message, response: Any, head: int) -> Any:
+    def expected(self, request: Any, response: Any, revision: int) -> Any:
         """Convert etcd's response into the one expected from revstore."""
-        if isinstance(request, rpc.HashKVRequest) and not isinstance(
-            response, ApiError
-        ):
+        if isinstance(response, rpc.HashKVResponse):
             self.use("hash revision")
-            response.hash_revision = max(request.revision, 0) or head
+            response.hash_revision = max(request.revision, 0) or revision
         if isinstance(response, rpc.AlarmResponse):
             self.use("alarm header")
-            response.header.revision = head
+            response.header.revision = revision
         return response
-
-    def compacted_hash(self, known: rpc.HashKVResponse, compacted: int) -> list[Any]:
-        """Return the allowed responses to HashKV at a compacted revision.
-
-        ``known`` is etcd's response from before the compaction. Compaction hashes are
-        cached for a while; on a miss, the compact revision itself is rehashed.
-        """
-        self.use("hash at the compact revision")
-        if known.hash_revision == compacted:
-            return [known]
-        return [known, errors.COMPACTED]
 
     def range_stream(self, request: rpc.RangeRequest, response: Any) -> Any:
         """Convert etcd's Range response into the one expected from RangeStream."""
@@ -143,23 +94,12 @@ class Differences:
             return response
         if not valid_sort(request):
             return errors.INVALID_SORT_OPTION
-        custom = request.sort_order != rpc.RangeRequest.NONE and (
-            request.sort_order != rpc.RangeRequest.ASCEND
-            or request.sort_target != rpc.RangeRequest.KEY
-        )
-        if custom:
+        order, target = request.sort_order, request.sort_target
+        custom = order and (order, target) != (request.ASCEND, request.KEY)
+        if custom or any(getattr(request, name) for name in REVISION_FILTERS):
             self.use("range stream sort")
-            return ApiError(errors.Code.UNIMPLEMENTED, CUSTOM_SORT)
-        if any(
-            (
-                request.min_mod_revision,
-                request.max_mod_revision,
-                request.min_create_revision,
-                request.max_create_revision,
-            )
-        ):
-            self.use("range stream sort")
-            return ApiError(errors.Code.UNIMPLEMENTED, REVISION_FILTER)
+            message = SORT_UNSUPPORTED if custom else FILTERS_UNSUPPORTED
+            return ApiError(errors.Code.UNIMPLEMENTED, message)
         return response
 
     def history_from(self, start: int, compacted: int, events: list[Any]) -> list[Any]:
@@ -181,12 +121,13 @@ def valid_sort(request: rpc.RangeRequest) -> bool:
     return request.sort_order in ORDERS and request.sort_target in TARGETS
 
 
-def ranges(txn: rpc.TxnRequest) -> Iterable[rpc.RangeRequest]:
-    """Yield a transaction's range requests, including nested ones."""
-    for op in (*txn.success, *txn.failure):
-        if op.HasField("request_range"):
-            yield op.request_range
-        elif op.HasField("request_txn"):
+def ranges(request: Message) -> Iterable[rpc.RangeRequest]:
+    """Yield the ranges in a request that have a key, including nested ones."""
+    if isinstance(request, rpc.RangeRequest) and request.key:
+        yield request
+    elif isinstance(request, rpc.TxnRequest):
+        for op in (*request.success, *request.failure):
+            yield from ranges(op.request_range)
             yield from ranges(op.request_txn)
 
 
@@ -208,10 +149,10 @@ def well_formed(txn: rpc.TxnRequest, ops_max: int) -> bool:
     return True
 
 
-def puts(txn: rpc.TxnRequest, *, nested: bool = False) -> bool:
+def has_put(txn: rpc.TxnRequest, *, nested: bool = False) -> bool:
     """Return whether a transaction has a put, optionally searching nested ones."""
     return any(
-        op.HasField("request_put") or (nested and puts(op.request_txn, nested=True))
+        op.HasField("request_put") or (nested and has_put(op.request_txn, nested=True))
         for op in (*txn.success, *txn.failure)
     )
 
@@ -219,7 +160,7 @@ def puts(txn: rpc.TxnRequest, *, nested: bool = False) -> bool:
 Span = tuple[bytes, bytes]
 
 
-def admitted(txn: rpc.TxnRequest, *, etcd: bool) -> bool:
+def is_disjoint(txn: rpc.TxnRequest, *, etcd: bool) -> bool:
     """Return whether no branch puts a key twice, or puts a key that it deletes.
 
     With ``etcd``, apply the weaker check of etcd's interval tree.

@@ -10,10 +10,13 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
+from revstore.library.spans import prefix_end
 from revstore.proto import rpc_pb2 as rpc
+from tests.differential.differences import REVISION_FILTERS
 from tests.differential.ops import (
+    PROGRESS,
     TXN_OPS_MAX,
-    ChosenLease,
+    AutoIdLease,
     CloseWatches,
     CompareHistory,
     KeepAlive,
@@ -23,6 +26,7 @@ from tests.differential.ops import (
     Restart,
     Unary,
     Watch,
+    create_watch,
 )
 
 PLAIN_KEYS = [bytes([letter]) for letter in b"abcdefgh"]
@@ -52,15 +56,22 @@ WATCH_IDS = (501, 502, -7, 2**40)
 
 DEPTH_MAX = 3
 
+REJECTED_PUT = rpc.PutRequest(key=b"c", value=b"never")
 
-def prefix_end(key: bytes) -> bytes:
-    """The end of the range of all keys that begin with ``key``."""
-    cut = key.rstrip(b"\xff")
-    return cut[:-1] + bytes([cut[-1] + 1]) if cut else b"\x00"
+
+def make_txn(*requests: Any) -> rpc.TxnRequest:
+    """Return an unconditional transaction."""
+    fields = {
+        rpc.RangeRequest: "request_range",
+        rpc.PutRequest: "request_put",
+        rpc.DeleteRangeRequest: "request_delete_range",
+        rpc.TxnRequest: "request_txn",
+    }
+    return rpc.TxnRequest(success=[{fields[type(item)]: item} for item in requests])
 
 
 class Generator:
-    """Random operations; ``revision`` and ``compacted`` follow the servers."""
+    """Generates operations. The caller updates ``revision`` and ``compacted``."""
 
     def __init__(self, random: Random) -> None:
         self.random = random
@@ -77,20 +88,11 @@ class Generator:
     def span(self) -> tuple[bytes, bytes]:
         """A key and range_end, in any of the possible forms."""
         key = self.key()
+        ends = [b""] * 4 + [prefix_end(key)] * 2 + [b"\0", b"\0", key + b"\0", key]
         form = self.random.randrange(12)
-        if form < 4:
-            return key, b""
-        if form < 6:
-            return key, prefix_end(key)
-        if form == 6:
-            return key, b"\x00"
         if form == 7:
-            return b"\x00", b"\x00"
-        if form == 8:
-            return key, key + b"\x00"
-        if form == 9:
-            return key, key
-        return key, self.key()
+            key = b"\0"  # The whole keyspace.
+        return key, ends[form] if form < len(ends) else self.key()
 
     def pick_revision(self) -> int:
         """Usually the current revision, else past, compacted, future or negative."""
@@ -106,7 +108,7 @@ class Generator:
         return self.random.randint(max(self.compacted, 1), self.revision)
 
     def bound(self) -> int:
-        """A bound of a revision filter, mostly unset."""
+        """A revision filter bound, usually unset."""
         if self.random.random() < 0.85:
             return 0
         return self.random.randint(-1, self.revision + 1)
@@ -130,24 +132,19 @@ class Generator:
         if random.random() < 0.4:
             request.limit = random.choice([1, 1, 2, 3, 5, 100, -1, 2**62])
         if random.random() < 0.5:
-            request.sort_target = random.randrange(5)  # type: ignore[assignment]  # any number is sent
-            request.sort_order = random.randrange(3)  # type: ignore[assignment]  # any number is sent
+            request.sort_target = random.randrange(5)  # type: ignore[assignment]  # raw enum value
+            request.sort_order = random.randrange(3)  # type: ignore[assignment]  # raw enum value
         if not valid_sort:
-            which = random.choice(["sort_order", "sort_target"])
-            setattr(
-                request,
-                which,
-                random.choice([3, 5, 9, -1]) if which == "sort_order" else 9,
-            )
+            field = random.choice(["sort_order", "sort_target"])
+            value = random.choice([3, 5, 9, -1]) if field == "sort_order" else 9
+            setattr(request, field, value)
         return request
 
     def put(self) -> rpc.PutRequest:
         """A put with any of the flags."""
         random = self.random
         request = rpc.PutRequest(
-            key=self.key(),
-            value=random.choice(VALUES),
-            prev_kv=random.random() < 0.3,
+            key=self.key(), value=random.choice(VALUES), prev_kv=random.random() < 0.3
         )
         if random.random() < 0.3:
             request.lease = random.choice([*LEASES, *LEASES, UNKNOWN_LEASE])
@@ -175,8 +172,8 @@ class Generator:
         if random.random() < 0.25:
             compare.key, compare.range_end = self.span()
         target = random.choice([0, 1, 2, 3, 4, 0, 1, 2, 3, 4, 9])
-        compare.target = target  # type: ignore[assignment]  # any number is sent
-        compare.result = random.choice([0, 1, 2, 3, 0, 1, 2, 3, 7])  # type: ignore[assignment]  # any number is sent
+        compare.target = target  # type: ignore[assignment]  # raw enum value
+        compare.result = random.choice([0, 1, 2, 3, 0, 1, 2, 3, 7])  # type: ignore[assignment]  # raw enum value
         union = target if random.random() < 0.93 else random.randrange(5)
         if random.random() < 0.05:
             return compare
@@ -235,37 +232,16 @@ class Generator:
     def txn_with_bad_sort(self) -> rpc.TxnRequest:
         """A transaction that is valid except for one sort option."""
         get = rpc.RangeRequest(key=b"a", sort_order=7)  # type: ignore[arg-type]  # unknown on purpose
-        success = [
-            rpc.RequestOp(request_put=rpc.PutRequest(key=b"b", value=b"never")),
-            rpc.RequestOp(request_range=get),
-        ]
-        if self.random.random() < 0.5:
-            inner = rpc.TxnRequest(success=success)
-            success = [rpc.RequestOp(request_txn=inner)]
-        return rpc.TxnRequest(success=success)
-
-    def nested_put(self) -> rpc.TxnRequest:
-        """A transaction whose only put is nested."""
-        put = rpc.RequestOp(request_put=rpc.PutRequest(key=b"b", value=b"never"))
-        inner = rpc.RequestOp(request_txn=rpc.TxnRequest(success=[put]))
-        return rpc.TxnRequest(success=[inner])
+        txn = make_txn(REJECTED_PUT, get)
+        return make_txn(txn) if self.random.random() < 0.5 else txn
 
     def twice_in_one_revision(self) -> rpc.TxnRequest:
         """A put and a delete of one key that etcd's interval check overlooks."""
-        put = rpc.RequestOp(request_put=rpc.PutRequest(key=b"c", value=b"never"))
         if self.random.random() < 0.5:
-            span = rpc.DeleteRangeRequest(key=b"b", range_end=b"\x00")
-            return rpc.TxnRequest(
-                success=[rpc.RequestOp(request_delete_range=span), put]
-            )
-        span = rpc.DeleteRangeRequest(key=b"b", range_end=b"d")
-        delete = rpc.RequestOp(request_delete_range=span)
-        return rpc.TxnRequest(
-            success=[
-                rpc.RequestOp(request_txn=rpc.TxnRequest(success=[put])),
-                rpc.RequestOp(request_txn=rpc.TxnRequest(success=[delete])),
-            ]
-        )
+            delete = rpc.DeleteRangeRequest(key=b"b", range_end=b"\x00")
+            return make_txn(delete, REJECTED_PUT)
+        delete = rpc.DeleteRangeRequest(key=b"b", range_end=b"d")
+        return make_txn(make_txn(REJECTED_PUT), make_txn(delete))
 
     def compaction(self) -> rpc.CompactionRequest:
         """A compaction, usually at an old revision, sometimes current or invalid."""
@@ -303,7 +279,7 @@ class Generator:
             leases = (*LEASES, UNKNOWN_LEASE)
             return KeepAlive(tuple(random.choices(leases, k=random.randint(1, 3))))
         if random.random() < 0.2:
-            return ChosenLease(random.choice([0, -5, 1, 600]))
+            return AutoIdLease(random.choice([0, -5, 1, 600]))
         return Unary("LeaseLeases", rpc.LeaseLeasesRequest())
 
     def watch_create(self) -> rpc.WatchRequest:
@@ -323,17 +299,15 @@ class Generator:
         filters: list[Any] = []
         if random.random() < 0.3:
             filters = random.choice([[0], [1], [0, 1], [1, 1]])
-        return rpc.WatchRequest(
-            create_request=rpc.WatchCreateRequest(
-                key=key,
-                range_end=end,
-                start_revision=start,
-                progress_notify=random.random() < 0.1,
-                filters=filters,
-                prev_kv=random.random() < 0.5,
-                watch_id=random.choice([0, 0, 0, 0, *WATCH_IDS]),
-                fragment=random.random() < 0.3,
-            )
+        return create_watch(
+            key=key,
+            range_end=end,
+            start_revision=start,
+            progress_notify=random.random() < 0.1,
+            filters=filters,
+            prev_kv=random.random() < 0.5,
+            watch_id=random.choice([0, 0, 0, 0, *WATCH_IDS]),
+            fragment=random.random() < 0.3,
         )
 
     def watch_op(self) -> Op:
@@ -348,8 +322,7 @@ class Generator:
             cancel = rpc.WatchCancelRequest(watch_id=watch_id)
             return Watch(stream, rpc.WatchRequest(cancel_request=cancel))
         if draw < 0.9:
-            progress = rpc.WatchProgressRequest()
-            return Watch(stream, rpc.WatchRequest(progress_request=progress))
+            return Watch(stream, PROGRESS)
         if draw < 0.95:
             return CloseWatches(stream)
         request = self.watch_create()
@@ -360,8 +333,8 @@ class Generator:
     def alarm_ops(self) -> list[Op]:
         """Raise NOSPACE, try some writes, and clear it."""
 
-        def alarm(action: int) -> Op:
-            request = rpc.AlarmRequest(action=action, memberID=1, alarm=1)  # type: ignore[arg-type]  # numbers as sent
+        def alarm(action: str) -> Op:
+            request = rpc.AlarmRequest(action=action, memberID=1, alarm="NOSPACE")
             return Unary("Alarm", request)
 
         get = Unary("Alarm", rpc.AlarmRequest())
@@ -369,34 +342,28 @@ class Generator:
             Unary("Put", self.put()),
             Unary("DeleteRange", self.delete()),
             Unary("Txn", self.txn(depth=DEPTH_MAX)),
-            Unary("Txn", self.nested_put()),
+            Unary("Txn", make_txn(make_txn(REJECTED_PUT))),
             Unary("LeaseGrant", rpc.LeaseGrantRequest(ID=7, TTL=5000)),
         ]
-        return [alarm(1), get, alarm(1), *between, alarm(2), alarm(2), get]
+        activate, clear = alarm("ACTIVATE"), alarm("DEACTIVATE")
+        return [activate, get, activate, *between, clear, clear, get]
 
     def compacted_deletion(self) -> list[Op]:
         """A deletion, a compaction at it, and a watch from there."""
         put = rpc.PutRequest(key=b"h", value=b"short-lived")
-        deletion = self.revision + 2
-        compact = rpc.CompactionRequest(revision=deletion, physical=True)
-        create = rpc.WatchCreateRequest(key=b"h", start_revision=deletion, prev_kv=True)
-        late = rpc.WatchCreateRequest(
-            key=b"h", start_revision=deletion - 1, watch_id=WATCH_IDS[0]
-        )
-        reused_id = rpc.WatchCreateRequest(key=b"g", watch_id=WATCH_IDS[0])
+        deleted = self.revision + 2
+        compact = rpc.CompactionRequest(revision=deleted, physical=True)
+        reused = WATCH_IDS[0]
         return [
             Unary("Put", put),
             Unary("DeleteRange", rpc.DeleteRangeRequest(key=b"h")),
             Unary("Compact", compact),
-            Watch(0, rpc.WatchRequest(create_request=create)),
-            Watch(1, rpc.WatchRequest(create_request=late)),
-            Watch(1, rpc.WatchRequest(create_request=reused_id)),
+            Watch(0, create_watch(key=b"h", start_revision=deleted, prev_kv=True)),
+            Watch(
+                1, create_watch(key=b"h", start_revision=deleted - 1, watch_id=reused)
+            ),
+            Watch(1, create_watch(key=b"g", watch_id=reused)),
         ]
-
-    def too_large(self) -> Op:
-        """A put that exceeds the request size limit."""
-        value = bytes(1_600_000)
-        return Unary("Put", rpc.PutRequest(key=b"a", value=value))
 
     def next(self) -> list[Op]:
         """The next operation, or a few that belong together."""
@@ -430,10 +397,8 @@ class Generator:
         if draw < 3:
             request = self.range()
             if random.random() < 0.7:
-                request.ClearField("sort_order")
-                request.ClearField("sort_target")
-                for name in ("min_mod", "max_mod", "min_create", "max_create"):
-                    request.ClearField(f"{name}_revision")
+                for name in ("sort_order", "sort_target", *REVISION_FILTERS):
+                    setattr(request, name, 0)
             return [RangeStream(request)]
         if draw < 5:
             return [Unary("Range", self.range(valid_sort=False))]
@@ -442,30 +407,25 @@ class Generator:
         if draw == 6:
             return [Unary("Txn", self.twice_in_one_revision())]
         if draw == 7:
-            return [self.too_large()]
+            oversized = rpc.PutRequest(key=b"a", value=bytes(1_600_000))
+            return [Unary("Put", oversized)]
         if draw < 10:
-            head = self.revision
-            everything = rpc.CompactionRequest(revision=head, physical=True)
-            hash_kv = rpc.HashKVRequest(revision=head)
+            everything = rpc.CompactionRequest(revision=self.revision, physical=True)
+            hash_kv = rpc.HashKVRequest(revision=self.revision)
             return [Unary("Compact", everything), Unary("HashKV", hash_kv)]
         return self.alarm_ops()
 
     def each_difference(self) -> list[Op]:
         """Operations that together exercise every known difference."""
-        future = rpc.WatchCreateRequest(key=b"a", start_revision=self.revision + 40)
-        unsorted = rpc.RangeRequest(key=b"a", range_end=b"c", limit=3)
-        ordered = rpc.RangeRequest(key=b"a", sort_order=rpc.RangeRequest.DESCEND)
-        progress = rpc.WatchRequest(progress_request=rpc.WatchProgressRequest())
-        negative = rpc.WatchCreateRequest(key=b"a", start_revision=-1)
         return [
             CloseWatches(2),
-            Watch(2, rpc.WatchRequest(create_request=future)),
+            Watch(2, create_watch(key=b"a", start_revision=self.revision + 40)),
             Unary("Put", rpc.PutRequest(key=b"a")),
-            Watch(2, progress),
-            RangeStream(unsorted),
-            RangeStream(ordered),
+            Watch(2, PROGRESS),
+            RangeStream(rpc.RangeRequest(key=b"a", range_end=b"c", limit=3)),
+            RangeStream(rpc.RangeRequest(key=b"a", sort_order="DESCEND")),
             Unary("HashKV", rpc.HashKVRequest(revision=-1)),
-            NegativeWatch(rpc.WatchRequest(create_request=negative)),
+            NegativeWatch(create_watch(key=b"a", start_revision=-1)),
             Unary("Range", self.range(valid_sort=False)),
             Unary("Txn", self.txn_with_bad_sort()),
             Unary("Txn", self.twice_in_one_revision()),

@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Callable, Iterable, Sequence
-from itertools import count
 from pathlib import Path
 from random import Random
+from tempfile import mkdtemp
 
 from tests.differential.differences import Differences
 from tests.differential.generate import Generator
-from tests.differential.ops import TXN_OPS_MAX, Op, Restart
+from tests.differential.ops import TXN_OPS_MAX, Op
 from tests.differential.runner import MismatchError, Runner
 from tests.differential.sides import Side
 from tests.support.etcd import start_etcd
@@ -30,23 +30,30 @@ def get_seed(default: int) -> int:
 class Run:
     """One run's recorded operations and the differences they exercised."""
 
-    def __init__(self, backend: str, folder: Path) -> None:
+    def __init__(self, backend: str, directory: Path) -> None:
         self.backend = backend
-        self.folder = folder
+        self.directory = directory
         self.differences = Differences()
         self.ops: list[Op] = []
-        self.reached = 0
-        """The revision at the end."""
+        self.final_revision = 0
 
     def replay(self, ops: Sequence[Op]) -> None:
         """Run these operations. Raises: one of FAILURES."""
-        asyncio.run(self._lock_step(iter(ops), None))
+        asyncio.run(self._run_in_lockstep(iter(ops), None))
+
+    def reproduces(self, ops: Sequence[Op]) -> bool:
+        """Return whether these operations make fresh servers differ."""
+        try:
+            Run(self.backend, Path(mkdtemp(dir=self.directory))).replay(ops)
+        except FAILURES:
+            return True
+        return False
 
     def generate(self, seed: int, op_count: int, restarts: int) -> None:
         """Run ``op_count`` random operations. Raises: one of FAILURES."""
         generator = Generator(Random(seed))
         ops = self._generate_ops(generator, op_count, restarts)
-        asyncio.run(self._lock_step(ops, generator))
+        asyncio.run(self._run_in_lockstep(ops, generator))
 
     def _generate_ops(
         self, generator: Generator, op_count: int, restarts: int
@@ -58,36 +65,31 @@ class Run:
             if done < restarts and len(self.ops) >= interval * (done + 1):
                 ops = generator.restart(kill=done % 2 == 0)
                 if done == 0:
-                    for part in (
-                        generator.each_difference,
-                        generator.compacted_deletion,
-                    ):
-                        yield from self._record(part())
+                    yield from generator.each_difference()
+                    yield from generator.compacted_deletion()
                 done += 1
-            yield from self._record(ops)
+            yield from ops
 
-    def _record(self, ops: Iterable[Op]) -> Iterable[Op]:
-        for op in ops:
-            self.ops.append(op)
-            yield op
-
-    async def _lock_step(self, ops: Iterable[Op], generator: Generator | None) -> None:
+    async def _run_in_lockstep(
+        self, ops: Iterable[Op], generator: Generator | None
+    ) -> None:
         with (
-            start_etcd(self.folder / "etcd", max_txn_ops=TXN_OPS_MAX) as etcd,
+            start_etcd(self.directory / "etcd", max_txn_ops=TXN_OPS_MAX) as etcd,
             start_server(
-                self.backend, self.folder / "revstore", max_txn_ops=TXN_OPS_MAX
+                self.backend, self.directory / "revstore", max_txn_ops=TXN_OPS_MAX
             ) as revstore,
         ):
             runner = Runner(Side(etcd), Side(revstore), self.differences)
             try:
                 for op in ops:
+                    self.ops.append(op)
                     await runner.run(op)
                     if generator is not None:
                         generator.revision = runner.revision
                         generator.compacted = max(runner.compacted, 0)
                 await runner.finish()
             finally:
-                self.reached = runner.revision
+                self.final_revision = runner.revision
                 await runner.close()
 
 
@@ -109,25 +111,3 @@ def shrink(
                 start += size
         size //= 2
     return best
-
-
-def differs_again(backend: str, folder: Path) -> Callable[[Sequence[Op]], bool]:
-    """Return a predicate that tests whether operations make fresh servers differ."""
-    trials = count()
-
-    def differs(ops: Sequence[Op]) -> bool:
-        trial = folder / f"trial-{next(trials)}"
-        trial.mkdir()
-        try:
-            Run(backend, trial).replay(ops)
-        except FAILURES:
-            return True
-        return False
-
-    return differs
-
-
-def count_restarts(ops: Iterable[Op]) -> tuple[int, int]:
-    """Return the number of SIGTERM restarts and SIGKILL restarts."""
-    kinds = [op.kill for op in ops if isinstance(op, Restart)]
-    return kinds.count(False), kinds.count(True)

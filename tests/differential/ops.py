@@ -10,30 +10,18 @@ from typing import Any
 
 import msgspec
 from google.protobuf.message import Message
-from google.protobuf.text_format import MessageToString
 
 from revstore.proto import rpc_pb2 as rpc
 
 UNARY: dict[str, tuple[str, Any, Any]] = {
-    name: (f"/etcdserverpb.{service}/{name}", request, response)
-    for service, name, request, response in (
-        ("KV", "Range", rpc.RangeRequest, rpc.RangeResponse),
-        ("KV", "Put", rpc.PutRequest, rpc.PutResponse),
-        ("KV", "DeleteRange", rpc.DeleteRangeRequest, rpc.DeleteRangeResponse),
-        ("KV", "Txn", rpc.TxnRequest, rpc.TxnResponse),
-        ("KV", "Compact", rpc.CompactionRequest, rpc.CompactionResponse),
-        ("Lease", "LeaseGrant", rpc.LeaseGrantRequest, rpc.LeaseGrantResponse),
-        ("Lease", "LeaseRevoke", rpc.LeaseRevokeRequest, rpc.LeaseRevokeResponse),
-        (
-            "Lease",
-            "LeaseTimeToLive",
-            rpc.LeaseTimeToLiveRequest,
-            rpc.LeaseTimeToLiveResponse,
-        ),
-        ("Lease", "LeaseLeases", rpc.LeaseLeasesRequest, rpc.LeaseLeasesResponse),
-        ("Maintenance", "HashKV", rpc.HashKVRequest, rpc.HashKVResponse),
-        ("Maintenance", "Alarm", rpc.AlarmRequest, rpc.AlarmResponse),
+    method.name: (
+        f"/{service.full_name}/{method.name}",
+        getattr(rpc, method.input_type.name),
+        getattr(rpc, method.output_type.name),
     )
+    for service in rpc.DESCRIPTOR.services_by_name.values()
+    for method in service.methods
+    if not method.server_streaming
 }
 """Unary methods by name: path, request type, response type."""
 
@@ -43,102 +31,76 @@ TXN_OPS_MAX = 12
 READS = frozenset({"Range", "LeaseTimeToLive", "LeaseLeases", "HashKV"})
 """Read-only methods, which may run concurrently."""
 
+PROGRESS = rpc.WatchRequest(progress_request=rpc.WatchProgressRequest())
 
-class Unary(msgspec.Struct, frozen=True):
-    """One call of a unary method."""
+
+class Op(msgspec.Struct, frozen=True):
+    """An operation to run on both servers."""
+
+    def __str__(self) -> str:
+        values = map(one_line, msgspec.structs.astuple(self))
+        return " ".join([type(self).__name__, *values])
+
+
+class Unary(Op, frozen=True):
+    """A unary call."""
 
     name: str
     request: Message
 
-    def __str__(self) -> str:
-        return f"{self.name} {{ {line(self.request)} }}"
 
-
-class RangeStream(msgspec.Struct, frozen=True):
+class RangeStream(Op, frozen=True):
     """A RangeStream call, compared with etcd's Range."""
 
-    request: Message
-
-    def __str__(self) -> str:
-        return f"RangeStream {{ {line(self.request)} }}"
+    request: rpc.RangeRequest
 
 
-class KeepAlive(msgspec.Struct, frozen=True):
+class KeepAlive(Op, frozen=True):
     """Renew these leases in order on one keep-alive stream."""
 
     leases: tuple[int, ...]
 
-    def __str__(self) -> str:
-        return f"KeepAlive {self.leases}"
 
-
-class ChosenLease(msgspec.Struct, frozen=True):
+class AutoIdLease(Op, frozen=True):
     """Grant, query and revoke a lease with a server-assigned id."""
 
     ttl: int
 
-    def __str__(self) -> str:
-        return f"ChosenLease ttl {self.ttl}"
 
-
-class Watch(msgspec.Struct, frozen=True):
+class Watch(Op, frozen=True):
     """One request on one of the watch streams."""
 
     stream: int
     request: rpc.WatchRequest
 
-    def __str__(self) -> str:
-        return f"Watch stream {self.stream} {{ {line(self.request)} }}"
 
-
-class NegativeWatch(msgspec.Struct, frozen=True):
+class NegativeWatch(Op, frozen=True):
     """A watch from a negative revision, on a stream of its own."""
 
     request: rpc.WatchRequest
 
-    def __str__(self) -> str:
-        return f"NegativeWatch {{ {line(self.request)} }}"
 
-
-class CloseWatches(msgspec.Struct, frozen=True):
+class CloseWatches(Op, frozen=True):
     """Close one watch stream from the client side."""
 
     stream: int
 
-    def __str__(self) -> str:
-        return f"CloseWatches stream {self.stream}"
 
-
-class Restart(msgspec.Struct, frozen=True):
+class Restart(Op, frozen=True):
     """Restart both servers with SIGTERM or SIGKILL."""
 
     kill: bool
 
-    def __str__(self) -> str:
-        return "Restart " + ("SIGKILL" if self.kill else "SIGTERM")
+
+class CompareHistory(Op, frozen=True):
+    """Compare HashKV at every revision that has not been compacted."""
 
 
-class CompareHistory(msgspec.Struct, frozen=True):
-    """HashKV at every revision that both can still read."""
-
-    def __str__(self) -> str:
-        return "CompareHistory"
+def create_watch(**fields: Any) -> rpc.WatchRequest:
+    return rpc.WatchRequest(create_request=rpc.WatchCreateRequest(**fields))
 
 
-Op = (
-    Unary
-    | RangeStream
-    | KeepAlive
-    | ChosenLease
-    | Watch
-    | NegativeWatch
-    | CloseWatches
-    | Restart
-    | CompareHistory
-)
-
-
-def line(message: Message, length_max: int = 600) -> str:
-    """Format a message on one line, truncated if long."""
-    text = MessageToString(message, as_one_line=True)
+def one_line(value: object, length_max: int = 600) -> str:
+    """Format a value on one line, truncating it if necessary."""
+    text = " ".join(str(value).split())
     return text if len(text) <= length_max else text[:length_max] + "..."

@@ -10,17 +10,18 @@ from __future__ import annotations
 
 import asyncio
 import time
+from copy import copy
 from itertools import zip_longest
 from typing import Any
 
 from revstore import errors
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2 as rpc
-from tests.differential.compare import difference, normalize
+from tests.differential.compare import describe, difference, normalize
 from tests.differential.differences import Differences
 from tests.differential.ops import (
     READS,
-    ChosenLease,
+    AutoIdLease,
     CloseWatches,
     CompareHistory,
     KeepAlive,
@@ -30,25 +31,26 @@ from tests.differential.ops import (
     Restart,
     Unary,
     Watch,
-    line,
+    create_watch,
 )
+from tests.differential.recorder import WatchRecorder, until
 from tests.differential.sides import Side
-from tests.differential.tapes import Record, WatchTape, until
 
-SETTLED_S = 3.0
-PROGRESS = rpc.WatchRequest(progress_request=rpc.WatchProgressRequest())
+HASH_RETRY_S = 3.0
+CONCURRENT_READS = 16
+SCRATCH_STREAM = -1
+"""A short-lived watch stream that is not compared."""
 
 
 class MismatchError(AssertionError):
-    """The two servers differ; ``op`` is the operation that showed it."""
+    """The two servers responded differently."""
 
     def __init__(self, op: Op, detail: str) -> None:
         super().__init__(f"{op}\n{detail}")
-        self.op = op
 
 
 class Runner:
-    """Runs operations on both sides and remembers what it needs to compare."""
+    """Runs operations on both sides, tracking the state needed to compare them."""
 
     def __init__(self, etcd: Side, revstore: Side, differences: Differences) -> None:
         self.etcd = etcd
@@ -56,91 +58,80 @@ class Runner:
         self.differences = differences
         self.revision = 1
         self.compacted = -1
-        self.done = 0
-        self._reads: list[tuple[Op, asyncio.Task[None]]] = []
+        self._sides = etcd, revstore
+        self._reads: list[asyncio.Task[None]] = []
         self._starts: dict[int, list[tuple[int, int]]] = {}
-        self._unsettled = False
+        """Per stream, each watcher's start revision and the compact revision then."""
+        self._needs_barrier = False
         self._lagging = False
         self._hashes: dict[int, Any] = {}
         """etcd's HashKV just before each compaction; None if no key was live."""
 
-    @property
-    def _sides(self) -> tuple[Side, Side]:
-        return self.etcd, self.revstore
-
     async def close(self) -> None:
         """Cancel pending reads and close both connections."""
-        for _op, task in self._reads:
+        for task in self._reads:
             task.cancel()
-        tasks = [task for _op, task in self._reads]
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await asyncio.gather(*self._reads, return_exceptions=True)
         await asyncio.gather(*(side.close() for side in self._sides))
 
     async def run(self, op: Op) -> None:
-        """Run one operation.
-
-        Raises:
-            MismatchError: the responses differ; for a read, a later call may raise it.
-        """
-        self.done += 1
+        """Run an operation. Raises: MismatchError, possibly for an earlier read."""
         if isinstance(op, Unary) and op.name in READS:
-            self._reads.append((op, asyncio.create_task(self._unary(op))))
-            if len(self._reads) >= 16:
-                await self.settle_reads()
+            self._reads.append(asyncio.create_task(self._unary(op)))
+            if len(self._reads) >= CONCURRENT_READS:
+                await self._drain_reads()
             return
-        await self.settle_reads()
+        await self._drain_reads()
         match op:
+            case Unary(request=rpc.CompactionRequest(revision=revision)):
+                await self.barrier(op)
+                await self._let_etcd_catch_up()
+                await self._hash_before_compaction(op, revision)
+                await self._unary(op)
             case Unary():
-                await self._change(op)
+                await self._unary(op)
             case RangeStream():
                 await self._range_stream(op)
             case KeepAlive():
                 await self._keep_alive(op)
-            case ChosenLease():
-                await self._chosen_lease(op)
+            case AutoIdLease():
+                results = [await self._use_lease(side, op.ttl) for side in self._sides]
+                self._assert_equal(op, None, *results)
             case Watch():
                 await self._watch(op)
             case NegativeWatch():
                 await self._negative_watch(op)
             case CloseWatches():
-                await self._close_watches(op)
+                await self.barrier(op)
+                for side in self._sides:
+                    await side.close_watch(op.stream)
+                self._starts.pop(op.stream, None)
             case Restart():
                 await self._restart(op)
             case CompareHistory():
-                await self._compare_history(op)
+                for revision in range(max(self.compacted + 1, 1), self.revision + 1):
+                    request = rpc.HashKVRequest(revision=revision)
+                    await self.run(Unary("HashKV", request))
+                await self._drain_reads()
+            case _:
+                raise TypeError(op)
 
-    async def settle_reads(self) -> None:
-        """Wait for in-flight reads. Raises: see ``run``."""
+    async def _drain_reads(self) -> None:
         reads, self._reads = self._reads, []
-        tasks = [task for _op, task in reads]
-        results = await asyncio.gather(*tasks, return_exceptions=True)
-        for result in results:
+        for result in await asyncio.gather(*reads, return_exceptions=True):
             if result is not None:
                 raise result
 
     async def finish(self) -> None:
         """Run the final comparisons. Raises: see ``run``."""
-        await self.settle_reads()
+        await self._drain_reads()
         await self.barrier(CompareHistory())
-        await self._compare_history(CompareHistory())
+        await self.run(CompareHistory())
 
-    async def _call_both(self, name: str, request: Any) -> tuple[Any, Any]:
-        responses = await asyncio.gather(
-            *(side.call(name, request) for side in self._sides)
-        )
-        return normalize(responses[0]), normalize(responses[1])
-
-    def _assert_equal(self, op: Op, request: Any, expected: Any, got: Any) -> None:
-        mismatch = difference(request, expected, got)
+    def _assert_equal(self, op: Op, request: Any, expected: Any, actual: Any) -> None:
+        mismatch = difference(request, normalize(expected), normalize(actual))
         if mismatch is not None:
             raise MismatchError(op, mismatch)
-
-    async def _change(self, op: Unary) -> None:
-        if isinstance(op.request, rpc.CompactionRequest):
-            await self.barrier(op)
-            await self._let_etcd_catch_up()
-            await self._hash_before_compaction(op, op.request.revision)
-        await self._unary(op)
 
     async def _hash_before_compaction(self, op: Op, revision: int) -> None:
         if not self.compacted < revision <= self.revision or revision == 0:
@@ -150,23 +141,24 @@ class Runner:
         everything = rpc.RangeRequest(
             key=b"\0", range_end=b"\0", revision=revision, count_only=True
         )
-        alive: Any = await self.etcd.call("Range", everything)
+        alive = await self.etcd.call("Range", everything)
         self._hashes[revision] = known if alive.count else None
 
     async def _unary(self, op: Unary) -> None:
         request = op.request
-        rejection = self.differences.not_for_etcd(request)
+        rejection = self.differences.rejection(request)
         if rejection is not None:
-            got = normalize(await self.revstore.call(op.name, request))
-            self._assert_equal(op, request, rejection, got)
+            actual = await self.revstore.call(op.name, request)
+            self._assert_equal(op, request, rejection, actual)
             return
         if isinstance(request, rpc.HashKVRequest):
             await self._hash(op, request)
             return
-        response, got = await self._call_both(op.name, request)
+        calls = (side.call(op.name, request) for side in self._sides)
+        response, actual = await asyncio.gather(*calls)
         expected = self.differences.expected(request, response, self.revision)
-        self._assert_equal(op, request, expected, got)
-        self._track_state(op, got)
+        self._assert_equal(op, request, expected, actual)
+        self._track_state(op, actual)
 
     async def _hash(self, op: Op, request: rpc.HashKVRequest) -> Any:
         """Compare hashes and return etcd's.
@@ -174,81 +166,71 @@ class Runner:
         With no live keys, etcd also hashes rows that a compaction has yet to delete, so
         a mismatch counts only if it persists.
         """
-        got = normalize(await self.revstore.call("HashKV", request))
-        for_etcd = self.differences.for_etcd(request)
-        deadline = time.monotonic() + SETTLED_S
+        actual = normalize(await self.revstore.call("HashKV", request))
+        if request.revision < 0:
+            self.differences.use("negative hash revision")
+        for_etcd = rpc.HashKVRequest(revision=max(request.revision, 0))
+        deadline = time.monotonic() + HASH_RETRY_S
         while True:
             response = normalize(await self.etcd.call("HashKV", for_etcd))
             if response == errors.COMPACTED:
-                self._compacted_hash(op, request, response, got)
+                self._check_compacted_hash(op, request.revision, actual)
                 return response
             expected = self.differences.expected(request, response, self.revision)
-            if expected == got or time.monotonic() > deadline:
-                self._assert_equal(op, request, expected, got)
+            if expected == actual or time.monotonic() > deadline:
+                self._assert_equal(op, request, expected, actual)
                 return expected
 
-    def _compacted_hash(
-        self, op: Op, request: rpc.HashKVRequest, response: Any, got: Any
-    ) -> None:
-        if request.revision not in self._hashes:
-            self._assert_equal(op, request, response, got)
+    def _check_compacted_hash(self, op: Op, revision: int, actual: Any) -> None:
+        if revision not in self._hashes:
+            self._assert_equal(op, None, errors.COMPACTED, actual)
             return
-        known = self._hashes[request.revision]
+        known = self._hashes[revision]
         if known is None:
-            # With no live keys, only 3.6 computes a compaction hash.
-            return
-        known.header.revision = self.revision
-        allowed = self.differences.compacted_hash(known, self.compacted)
-        again = got != errors.COMPACTED and got.compact_revision == self.compacted
-        if got not in allowed and not (again and request.revision == self.compacted):
-            self._assert_equal(op, request, known, got)
+            return  # With no live keys, only 3.6 computes a compaction hash.
+        self.differences.use("hash at the compact revision")
+        # Compaction hashes are cached for a while. On a miss, the compact revision
+        # itself is rehashed, and older revisions are rejected.
+        if actual == errors.COMPACTED:
+            is_miss = revision != self.compacted
+        else:
+            is_miss = revision == self.compacted == actual.compact_revision
+        if not is_miss:
+            known.header.revision = self.revision
+            self._assert_equal(op, None, known, actual)
 
-    def _track_state(self, op: Unary, got: Any) -> None:
-        if isinstance(got, ApiError) or op.name in READS:
+    def _track_state(self, op: Unary, actual: Any) -> None:
+        if isinstance(actual, ApiError) or op.name in READS:
             return
-        if got.header.revision > self.revision:
-            self.revision = got.header.revision
-            self._unsettled = True
+        if actual.header.revision > self.revision:
+            self.revision = actual.header.revision
+            self._needs_barrier = True
         if isinstance(op.request, rpc.CompactionRequest):
             self.compacted = op.request.revision
         if isinstance(op.request, rpc.AlarmRequest) and op.request.action:
             self.differences.no_space = op.request.action == op.request.ACTIVATE
 
     async def _range_stream(self, op: RangeStream) -> None:
-        request = op.request
-        assert isinstance(request, rpc.RangeRequest)
-        plain_request = rpc.RangeRequest()
-        plain_request.CopyFrom(request)
-        plain_request.ClearField("sort_order")
-        plain_request.ClearField("sort_target")
-        response = normalize(await self.etcd.call("Range", plain_request))
-        got = normalize(await self.revstore.range_stream(request))
-        expected = self.differences.range_stream(request, response)
-        self._assert_equal(op, plain_request, expected, got)
+        unsorted = copy(op.request)
+        unsorted.ClearField("sort_order")
+        unsorted.ClearField("sort_target")
+        response = await self.etcd.call("Range", unsorted)
+        actual = await self.revstore.range_stream(op.request)
+        expected = self.differences.range_stream(op.request, response)
+        self._assert_equal(op, unsorted, expected, actual)
 
     async def _keep_alive(self, op: KeepAlive) -> None:
-        responses = await asyncio.gather(
-            *(side.keep_alive(op.leases) for side in self._sides)
-        )
-        for expected, got in zip(*responses, strict=True):
-            self._assert_equal(op, None, normalize(expected), normalize(got))
+        responses = [await side.keep_alive(op.leases) for side in self._sides]
+        for expected, actual in zip(*responses, strict=True):
+            self._assert_equal(op, None, expected, actual)
 
-    async def _chosen_lease(self, op: ChosenLease) -> None:
-        seen = await asyncio.gather(
-            *(self._use_chosen_lease(side, op.ttl) for side in self._sides)
-        )
-        if seen[0] != seen[1]:
-            raise MismatchError(op, f"  etcd:     {seen[0]}\n  revstore: {seen[1]}")
-
-    async def _use_chosen_lease(self, side: Side, ttl: int) -> list[str]:
+    async def _use_lease(self, side: Side, ttl: int) -> list[str]:
         """Grant, use and revoke a lease; return the results without its id."""
-        granted: Any = normalize(
-            await side.call("LeaseGrant", rpc.LeaseGrantRequest(TTL=ttl))
-        )
+        granted = await side.call("LeaseGrant", rpc.LeaseGrantRequest(TTL=ttl))
         assert not isinstance(granted, ApiError), granted
         lease = granted.ID
         alive = (await side.keep_alive((lease,)))[0]
-        listed: Any = await side.call("LeaseLeases", rpc.LeaseLeasesRequest())
+        listed = await side.call("LeaseLeases", rpc.LeaseLeasesRequest())
         ids = {status.ID for status in listed.leases}
         revoked = await side.call("LeaseRevoke", rpc.LeaseRevokeRequest(ID=lease))
         again = await side.call("LeaseRevoke", rpc.LeaseRevokeRequest(ID=lease))
@@ -262,51 +244,33 @@ class Runner:
         ]
 
     async def _watch(self, op: Watch) -> None:
-        kind = op.request.WhichOneof("request_union")
-        if kind != "progress_request":
-            if kind == "cancel_request":
-                await self.barrier(op)
-            if self._names_ended_watch(op):
-                self.differences.use("id of an ended watch")
-                return
-        tapes = [await side.tape(op.stream) for side in self._sides]
-        if kind == "create_request":
-            await self._create(op, tapes)
-        elif kind == "cancel_request":
-            await self._cancel(op, tapes)
+        request, kind = op.request, op.request.WhichOneof("request_union")
+        if kind == "cancel_request":
+            await self.barrier(op)
+        streams = [await side.watch(op.stream) for side in self._sides]
+        compacted = {item.watch_id for item in streams[0].records if item.compacted}
+        watch_id = request.create_request.watch_id or request.cancel_request.watch_id
+        if kind == "progress_request":
+            await self.barrier(op, only=op.stream)
+        elif watch_id in compacted:
+            self.differences.use("watch id reuse")
+        elif kind == "create_request":
+            await self._create(op, streams)
         else:
+            for stream in streams:
+                await stream.send(request)
+            self._needs_barrier = True
             await self.barrier(op, only=op.stream)
 
-    def _names_ended_watch(self, op: Watch) -> bool:
-        """Return whether the request refers to a watcher canceled by compaction."""
-        tape = self.etcd.tapes.get(op.stream)
-        if tape is None:
-            return False
-        ended = {record.watch_id for record in tape.records if record.compacted}
-        request = op.request
-        return (
-            request.create_request.watch_id or request.cancel_request.watch_id
-        ) in ended
-
-    async def _create(self, op: Watch, tapes: list[WatchTape]) -> None:
-        counts = [len(tape.records) + 1 for tape in tapes]
-        assert counts[0] == counts[1]
+    async def _create(self, op: Watch, streams: list[WatchRecorder]) -> None:
         start = op.request.create_request.start_revision
         self._starts.setdefault(op.stream, []).append((start, self.compacted))
-        for tape, count in zip(tapes, counts, strict=True):
-            await tape.send(op.request)
-            await until(
-                lambda tape=tape, count=count: len(tape.records) >= count,  # type: ignore[misc]  # bound now
-                f"created for {op}",
-                tape,
-            )
-        left, right = (tape.records[-1].control[0] for tape in tapes)
-        self._assert_equal(op, None, normalize(left), normalize(right))
-        self._unsettled = True
+        left, right = [await stream.create(op.request) for stream in streams]
+        self._assert_equal(op, None, left.control[0], right.control[0])
+        self._needs_barrier = True
         self._lagging = self._lagging or 0 < start <= self.revision
         if 0 < start < self.compacted:
-            records = [tape.records[-1] for tape in tapes]
-            await until(lambda: all(r.ended for r in records), f"end of {op}", *tapes)
+            await until(lambda: left.canceled and right.canceled, f"{op}", *streams)
 
     async def _let_etcd_catch_up(self) -> None:
         """Wait until etcd's watchers have read the history they requested.
@@ -318,149 +282,76 @@ class Runner:
         if not self._lagging:
             return
         self._lagging = False
-        create = rpc.WatchCreateRequest(key=b"\0", range_end=b"\0", start_revision=1)
-        tape = await WatchTape.open(self.etcd.client, "etcd")
-        try:
-            await tape.send(rpc.WatchRequest(create_request=create))
-            await until(
-                lambda: any(r.events or r.ended for r in tape.records),
-                "history",
-                tape,
-            )
-        finally:
-            await tape.close()
-
-    async def _cancel(self, op: Watch, tapes: list[WatchTape]) -> None:
-        """Cancel, then use a progress request to check nothing else arrived."""
-        for tape in tapes:
-            await tape.send(op.request)
-        self._unsettled = True
-        await self.barrier(op, only=op.stream)
+        request = create_watch(key=b"\0", range_end=b"\0", start_revision=1)
+        stream = await self.etcd.watch(SCRATCH_STREAM)
+        record = await stream.create(request)
+        await until(lambda: record.events or record.canceled, "history", stream)
+        await self.etcd.close_watch(SCRATCH_STREAM)
 
     async def _negative_watch(self, op: NegativeWatch) -> None:
-        tape = await WatchTape.open(self.revstore.client, "revstore")
-        try:
-            await tape.send(op.request)
-            await until(lambda: bool(tape.records), f"a response to {op}", tape)
-            got = normalize(tape.records[0].control[0])
-        finally:
-            await tape.close()
+        stream = await self.revstore.watch(SCRATCH_STREAM)
+        actual = (await stream.create(op.request)).control[0]
+        await self.revstore.close_watch(SCRATCH_STREAM)
         reason = "etcdserver: mvcc: required revision has been compacted"
         expected = rpc.WatchResponse(
             watch_id=-1, created=True, canceled=True, cancel_reason=reason
         )
         expected.header.revision = self.revision
         self.differences.use("negative watch")
-        self._assert_equal(op, None, expected, got)
-
-    async def _close_watches(self, op: CloseWatches) -> None:
-        await self.barrier(op)
-        for side in self._sides:
-            tape = side.tapes.pop(op.stream, None)
-            if tape is not None:
-                await tape.close()
-        self._starts.pop(op.stream, None)
+        self._assert_equal(op, None, expected, actual)
 
     async def _restart(self, op: Restart) -> None:
         await self.barrier(op)
-        await self._commit_in_etcd()
+        # Hash makes etcd commit its state. Otherwise 3.4.23 would reapply the entries
+        # since the last key change against newer leases, and a put that was rejected
+        # for a missing lease could succeed.
+        await self.etcd.call("Hash", rpc.HashRequest())
         self._starts.clear()
         await asyncio.gather(*(side.restart(kill=op.kill) for side in self._sides))
 
-    async def _commit_in_etcd(self) -> None:
-        """Force etcd to commit its applied state, a side effect of the Hash call.
-
-        After a restart, 3.4.23 reapplies the entries that follow the last successful
-        key change, against newer leases. A put that was rejected for a missing lease
-        can then succeed.
-        """
-        await self.etcd.client.unary("/etcdserverpb.Maintenance/Hash", b"")
-
-    async def _compare_history(self, op: CompareHistory) -> None:
-        """Compare HashKV at every revision after the compact revision."""
-        for revision in range(max(self.compacted + 1, 1), self.revision + 1):
-            request = rpc.HashKVRequest(revision=revision)
-            read = Unary("HashKV", request)
-            self._reads.append((op, asyncio.create_task(self._unary(read))))
-            if len(self._reads) >= 16:
-                await self.settle_reads()
-        await self.settle_reads()
-
     async def barrier(self, op: Op, only: int | None = None) -> None:
         """Compare the messages received so far on one or all watch streams."""
-        if only is None and not self._unsettled:
+        if only is None and not self._needs_barrier:
             return
-        await self.settle_reads()
-        for stream in sorted(self.etcd.tapes):
+        await self._drain_reads()
+        for stream in sorted(self.etcd.streams):
             if only in (None, stream):
-                await self._settle_stream(op, stream)
+                await self._compare_stream(op, stream)
         if only is None:
-            self._unsettled = False
+            self._needs_barrier = False
 
-    async def _settle_stream(self, op: Op, stream: int) -> None:
-        etcd, revstore = (side.tapes[stream] for side in self._sides)
-        promised: list[list[Any]] | None = None
-        if self._waits_for_future(stream, revstore):
-            self.differences.use("progress beside a future watch")
+    async def _compare_stream(self, op: Op, stream: int) -> None:
+        etcd, revstore = (side.streams[stream] for side in self._sides)
+        starts = self._starts.get(stream, [])
+
+        def messages(recorder: WatchRecorder) -> list[list[Any]]:
+            return [
+                list(map(normalize, record.control))
+                + self.differences.history_from(*start, record.events)
+                for record, start in zip(recorder.records, starts, strict=True)
+            ]
+
+        at_progress = None
+        if any(
+            start > self.revision + 1 and not record.canceled
+            for record, (start, _) in zip(revstore.records, starts, strict=True)
+        ):
+            self.differences.use("progress with a future watch")
         else:
-            await self._progress(op, etcd, revstore)
-            promised = self._stream_messages(stream, revstore)
+            progress = await etcd.request_progress(), await revstore.request_progress()
+            self._assert_equal(op, None, *progress)
+            at_progress = messages(revstore)  # It must have sent every event by now.
 
         def expected() -> list[list[Any]]:
-            return (
-                self._stream_messages(stream, revstore)
-                if promised is None
-                else promised
-            )
+            return messages(revstore) if at_progress is None else at_progress
 
         try:
-            await until(
-                lambda: self._stream_messages(stream, etcd) == expected(),
-                f"equal watches for {op}",
-                etcd,
-                revstore,
-            )
+            await until(lambda: messages(etcd) == expected(), f"{op}", etcd, revstore)
         except TimeoutError:
-            detail = _first_difference(self._stream_messages(stream, etcd), expected())
+            detail = _first_difference(messages(etcd), expected())
             raise MismatchError(op, f"  on stream {stream}, {detail}") from None
-        problems = [p for record in revstore.records for p in record.problems]
-        if problems:
+        if problems := [text for item in revstore.records for text in item.problems]:
             raise MismatchError(op, f"  revstore on stream {stream}: {problems}")
-
-    def _waits_for_future(self, stream: int, tape: WatchTape) -> bool:
-        """Return whether an active watcher starts at a future revision."""
-        starts = self._starts.get(stream, [])
-        return any(
-            start > self.revision + 1 and not record.ended
-            for record, (start, _) in zip(tape.records, starts, strict=True)
-        )
-
-    async def _progress(self, op: Op, etcd: WatchTape, revstore: WatchTape) -> None:
-        """Request progress from both servers; revstore has then sent every event."""
-        responses = []
-        for tape in (etcd, revstore):
-            count = len(tape.progress) + 1
-            await tape.send(PROGRESS)
-            await until(
-                lambda tape=tape, count=count: len(tape.progress) >= count,  # type: ignore[misc]  # bound now
-                f"progress for {op}",
-                tape,
-            )
-            responses.append(normalize(tape.progress[-1]))
-        self._assert_equal(op, None, *responses)
-
-    def _stream_messages(self, stream: int, tape: WatchTape) -> list[list[Any]]:
-        return [
-            self._watcher_messages(stream, index, r)
-            for index, r in enumerate(tape.records)
-        ]
-
-    def _watcher_messages(self, stream: int, index: int, record: Record) -> list[Any]:
-        """A record in comparable form."""
-        start, compacted = self._starts[stream][index]
-        events = self.differences.history_from(start, compacted, record.events)
-        control = [normalize(response) for response in record.control]
-        return [*control, *events]
 
 
 def _first_difference(received: list[list[Any]], expected: list[list[Any]]) -> str:
@@ -468,11 +359,5 @@ def _first_difference(received: list[list[Any]], expected: list[list[Any]]) -> s
     for number, pair in enumerate(zip(received, expected, strict=False)):
         for position, (left, right) in enumerate(zip_longest(*pair)):
             if left != right:
-                texts = [
-                    line(message) if message else "nothing" for message in (left, right)
-                ]
-                return (
-                    f"watcher {number}, message {position}:\n"
-                    f"  etcd:     {texts[0]}\n  revstore: {texts[1]}"
-                )
+                return f"watcher {number}, message {position}:\n{describe(left, right)}"
     return f"{len(received)} watchers in etcd, {len(expected)} in revstore"

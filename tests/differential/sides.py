@@ -1,4 +1,4 @@
-"""A uniform client for either server of a differential run."""
+"""A client for either server in a differential run."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from revstore.errors import ApiError
 from revstore.proto import rpc_pb2 as rpc
 from revstore_grpcio.client import GrpcioClient
 from tests.differential.ops import UNARY
-from tests.differential.tapes import WatchTape
+from tests.differential.recorder import WatchRecorder
 from tests.support.etcd import EtcdProcess
 from tests.support.server import ServerProcess
 
-CALL_S = 60.0
+TIMEOUT_S = 60.0
 KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
 RANGE_STREAM = "/etcdserverpb.KV/RangeStream"
 NO_RESPONSE_CODES = {4, 14}
@@ -29,13 +29,12 @@ class Side:
         self.process = process
         self.name = "etcd" if isinstance(process, EtcdProcess) else "revstore"
         self.client = GrpcioClient(process.url)
-        self.tapes: dict[int, WatchTape] = {}
+        self.streams: dict[int, WatchRecorder] = {}
 
     async def close(self) -> None:
         """Close the watch streams and the connection."""
-        for tape in self.tapes.values():
-            await tape.close()
-        self.tapes.clear()
+        for number in list(self.streams):
+            await self.close_watch(number)
         await self.client.close()
 
     async def restart(self, *, kill: bool) -> None:
@@ -44,30 +43,29 @@ class Side:
         await asyncio.to_thread(self.process.restart, kill=kill)
         self.client = GrpcioClient(self.process.url)
 
-    async def call(self, name: str, request: Message) -> Message | ApiError:
-        """Make a unary call and return its response or error.
-
-        Raises:
-            ConnectionError: the server did not respond.
-        """
+    async def call(self, name: str, request: Message) -> Any:
+        """Return a unary call's response or error. Raises: ConnectionError."""
         path, _, response = UNARY[name]
         try:
             raw = await self.client.unary(
-                path, request.SerializeToString(), timeout_s=CALL_S
+                path, request.SerializeToString(), timeout_s=TIMEOUT_S
             )
         except ApiError as error:
             if error.code in NO_RESPONSE_CODES:
                 log = self.process.log_text[-3000:]
                 raise ConnectionError(f"{path}: {error}\n{log}") from error
             return error
-        parsed: Message = response.FromString(raw)
-        return parsed
+        return response.FromString(raw)
 
-    async def tape(self, stream: int) -> WatchTape:
+    async def watch(self, stream: int) -> WatchRecorder:
         """Return the given watch stream, opening it on first use."""
-        if stream not in self.tapes:
-            self.tapes[stream] = await WatchTape.open(self.client, self.name)
-        return self.tapes[stream]
+        if stream not in self.streams:
+            self.streams[stream] = await WatchRecorder.open(self.client, self.name)
+        return self.streams[stream]
+
+    async def close_watch(self, stream: int) -> None:
+        if stream in self.streams:
+            await self.streams.pop(stream).close()
 
     async def keep_alive(self, leases: tuple[int, ...]) -> list[Any]:
         """Renew the leases on one stream and return the responses."""
@@ -76,23 +74,23 @@ class Side:
         for lease in leases:
             request = rpc.LeaseKeepAliveRequest(ID=lease)
             await stream.send(request.SerializeToString())
-            async with asyncio.timeout(CALL_S):
+            async with asyncio.timeout(TIMEOUT_S):
                 message = await stream.receive()
             assert message is not None, "the keep-alive stream ended early"
             responses.append(rpc.LeaseKeepAliveResponse.FromString(message))
         await stream.half_close()
-        async with asyncio.timeout(CALL_S):
+        async with asyncio.timeout(TIMEOUT_S):
             assert await stream.receive() is None, "unexpected extra response"
         return responses
 
     async def range_stream(self, request: Message) -> Message | ApiError:
-        """A streamed range, its messages merged into one."""
+        """Call RangeStream and merge its responses."""
         stream = await self.client.server_stream(
             RANGE_STREAM, request.SerializeToString()
         )
         merged = rpc.RangeResponse()
         try:
-            async with asyncio.timeout(CALL_S):
+            async with asyncio.timeout(TIMEOUT_S):
                 while (message := await stream.receive()) is not None:
                     part = rpc.RangeStreamResponse.FromString(message)
                     merged.MergeFrom(part.range_response)

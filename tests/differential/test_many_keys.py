@@ -11,6 +11,7 @@ import pytest
 from revstore.proto import rpc_pb2 as rpc
 from tests.differential.harness import Run, get_seed
 from tests.differential.ops import (
+    PROGRESS,
     TXN_OPS_MAX,
     CompareHistory,
     Op,
@@ -18,6 +19,7 @@ from tests.differential.ops import (
     Restart,
     Unary,
     Watch,
+    create_watch,
 )
 from tests.support.etcd import ETCD, NO_ETCD
 
@@ -26,7 +28,6 @@ RANGES = 150
 
 
 def key(number: int) -> bytes:
-    """Return a key that sorts by ``number``."""
     return b"n%06d" % number
 
 
@@ -42,8 +43,7 @@ def load(random: Random) -> Iterator[Op]:
         yield Unary("Txn", request)
 
 
-def wide_range(random: Random, head: int) -> rpc.RangeRequest:
-    """A wide range."""
+def wide_range(random: Random, revision: int) -> rpc.RangeRequest:
     request = rpc.RangeRequest(
         key=key(random.randrange(KEYS // 3)),
         range_end=random.choice([b"\0", key(random.randrange(KEYS // 2, KEYS)), b"o"]),
@@ -54,25 +54,21 @@ def wide_range(random: Random, head: int) -> rpc.RangeRequest:
     if random.random() < 0.5:
         request.limit = random.choice([1, 999, 1000, 1001, 2000, KEYS])
     if random.random() < 0.5:
-        request.revision = random.randint(2, head)
+        request.revision = random.randint(2, revision)
     if random.random() < 0.3:
         request.sort_target = rpc.RangeRequest.KEY
-        request.sort_order = random.choice(
-            [rpc.RangeRequest.ASCEND, rpc.RangeRequest.DESCEND]
-        )
+        request.sort_order = random.choice([request.ASCEND, request.DESCEND])
     elif random.random() < 0.3:
-        request.sort_target = random.choice(
-            [rpc.RangeRequest.MOD, rpc.RangeRequest.VALUE]
-        )
+        request.sort_target = random.choice([request.MOD, request.VALUE])
     if random.random() < 0.2:
-        request.min_mod_revision = random.randint(1, head)
+        request.min_mod_revision = random.randint(1, revision)
     return request
 
 
-def ranges(random: Random, head: int) -> Iterator[Op]:
+def ranges(random: Random, revision: int) -> Iterator[Op]:
     """Wide ranges, plain and streamed."""
     for number in range(RANGES):
-        request = wide_range(random, head)
+        request = wide_range(random, revision)
         yield RangeStream(request) if number % 5 == 0 else Unary("Range", request)
 
 
@@ -83,12 +79,9 @@ def session(random: Random) -> Iterator[Op]:
     yield from ranges(random, loaded)
     span = rpc.DeleteRangeRequest(key=key(1000), range_end=key(2500), prev_kv=True)
     yield Unary("DeleteRange", span)
-    history = rpc.WatchCreateRequest(
-        key=b"n", range_end=b"o", start_revision=2, prev_kv=True
-    )
-    yield Watch(0, rpc.WatchRequest(create_request=history))
-    progress = rpc.WatchRequest(progress_request=rpc.WatchProgressRequest())
-    yield Watch(0, progress)
+    history = create_watch(key=b"n", range_end=b"o", start_revision=2, prev_kv=True)
+    yield Watch(0, history)
+    yield Watch(0, PROGRESS)
     yield from ranges(random, loaded + 1)
     yield CompareHistory()
     compact = rpc.CompactionRequest(revision=loaded - 20, physical=True)
@@ -105,9 +98,9 @@ def session(random: Random) -> Iterator[Op]:
 @pytest.mark.slow
 @pytest.mark.skipif(ETCD is None, reason=NO_ETCD)
 @pytest.mark.parametrize("backend", ["memory", "lmdb", "rocksdb"])
-def test_thousands_of_keys_are_read_as_in_etcd(tmp_path: Path, backend: str) -> None:
+def test_many_keys_match_etcd(tmp_path: Path, backend: str) -> None:
     """Ranges, events and hashes over thousands of keys match etcd."""
     seed = get_seed(7)
     run = Run(backend, tmp_path)
     run.replay(list(session(Random(seed))))
-    assert run.reached == KEYS // TXN_OPS_MAX + 3, f"seed {seed}"
+    assert run.final_revision == KEYS // TXN_OPS_MAX + 3, f"seed {seed}"

@@ -7,16 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.differential.harness import (
-    FAILURES,
-    SEED_VARIABLE,
-    Run,
-    count_restarts,
-    differs_again,
-    get_seed,
-    shrink,
-)
-from tests.differential.ops import CloseWatches, Op
+from tests.differential.harness import FAILURES, SEED_VARIABLE, Run, get_seed, shrink
+from tests.differential.ops import CloseWatches, Op, Restart
 from tests.differential.runner import MismatchError
 from tests.differential.sides import Side
 from tests.support.etcd import ETCD, NO_ETCD
@@ -48,8 +40,8 @@ def test_random_operations_match_etcd(
     except FAILURES as error:
         pytest.fail(_report(run, seed, error, long_run), pytrace=False)
     assert len(run.ops) >= count
-    assert run.reached > count // 5
-    assert min(count_restarts(run.ops)) >= 1
+    assert run.final_revision > count // 5
+    assert {op.kill for op in run.ops if isinstance(op, Restart)} == {False, True}
     assert run.differences.used["hash revision"] > count // 50
     unused = run.differences.unused()
     assert not unused, f"seed {seed}: differences not exercised: {unused}"
@@ -61,10 +53,7 @@ def _report(run: Run, seed: int, error: Exception, long_run: bool) -> str:
         f"{SEED_VARIABLE}={seed} pytest -n 0 {__name__.replace('.', '/')}.py"
         f" -k '{run.backend} and 1'{option}"
     )
-    kept = run.ops
-    if long_run:
-        differs = differs_again(run.backend, run.folder)
-        kept = shrink(run.ops, differs, SHRINK_RUNS)
+    kept = shrink(run.ops, run.reproduces, SHRINK_RUNS) if long_run else run.ops
     tail = "\n".join(str(op) for op in kept[-60:])
     return (
         f"operation {len(run.ops)} of seed {seed} differs; rerun with\n  {command}\n"
@@ -91,10 +80,10 @@ def test_wrong_response_is_detected(
     run = Run("memory", tmp_path)
     with pytest.raises(MismatchError, match="deleted: "):
         run.generate(1, 500, 0)
-    assert str(run.ops[-1]).startswith("DeleteRange")
+    assert str(run.ops[-1]).startswith("Unary DeleteRange")
 
 
-def test_a_failing_list_is_shrunk() -> None:
+def test_shrinking() -> None:
     """A failure that needs two operations shrinks to exactly those two."""
     ops: list[Op] = [CloseWatches(number) for number in range(100)]
 

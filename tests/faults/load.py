@@ -6,7 +6,7 @@ Invariants:
    another member. The outcome of a request without a response stays unknown.
 2. A watcher resumes on any member after the last revision it saw. Its events must add
    up to the complete history since its start.
-3. Any error that ``is_expected`` does not accept fails the test.
+3. Any error that a fault cannot legitimately cause fails the test.
 """
 
 from __future__ import annotations
@@ -15,7 +15,6 @@ import asyncio
 import time
 from collections import Counter
 from collections.abc import Sequence
-from contextlib import suppress
 from random import Random
 
 import msgspec
@@ -33,7 +32,7 @@ WATCH = "/etcdserverpb.Watch/Watch"
 PREFIX, PREFIX_END = b"k/", b"k0"
 TIMEOUT_S = 3.0
 PAUSE_S = 0.02
-AFTER_FAILURE_S = 0.05
+BACKOFF_S = 0.05
 GROUPS, GROUP_KEYS = 4, 4
 EXPECTED_CODES = frozenset({errors.Code.UNAVAILABLE, errors.Code.DEADLINE_EXCEEDED})
 
@@ -44,23 +43,24 @@ class Change(msgspec.Struct, frozen=True, gc=False):
     revision: int
     key: bytes
     value: bytes | None
-    """None: deleted."""
+    """None for a deletion."""
 
 
-def is_expected(error: ApiError) -> bool:
-    """Return whether an error is one that a fault may legitimately cause."""
-    return error.code in EXPECTED_CODES or error.message in REJECTED
-
-
-def change_of(event: kv_pb2.Event) -> Change:
-    """Convert an API event to a ``Change``."""
+def to_change(event: kv_pb2.Event) -> Change:
     deleted = event.type == kv_pb2.Event.DELETE
     value = None if deleted else event.kv.value
     return Change(event.kv.mod_revision, event.kv.key, value)
 
 
+def watch_request(revision: int) -> bytes:
+    create = rpc_pb2.WatchCreateRequest(
+        key=PREFIX, range_end=PREFIX_END, start_revision=revision, progress_notify=True
+    )
+    return rpc_pb2.WatchRequest(create_request=create).SerializeToString()
+
+
 class Load:
-    """All clients of one run."""
+    """The clients and watchers in one run."""
 
     def __init__(self, urls: Sequence[str], seed: int) -> None:
         self.urls = list(urls)
@@ -68,9 +68,9 @@ class Load:
         self.seed = seed
         self.plugins = PluginManager()
         self.operations: list[Operation] = []
-        self.figures: Counter[str] = Counter()
+        self.counts: Counter[str] = Counter()
         self.failures: Counter[str] = Counter()
-        self.dishonest: list[str] = []
+        self.unexpected: list[str] = []
         self.watchers = [Watcher(self, number) for number in range(3)]
         self.stopping = False
         self._clients = [Client(self, number) for number in range(8)]
@@ -81,11 +81,8 @@ class Load:
         return Random(f"{self.seed}/{name}")
 
     def open(self, url: str) -> Channel:
-        """A channel to a member."""
-        scheme = url.partition(":")[0]
-        transport = self.plugins.make_transport(
-            "tcp" if scheme == "tcp" else "grpcio", {}
-        )
+        name = "tcp" if url.startswith("tcp:") else "grpcio"
+        transport = self.plugins.make_transport(name, {})
         return transport.open_channel(url, ChannelOptions(connect_timeout_s=1.0))
 
     def start(self) -> None:
@@ -96,18 +93,18 @@ class Load:
 
     async def wait_for_successes(self, count: int, timeout_s: float = 120.0) -> None:
         """Wait for ``count`` more successful requests. Raises: TimeoutError."""
-        goal = self.figures["answered"] + count
+        goal = self.counts["succeeded"] + count
         async with asyncio.timeout(timeout_s):
-            while self.figures["answered"] < goal:
-                await self.look()
+            while self.counts["succeeded"] < goal:
+                await self.poll()
 
-    async def attempted(self, count: int) -> None:
+    async def wait_for_attempts(self, count: int) -> None:
         """Wait for ``count`` more requests to succeed or fail."""
-        goal = self.figures["ended"] + count
-        while self.figures["ended"] < goal:
-            await self.look()
+        goal = self.counts["attempted"] + count
+        while self.counts["attempted"] < goal:
+            await self.poll()
 
-    async def look(self) -> None:
+    async def poll(self) -> None:
         """Re-raise any task failure, then sleep briefly."""
         for task in self._tasks:
             if task.done():
@@ -122,20 +119,21 @@ class Load:
 
     async def close(self) -> None:
         """Cancel all remaining tasks."""
+        self.stopping = True
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    def failed(self, error: ApiError, method: str) -> None:
-        """Record a failure, noting whether it was expected (rule 3)."""
+    def record_failure(self, error: ApiError, method: str) -> None:
+        """Record a failure, noting whether it was expected (invariant 3)."""
         text = f"{method}: {error.code} {error.message}"
         self.failures[text[:100]] += 1
-        if not is_expected(error):
-            self.dishonest.append(text)
+        if error.code not in EXPECTED_CODES and error.message not in REJECTED:
+            self.unexpected.append(text)
 
 
 class Client:
-    """One client of the key-value API."""
+    """A key-value client."""
 
     def __init__(self, load: Load, number: int) -> None:
         self._load = load
@@ -146,21 +144,14 @@ class Client:
 
     async def run(self) -> None:
         """Send requests until the load stops."""
-        channel: Channel | None = None
-        url = ""
-        try:
-            while not self._load.stopping:
-                if channel is None:
-                    url = self._random.choice(self._load.urls)
-                    channel = self._load.open(url)
-                if not await self._send(channel, url):
-                    await channel.close()
-                    channel = None
-                    await asyncio.sleep(AFTER_FAILURE_S)
-                await asyncio.sleep(self._random.expovariate(1 / PAUSE_S))
-        finally:
-            if channel is not None:
-                await channel.close()
+        load = self._load
+        while not load.stopping:
+            url = self._random.choice(load.urls)
+            async with load.open(url) as channel:
+                while not load.stopping and await self._send(channel, url):
+                    think_s = self._random.expovariate(1 / PAUSE_S)
+                    await asyncio.sleep(think_s)
+            await asyncio.sleep(BACKOFF_S)
 
     async def _send(self, channel: Channel, url: str) -> bool:
         load, requests = self._load, self._requests
@@ -168,55 +159,44 @@ class Client:
         try:
             response = await channel.unary(KV + method, request, timeout_s=TIMEOUT_S)
         except ApiError as error:
-            load.failed(error, method)
+            load.record_failure(error, method)
             if not isinstance(error, NotSent) and error.message not in REJECTED:
-                load.figures["unknown"] += 1
+                load.counts["unknown"] += 1
                 if operation.writes():
                     load.operations.append(operation)
             return False
         finally:
-            load.figures["ended"] += 1
-        load.figures["answered"] += 1
+            load.counts["attempted"] += 1
+        load.counts["succeeded"] += 1
         load.operations.append(requests.finish(operation, method, response, url))
         return True
 
 
 class Watcher:
-    """One watcher of all keys."""
+    """Watches all keys, switching members now and then."""
 
     def __init__(self, load: Load, number: int) -> None:
         self._load = load
         self._random = load.random(f"watcher {number}")
         self.changes: list[Change] = []
-        self.seen_to = 0
+        self.last_revision = 0
         """Every change up to this revision is in ``changes``."""
-        self.begins_at = 1
 
     async def run(self) -> None:
-        """Watch until cancelled."""
+        """Watch until canceled."""
         while True:
-            channel = self._load.open(self._random.choice(self._load.urls))
+            url = self._random.choice(self._load.urls)
             try:
-                await self._watch(channel)
+                async with self._load.open(url) as channel:
+                    await self._watch(channel)
             except ApiError as error:
-                self._load.failed(error, "Watch")
-            finally:
-                with suppress(ApiError):
-                    await channel.close()
-            await asyncio.sleep(AFTER_FAILURE_S)
+                self._load.record_failure(error, "Watch")
+            await asyncio.sleep(BACKOFF_S)
 
     async def _watch(self, channel: Channel) -> None:
         stream = await channel.bidi_stream(WATCH, {"hasleader": "true"})
-        create = rpc_pb2.WatchCreateRequest(
-            key=PREFIX,
-            range_end=PREFIX_END,
-            start_revision=max(self.seen_to + 1, self.begins_at),
-            progress_notify=True,
-        )
-        request = rpc_pb2.WatchRequest(create_request=create)
-        await stream.send(request.SerializeToString())
-        left = self._random.randrange(20, 400)
-        while left > 0:
+        await stream.send(watch_request(self.last_revision + 1))
+        for _ in range(self._random.randrange(20, 400)):
             message = await asyncio.wait_for(stream.receive(), 30.0)
             if message is None:
                 return
@@ -225,12 +205,9 @@ class Watcher:
             if response.canceled:
                 raise ApiError(errors.Code.UNAVAILABLE, response.cancel_reason)
             for event in response.events:
-                change = change_of(event)
-                assert change.revision > self.seen_to, (
-                    f"revision {change.revision} after all up to {self.seen_to}"
-                )
+                change = to_change(event)
+                assert change.revision > self.last_revision, f"{change} was repeated"
                 self.changes.append(change)
             if response.events:
-                self.seen_to = self.changes[-1].revision
-            left -= 1
+                self.last_revision = self.changes[-1].revision
         await stream.cancel()

@@ -8,6 +8,7 @@ import shutil
 import signal
 import subprocess
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 
@@ -18,16 +19,14 @@ from tests.support.namespaces import Network
 SLOW_SYNC_US = 300_000
 
 
+@dataclass
 class Nemesis:
     """Injects faults into a cluster under load."""
 
-    def __init__(
-        self, cluster: Cluster, load: Load, random: Random, network: Network | None
-    ) -> None:
-        self.cluster = cluster
-        self.load = load
-        self.random = random
-        self._network = network
+    cluster: Cluster
+    load: Load
+    random: Random
+    _network: Network | None
 
     @property
     def network(self) -> Network:
@@ -36,7 +35,6 @@ class Nemesis:
         return self._network
 
     async def leader(self) -> MemberProcess:
-        """Return the current leader."""
         return await asyncio.to_thread(self.cluster.leader)
 
     async def follower(self) -> MemberProcess:
@@ -44,14 +42,12 @@ class Nemesis:
         followers = await asyncio.to_thread(self.cluster.followers)
         return self.random.choice(followers)
 
-    def others(self, member: MemberProcess) -> list[MemberProcess]:
-        """Return all other members."""
-        return [peer for peer in self.cluster.members.values() if peer is not member]
-
-    async def restart(self, member: MemberProcess) -> None:
-        """Restart a stopped member and wait until it is ready."""
-        member.spawn()
-        await asyncio.to_thread(self.cluster.await_ready, member)
+    async def restart(self, *members: MemberProcess) -> None:
+        """Restart stopped members and wait until they are ready."""
+        for member in members:
+            member.spawn()
+        for member in members:
+            await asyncio.to_thread(self.cluster.await_ready, member)
 
     # ----- faults
 
@@ -74,11 +70,8 @@ class Nemesis:
         members = list(self.cluster.members.values())
         for member in members:
             member.kill()
-        await self.load.attempted(5)
-        for member in members:
-            member.spawn()
-        for member in members:
-            await asyncio.to_thread(self.cluster.await_ready, member)
+        await self.load.wait_for_attempts(5)
+        await self.restart(*members)
 
     async def pause_leader(self) -> None:
         """SIGSTOP the leader until a new leader is serving, then resume it."""
@@ -91,31 +84,24 @@ class Nemesis:
         await self.load.wait_for_successes(60)
 
     async def partition_leader(self) -> None:
-        """Cut the leader off from the other members, not from its clients."""
-        member = await self.leader()
-        await self._cut_both_ways(member)
+        await self._isolate(await self.leader(), inbound=True, outbound=True)
 
     async def partition_follower(self) -> None:
-        """Cut a follower off from the other members, not from its clients."""
-        member = await self.follower()
-        await self._cut_both_ways(member)
-
-    async def _cut_both_ways(self, member: MemberProcess) -> None:
-        pairs = [(member.host, peer.host) for peer in self.others(member)]
-        pairs += [(target, source) for source, target in pairs]
-        await self._blocked(pairs)
+        await self._isolate(await self.follower(), inbound=True, outbound=True)
 
     async def one_way_out(self) -> None:
-        """Drop packets from the leader to its peers."""
-        member = await self.leader()
-        await self._blocked([(member.host, peer.host) for peer in self.others(member)])
+        await self._isolate(await self.leader(), inbound=False, outbound=True)
 
     async def one_way_in(self) -> None:
-        """Drop packets to the leader from its peers."""
-        member = await self.leader()
-        await self._blocked([(peer.host, member.host) for peer in self.others(member)])
+        await self._isolate(await self.leader(), inbound=True, outbound=False)
 
-    async def _blocked(self, pairs: list[tuple[str, str]]) -> None:
+    async def _isolate(
+        self, member: MemberProcess, *, inbound: bool, outbound: bool
+    ) -> None:
+        """Cut a member off from its peers, but not from its clients."""
+        peers = [peer for peer in self.cluster.members.values() if peer is not member]
+        pairs = [(member.host, peer.host) for peer in peers if outbound]
+        pairs += [(peer.host, member.host) for peer in peers if inbound]
         for source, target in pairs:
             self.network.block(source, target)
         try:
@@ -132,7 +118,7 @@ class Nemesis:
                 self.network.set_forwarding(member.host, False)
                 await asyncio.sleep(0.03 * self.random.random())
                 self.network.set_forwarding(member.host, True)
-                await self.load.attempted(3)
+                await self.load.wait_for_attempts(3)
         await self.load.wait_for_successes(60)
 
     async def slow_disk(self) -> None:
@@ -145,7 +131,7 @@ class Nemesis:
             stderr=subprocess.DEVNULL,
         )
         try:
-            await self.load.attempted(60)
+            await self.load.wait_for_attempts(60)
         finally:
             strace.terminate()
             await strace.wait()
@@ -158,12 +144,9 @@ class Nemesis:
         with filler.open("wb") as file:
             free = shutil.disk_usage(member.data_dir).free
             os.posix_fallocate(file.fileno(), 0, max(free - 64 * 1024, 4096))
-        deadline = asyncio.get_running_loop().time() + 60
-        while member.returncode is None:
-            assert asyncio.get_running_loop().time() < deadline, (
-                "it should have stopped"
-            )
-            await self.load.wait_for_successes(20)
+        async with asyncio.timeout(60):
+            while member.returncode is None:
+                await self.load.wait_for_successes(20)
         assert member.returncode == 1, member.run_log_text[-2000:]
         filler.unlink()
         await self.restart(member)
@@ -194,16 +177,10 @@ NETWORK_FAULTS: tuple[Fault, ...] = (
     Nemesis.one_way_in,
     Nemesis.packet_loss,
 )
-DISK_FAULTS: tuple[Fault, ...] = (Nemesis.slow_disk,)
 
 
 def mount_tmpfs(path: Path, megabytes: int) -> bool:
     """Mount a small tmpfs; return False if that is not permitted."""
     path.mkdir(parents=True, exist_ok=True)
-    size = f"size={megabytes}m"
-    result = subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", size, "none", str(path)],
-        capture_output=True,
-        check=False,
-    )
-    return result.returncode == 0
+    command = ["mount", "-t", "tmpfs", "-o", f"size={megabytes}m", "none", str(path)]
+    return subprocess.run(command, capture_output=True).returncode == 0

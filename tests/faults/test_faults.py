@@ -21,7 +21,6 @@ import pytest
 
 from tests.faults.load import Load
 from tests.faults.nemesis import (
-    DISK_FAULTS,
     NETWORK_FAULTS,
     PROCESS_FAULTS,
     Fault,
@@ -38,10 +37,7 @@ LONG_S = 240.0
 BACKENDS = ("lmdb", "rocksdb", "lmdb")
 
 
-@pytest.fixture
-def seed() -> int:
-    """The seed of a run: ``REVSTORE_FAULT_SEED``, or 1."""
-    return int(os.environ.get("REVSTORE_FAULT_SEED", "1"))
+SEED = int(os.environ.get("REVSTORE_FAULT_SEED", "1"))
 
 
 @pytest.fixture
@@ -55,16 +51,15 @@ def network() -> Iterator[Network]:
 
 async def run_faults(
     cluster: Cluster,
-    network: Network | None,
     faults: Sequence[Fault],
-    seed: int,
     long_s: float,
+    network: Network | None = None,
 ) -> None:
     """Inject every fault once, then random faults until ``long_s`` has passed."""
     members = list(cluster.members.values())
     urls = [m.tcp_url for m in members] + [m.client_url for m in members]
-    load = Load(urls, seed)
-    nemesis = Nemesis(cluster, load, Random(seed), network)
+    load = Load(urls, SEED)
+    nemesis = Nemesis(cluster, load, Random(SEED), network)
     load.start()
     try:
         await load.wait_for_successes(50)
@@ -76,55 +71,42 @@ async def run_faults(
         await load.wait_for_successes(50)
         await verify_history(load)
     finally:
-        load.stopping = True
         await load.close()
 
 
-def test_process_faults(tmp_path: Path, seed: int, long_run: bool) -> None:
+def test_process_faults(tmp_path: Path, long_run: bool) -> None:
     """SIGKILL, SIGSTOP, leadership transfer, and killing all members at once."""
     with Cluster(tmp_path, BACKENDS) as cluster:
         cluster.start()
-        run = run_faults(cluster, None, PROCESS_FAULTS, seed, LONG_S if long_run else 0)
-        asyncio.run(run)
+        asyncio.run(run_faults(cluster, PROCESS_FAULTS, LONG_S * long_run))
 
 
-def test_network_faults(
-    tmp_path: Path, seed: int, long_run: bool, network: Network
-) -> None:
-    """Partitions of leader and follower, one-way partitions, and packet loss."""
+def test_network_faults(tmp_path: Path, long_run: bool, network: Network) -> None:
+    """Leader and follower partitions, one-way partitions, and packet loss."""
     with Cluster(tmp_path, BACKENDS, hosts=network.host) as cluster:
         for member in cluster.members.values():
             member.prefix = network.prefix(member.host)
             member.command = cluster.command(member)
         cluster.start()
-        run = run_faults(
-            cluster, network, NETWORK_FAULTS, seed, LONG_S if long_run else 0
-        )
-        asyncio.run(run)
+        asyncio.run(run_faults(cluster, NETWORK_FAULTS, LONG_S * long_run, network))
 
 
-def test_slow_disk(tmp_path: Path, seed: int, long_run: bool) -> None:
+def test_slow_disk(tmp_path: Path, long_run: bool) -> None:
     """The cluster keeps making progress when syncs are slow."""
     if shutil.which("strace") is None or os.geteuid() != 0:
         pytest.skip("slow syncs need strace and root")
     with Cluster(tmp_path, BACKENDS) as cluster:
         cluster.start()
-        run = run_faults(
-            cluster, None, DISK_FAULTS, seed, LONG_S / 2 if long_run else 0
-        )
-        asyncio.run(run)
+        asyncio.run(run_faults(cluster, [Nemesis.slow_disk], LONG_S / 2 * long_run))
 
 
-def test_full_disk(tmp_path: Path, seed: int, long_run: bool) -> None:
+def test_full_disk(tmp_path: Path, long_run: bool) -> None:
     """A member with a full disk stops without data loss, and recovers given space."""
     with ExitStack() as mounts, Cluster(tmp_path, BACKENDS) as cluster:
         for member in cluster.members.values():
             if not mount_tmpfs(member.data_dir, 160):
-                pytest.skip("small file systems need root")
+                pytest.skip("mounting a tmpfs needs root")
             unmount = ["umount", "-l", str(member.data_dir)]
             mounts.callback(subprocess.run, unmount, check=True)
         cluster.start()
-        faults = (Nemesis.full_disk,)
-        asyncio.run(
-            run_faults(cluster, None, faults, seed, LONG_S / 4 if long_run else 0)
-        )
+        asyncio.run(run_faults(cluster, [Nemesis.full_disk], LONG_S / 4 * long_run))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from contextlib import suppress
 from pathlib import Path
 
@@ -14,6 +15,9 @@ from tests.support.cluster import Cluster, MemberProcess
 from tests.support.process import wait_for
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow, pytest.mark.timeout(300)]
+
+EXPECTED_READ_ERRORS = re.compile("leader|connect|stopped|lost|closed|learner|server")
+"""Caused by a leader change or a departing member. Writes may also time out."""
 
 
 def replace(cluster: Cluster, old: MemberProcess, name: str) -> MemberProcess:
@@ -51,7 +55,6 @@ async def roll(cluster: Cluster) -> Load:
             await load.wait_for_successes(100)
         await verify_history(load)
     finally:
-        load.stopping = True
         await load.close()
     return load
 
@@ -65,19 +68,4 @@ def test_every_member_is_replaced_under_load(tmp_path: Path) -> None:
         assert len(cluster.members) == 3
         for text in load.failures:
             if text.startswith("Range"):
-                assert any(word in text for word in EXPECTED_ERROR_WORDS), text
-
-
-EXPECTED_ERROR_WORDS = (
-    "leader",
-    "connect",
-    "stopped",
-    "lost",
-    "closed",
-    "learner",
-    "server",
-)
-"""Words in read errors caused by a leader change or a departing member.
-
-A write in flight to the old leader may also time out.
-"""
+                assert EXPECTED_READ_ERRORS.search(text), text

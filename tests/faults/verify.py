@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
+from google.protobuf.message import Message
+
 from revstore.errors import ApiError
-from revstore.interfaces.channel import Channel
 from revstore.proto import rpc_pb2
 from revstore_sim.linearizability import check, partitions
 from tests.faults.load import (
@@ -16,7 +17,8 @@ from tests.faults.load import (
     WATCH,
     Change,
     Load,
-    change_of,
+    to_change,
+    watch_request,
 )
 
 HASH = "/etcdserverpb.Maintenance/HashKV"
@@ -27,9 +29,10 @@ SETTLE_TIMEOUT_S = 60.0
 async def verify_history(load: Load) -> None:
     """Stop the load and run all checks. Raises: AssertionError."""
     await load.stop()
-    replay = f"(seed {load.seed}, {dict(load.figures)}, failures {dict(load.failures)})"
-    assert not load.dishonest, f"unexpected errors: {load.dishonest[:5]} {replay}"
-    revision = await _revision(load)
+    replay = f"(seed {load.seed}, {dict(load.counts)}, failures {dict(load.failures)})"
+    assert not load.unexpected, f"unexpected errors: {load.unexpected[:5]} {replay}"
+    response = await _call(load, load.urls[0], RANGE, rpc_pb2.RangeRequest(key=b"k"))
+    revision = rpc_pb2.RangeResponse.FromString(response).header.revision
     history = await _history(load, revision)
     _check_acknowledged(load, history)
     for group in partitions(load.operations):
@@ -40,60 +43,34 @@ async def verify_history(load: Load) -> None:
     await _check_hashes(load, revision)
 
 
-async def _revision(load: Load) -> int:
-    """Return the final revision, after the writers have stopped."""
-    request = rpc_pb2.RangeRequest(key=b"k")
+async def _call(load: Load, url: str, path: str, request: Message) -> bytes:
+    """Retry a call until the member has recovered and caught up."""
+    data = request.SerializeToString()
     async with asyncio.timeout(SETTLE_TIMEOUT_S):
         while True:
-            channel = load.open(load.urls[0])
             try:
-                response = await channel.unary(
-                    RANGE, request.SerializeToString(), timeout_s=TIMEOUT_S
-                )
-                return rpc_pb2.RangeResponse.FromString(response).header.revision
+                async with load.open(url) as channel:
+                    return await channel.unary(path, data, timeout_s=TIMEOUT_S)
             except ApiError:
                 await asyncio.sleep(0.1)
-            finally:
-                await channel.close()
 
 
 async def _history(load: Load, revision: int) -> list[Change]:
-    """All changes, from a fresh watch at one member."""
-    channel = load.open(load.urls[-1])
+    """Replay all changes through a fresh watch, at least up to the latest put."""
+    url, request = load.urls[-1], rpc_pb2.RangeRequest(key=PREFIX, range_end=PREFIX_END)
+    kvs = rpc_pb2.RangeResponse.FromString(await _call(load, url, RANGE, request)).kvs
+    last_put = max((kv.mod_revision for kv in kvs), default=0)
     changes: list[Change] = []
-    try:
-        async with asyncio.timeout(SETTLE_TIMEOUT_S):
-            stream = await channel.bidi_stream(WATCH)
-            create = rpc_pb2.WatchCreateRequest(
-                key=PREFIX, range_end=PREFIX_END, start_revision=1
-            )
-            request = rpc_pb2.WatchRequest(create_request=create)
-            await stream.send(request.SerializeToString())
-            last = await _last_change(channel)
-            while not changes or changes[-1].revision < last:
-                message = await stream.receive()
-                assert message is not None
-                response = rpc_pb2.WatchResponse.FromString(message)
-                changes += [change_of(event) for event in response.events]
-            await stream.cancel()
-    finally:
-        await channel.close()
+    async with asyncio.timeout(SETTLE_TIMEOUT_S), load.open(url) as channel:
+        stream = await channel.bidi_stream(WATCH)
+        await stream.send(watch_request(1))
+        while not changes or changes[-1].revision < last_put:
+            message = await stream.receive()
+            assert message is not None
+            changes += map(to_change, rpc_pb2.WatchResponse.FromString(message).events)
+        await stream.cancel()
     assert changes[-1].revision <= revision
     return changes
-
-
-async def _last_change(channel: Channel) -> int:
-    """Revision of the newest put below the prefix; deletes may be newer."""
-    request = rpc_pb2.RangeRequest(
-        key=PREFIX,
-        range_end=PREFIX_END,
-        sort_order=rpc_pb2.RangeRequest.DESCEND,
-        sort_target=rpc_pb2.RangeRequest.MOD,
-        limit=1,
-    )
-    response = await channel.unary(RANGE, request.SerializeToString(), timeout_s=10.0)
-    kvs = rpc_pb2.RangeResponse.FromString(response).kvs
-    return kvs[0].mod_revision if kvs else 0
 
 
 def _check_acknowledged(load: Load, history: Sequence[Change]) -> None:
@@ -111,32 +88,21 @@ def _check_acknowledged(load: Load, history: Sequence[Change]) -> None:
 
 
 async def _check_watchers(load: Load, history: Sequence[Change]) -> None:
-    """Every watcher has seen everything, in order, once."""
+    """Check that every watcher saw every change exactly once, in order."""
     last = history[-1].revision
     async with asyncio.timeout(SETTLE_TIMEOUT_S):
-        while any(watcher.seen_to < last for watcher in load.watchers):
-            await load.look()
+        while any(watcher.last_revision < last for watcher in load.watchers):
+            await load.poll()
     for watcher in load.watchers:
         seen = [change for change in watcher.changes if change.revision <= last]
-        assert seen == list(history), (
-            f"a watcher saw a different history (seed {load.seed})"
-        )
+        assert seen == list(history), f"watcher history differs (seed {load.seed})"
 
 
 async def _check_hashes(load: Load, revision: int) -> None:
-    """HashKV is equal on all members at the last revision."""
+    """Check that all members have the same HashKV at the final revision."""
     hashes = {}
-    request = rpc_pb2.HashKVRequest(revision=revision).SerializeToString()
-    async with asyncio.timeout(SETTLE_TIMEOUT_S):
-        for url in load.urls:
-            while url not in hashes:
-                channel = load.open(url)
-                try:
-                    response = await channel.unary(HASH, request, timeout_s=TIMEOUT_S)
-                    hashes[url] = rpc_pb2.HashKVResponse.FromString(response).hash
-                except ApiError:
-                    # The member has not applied that revision yet.
-                    await asyncio.sleep(0.1)
-                finally:
-                    await channel.close()
+    for url in load.urls:
+        request = rpc_pb2.HashKVRequest(revision=revision)
+        response = await _call(load, url, HASH, request)
+        hashes[url] = rpc_pb2.HashKVResponse.FromString(response).hash
     assert len(set(hashes.values())) == 1, f"the members differ: {hashes}"

@@ -44,8 +44,8 @@ def test_migration_and_rollback(tmp_path: Path, long_run: bool) -> None:
         await replace(cluster, load, "lmdb", "f")
         assert {m.backend for m in cluster.members.values()} == {"lmdb", "rocksdb"}
         await replace(cluster, load, ETCD, "ghi" if long_run else "g")
-        load.dishonest = [
-            error for error in load.dishonest if ETCD_STOPPED not in error
+        load.unexpected = [
+            error for error in load.unexpected if ETCD_STOPPED not in error
         ]
         await verify_history(load)
 

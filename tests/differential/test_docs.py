@@ -11,8 +11,8 @@ from tests.differential.differences import DIFFERENCES
 PAGE = Path(__file__).parents[2] / "docs" / "compatibility.md"
 
 
-def test_the_page_lists_what_the_tests_allow() -> None:
-    """The tables of calls list the differences that the tests allow, and no others."""
+def test_documented_differences() -> None:
+    """The page lists exactly the differences that the tests allow."""
     calls = PAGE.read_text().partition("## JSON gateway")[0]
     named = set()
     for row in re.findall(r"^\| (`.*?) \|", calls, re.M):
