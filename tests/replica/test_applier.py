@@ -79,7 +79,7 @@ def begin_nested(shell: VirtualShell) -> list[Any]:
 
 @pytest.mark.parametrize("name", POSTPONED)
 def test_put_overtakes_postponed_work(shell: VirtualShell, name: str) -> None:
-    """A put is applied after a long request, but before its events or its result."""
+    """A put need not wait for an earlier long request's events or result."""
     tag, request, remaining = POSTPONED[name]
     replica, store = shell.replica, shell.replica.store
     revision = store.revision

@@ -39,7 +39,7 @@ class FakeWal:
         done(self.failure)
 
 
-class Fixture:
+class AppenderHarness:
     """A ``LogAppender`` that may sync on the loop, with its shell and log."""
 
     def __init__(self) -> None:
@@ -60,7 +60,7 @@ class Fixture:
 
 def test_single_request_syncs_on_loop() -> None:
     """The batch is durable when ``add`` returns, and the shell is not woken."""
-    log = Fixture()
+    log = AppenderHarness()
     assert log.add() == "loop"
     assert log.log_appender.idle
     assert log.log_appender.durable() == 1
@@ -69,11 +69,11 @@ def test_single_request_syncs_on_loop() -> None:
 
 def test_other_batches_sync_on_thread() -> None:
     """The loop syncs only if it is allowed to, is idle, and has exactly one entry."""
-    log = Fixture()
+    log = AppenderHarness()
     log.log_appender.may_sync_on_loop = False
     assert log.add() == "thread"
     for entries, is_sole_request in ((1, False), (2, True), (0, True)):
-        log = Fixture()
+        log = AppenderHarness()
         assert log.add(entries, is_sole_request=is_sole_request) == "thread"
     assert not log.log_appender.idle
     assert log.add() == "thread", "the previous batch is not durable"
@@ -86,7 +86,7 @@ def test_other_batches_sync_on_thread() -> None:
 
 def test_slow_sync_pauses_loop_syncs() -> None:
     """The pause is a multiple of the sync's duration."""
-    log = Fixture()
+    log = AppenderHarness()
     log.wal.sync_s = LOOP_SYNC_MAX_S / 2
     assert [log.add(), log.add()] == ["loop", "loop"]
     log.wal.sync_s = slow_s = 0.5
@@ -99,7 +99,7 @@ def test_slow_sync_pauses_loop_syncs() -> None:
 
 def test_failed_loop_sync_raises() -> None:
     """After a failed sync on the loop, ``durable`` raises the error."""
-    log = Fixture()
+    log = AppenderHarness()
     log.wal.failure = StorageError("the disk is gone")
     log.add()
     assert not log.log_appender.idle

@@ -37,7 +37,9 @@ class Pair(AsyncExitStack):
             name,
             {member: self._urls[member] for member in ("leader", name)},
             backend,
-            wal=PluginChoice("segment", {"segment_bytes": 4096}),
+            wal=PluginChoice(
+                "segment", {"segment_bytes": 4096, "unsafe_no_fsync": True}
+            ),
             initial_cluster_state="new" if name == "leader" else "existing",
             snapshot_count=10,
             catchup_entries=10,

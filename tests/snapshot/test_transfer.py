@@ -243,7 +243,7 @@ def test_invalid_offers_are_rejected(cluster: LaggingCluster) -> None:
     for sender, offer, reason in (
         (leader, make_offer(cluster_id=0xBAD), "cluster id mismatch: got bad"),
         (leader + 1, make_offer(), "not a snapshot for this member"),
-        (leader, b"garbage", "cannot be decoded"),
+        (leader, b"garbage", "malformed offer"),
         (leader, make_offer(index=10_000), "not a snapshot for this member"),
         (leader, make_offer(), "older than 99"),
     ):

@@ -113,7 +113,7 @@ class Reads:
         return (deadline for _, deadline in self._unconfirmed.values())
 
     def expire(self, now: float) -> None:
-        """Fail the reads that timed out."""
+        """Fail reads that have timed out."""
         waits = self._index_waits
         self._index_waits = [wait for wait in waits if wait[1] > now]
         for _, deadline, done in waits:

@@ -352,7 +352,7 @@ class Replica(ReplicaView):
     # ----- timers and shutdown
 
     def tick(self) -> None:
-        """Process one heartbeat interval. Called by the shell, on the loop."""
+        """Advance timers by one heartbeat. Called by the shell, on the loop."""
         if self.stopped:
             return
         try:

@@ -60,9 +60,9 @@ class MemberSettings(msgspec.Struct, frozen=True, kw_only=True):
     heartbeat_s: Interval = 0.1
     election_timeout_s: Interval = 1.0
     snapshot_count: Positive = 10_000
-    """Number of applied entries between two snapshot markers in the log."""
+    """Number of applied entries between snapshot markers in the log."""
     snapshot_bytes: Positive = 32 << 20
-    """Data bytes between two snapshot markers; limits how much a restart replays."""
+    """Data bytes between snapshot markers; limits how much a restart replays."""
     catchup_entries: Count = 5_000
     """Number of entries kept before a snapshot marker for lagging peers."""
     compaction_batch_limit: Positive = 1000

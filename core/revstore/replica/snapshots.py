@@ -188,7 +188,7 @@ def finish_install(backend: Backend, wal: Wal, inbox: Inbox) -> None:
         installation = Installation(backend, file)
     except CorruptionError as exc:
         raise CorruptionError(
-            f"this member was installing a snapshot, which is now damaged: {exc}; "
+            f"the snapshot this member was installing is damaged: {exc}; "
             "remove the member from the cluster, delete its data directory and add "
             "it again"
         ) from exc
@@ -323,7 +323,7 @@ class Snapshots:
         try:
             message, header = self.codec.read_offer(offer)
         except RevstoreError as exc:
-            raise SnapshotRejected(f"the offer cannot be decoded: {exc}") from exc
+            raise SnapshotRejected(f"malformed offer: {exc}") from exc
         if header.cluster_id != replica.cluster_id:
             raise SnapshotRejected(
                 f"cluster id mismatch: got {header.cluster_id:x}, "

@@ -156,7 +156,7 @@ class Peering(PeerHandler):
                 self.peers.set_peer(member, urls)
                 self._known.add(member)
             except ConfigError as exc:
-                # The address is committed, so an exception would stop all members.
+                # The address is committed, so raising here would stop every member.
                 LOG.error(
                     "cannot connect to peer", member=f"{member:x}", error=f"{exc}"
                 )
@@ -275,7 +275,7 @@ class Peering(PeerHandler):
 
     def on_refused(self, member: int, reason: str) -> None:
         """See ``PeerHandler`` and invariant 2."""
-        LOG.warn("rejected by a member", member=f"{member:x}", reason=reason)
+        LOG.warn("rejected by peer", member=f"{member:x}", reason=reason)
         if reason == REMOVED:
             self._replica.membership.removal.on_rejected(member)
 

@@ -83,7 +83,7 @@ Finding these zeros in the log means that its first startup was interrupted."""
 
 
 class MemberStorage(NamedTuple):
-    """The locations of a member's data."""
+    """Storage locations for a member's data."""
 
     backend: Path
     wal: Path
@@ -232,7 +232,7 @@ def _recover(
     own_id, cluster_id = entries.decode_metadata(recovery.metadata)
     if not own_id:
         raise ConfigError(
-            f"the creation of data directory {settings.data_dir} was interrupted; "
+            f"data directory {settings.data_dir} was only partly created; "
             "remove it and start again"
         )
     hard_state = recovery.hard_state

@@ -64,7 +64,7 @@ class DataDir:
                 missing.
             StorageError: it cannot be created or read.
         """
-        # Resolve symbolic links now: they may be changed while the store is open.
+        # Resolve symbolic links now: they could change while the store is open.
         path = Path(os.path.realpath(path))
         self.path = path
         self.backend_path = path / MEMBER / backend
@@ -151,7 +151,7 @@ class DataDir:
                 "that this log belongs to"
             )
         with suppress(PermissionError):
-            # A killed process may have created the directory without a sync.
+            # A killed process may have created the directory without syncing it.
             sync_directory(self.path.parent)
         directory_id = secrets.token_hex(8)
         self._unfinished = True

@@ -34,7 +34,7 @@ def check_not_copied(directory: Path) -> None:
             f"data directory {directory} was copied while it was open, so its files "
             "may be inconsistent. Restore a backup ('revstore restore'), or copy "
             "the directory again while it is closed. If no process was running when "
-            "it was copied, for example after a crash, the copy is good: remove "
+            "it was copied, for example after a crash, the copy is safe: remove "
             f"{marker}"
         )
 
