@@ -100,7 +100,7 @@ class SimCluster:
         return max(leaders, key=lambda node: node.replica.term, default=None)
 
     def members(self) -> list[Node] | None:
-        """Return the membership that the leader has applied; None without a leader."""
+        """Return the leader's applied membership, or None if there is no leader."""
         leader = self.leader()
         if leader is None:
             return None

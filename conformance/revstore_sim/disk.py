@@ -91,7 +91,7 @@ class Disk:
                 self._synced_from[operation.path] = start
 
     def in_tail(self, path: str, offset: int) -> bool:
-        """Return True if an offset is in the last synced batch of a file, or after it.
+        """Return True if an offset is in or after a file's last synced batch.
 
         Damage there cannot be distinguished from a torn write.
         """
@@ -210,7 +210,7 @@ class SimulatedWal(SegmentWal):
         options = SegmentOptions(segment_bytes=disk.segment_bytes)
         super().__init__(WAL_DIRECTORY, metadata, False, options, disk.files)
         self.newest_state = self.recovery().hard_state
-        """Hard state of the last append."""
+        """The most recently appended hard state."""
         self.durable_state = self.newest_state
         """Term and vote that survive a power failure."""
         self.durable_index = self.last_index()

@@ -47,7 +47,7 @@ class Framing(Protocol):
         """Queue a payload on the sending end."""
 
     def take(self) -> bytes:
-        """Return the bytes of all queued payloads."""
+        """Return all queued payloads, encoded."""
 
     def feed(self, data: bytes) -> list[bytes]:
         """Receive bytes and return complete payloads. Raises: TransportError."""

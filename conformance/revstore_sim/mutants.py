@@ -107,7 +107,7 @@ def vote_not_persisted() -> Sequence[Patch]:
     return [(Replica, "_append", append)]
 
 
-@mutant(seeds=(1,))
+@mutant()
 def any_log_may_lead() -> Sequence[Patch]:
     """Voters do not compare logs."""
     return [(RaftLog, "up_to_date", lambda self, term, index: True)]
@@ -115,7 +115,7 @@ def any_log_may_lead() -> Sequence[Patch]:
 
 @mutant()
 def half_is_quorum() -> Sequence[Patch]:
-    """Half of the voters are a quorum."""
+    """Exactly half the voters count as a quorum."""
 
     def committed(acknowledged: Sequence[int]) -> int:
         count = len(acknowledged)
@@ -137,7 +137,7 @@ def half_is_quorum() -> Sequence[Patch]:
     ]
 
 
-@mutant()
+@mutant(seeds=(8,))
 def joint_one_half() -> Sequence[Patch]:
     """During joint consensus, only the new configuration decides."""
     vote, committed = tracker.majority_vote, tracker.majority_committed
@@ -147,7 +147,7 @@ def joint_one_half() -> Sequence[Patch]:
     ]
 
 
-@mutant(seeds=(12,))
+@mutant(seeds=(13,))
 def transfer_drops_entries() -> Sequence[Patch]:
     """A leadership transfer elects its target even if its log is incomplete."""
     original = election.handle_vote_request
@@ -260,7 +260,7 @@ def purges_too_much() -> Sequence[Patch]:
 # ----- reads
 
 
-@mutant(seeds=(30,))
+@mutant(seeds=(3,))
 def reads_before_first_commit() -> Sequence[Patch]:
     """A leader serves reads before it has committed in its term."""
     return [(reads, "committed_in_term", lambda raft: True)]
@@ -276,7 +276,7 @@ def stale_leader_reads() -> Sequence[Patch]:
     return [(reads, "index_now", index_now)]
 
 
-@mutant(seeds=(161,))
+@mutant(seeds=(169,))
 def one_response_confirms() -> Sequence[Patch]:
     """A single heartbeat response, however old, confirms all reads."""
 
@@ -290,7 +290,7 @@ def one_response_confirms() -> Sequence[Patch]:
     return [(reads, "handle_confirmation", handle_confirmation)]
 
 
-@mutant(seeds=(1,))
+@mutant()
 def dropped_reads_served() -> Sequence[Patch]:
     """Reads that were dropped by consensus are served."""
 
@@ -320,7 +320,7 @@ def reads_before_applied() -> Sequence[Patch]:
 # ----- applying, snapshots, flushes
 
 
-@mutant(seeds=(3,))
+@mutant(seeds=(2,))
 def proposals_by_index() -> Sequence[Patch]:
     """A proposal completes with any entry at its index, regardless of the term."""
     return [(Proposals, "take", lambda self, index, _: self._by_index.pop(index, None))]

@@ -15,7 +15,7 @@ from revstore_sim.profile import Profile
 Ts = TypeVarTuple("Ts")
 
 START_PREFIX = "starts:"
-"""Prefix of the only transcript lines that contain member IDs."""
+"""Only transcript lines with this prefix show raw member IDs."""
 
 
 class Violation(AssertionError):  # noqa: N818 - a result, not a simulator error

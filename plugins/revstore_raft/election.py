@@ -113,8 +113,8 @@ def handle_vote_request(raft: Raft, message: Message) -> None:
 def _maybe_commit_from(raft: Raft, message: Message) -> bool:
     """Adopt the commit index carried by a rejection.
 
-    If the log has the same entry at that index, all earlier entries are also equal (log
-    matching) and therefore committed. Returns True if there is now a committed
+    If the log has the same entry at that index, all earlier entries match too (log
+    matching) and are therefore committed. Returns True if there is now a committed
     membership change to apply.
     """
     if len(message.context) != _COMMITTED.size:

@@ -74,8 +74,8 @@ def _maybe_restore(raft: Raft, snapshot: Snapshot) -> bool:
     # Otherwise, this member would not be part of its own membership.
     if raft.id not in (*conf.voters, *conf.learners, *conf.voters_outgoing):
         return False
-    # The log contains the last entry of the snapshot, and therefore all entries before
-    # it (log matching). Keep it, because it may contain more.
+    # The log contains the snapshot's last entry, and therefore all entries before it
+    # (log matching). Keep it, because it may contain more.
     if raft.log.matches(meta.term, meta.index):
         raft.log.commit_to(meta.index)
         return False

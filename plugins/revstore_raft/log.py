@@ -99,7 +99,8 @@ class RaftLog:
         return (term, index) >= (self.last_term(), self.last_index)
 
     def conflict_by_term(self, index: int, term: int) -> tuple[int, int]:
-        """Return (index, term) of the last entry up to ``index`` with at most ``term``.
+        """Return (index, term) of the last entry up to ``index`` whose term <=
+        ``term``.
 
         The leader and follower use this to skip entries that cannot match. The term is
         0 if the entry was compacted: it may match.
@@ -337,7 +338,7 @@ class Unstable:
         return tuple(self.entries[start:]) if start < len(self.entries) else ()
 
     def next_snapshot(self) -> Snapshot | None:
-        """Return the snapshot; None if it is already being written."""
+        """Return the snapshot unless it is already being written."""
         return None if self.snapshot_in_progress else self.snapshot
 
     def accept(self) -> None:

@@ -37,7 +37,7 @@ class ReadQueue:
         self._acked_tick: dict[int, int] = {}
         self.waiting: deque[WaitingRead] = deque()
         self.postponed: list[Message] = []
-        """Reads that arrived before an entry of this term was committed."""
+        """Reads that arrived before an entry from this term was committed."""
 
     def size(self) -> int:
         return len(self.waiting) + len(self.postponed)

@@ -38,7 +38,7 @@ def release_postponed(raft: Raft) -> None:
 
 
 def index_now(raft: Raft) -> int | None:
-    """Return the index for a read; None if heartbeats are required."""
+    """Return the read index, or None if it must be confirmed first."""
     if raft.leader != raft.id or not committed_in_term(raft):
         return None
     if raft.tracker.is_sole_voter(raft.id) or has_lease(raft):

@@ -103,7 +103,7 @@ def _reset(raft: Raft, term: int) -> None:
         progress.reset(next_index)
         if member == raft.id:
             # The last entries may not be durable yet. This is safe, because only
-            # entries of the new term are committed by counting replicas.
+            # entries from the new term are committed by counting replicas.
             progress.match = raft.log.last_index
     raft.pending_change_index = 0
     # Existing entries are not counted, which ``release_uncommitted`` allows for.

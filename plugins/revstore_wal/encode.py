@@ -59,7 +59,7 @@ def crc_varint(crc: int) -> bytes:
 
 
 def length_word(size: int) -> tuple[bytes, bytes]:
-    """Return the length word of a payload, and the padding after it."""
+    """Return a payload's length word and trailing padding."""
     pad = -size & 7
     if not pad:
         return _WORD.pack(size), b""
@@ -88,7 +88,7 @@ def _encode_vote(term: int, vote: int) -> bytes:
 
 @lru_cache(maxsize=16)
 def _entry_head(kind: int, term: int) -> bytes:
-    """Encode the fields of an entry before its index."""
+    """Encode the entry fields that precede the index."""
     return b"\x08" + varint(kind) + b"\x10" + varint(term) + b"\x18"
 
 
@@ -153,7 +153,7 @@ def _entry_frame(size: int) -> tuple[bytes, bytes, bytes]:
 
 _FRAMES = [_entry_frame(size) for size in range(_TABLE_SIZE_MAX)]
 _DATA_HEADS = [b""] + [b'"' + varint(size) for size in range(1, _DIRECT_DATA_MIN)]
-"""Encoded tag and length of an entry's data by length. Empty data is omitted."""
+"""Field prefix for an entry's data, indexed by length. Empty data is omitted."""
 
 
 class EncodedRecords(msgspec.Struct, eq=False):

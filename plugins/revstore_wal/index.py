@@ -21,11 +21,11 @@ from typing import NamedTuple
 from revstore.types import Entry, SnapshotMeta
 
 ENTRY_OVERHEAD_BYTES = 100
-"""Approximate memory use of an entry, without its data."""
+"""Approximate per-entry memory overhead."""
 
 
 class Sample(NamedTuple):
-    """The position of an entry on disk."""
+    """An entry's position on disk."""
 
     entry: int
     segment: int
@@ -34,7 +34,7 @@ class Sample(NamedTuple):
 
 
 class LogIndex:
-    """The index of one log. Callers must hold the log's lock."""
+    """One log's index. Callers must hold the log's lock."""
 
     def __init__(self, tail_bytes_max: int) -> None:
         self.first = 1
@@ -150,7 +150,7 @@ class LogIndex:
         self._tail_bytes = tail_bytes
 
     def add_sample(self, sample: Sample) -> None:
-        """Record the position of an entry, replacing later samples."""
+        """Record an entry's position, replacing later samples."""
         keep = bisect_left(self._sample_index, sample.entry)
         if keep < len(self._sample_index):
             self._keep_samples(0, keep)
@@ -180,7 +180,7 @@ class LogIndex:
         return self.last + 1
 
     def free_segments(self, segment: int) -> None:
-        """Remove the samples of all segments up to ``segment``."""
+        """Remove the samples for all segments up to ``segment``."""
         position = bisect_right(self._sample_segment, segment)
         first = self._sample_start(position)
         self._keep_samples(position, len(self._sample_index))

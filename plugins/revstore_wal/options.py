@@ -12,9 +12,9 @@ SEGMENT_BYTES_MAX = 1 << 30
 
 class SegmentOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     segment_bytes: int = 16 * 1024 * 1024
-    """Size of a segment, which is preallocated."""
+    """Preallocated segment size."""
     tail_bytes_max: int = 32 * 1024 * 1024
-    """Maximum size of the newest entries that are kept in memory."""
+    """Size limit for the in-memory cache of recent entries."""
     sample_bytes: int = 64 * 1024
     """Distance between entries whose file offsets are kept in memory."""
     unsafe_no_fsync: bool = False

@@ -18,7 +18,7 @@ _NAME = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.wal")
 
 
 class Segment(NamedTuple):
-    """One file of the log.
+    """One log file.
 
     ``first`` is the index of the first entry that was written after the file was
     created. It is needed if older files have been purged.
