@@ -25,7 +25,6 @@ from revstore.interfaces.transport import (
 )
 from revstore_conformance.transport.clients import (
     TIMEOUT_S,
-    Recorder,
     bidi,
     make_table,
     unary,
@@ -55,6 +54,20 @@ Logs = list[logging.LogRecord]
 def local_url(kind: str, tls: bool = False) -> str:
     """Return a loopback URL with an ephemeral port."""
     return f"{'tcp' if kind == 'tcp' else 'http'}{'s' if tls else ''}://127.0.0.1:0"
+
+
+class Recorder(StreamHandler):
+    """Records a stream's messages and its cancellation."""
+
+    def __init__(self, stream: Stream) -> None:
+        self.stream = stream
+        self.events: list[str] = []
+
+    def on_message(self, message: bytes) -> None:
+        self.events.append(f"message {len(message)}")
+
+    def on_cancel(self) -> None:
+        self.events.append("cancel")
 
 
 class Service:

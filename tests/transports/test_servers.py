@@ -14,6 +14,7 @@ from tests.transports.support import (
     PARK,
     STREAM,
     LocalServer,
+    Recorder,
     assert_echoes,
     every_server,
     grpc_and_tcp,
@@ -26,7 +27,6 @@ from revstore.errors import ApiError, Code
 from revstore.interfaces.channel import Channel
 from revstore_conformance.transport.clients import (
     TIMEOUT_S,
-    Recorder,
     bidi,
     expect_failure,
     receive,
@@ -183,14 +183,12 @@ async def test_stream_messages_over_the_limit(kind: str, size: int) -> None:
     async with LocalServer(kind, request_bytes_max=10) as server:
         client = connect(server)
         stream = await client.bidi_stream(STREAM)
-        await stream.send(b"0123456789")
+        await stream.send(bytes(10))
         await stream.send(bytes(size))
         error = await expect_failure(stream.receive())
         assert error.code == 8
         assert f"larger than max ({size} vs. " in error.message
-    # grpcio may report a half-close before the cancellation.
-    events = [event for event in server.recorders[0].events if event != "half-close"]
-    assert events == ["message 0123456789", "cancel"]
+    assert server.recorders[0].events == ["message 10", "cancel"]
 
 
 @every_server

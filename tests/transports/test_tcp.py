@@ -14,6 +14,7 @@ from tests.transports.support import (
     SIZED,
     STREAM,
     LocalServer,
+    Recorder,
     assert_echoes,
     exchange,
     stable_length,
@@ -32,7 +33,6 @@ from revstore.interfaces.channel import NotSent
 from revstore.interfaces.transport import Stream
 from revstore_conformance.transport.clients import (
     TIMEOUT_S,
-    Recorder,
     expect_failure,
     server_stream,
     until,
