@@ -9,8 +9,14 @@ from collections.abc import Callable, Mapping
 from typing import Protocol
 
 from revstore.errors import TransportError
-from revstore_grpc.peer_wire import PEER_FRAME_BYTES_MAX
-from revstore_grpc.peer_wire import LANE_PATH, Inbox, Outbox, Ping, read_lane
+from revstore_grpc.peer_wire import (
+    LANE_PATH,
+    PEER_FRAME_BYTES_MAX,
+    Inbox,
+    Outbox,
+    Ping,
+    read_lane,
+)
 from revstore_http2.client import ClientConnection
 from revstore_http2.connection import Connection
 from revstore_http2.events import MessageReceived, Route, StreamStarted
@@ -22,8 +28,8 @@ from revstore_tcp.framing import (
     FrameReader,
     FrameWriter,
     RecordType,
-    split,
     parse_records,
+    split,
 )
 
 PEER_LIMITS = Limits(
