@@ -50,7 +50,7 @@ def test_example_file_loads(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("name", sorted(PROFILES))
 def test_profile_values_are_documented(name: str) -> None:
-    """Each setting of a profile has a row with its value and a reason."""
+    """Each profile setting has a row with its value and a reason."""
     section = page("profiles.md").partition(f"\n## {name}\n")[2].partition("\n## ")[0]
     for setting, value in PROFILES[name].settings.items():
         text = format_value(SETTINGS[setting].format, value)

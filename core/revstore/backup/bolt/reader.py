@@ -72,12 +72,12 @@ class BoltFile(Closing):
 
     @property
     def size_bytes(self) -> int:
-        """Size of the database in bytes."""
+        """The database size in bytes."""
         return self._meta.pages * self._meta.page_bytes
 
     @property
     def buckets(self) -> list[bytes]:
-        """Names of the buckets, sorted."""
+        """The bucket names, sorted."""
         return list(self._buckets)
 
     def rows(self, bucket: bytes) -> Iterator[list[Pair]]:
@@ -116,7 +116,7 @@ class BoltFile(Closing):
         return meta
 
     def _walk(self, root: int, flags: int) -> Iterator[list[Pair]]:
-        """Yield the rows of a tree; all elements must have these ``flags``."""
+        """Yield a tree's rows; all elements must have these ``flags``."""
         stack = [(root, 0)]
         last: bytes | None = None
         while stack:

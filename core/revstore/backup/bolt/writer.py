@@ -61,7 +61,7 @@ class _Pages:
 
 
 class _Branches:
-    """The branch pages of one tree."""
+    """Builds a tree's branch pages."""
 
     def __init__(self, pages: _Pages) -> None:
         self._pages = pages
@@ -83,7 +83,7 @@ class _Branches:
             self.add(full[0][0], self._pages.add_branch(full), level + 1)
 
     def finish(self) -> int:
-        """Write the remaining pages; return the number of the root."""
+        """Write the remaining pages; return the root page number."""
         level = 0
         while True:
             children = self._levels[level]
@@ -109,7 +109,7 @@ class DatabaseWriter:
 
     @property
     def size_bytes(self) -> int:
-        """Size of the file; only valid after ``measure``."""
+        """The file size; only valid after ``measure``."""
         assert self._layout is not None
         return self._layout[1] * PAGE_BYTES
 
@@ -131,7 +131,7 @@ class DatabaseWriter:
         yield pages.drain()
 
     def _write(self, pages: _Pages) -> Generator[None, None, int]:
-        """Write all buckets; return the page number of the root."""
+        """Write all buckets; return the root page number."""
         roots: list[Pair] = []
         for name, rows in self._buckets:
             root = yield from _write_tree(pages, rows())
@@ -142,7 +142,7 @@ class DatabaseWriter:
 def _write_tree(
     pages: _Pages, rows: Iterable[list[Pair]], flags: int = 0
 ) -> Generator[None, None, int]:
-    """Write the pages of one bucket; return the page number of its root."""
+    """Write one bucket's pages; return its root page number."""
     branches = _Branches(pages)
     pending: list[Pair] = []
     size = 0
