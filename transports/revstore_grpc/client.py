@@ -174,18 +174,18 @@ class ClientLink(Link, ChannelLink):
     def data_received(self, data: bytes) -> None:
         if self.closing:
             return
-        self.flush_scheduled = True
         unary = self.unary
         try:
+            self.flush_scheduled = True
             for event in self.connection.receive(data, self.loop.time()):
                 if type(event) is MessageReceived and event.stream_id in unary:
                     unary[event.stream_id].message = event.message
                 else:
                     self.on_event(event)
+            self.flush()
         except INTERRUPTS:
             self.abort()
             raise
-        self.flush()
 
     def on_event(self, event: Event) -> None:
         match event:
