@@ -1,0 +1,98 @@
+"""Measures how CPU time, throughput and memory change as a store grows."""
+
+from __future__ import annotations
+
+import time
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+from revstore_bench.connection import Connection
+from revstore_bench.contests import Benchmark
+from revstore_bench.measure import Sample, Usage
+from revstore_bench.operations import Generator, Operation
+from revstore_bench.processes import anonymous_mb
+from revstore_bench.remote import Clients, make_request
+from revstore_bench.results import Contest
+from revstore_bench.runner import Entry
+from revstore_bench.subjects import ETCD, SERVER, Subject
+from revstore_bench.tables import Target
+from revstore_bench.vs_etcd import STREAMS_PER_CLIENT, open_idle_watches
+from revstore_bench.workload import Workload
+
+BACKENDS = ("lmdb", "rocksdb")
+CALLS = {1: 1500, 10: 5000, 1000: 20_000}
+"""Calls per sample, by number of clients."""
+LOADS = {
+    **{f"{kind}s x{n}": (kind, n, 0) for kind in ("get", "put") for n in CALLS},
+    "puts x1000, 10,000 watchers": ("put", 1000, 10_000),
+}
+"""Operation, clients and idle watchers."""
+FLUSH_WAIT_S = 1.5
+"""Pause after writes, so that their CPU time includes the deferred flush."""
+
+TARGETS = (
+    *(
+        Target(b, f"cpu_us during {load}", at_most=1.25)
+        for b in BACKENDS
+        for load in LOADS
+    ),
+    *(Target(backend, "memory_mb", at_most=1) for backend in BACKENDS),
+)
+
+
+def suite(flags: tuple[str, ...], small: bool) -> list[Entry]:
+    """Return one contest per backend. The ratio is largest store to smallest."""
+    sizes = (200_000, 10_000) if small else (10_000_000, 10_000, 1_000_000)
+    keys = {f"{size:,} keys": size for size in sizes}
+    return [
+        (GrowthBenchmark(b, keys), [Subject(n, b, extra_flags=flags) for n in keys])
+        for b in (*BACKENDS, ETCD)
+    ]
+
+
+class GrowthBenchmark(Benchmark):
+    """Gets and puts on uniformly random keys. Subjects differ only in size."""
+
+    rounds_max = 5
+    flags = (f"--quota-backend-bytes={8 << 30}",)
+
+    def __init__(self, backend: str, keys: dict[str, int]) -> None:
+        super().__init__(Contest(backend, backend, SERVER, "memory_mb"))
+        self._keys = keys
+        self._generators: dict[str, Generator] = {}
+
+    def set_up(self, subject: Subject, directory: Path) -> None:
+        # Load in key order; ten million random inserts would take much longer.
+        self.workload = Workload(
+            mix={"put": 1},
+            keys=self._keys[subject.name],
+            value_bytes=100,
+            key_order="time",
+        )
+        self._generators[subject.name] = Generator(self.workload)
+        super().set_up(subject, directory)
+        # Restart, so that memory left over from the bulk load is not counted.
+        cluster = self.clusters[subject.name]
+        cluster.members[0].stop()
+        cluster.members[0].start()
+        cluster.leader()
+
+    def sample(self, subject: Subject) -> Sample:
+        (member,) = self.clusters[subject.name].members
+        sample: Sample = {}
+        for name, (kind, count, watchers) in LOADS.items():
+            requests = [
+                make_request(Operation(kind, put.pairs[0][0], put.pairs), 0, 0)
+                for put in self._generators[subject.name].take(CALLS[count])
+            ]
+            with ExitStack() as stack, closing(Clients(member.port, count)) as clients:
+                for n in range(watchers // STREAMS_PER_CLIENT):
+                    open_idle_watches(stack.enter_context(Connection(member.port)), n)
+                usage, start = Usage([member.pid]), time.perf_counter()
+                clients.run(requests)
+                sample[f"rate during {name}"] = len(requests) / (
+                    time.perf_counter() - start
+                )
+                time.sleep(FLUSH_WAIT_S if kind == "put" else 0)
+                sample[f"cpu_us during {name}"] = usage.cpu_s() * 1e6 / len(requests)
+        return {**sample, "memory_mb": anonymous_mb(member.pid)}
