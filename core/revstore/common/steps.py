@@ -45,12 +45,13 @@ def finish(steps: Steps[T]) -> T:
             return result
 
 
-def clear(items: list[Any] | dict[Any, Any]) -> Steps[None]:
-    """Empty a container in steps. Freeing 100,000 objects at once takes about 10 ms."""
-    while items:
-        if isinstance(items, list):
-            del items[-CLEAR_ITEMS:]
-        else:
-            for _ in range(min(len(items), CLEAR_ITEMS)):
-                items.popitem()
-        yield
+def clear(*containers: list[Any] | dict[Any, Any]) -> Steps[None]:
+    """Empty containers in steps. Freeing 100,000 objects at once takes about 10 ms."""
+    for items in containers:
+        while items:
+            if isinstance(items, list):
+                del items[-CLEAR_ITEMS:]
+            else:
+                for _ in range(min(len(items), CLEAR_ITEMS)):
+                    items.popitem()
+            yield

@@ -90,8 +90,7 @@ class FlushJob:
             # Invariant 4. Clear copies, since the backend may have kept the batch.
             puts = [keyspace.puts.copy() for keyspace in batch.keyspaces.values()]
             del batch
-            for pairs in puts:
-                finish(clear(pairs))
+            finish(clear(*puts))
         except BaseException as exc:
             self.error = exc
 

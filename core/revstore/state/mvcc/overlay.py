@@ -77,9 +77,8 @@ class Overlay:
 
     def free(self) -> Steps[None]:
         """Release the memory after ``Store.end_flush``."""
-        tables = (self._history, self.records, *self.system.values())
-        for items in (*tables, self._sorted, self.new_keys, self.preds, self.events):
-            yield from clear(items)
+        yield from clear(self._history, self.records, *self.system.values())
+        yield from clear(self._sorted, self.new_keys, self.preds, self.events)
 
     def keys_in(self, lo: bytes, hi: bytes | None) -> list[bytes]:
         """Return the changed keys with lo <= key < hi, sorted."""
