@@ -218,3 +218,9 @@ def test_downgrade(member: FakeMember, action: int, target: str, proposed: int) 
     response = member.rpc("Maintenance/Downgrade", action=action, version="3.5.1")
     assert response.version == "3.6.0"
     assert len(member.proposals) == proposed
+
+
+def test_downgrade_with_huge_version(member: FakeMember) -> None:
+    """A version with thousands of digits is a client error, not an internal one."""
+    error = member.rpc_error("Maintenance/Downgrade", version="3." + "9" * 5000)
+    assert error == errors.WRONG_DOWNGRADE_VERSION_FORMAT

@@ -171,7 +171,8 @@ def _downgrade(context: RequestContext, request: rpc_pb2.DowngradeRequest) -> No
 
 
 def _parse_version(text: str) -> tuple[int, int]:
-    match = re.fullmatch(r"(\d+)\.(\d+)(\.\d+)?", text)
+    # Limit the length, because int() raises ValueError on very long numbers.
+    match = re.fullmatch(r"(\d{1,19})\.(\d{1,19})(\.\d+)?", text)
     if match is None:
         raise errors.WRONG_DOWNGRADE_VERSION_FORMAT.fresh()
     return int(match[1]), int(match[2])
