@@ -21,7 +21,8 @@ def run(body: Callable[[Random], None], examples: int, long_run: bool) -> None:
     own. The seed reproduces the whole run.
     """
     value = int(os.environ.get(SEED_VARIABLE, 1))
-    sys.stdout.write(f"replay with {SEED_VARIABLE}={value}\n")
+    option = " and --long" if long_run else ""
+    sys.stdout.write(f"replay with {SEED_VARIABLE}={value}{option}\n")
     if not long_run:
         random = Random(value)
         for _ in range(examples):
