@@ -413,3 +413,17 @@ def test_calls_allowed_fires_once(wire: ClientWire) -> None:
     assert not wire.connection.can_call
     first, second = (wire.feed(_response(wire, i, b"y")) for i in stream_ids)
     assert len(select(CallsAllowed, first + second)) == 1
+
+
+@pytest.mark.parametrize("unary", [False, True])
+def test_send_queue_overflow(unary: bool) -> None:
+    """A call that overflows the send queue fails with RESOURCE_EXHAUSTED."""
+    wire = ClientWire(queued_bytes_max=1000)
+    wire.connection.pause()
+    wire.connection.call(UNARY, bytes(600))
+    stream_id = wire.connection.call(STREAM, bytes(600) if unary else None)
+    assert wire.connection.send(stream_id, bytes(600)) == -1
+    end = _end(wire.connection.take_pending())
+    assert (end.stream_id, end.code, end.unprocessed) == (stream_id, 8, False)
+    assert wire.resets() == {stream_id: ErrorCode.ENHANCE_YOUR_CALM}
+    assert wire.connection.open_streams == 1

@@ -104,6 +104,14 @@ def test_keepalive_can_be_disabled() -> None:
     assert wire.connection.next_tick() == inf
 
 
+def test_keepalive_before_handshake() -> None:
+    """No ping is sent before the handshake, and the next tick is never in the past."""
+    wire = ServerWire(keepalive_interval_s=1, handshake=False)
+    wire.tick(1.0)
+    assert wire.frames(FrameType.PING) == []
+    assert wire.connection.next_tick() == 2
+
+
 def test_client_keepalive() -> None:
     """A client pings a silent server."""
     client = ClientWire(keepalive_interval_s=20)

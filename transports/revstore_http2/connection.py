@@ -79,7 +79,12 @@ class Connection(Role, ABC):
             limits, table, self.pending, self._sender, limits.unfinished_bytes_max
         )
         self._streams = Streams(
-            table, self._sender, self._receiver, self.pending, self._on_stream_closed
+            table,
+            self._sender,
+            self._receiver,
+            self.pending,
+            self._on_stream_closed,
+            self._report_abort,
         )
         self._control = Control(
             limits, table, self._sender, self._rates, self.pending, self

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from revstore_http2 import frames
-from revstore_http2.codes import ErrorCode
-from revstore_http2.events import Cancelled, Event, StreamAborted
+from revstore_http2.codes import ErrorCode, Status
+from revstore_http2.events import Event, StreamAborted
 from revstore_http2.receiver import Receiver
 from revstore_http2.sender import Sender
 from revstore_http2.stream import Stream
@@ -23,6 +23,8 @@ class Streams:
     receiver: Receiver
     events: list[Event]
     on_closed: Callable[[], None]
+    report_abort: Callable[[int, int, int, str], None]
+    """Emits ``Cancelled`` on a server, or ``CallEnded`` on a client."""
     recent_resets: dict[int, None] = field(default_factory=dict)
     """Streams we reset, oldest first. Late frames for them are ignored."""
 
@@ -54,9 +56,7 @@ class Streams:
         """Reset a stream because the remote side is reading too slowly."""
         # CANCEL would make clients retry a call that has already run.
         stream_id, code = stream.stream_id, ErrorCode.ENHANCE_YOUR_CALM
-        notify = stream.active and stream.trailers is None
         self.write_reset(stream_id, code)
-        self.remove(stream_id)
         self.events.append(StreamAborted(stream_id, code, reason))
-        if notify:
-            self.events.append(Cancelled(stream_id, code, reason))
+        self.report_abort(stream_id, code, Status.RESOURCE_EXHAUSTED, reason)
+        self.remove(stream_id)

@@ -47,13 +47,16 @@ class Timeouts:
             stream = self.streams.open[stream_id]
             assert stream is not None
             self.streams.abort(stream, "timed out sending a finished response")
-        if self.reader.handshake_done and now >= self._next_ping():
+        if now >= self._next_ping():
             self.ping_sent = now
             sender.out.append(frames.ping(KEEPALIVE_PING, ack=False))
 
     def _next_ping(self) -> float:
         if self.ping_sent is not None or not self.limits.keepalive_interval_s:
             return inf
+        if not self.reader.handshake_done:
+            # We cannot ping yet, and a deadline in the past would make the shell spin.
+            return self.ticked_at + self.limits.keepalive_interval_s
         return self.control.rates.now + self.limits.keepalive_interval_s
 
     def _fatal_deadlines(self) -> Iterator[tuple[float, FatalError]]:
