@@ -102,8 +102,7 @@ def parse_head(
         return ParsedHead(rejection=Rejection(200, *resolved.rejection))
     metadata = {key: regular[key] for key, value in pairs if isinstance(value, str)}
     head = RequestHead(path, resolved, metadata, pairs, authority, encoding == "gzip")
-    fast = resolved.single and length is None
-    return ParsedHead(head=head, content_length=length, fast=fast)
+    return ParsedHead(head=head, content_length=length, fast=resolved.single)
 
 
 def _check_grpc(method: str, content_type: str, encoding: str) -> Rejection | None:

@@ -141,8 +141,7 @@ class ServerConnection(Connection):
         size = len(data)
         unpack, unpack_message = HEADER.unpack_from, MESSAGE_HEADER.unpack_from
         decoder, pending = self._blocks.decoder, self.pending
-        decode, streams = decoder.decode, self._streams.open
-        waiting = self._awaiting_body
+        streams, waiting = self._streams.open, self._awaiting_body
         word_max, fast_max = self._word_max, self._fast_word_max
         received = 0
         while size - position >= FRAME_HEADER_BYTES:
@@ -161,7 +160,7 @@ class ServerConnection(Connection):
                 and stream_id & 1
             ):
                 try:
-                    headers = decode(data[start:position])
+                    headers = decoder.decode(data[start:position])
                 except HeaderListTooLargeError:
                     self._open(stream_id, None, False)
                     continue
@@ -177,7 +176,8 @@ class ServerConnection(Connection):
                     continue
                 self._last_stream = stream_id
                 self._opened += 1
-                if size - position >= _MESSAGE_DATA_BYTES:
+                has_length = parsed.content_length is not None
+                if size - position >= _MESSAGE_DATA_BYTES and not has_length:
                     word, flags, data_stream_id, compressed, length = unpack_message(
                         data, position
                     )
@@ -221,6 +221,7 @@ class ServerConnection(Connection):
             kind == _DATA
             and flags == _END_STREAM
             and size <= self._fast_word_max >> 8
+            and parsed.content_length in (None, size)
             and int.from_bytes(data[start : start + MESSAGE_PREFIX_BYTES], "big")
             == size - MESSAGE_PREFIX_BYTES
         ):
