@@ -16,11 +16,20 @@ from revstore.proto import rpc_pb2
 from revstore_bench.connection import TIMEOUT_S, Connection, LoadError
 from revstore_bench.contests import Benchmark
 from revstore_bench.measure import Sample
-from revstore_bench.remote import DELETE, PUT, RANGE, TXN, grant_leases, put_op
+from revstore_bench.remote import (
+    COMPACT,
+    DELETE,
+    PUT,
+    RANGE,
+    TXN,
+    get_revision,
+    grant_leases,
+    put_op,
+)
 from revstore_bench.results import Contest
 from revstore_bench.subjects import SERVER, Subject
 
-HASH = "/etcdserverpb.Maintenance/HashKV"
+MAINTENANCE = "/etcdserverpb.Maintenance/"
 ALL_KEYS: dict[str, Any] = {"key": b"\0", "range_end": b"\0"}
 BY_VALUE: dict[str, Any] = {**ALL_KEYS, "sort_target": 4, "sort_order": 1}
 LEASES = "/etcdserverpb.Lease/"
@@ -41,24 +50,29 @@ def _nested(width: int) -> rpc_pb2.TxnRequest:
     return outer
 
 
-def expensive_requests() -> dict[str, tuple[str, Message]]:
+def expensive_requests(old_revision: int) -> dict[str, tuple[str, Message]]:
     """Return the non-destructive expensive requests, by name."""
     txn, range_request = rpc_pb2.TxnRequest, rpc_pb2.RangeRequest
     compare = rpc_pb2.Compare(**ALL_KEYS, result=rpc_pb2.Compare.GREATER, version=0)
     sorts = _ranges(5, **BY_VALUE, limit=1)
+    guarded_put = txn(compare=[compare], success=[put_op(b"z")])
     lease_keys = rpc_pb2.LeaseTimeToLiveRequest(ID=LEASE, keys=True)
     return {
         "a range": (RANGE, range_request(**ALL_KEYS)),
         "a count": (RANGE, range_request(**ALL_KEYS, count_only=True)),
         "a sort": (RANGE, range_request(**BY_VALUE)),
         "a filter": (RANGE, range_request(**ALL_KEYS, min_mod_revision=1 << 60)),
-        "an old revision": (RANGE, range_request(**ALL_KEYS, revision=50)),
+        "an old revision": (RANGE, range_request(**ALL_KEYS, revision=old_revision)),
         "20 comparisons": (TXN, txn(compare=[compare] * 20)),
         "20 counts": (TXN, txn(success=_ranges(20, **ALL_KEYS, count_only=True))),
         "5 sorts and a put": (TXN, txn(success=[put_op(b"z"), *sorts])),
-        "a hash": (HASH, rpc_pb2.HashKVRequest()),
+        "a hash": (MAINTENANCE + "HashKV", rpc_pb2.HashKVRequest()),
+        "a backend hash": (MAINTENANCE + "Hash", rpc_pb2.HashRequest()),
+        "a backup": (MAINTENANCE + "Snapshot", rpc_pb2.SnapshotRequest()),
+        "defragmentation": (MAINTENANCE + "Defragment", rpc_pb2.DefragmentRequest()),
         "3,600 puts": (TXN, _nested(60)),
-        "a comparison and a put": (TXN, txn(compare=[compare], success=[put_op(b"z")])),
+        "a comparison and a put": (TXN, guarded_put),
+        "a nested comparison": (TXN, txn(success=[{"request_txn": guarded_put}])),
         "a list of a lease's keys": (LEASES + "LeaseTimeToLive", lease_keys),
     }
 
@@ -83,14 +97,18 @@ class InterferenceBenchmark(Benchmark):
         cleanup_s = self._keys / 40_000
         with Connection(port) as connection:
             grant_leases(connection, LEASE)
+            halfway = get_revision(connection) + self._keys // BATCH // 2
             self._fill(connection)
-            for name, (path, request) in expensive_requests().items():
+            for name, (path, request) in expensive_requests(halfway).items():
                 measure(name, path, request)
             delete = rpc_pb2.DeleteRangeRequest(**ALL_KEYS)
             measure("a deletion", DELETE, delete, cleanup_s)
             self._fill(connection)
             revoke = rpc_pb2.LeaseRevokeRequest(ID=LEASE)
             measure("a revocation", LEASES + "LeaseRevoke", revoke, cleanup_s)
+            revision = get_revision(connection)
+            compact = rpc_pb2.CompactionRequest(revision=revision, physical=True)
+            measure("a compaction", COMPACT, compact)
         return {"max_us": max(sample.values()), **sample}
 
     def _fill(self, connection: Connection) -> None:

@@ -187,7 +187,11 @@ def test_prescans_agree_with_scans(seed: int, monkeypatch: pytest.MonkeyPatch) -
     decisions: Counter[bool | None] = Counter()
     for _ in range(100):
         compares = [requests.compare() for _ in range(40)]
-        finish(machine.prescans.scan(compares, store.begin_read()))
+        outer = rpc_pb2.TxnRequest()
+        inner = outer.failure.add().request_txn if seed % 2 else outer
+        inner.compare.extend(compares)
+        assert comparisons.may_compare_ranges(outer)
+        finish(machine.prescans.scan(outer, store.begin_read()))
         for _ in range(random.randrange(4)):
             machine.apply(Tag.TXN, requests.puts(), None)
             machine.apply(Tag.TXN, requests.any_txn(store.revision), None)

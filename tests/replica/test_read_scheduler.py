@@ -14,9 +14,11 @@ from revstore.interfaces.transport_tools import INTERNAL_ERROR
 from revstore.replica.read_scheduler import (
     COMPLETED_MAX,
     QUANTUM_STEPS,
+    SLOW_STEP_S,
     STARTED_MAX,
     ReadScheduler,
 )
+from tests.support.clock import ManualClock
 
 
 class FakeLoop:
@@ -24,6 +26,7 @@ class FakeLoop:
 
     def __init__(self) -> None:
         self.scheduled: deque[Callable[[], None]] = deque()
+        self.clock = ManualClock()
         self.scheduler = ReadScheduler(self)
         self.steps: list[str] = []
         self.closed: list[str] = []
@@ -62,6 +65,20 @@ class FakeLoop:
 @pytest.fixture
 def loop() -> FakeLoop:
     return FakeLoop()
+
+
+def test_pause_after_a_slow_step(loop: FakeLoop) -> None:
+    """The iteration after a slow step is left to other requests."""
+
+    def slow() -> Steps[None]:
+        loop.clock.time += 2 * SLOW_STEP_S
+        yield
+
+    loop.scheduler.run(slow(), loop.results.append, lambda: False)
+    loop.iterate()
+    assert not loop.results
+    loop.iterate()
+    assert loop.results == [None]
 
 
 def test_steps_per_iteration(loop: FakeLoop) -> None:

@@ -36,6 +36,7 @@ from revstore.interfaces.transport import Call, Method, MethodKind
 from revstore.proto import rpc_pb2
 from revstore.replica.replica import Replica
 from revstore.requests import Tag, parse
+from revstore.state.apply.comparisons import may_compare_ranges
 from revstore.state.apply.kv import apply_range, query_of, single_body
 from revstore.state.apply.puts import PlainPut, read_put, read_txn_put
 from revstore.state.apply.requests import parse_txn
@@ -314,9 +315,9 @@ class KvService:
         def propose(_: object = None) -> None:
             replica.propose(TXN, message, request, partial(self._reply, call), info)
 
-        if any(compare.range_end for compare in request.compare):
+        if may_compare_ranges(request):
             # The scan is only an optimization, so its errors are ignored.
-            scan = partial(replica.machine.prescans.scan, request.compare)
+            scan = partial(replica.machine.prescans.scan, request)
             replica.read_scheduler.run(
                 replica.store.read(scan), propose, call.cancelled
             )

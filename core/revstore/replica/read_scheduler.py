@@ -21,6 +21,7 @@ from revstore import errors
 from revstore.common import logs
 from revstore.common.steps import Steps
 from revstore.errors import ApiError, StorageError
+from revstore.interfaces.ports import Clock
 from revstore.interfaces.transport_tools import INTERNAL_ERROR
 
 LOG = logs.get(__name__)
@@ -28,12 +29,20 @@ LOG = logs.get(__name__)
 QUANTUM_STEPS = 32
 COMPLETED_MAX = 4
 STARTED_MAX = 64
+SLOW_STEP_S = 0.005
+PAUSE_S = 0.001
+"""Pause after a slow step. A put needs several loop iterations, and would otherwise
+wait for another slow step in each of them."""
 
 T = TypeVar("T")
 
 
 class Loop(Protocol):
     """An event loop."""
+
+    @property
+    def clock(self) -> Clock:
+        """Monotonic time."""
 
     def schedule(self, work: Callable[[], None], delay_s: float = 0.0) -> None:
         """Run a function in the next iteration."""
@@ -53,7 +62,7 @@ class ReadScheduler:
     def __init__(self, loop: Loop) -> None:
         self._loop = loop
         self._reads: deque[_Read] = deque()
-        self._ran_this_iteration = False
+        self._ran_this_iteration = self._was_slow = False
 
     def run(
         self,
@@ -73,11 +82,17 @@ class ReadScheduler:
     def _run_steps(self) -> None:
         self._ran_this_iteration = True
         self._loop.schedule(self._next_iteration)
+        started_at = self._loop.clock.now()
         for _ in range(COMPLETED_MAX):
             if not self._reads or not self._step(self._reads[0]):
                 break
+        self._was_slow = self._loop.clock.now() - started_at > SLOW_STEP_S
 
     def _next_iteration(self) -> None:
+        if self._was_slow:
+            self._was_slow = False
+            self._loop.schedule(self._next_iteration, PAUSE_S)
+            return
         self._ran_this_iteration = False
         if self._reads:
             self._run_steps()

@@ -53,15 +53,19 @@ class Prescans:
         self._results: dict[bytes, tuple[int, bytes, bool]] = {}
         """By serialized comparison: the revision, and the result of ``_scan``."""
 
-    def scan(self, compares: Iterable[rpc_pb2.Compare], txn: ReadTxn) -> Steps[None]:
+    def scan(self, request: rpc_pb2.TxnRequest, txn: ReadTxn) -> Steps[None]:
         """Scan the ranges of a transaction that is about to be proposed."""
-        for compare in compares:
+        for compare in request.compare:
             name = compare.SerializeToString()
             if compare.range_end and len(name) <= _COMPARE_BYTES_MAX:
                 witness, holds = yield from _scan(txn.view, compare)
                 self._results[name] = txn.head, witness, holds
                 if len(self._results) > PRESCANS_MAX:
                     del self._results[next(iter(self._results))]
+        for op in (*request.success, *request.failure):
+            if op.HasField("request_txn"):
+                yield
+                yield from self.scan(op.request_txn, txn)
 
     def decide(self, view: View, compare: rpc_pb2.Compare) -> Steps[bool | None]:
         """Evaluate a comparison at the current revision; None if it needs a scan."""
@@ -80,6 +84,13 @@ class Prescans:
             return None
         newest = {event.key: event for event in events if contains(*span, event.key)}
         return _holds_for(compare, (e.kv for e in newest.values() if not e.deleted))
+
+
+def may_compare_ranges(request: rpc_pb2.TxnRequest) -> bool:
+    """Return whether a transaction has range comparisons or nested transactions."""
+    return any(compare.range_end for compare in request.compare) or any(
+        op.HasField("request_txn") for op in (*request.success, *request.failure)
+    )
 
 
 def all_hold(

@@ -40,7 +40,7 @@ def apply_range(store: Store, request: rpc_pb2.RangeRequest) -> ApplyResult:
 
 def single_body(row: bytes | None) -> bytes:
     """Serialize a RangeResponse for one key; ``row`` is None if it is absent."""
-    return b"" if row is None else messages_field(2, [row]) + b"\x20\x01"
+    return b"" if row is None else b"\x12%b%b\x20\x01" % (varint(len(row)), row)
 
 
 def is_single(request: rpc_pb2.RangeRequest) -> bool:
