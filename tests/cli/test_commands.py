@@ -133,6 +133,14 @@ def test_config_show(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
     assert document[retention]["value"] == 3600
 
 
+def test_config_show_hides_passwords(cli: Cli) -> None:
+    """Passwords are redacted in both output formats."""
+    command = "config show --discovery-user=u:hunter2 --discovery-password=hunter2"
+    for out in (cli.out(command), cli.out(f"{command} --json")):
+        assert "hunter2" not in out
+        assert "<redacted>" in out
+
+
 def test_plugins_list(cli: Cli) -> None:
     """All plugins are listed without loading their drivers."""
     before = set(sys.modules)

@@ -85,7 +85,7 @@ def test_flag_precedence(
 
 @pytest.mark.parametrize(
     ("text", "seconds"),
-    [("500ms", 0.5), ("5s", 5), ("1.5m", 90), ("2h", 7200), ("3", 3)],
+    [("500ms", 0.5), ("5s", 5), ("1.5m", 90), ("2h", 7200), ("1m30s", 90), ("3", 3)],
 )
 def test_durations(text: str, seconds: float) -> None:
     """Durations use Go's units or are plain seconds."""

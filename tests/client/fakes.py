@@ -75,6 +75,7 @@ class FakeMember(Channel):
         self.up = True
         self.health: Reply = SERVING
         self.handlers: dict[str, Handler] = {}
+        self.latency_s: dict[str, float] = {}
         self.calls: dict[str, list[Mapping[str, str]]] = defaultdict(list)
         """The metadata of every call, by method name."""
         self.stream_handlers: dict[str, Callable[[FakeStream, bytes], None]] = {}
@@ -105,6 +106,8 @@ class FakeMember(Channel):
         await self.connect()
         name = path.rpartition("/")[2]
         self.calls[name].append(metadata)
+        if name in self.latency_s:
+            await asyncio.sleep(self.latency_s[name])
         handler = self.health if path == HEALTH.path else self.handlers.get(name)
         response = handler(message, metadata) if callable(handler) else handler
         if response is None:

@@ -145,6 +145,16 @@ async def test_token_renewal(cluster: FakeCluster) -> None:
         assert auth.issued == 2
 
 
+async def test_late_token_rejection(cluster: FakeCluster) -> None:
+    """A call does not log in again if its rejected token has already been replaced."""
+    auth = AuthServer(cluster)
+    async with cluster.connect(user="u", password="secret") as client:
+        await asyncio.sleep(0.1)
+        auth.token, cluster[0].latency_s["Put"] = "revoked", 1.0
+        await asyncio.gather(*(client.put("k", "v") for _ in cluster))
+    assert auth.issued == 2
+
+
 async def test_wrong_password(cluster: FakeCluster) -> None:
     """Bad credentials raise AUTH_FAILED, both on connect and on token renewal."""
     auth = AuthServer(cluster)

@@ -107,10 +107,13 @@ async def suspend_leader(members: list[MemberProcess]) -> None:
             await writer.put()
             leader = members[await find_leader(client, members)]
             os.kill(leader.pid, signal.SIGSTOP)
-            await writer.put()
-            assert writer.acked.items() <= (await writer.read_events(watcher)).items()
-            assert not lease.lost
-            os.kill(leader.pid, signal.SIGCONT)
+            try:
+                await writer.put()
+                events = await writer.read_events(watcher)
+                assert writer.acked.items() <= events.items()
+                assert not lease.lost
+            finally:
+                os.kill(leader.pid, signal.SIGCONT)
             await writer.put(1)
             await writer.read_events(watcher)
 

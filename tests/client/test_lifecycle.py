@@ -96,7 +96,7 @@ def test_calls_can_be_interrupted_at_every_line(url: str, name: str, act: str) -
             if not act_at_line(number, acts[act], lambda: CALLS[name](client)):
                 break
             assert client.get("k") is not None
-        assert 3 < number < LINES_MAX
+        assert 3 < number < LINES_MAX - 1
 
 
 @pytest.mark.parametrize("scheme", ["http", "tcp"])
@@ -120,7 +120,7 @@ def test_interrupted_event_loop(
         assert loop.run_until_complete(client.get("k")) is not None
         if not reached:
             break
-    assert 100 < number < LOOP_LINES_MAX
+    assert 100 < number < LOOP_LINES_MAX - 3
     loop.run_until_complete(client.close())
     loop.close()
 
@@ -142,7 +142,7 @@ def test_interrupted_connect_and_close(url: str) -> None:
         clients.clear()
         if not reached:
             break
-    assert 10 < number < LINES_MAX
+    assert 10 < number < LINES_MAX - 1
     gc.collect()
     for thread in client_threads() - before:
         thread.join(30.0)
@@ -155,7 +155,7 @@ def test_reentrant_close(url: str) -> None:
         client = revstore.client.connect_sync(url)
         if not act_at_line(number, client.close, client.close):
             break
-    assert 5 < number < LINES_MAX
+    assert 5 < number < LINES_MAX - 1
 
 
 def test_fork(url: str) -> None:

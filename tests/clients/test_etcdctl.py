@@ -9,6 +9,8 @@ import pytest
 
 from revstore.proto import rpc_pb2
 from tests.clients.etcdctl import (
+    ETCDCTL,
+    NO_ETCDCTL,
     EtcdctlTarget,
     Outcome,
     status_json,
@@ -413,6 +415,7 @@ def test_rocksdb(tmp_path: Path) -> None:
         pair.ok("get", "r/", "--prefix")
 
 
+@pytest.mark.skipif(ETCDCTL is None, reason=NO_ETCDCTL)
 def test_certificates_identify_users(tmp_path: Path, transport: str) -> None:
     """A certificate's common name is the user name; unknown users are denied."""
     authority = Authority(tmp_path)

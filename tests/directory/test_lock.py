@@ -33,8 +33,9 @@ signal.pause()
 def test_second_owner_is_rejected(tmp_path: Path) -> None:
     """The error names the owning process; releasing frees the lock."""
     lock = DirectoryLock(tmp_path / "lock")
-    with pytest.raises(LockedError, match=rf"in this process \(pid {os.getpid()}\)"):
-        DirectoryLock(tmp_path / "lock")
+    for _ in range(2):
+        with pytest.raises(LockedError, match=rf"this process \(pid {os.getpid()}\)"):
+            DirectoryLock(tmp_path / "lock")
     lock.release()
     lock.release()
     DirectoryLock(tmp_path / "lock").release()

@@ -205,6 +205,7 @@ async def test_codecs_convert_all_values(store: AsyncStore) -> None:
         assert (await typed.get("k")).value == new
         assert (await typed.at(first).get("k")).value == old
         assert [pair.value async for pair in typed.range()] == [new]
+        assert [pair.value async for pair in typed.range(keys_only=True)] == [b""]
         is_new = Compare.value("k", "=", new)
         result = await typed.txn([is_new], [Put("k", old), Get("k")])
         assert result.results[1].kvs[0].value == old
@@ -323,6 +324,7 @@ async def test_watches_resume_after_any_event(store: AsyncStore) -> None:
             assert after in (last, Position(after.revision))
             assert watcher.revision == after.revision - bool(after.key)
         async with store.watch(after=Position.parse(str(after))) as watcher:
+            assert watcher.position == after
             remaining = await next_events(watcher, len(everything) - cut)
             assert [event.position for event in remaining] == everything[cut:]
             assert await watcher.next_event(0.0) is None

@@ -20,7 +20,7 @@ from revstore.config import (
     parse_flags,
     unsupported,
 )
-from revstore.config.flags import SETTINGS
+from revstore.config.flags import SECRETS, SETTINGS
 from revstore.config.formats import Format, format_value
 from revstore.config.plugins import plugin_problems
 from revstore.config.profiles import PROFILES
@@ -150,6 +150,8 @@ def _effective_values(loaded: LoadedConfig) -> Iterator[tuple[str, Any, str]]:
         value, fmt = loaded.config.get(name), setting.format
         if fmt is Format.RETENTION and loaded.config.auto_compaction_mode == "periodic":
             fmt = Format.DURATION
+        if value and name in SECRETS:
+            value = "<redacted>"
         yield name, value, format_value(fmt, value)
     for kind, options in loaded.plugin_options.items():
         for option, value in options.items():

@@ -88,6 +88,7 @@ class Caller:
             url = (
                 await self.pool.pick(avoid, deadline) if endpoint is None else endpoint
             )
+            token = self.token
             try:
                 body = await self._send(url, path, message, options, deadline)
                 break
@@ -102,7 +103,7 @@ class Caller:
                 action = self._decide_retry(policy, error)
                 if action is RetryAction.RENEW_TOKEN and renewals < TOKEN_RENEWALS_MAX:
                     renewals += 1
-                    if not await self._renew_token(self.token, deadline):
+                    if not await self._renew_token(token, deadline):
                         raise
                     continue
                 if action is not RetryAction.RETRY or endpoint is not None:

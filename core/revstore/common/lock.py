@@ -34,6 +34,7 @@ class DirectoryLock:
         """
         check_platform()
         self._file = file
+        self._acquired = False
         self._handle = -1
         self._releasing = threading.Lock()
         is_new = not file.exists()
@@ -59,6 +60,7 @@ class DirectoryLock:
                 return False
         except FileNotFoundError:
             return False
+        self._acquired = True
         _own_locks.add(_file_id(os.fstat(self._handle)))
         os.truncate(self._handle, 0)
         os.write(self._handle, b"%d\n" % os.getpid())
@@ -84,7 +86,8 @@ class DirectoryLock:
         if handle < 0:
             return
         try:
-            _own_locks.discard(_file_id(os.fstat(handle)))
+            if self._acquired:
+                _own_locks.discard(_file_id(os.fstat(handle)))
             if remove:
                 self._file.unlink(missing_ok=True)
             # Unlock explicitly, since a child forked by C code may have the file open.

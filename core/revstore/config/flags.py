@@ -19,6 +19,8 @@ T = TypeVar("T")
 
 MAX_UINT32 = 4_294_967_295
 PLUGIN_GROUP = "Plugins and profile"
+SECRETS = ("discovery-user", "discovery-password")
+"""Settings that may contain a password, and must never be printed or logged."""
 _DEFAULT_FORMATS: dict[type, Format] = {
     str: Format.TEXT,
     int: Format.INTEGER,

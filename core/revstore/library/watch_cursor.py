@@ -56,6 +56,8 @@ class WatchCursor(Generic[V]):
         """The position after the last event that was read."""
         index, event_index, revision = self._fetch.offset
         if not event_index:
+            if self._after is not None and revision < self._after.revision:
+                return self._after  # The watch resumed partway through a revision.
             return Position(revision)
         batch = self._fetch.items[index]
         assert isinstance(batch, WatchBatch)

@@ -23,7 +23,7 @@ from revstore.api.http import HttpFunction
 from revstore.api.service import Services, build_table
 from revstore.common import descriptors, logs
 from revstore.config.builder import DEFAULT_ORIGIN
-from revstore.config.flags import ServerConfig
+from revstore.config.flags import SECRETS, ServerConfig
 from revstore.config.formats import TLS_SCHEMES
 from revstore.config.load import LoadedConfig
 from revstore.errors import ConfigError
@@ -45,7 +45,6 @@ from revstore.version import revstore_version
 
 LOG = logs.get(__name__)
 
-SECRETS = ("discovery-user", "discovery-password")
 DRAIN_TIMEOUT_S = 5.0
 SWITCH_INTERVAL_S = 0.0005
 GC_THRESHOLD = 10_000

@@ -13,6 +13,7 @@ import click
 from click.core import ParameterSource
 
 from revstore.cli.lazy import LazyGroup
+from revstore.common.durations import parse_seconds
 
 _COMMANDS: dict[str, tuple[str, str]] = {
     "get": ("ctl.kv:get", "Read a key, a range or a prefix."),
@@ -33,7 +34,6 @@ _COMMANDS: dict[str, tuple[str, str]] = {
     "role": ("ctl.auth:role", "Manage roles and their permissions."),
 }
 DEFAULT_ENDPOINT = "http://127.0.0.1:2379"
-DURATION_UNITS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0}
 
 
 @dataclass
@@ -54,12 +54,12 @@ class Flags:
 
 
 def duration(text: str) -> float:
-    """Convert 500ms, 5s, 1m or a bare number to seconds."""
+    """Convert a duration such as 500ms or 1m30s, or a bare number, to seconds."""
     text = text.strip()
-    unit = next(filter(text.endswith, DURATION_UNITS), "")
     with suppress(ValueError):
-        if (number := float(text.removesuffix(unit))) > 0:
-            return number * DURATION_UNITS.get(unit, 1.0)
+        seconds = parse_seconds(text) if text[-1:].isalpha() else float(text)
+        if seconds > 0:
+            return seconds
     raise click.BadParameter(f"{text!r} is not a duration such as 500ms, 5s or 1m")
 
 

@@ -80,7 +80,8 @@ class AsyncView(Generic[V]):
         """Iterate over the selected pairs (by default, all of them) in key order.
 
         All pairs are read at the same revision, even if the store changes in the
-        meantime. A ``limit`` of 0 means no limit. ``keys_only`` omits the values.
+        meantime. A ``limit`` of 0 means no limit. With ``keys_only``, every value is
+        ``b""``, even if the store has a codec.
         """
         span = make_span(key, prefix, start, end)
         request = rpc_pb2.RangeRequest(
@@ -92,9 +93,8 @@ class AsyncView(Generic[V]):
             keys_only=keys_only,
         )
         blocks: Any = self._connection.read(request)
-        return AsyncRows(
-            blocks if self._converter.codec is None else self._decode(blocks)
-        )
+        raw = keys_only or self._converter.codec is None
+        return AsyncRows(blocks if raw else self._decode(blocks))
 
     async def _decode(
         self, blocks: AsyncIterator[Sequence[KeyValue]]

@@ -81,7 +81,8 @@ class View(Generic[V]):
         """Iterate over the selected pairs (by default, all of them) in key order.
 
         All pairs are read at the same revision, even if the store changes in the
-        meantime. A ``limit`` of 0 means no limit. ``keys_only`` omits the values.
+        meantime. A ``limit`` of 0 means no limit. With ``keys_only``, every value is
+        ``b""``, even if the store has a codec.
         """
         span = make_span(key, prefix, start, end)
         request = rpc_pb2.RangeRequest(
@@ -93,7 +94,8 @@ class View(Generic[V]):
             keys_only=keys_only,
         )
         blocks: Any = self._connection.read(request)
-        return Rows(blocks if self._converter.codec is None else self._decode(blocks))
+        raw = keys_only or self._converter.codec is None
+        return Rows(blocks if raw else self._decode(blocks))
 
     def _decode(
         self, blocks: Iterator[Sequence[KeyValue]]
