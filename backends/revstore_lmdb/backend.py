@@ -46,8 +46,8 @@ from revstore_lmdb.directory import (
     DATA_FILE,
     LOCK_FILE,
     check_format,
-    check_room,
-    explain,
+    check_free_space,
+    describe_failure,
     sync_path,
     write_format,
 )
@@ -132,7 +132,7 @@ class LmdbBackend(Backend):
             try:
                 return open_databases(self._env, self._names)
             except lmdb.MapFullError:
-                self._env.set_mapsize(self._grown_map())
+                self._env.set_mapsize(self._double_map_size())
             except lmdb.Error as exc:
                 raise open_error(self._directory, exc) from exc
 
@@ -147,7 +147,7 @@ class LmdbBackend(Backend):
                 while not self._try_write(batch):
                     self._grow()
                 if self._rewrite is not None:
-                    self._rewrite.note(batch)
+                    self._rewrite.record(batch)
                 changes = batch.keyspaces.values()
                 rows = sum(len(part.puts) + len(part.deletes) for part in changes)
                 if rows >= LARGE_BATCH_ROWS:
@@ -192,17 +192,17 @@ class LmdbBackend(Backend):
             except lmdb.Error as exc:
                 raise self._poisoned("a sync", exc) from exc
 
-    def _poisoned(self, what: str, exc: Exception) -> StorageError:
-        reason = explain(exc, self._directory)
+    def _poisoned(self, operation: str, exc: Exception) -> StorageError:
+        reason = describe_failure(exc, self._directory)
         self._poison = (
-            f"{what} to {self._directory} failed ({reason}); close and open the backend "
+            f"{operation} to {self._directory} failed ({reason}); reopen the backend "
             "after fixing the cause"
         )
         return StorageError(self._poison)
 
     # -- growth ----------------------------------------------------------------------
 
-    def _grown_map(self) -> int:
+    def _double_map_size(self) -> int:
         self._map_bytes *= 2
         return self._map_bytes
 
@@ -239,7 +239,7 @@ class LmdbBackend(Backend):
         recent = [view for view in attached if not view.on_release]
         for view in recent:
             view.txn.abort()
-        self._env.set_mapsize(self._grown_map())
+        self._env.set_mapsize(self._double_map_size())
         for view in recent:
             view.bind(self._env.begin(), self._spaces)
 
@@ -265,7 +265,7 @@ class LmdbBackend(Backend):
             )
             for name in self._names
         }
-        self._keep_for(views, path, copy)
+        self._retain_until_closed(views, path, copy)
         for view in views:
             old_txn = view.txn
             view.bind(copy.begin(), spaces)
@@ -274,7 +274,7 @@ class LmdbBackend(Backend):
     def _copy_path(self) -> Path:
         return self._directory / f"{COPY_PREFIX}{next(self._copy_numbers)}"
 
-    def _keep_for(
+    def _retain_until_closed(
         self, views: list[LmdbSnapshot], path: Path, env: lmdb.Environment
     ) -> None:
         """Close ``env`` and remove its path when these read views are closed."""
@@ -389,7 +389,7 @@ class LmdbBackend(Backend):
         self._check_usable()
         if self._rewrite is not None:
             raise StorageError(f"{self._directory} is already being defragmented")
-        check_room(self._directory, self.stats().size_in_use_bytes)
+        check_free_space(self._directory, self.stats().size_in_use_bytes)
         try:
             with self._growing:
                 self._rewrite = Rewrite(
@@ -398,7 +398,7 @@ class LmdbBackend(Backend):
             yield from self._rewrite.steps()
             self._switch_to(self._rewrite)
         except (lmdb.Error, OSError) as exc:
-            reason = self._closed_reason or explain(exc, self._directory)
+            reason = self._closed_reason or describe_failure(exc, self._directory)
             raise StorageError(
                 f"{self._directory} could not be defragmented ({reason}); it is "
                 "unchanged"
@@ -419,8 +419,8 @@ class LmdbBackend(Backend):
             # The old file is now unlinked, so nothing more may be written to it.
             old = self._env
             views = [view for view in self._open_snapshots() if not view.on_release]
-            self._env, self._spaces = rewrite.take()
-            self._keep_for(views, self._copy_path(), old)
+            self._env, self._spaces = rewrite.detach()
+            self._retain_until_closed(views, self._copy_path(), old)
             try:
                 sync_path(self._directory)
             except OSError as exc:
@@ -428,14 +428,14 @@ class LmdbBackend(Backend):
 
     def verify(self) -> list[str]:
         """See ``Backend.verify``; blocks writes while it runs."""
-        from revstore_lmdb.verify import find_faults
+        from revstore_lmdb.verify import find_problems
 
         with self._writing:
             self._check_usable()
             try:
                 self._env.sync(True)
                 with self._env.begin() as txn:
-                    return find_faults(self._directory, txn, self._spaces)
+                    return find_problems(self._directory, txn, self._spaces)
             except (lmdb.Error, OSError) as exc:
                 raise StorageError(f"the check could not run: {exc}") from exc
 

@@ -67,7 +67,7 @@ def write_format(directory: Path, engine: str) -> None:
     sync_path(directory)
 
 
-def check_room(directory: Path, needed_bytes: int) -> None:
+def check_free_space(directory: Path, needed_bytes: int) -> None:
     """Check that the disk has room for a copy of the data.
 
     Raises:
@@ -81,7 +81,7 @@ def check_room(directory: Path, needed_bytes: int) -> None:
         )
 
 
-def explain(exc: Exception, directory: Path) -> str:
+def describe_failure(exc: Exception, directory: Path) -> str:
     """Return the reason for a failed write, for an error message.
 
     LMDB reports a short write as an I/O error, although the usual cause is a full disk.

@@ -38,7 +38,7 @@ DIRECT_BYTES_MAX = 510
 
 MARKER_BYTES = DIRECT_BYTES_MAX + 1
 ID_BYTES = 8
-LAYER_ROOM = DIRECT_BYTES_MAX - ID_BYTES
+LAYER_KEY_BYTES_MAX = DIRECT_BYTES_MAX - ID_BYTES
 
 INITIAL_COUNT_ROWS = 16
 COUNT_ROWS_MAX = 4096
@@ -90,7 +90,7 @@ def put(txn: Transaction[bytes], space: Keyspace, key: bytes, value: bytes) -> N
             layer = _new_layer(txn, space)
             txn.put(marker, layer, db=database)
         at += room
-        database, prefix, room = space.layers, layer, LAYER_ROOM
+        database, prefix, room = space.layers, layer, LAYER_KEY_BYTES_MAX
     txn.put(prefix + key[at:], value, db=database)
 
 
@@ -130,14 +130,14 @@ def _find(
             return None
         trail.append((database, marker, layer))
         at += room
-        database, prefix, room = space.layers, layer, LAYER_ROOM
+        database, prefix, room = space.layers, layer, LAYER_KEY_BYTES_MAX
     return database, prefix + key[at:]
 
 
 def _new_layer(txn: Transaction[bytes], space: Keyspace) -> bytes:
     layer = txn.get(NEXT_ID_ROW, FIRST_LAYER, space.layers)
-    following = int.from_bytes(layer, "big") + 1
-    txn.put(NEXT_ID_ROW, following.to_bytes(ID_BYTES, "big"), db=space.layers)
+    next_id = int.from_bytes(layer, "big") + 1
+    txn.put(NEXT_ID_ROW, next_id.to_bytes(ID_BYTES, "big"), db=space.layers)
     return layer
 
 
@@ -231,7 +231,7 @@ class _Level:
         self.path_bytes = path_bytes
         """Length of the key prefix stored in the levels above."""
 
-    def is_passed(self, marker: bytes) -> bool:
+    def bound_continues_in(self, marker: bytes) -> bool:
         """Return True if the bound continues in the layer of ``marker``."""
         bound = self.bound
         room = DIRECT_BYTES_MAX - len(self.prefix)
@@ -267,7 +267,7 @@ def walk(
                 yield bytes(path) + row[skip:] if skip else row, value
                 continue
             path += row[skip:-1]
-            inner = level.bound if level.is_passed(row) else None
+            inner = level.bound if level.bound_continues_in(row) else None
             stack.append(
                 _enter(txn, space.layers, value, inner, len(path), reverse=reverse)
             )

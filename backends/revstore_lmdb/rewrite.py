@@ -46,7 +46,7 @@ class _Changes(msgspec.Struct, array_like=True):
 
 
 class Rewrite:
-    """A copy, made by ``steps`` and deleted unless ``take`` is called."""
+    """A copy, made by ``steps`` and deleted unless ``detach`` is called."""
 
     def __init__(
         self, env: lmdb.Environment, spaces: Spaces, path: Path, open_copy: Open
@@ -59,8 +59,8 @@ class Rewrite:
         self._applied_bytes = 0
         self._written_bytes = 0
         self._failure: Exception | None = None
-        self._taken = False
-        self._copy, self._copied = open_copy(path)
+        self._detached = False
+        self._copy, self._copy_spaces = open_copy(path)
         self._txn = env.begin()
         known = 2 * len(spaces)
         if self._txn.stat()["entries"] != known:
@@ -69,7 +69,7 @@ class Rewrite:
                 "the store has keyspaces that were not named when it was opened"
             )
 
-    def note(self, batch: WriteBatch) -> None:
+    def record(self, batch: WriteBatch) -> None:
         """Record a batch that was just committed. Errors are raised by ``steps``."""
         changes = [
             _Changes(name, part.delete_ranges, part.deletes, part.puts)
@@ -96,7 +96,7 @@ class Rewrite:
             lmdb.Error, OSError: the copy could not be written.
         """
         for name, space in self._spaces.items():
-            target = self._copied[name]
+            target = self._copy_spaces[name]
             yield from self._copy_rows(space.rows, target.rows)
             yield from self._copy_rows(space.layers, target.layers)
         self._txn.abort()
@@ -143,7 +143,7 @@ class Rewrite:
                 changes.delete_ranges = part.delete_ranges
                 changes.deletes = part.deletes
                 changes.puts = part.puts
-                apply_changes(txn, self._copied[part.keyspace], changes)
+                apply_changes(txn, self._copy_spaces[part.keyspace], changes)
 
     def replace(self, directory: Path) -> None:
         """Rename the copy to the data file, atomically.
@@ -157,16 +157,16 @@ class Rewrite:
             # belongs to it.
             (self._path / ENGINE_LOCK_FILE).rename(directory / ENGINE_LOCK_FILE)
 
-    def take(self) -> tuple[lmdb.Environment, Spaces]:
+    def detach(self) -> tuple[lmdb.Environment, Spaces]:
         """Return the copy; the caller now owns it."""
-        self._taken = True
-        return self._copy, self._copied
+        self._detached = True
+        return self._copy, self._copy_spaces
 
     def discard(self) -> None:
         """Delete the copy unless it was taken."""
         self._txn.abort()
         self._batches.close()
-        if not self._taken:
+        if not self._detached:
             self._copy.close()
         shutil.rmtree(self._path, ignore_errors=True)
 

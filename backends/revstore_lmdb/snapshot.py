@@ -40,7 +40,7 @@ BLOCK_BYTES_MAX = 4 * 1024 * 1024
 _READER_FILES = (__file__, layers.__file__)
 """Files with code that calls LMDB for readers."""
 
-_key_of = itemgetter(0)
+_get_key = itemgetter(0)
 
 
 class LmdbSnapshot(Snapshot):
@@ -202,7 +202,7 @@ class LmdbSnapshot(Snapshot):
             finally:
                 self.busy -= 1
             if hi is not None and block and block[-1][0] >= hi:
-                block = block[: bisect_left(block, hi, key=_key_of)]
+                block = block[: bisect_left(block, hi, key=_get_key)]
                 left = len(block)
             if not block:
                 return

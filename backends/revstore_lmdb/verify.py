@@ -16,7 +16,7 @@ from revstore_lmdb.layers import (
 )
 
 
-def find_faults(
+def find_problems(
     directory: Path, txn: lmdb.Transaction[bytes], spaces: dict[str, Keyspace]
 ) -> list[str]:
     """Return one line per fault; there must be no writes meanwhile.
@@ -27,22 +27,24 @@ def find_faults(
     """
     try:
         findings = verify(str(directory))  # type: ignore[no-untyped-call] # no stubs
-        faults = list(map(str, findings))
+        problems = list(map(str, findings))
     except VerifyError as exc:
-        faults = [str(exc)]
+        problems = [str(exc)]
     for name, space in spaces.items():
-        faults += [f"keyspace {name}: {fault}" for fault in _layer_faults(txn, space)]
-    return faults
+        problems += [
+            f"keyspace {name}: {problem}" for problem in _layer_problems(txn, space)
+        ]
+    return problems
 
 
-def _layer_faults(txn: lmdb.Transaction[bytes], space: Keyspace) -> list[str]:
-    faults = []
+def _layer_problems(txn: lmdb.Transaction[bytes], space: Keyspace) -> list[str]:
+    problems = []
     referenced: list[bytes] = []
     for database in (space.rows, space.layers):
         with txn.cursor(database) as cursor:
             for row, value in cursor.iternext(True, True):
                 if len(row) > MARKER_BYTES:
-                    faults.append(f"a row of {len(row)} bytes")
+                    problems.append(f"a row of {len(row)} bytes")
                 elif len(row) > DIRECT_BYTES_MAX:
                     referenced.append(value)
     stored: set[bytes] = set()
@@ -51,14 +53,14 @@ def _layer_faults(txn: lmdb.Transaction[bytes], space: Keyspace) -> list[str]:
             stored.add(row[:ID_BYTES])
     stored.discard(bytes(ID_BYTES))
     if len(set(referenced)) != len(referenced):
-        faults.append("two markers point to the same layer")
-    faults += [
+        problems.append("two markers point to the same layer")
+    problems += [
         f"layer {layer.hex()} is empty" for layer in sorted(set(referenced) - stored)
     ]
-    faults += [
+    problems += [
         f"layer {layer.hex()} has no marker"
         for layer in sorted(stored - set(referenced))
     ]
     if stored and max(stored) >= txn.get(NEXT_ID_ROW, b"", space.layers):
-        faults.append("the next layer id was used before")
-    return faults
+        problems.append("the next layer id was used before")
+    return problems

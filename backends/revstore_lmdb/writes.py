@@ -19,7 +19,7 @@ DELETE_ROWS_MAX = 1000
 DELETE_BYTES_MAX = 4 * 1024 * 1024
 """Maximum number and total bytes of keys that a range delete collects at a time."""
 
-_key_of = itemgetter(0)
+_get_key = itemgetter(0)
 
 
 def apply_changes(
@@ -47,23 +47,23 @@ def _put_all(
     txn: lmdb.Transaction[bytes], space: Keyspace, changes: KeyspaceBatch
 ) -> None:
     puts = changes.puts
-    if not ascends(map(_key_of, puts)):
-        puts = _prepared(txn, space, puts)
+    if not is_appendable(map(_get_key, puts)):
+        puts = _put_special_keys(txn, space, puts)
     with txn.cursor(space.rows) as cursor:
         # Appending fills pages completely; other inserts leave them half empty. In
         # append mode LMDB silently drops a key that is out of order, so use it only for
         # keys after the last row.
         last = cursor.key() if cursor.last() else b""
-        beyond = bisect_right(puts, last, key=_key_of)
+        split = bisect_right(puts, last, key=_get_key)
         consumed = 0
-        for part, append in ((puts[:beyond], False), (puts[beyond:], True)):
+        for part, append in ((puts[:split], False), (puts[split:], True)):
             if part:
                 consumed += cursor.putmulti(part, append=append)[0]
     if consumed != len(puts):
         raise lmdb.Error(f"only {consumed} of {len(puts)} rows were taken")
 
 
-def _prepared(
+def _put_special_keys(
     txn: lmdb.Transaction[bytes], space: Keyspace, puts: list[Pair]
 ) -> list[Pair]:
     """Put the keys that LMDB does not support directly; return the others, sorted.
@@ -77,10 +77,10 @@ def _prepared(
             direct.append(pair)
         else:
             layers.put(txn, space, *pair)
-    return sorted(direct, key=_key_of)
+    return sorted(direct, key=_get_key)
 
 
-def ascends(keys: Iterable[bytes]) -> bool:
+def is_appendable(keys: Iterable[bytes]) -> bool:
     """Return True if the keys are sorted, unique, and supported by LMDB directly."""
     # Unlike all(map(...)), a loop does not hold the GIL for the whole batch.
     previous = b""

@@ -56,7 +56,7 @@ RESERVED_PREFIX = b"\x00"
 FORMAT_ROW = RESERVED_PREFIX + b"format"
 NAME_ROWS = RESERVED_PREFIX + b"name:"
 PREFIX_MAX = 0xFE
-RANGE_ROWS_FEW = 100
+POINT_DELETES_MAX = 100
 """Maximum rows of a range that are deleted one by one. A range tombstone slows down all
 later reads near it.
 """
@@ -116,7 +116,7 @@ class RocksdbBackend(Backend):
                 )
             names = {
                 row[len(NAME_ROWS) :].decode(): prefix
-                for row, prefix in _rows_under(self._db, NAME_ROWS)
+                for row, prefix in _scan_prefix(self._db, NAME_ROWS)
             }
             batch = rocksdict.WriteBatch(raw_mode=True)
             batch.put(FORMAT_ROW, FORMAT)
@@ -199,7 +199,7 @@ class RocksdbBackend(Backend):
         rows: list[bytes] = []
         row = cursor.key()
         while row is not None and row < end:
-            if len(rows) == RANGE_ROWS_FEW:
+            if len(rows) == POINT_DELETES_MAX:
                 prepared.delete_range(first, end)
                 return
             rows.append(row)
@@ -300,7 +300,7 @@ class RocksdbBackend(Backend):
                 live = self._db.property_int_value("rocksdb.estimate-live-data-size")
                 with os.scandir(self._directory) as entries:
                     for entry in entries:
-                        size += _size_of(entry)
+                        size += _file_size(entry)
             except Exception as exc:
                 raise storage_error("rocksdb", exc) from exc
         engine["stalls"] = self._stalls
@@ -365,7 +365,7 @@ class RocksdbBackend(Backend):
         """See ``Backend.verify``; reads all rows, so RocksDB checks all checksums."""
         self._check_usable()
         try:
-            return _faults(self._db)
+            return _find_problems(self._db)
         except Exception as exc:
             raise storage_error("the check could not run", exc) from exc
 
@@ -416,7 +416,7 @@ class RocksdbBackend(Backend):
             raise PoisonedError(self._poison)
 
 
-def _rows_under(db: rocksdict.Rdict, prefix: bytes) -> list[tuple[bytes, bytes]]:
+def _scan_prefix(db: rocksdict.Rdict, prefix: bytes) -> list[tuple[bytes, bytes]]:
     cursor = db.iter()
     cursor.seek(prefix)
     rows = []
@@ -430,18 +430,18 @@ def _rows_under(db: rocksdict.Rdict, prefix: bytes) -> list[tuple[bytes, bytes]]
     return rows
 
 
-def _faults(db: rocksdict.Rdict) -> list[str]:
+def _find_problems(db: rocksdict.Rdict) -> list[str]:
     known = {RESERVED_PREFIX[0]} | {
-        prefix[0] for _, prefix in _rows_under(db, NAME_ROWS)
+        prefix[0] for _, prefix in _scan_prefix(db, NAME_ROWS)
     }
-    faults = []
+    problems = []
     cursor = db.iter()
     cursor.seek_to_first()
     before = b""
     row = cursor.key()
     while row is not None:
         if row <= before or row[0] not in known:
-            faults.append(f"unexpected row {row[:40]!r} after {before[:40]!r}")
+            problems.append(f"unexpected row {row[:40]!r} after {before[:40]!r}")
         cursor.value()
         before = row
         cursor.next()
@@ -449,11 +449,11 @@ def _faults(db: rocksdict.Rdict) -> list[str]:
     try:
         cursor.status()
     except Exception as exc:
-        faults.append(f"after {before[:40]!r}: {exc}")
-    return faults
+        problems.append(f"after {before[:40]!r}: {exc}")
+    return problems
 
 
-def _size_of(entry: os.DirEntry[str]) -> int:
+def _file_size(entry: os.DirEntry[str]) -> int:
     try:
         return entry.stat(follow_symlinks=False).st_size
     except FileNotFoundError:

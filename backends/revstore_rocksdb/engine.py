@@ -102,7 +102,7 @@ def _engine_options(options: RocksdbOptions) -> rocksdict.Options:
     return engine
 
 
-def is_absent(exc: Exception) -> bool:
+def is_not_found(exc: Exception) -> bool:
     """Return True if ``Snapshot[key]`` raised only because the key is missing."""
     return str(exc) == "key not found"
 

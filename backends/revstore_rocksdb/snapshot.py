@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any
 from revstore.common.fork import make_immortal
 from revstore.errors import StorageError, UsageError
 from revstore.interfaces.backend import Pair, Snapshot
-from revstore_rocksdb.engine import is_absent, storage_error
+from revstore_rocksdb.engine import is_not_found, storage_error
 
 if TYPE_CHECKING:
     from revstore_rocksdb.backend import RocksdbBackend
@@ -73,7 +73,7 @@ class RocksdbSnapshot(Snapshot):
         try:
             return self._reader[self._prefixes[keyspace] + key]  # type: ignore[no-any-return] # rocksdict has no types
         except Exception as exc:
-            if is_absent(exc):
+            if is_not_found(exc):
                 return None
             raise self._translate_error(keyspace, exc) from exc
 

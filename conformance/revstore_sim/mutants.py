@@ -323,7 +323,7 @@ def reads_before_applied() -> Sequence[Patch]:
 @mutant(seeds=(2,))
 def proposals_by_index() -> Sequence[Patch]:
     """A proposal completes with any entry at its index, regardless of the term."""
-    return [(Proposals, "take", lambda self, index, _: self._by_index.pop(index, None))]
+    return [(Proposals, "pop", lambda self, index, _: self._by_index.pop(index, None))]
 
 
 @mutant()

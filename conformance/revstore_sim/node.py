@@ -176,7 +176,7 @@ class Node:
         if self._batching is not None:
             self._batching.replica = self.replica
             self._batching.delay.calls_arrive_singly = self.number % 2 == 0
-            self.replica.log_appender.wakes = True
+            self.replica.log_appender.wakes_shell = True
         assert isinstance(self.replica.wal, SimulatedWal)
         self.wal = self.replica.wal
         self.peers = SimulatedPeers(self)

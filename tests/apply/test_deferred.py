@@ -17,7 +17,7 @@ from revstore.common.steps import Steps, advance, finish
 from revstore.proto import rpc_pb2
 from revstore.requests import Tag
 from revstore.state.apply import comparisons, kv, txn
-from revstore.state.apply.dispatch import Unfinished
+from revstore.state.apply.dispatch import InProgress
 from revstore.state.apply.responses import DeferredResult
 from revstore.state.mvcc import layers, system, write
 from revstore.state.mvcc import store as store_module
@@ -46,7 +46,7 @@ class MemberPair:
     def apply(self, tag: Tag, request: Any) -> None:
         machine = self.lazy.machine
         outcome = machine.begin(tag, request, None)
-        while isinstance(outcome, Unfinished):
+        while isinstance(outcome, InProgress):
             self.random.choice([self.read, self.resume])()
             outcome = machine.resume(outcome)
         expected = self.eager.machine.apply(tag, request, None)
@@ -162,7 +162,7 @@ def test_deferred_work(
         monkeypatch.setattr(module, "PAGE_ROWS", 2)
     monkeypatch.setattr(write, "BLOCK_ROWS", 2)
     monkeypatch.setattr(write, "INDEX_MASK", 1)
-    monkeypatch.setattr(txn, "ROWS_MANY", 2)
+    monkeypatch.setattr(txn, "YIELD_AFTER_ROWS", 2)
     pair = MemberPair(seed)
     rare = pair.compact if compacts else pair.observe
     actions = [pair.write, pair.resume, pair.read, pair.begin_or_end_flush, rare]

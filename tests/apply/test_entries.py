@@ -175,18 +175,18 @@ def test_oversized_keys_and_names() -> None:
             Tag.AUTH_ROLE_ADD: rpc_pb2.AuthRoleAddRequest(name=key),
         }
         for tag, request in requests.items():
-            error = sizes.size_refusal(tag, request, len(key) + 100)
+            error = sizes.size_error(tag, request, len(key) + 100)
             assert (error is not None) == rejected, tag
             assert error is None or str(sizes.USER_KEY_BYTES_MAX) in error.message
     plain = PlainPuts([(longest.encode() + b"k", b"", 0)])
-    assert sizes.size_refusal(Tag.TXN, plain, len(plain.payload)) is not None
+    assert sizes.size_error(Tag.TXN, plain, len(plain.payload)) is not None
 
 
 def test_largest_request() -> None:
     """No setting allows a request larger than the backend's value limit."""
     request = rpc_pb2.PutRequest(key=b"k")
-    assert sizes.size_refusal(Tag.PUT, request, sizes.REQUEST_BYTES_MAX) is None
-    error = sizes.size_refusal(Tag.PUT, request, sizes.REQUEST_BYTES_MAX + 1)
+    assert sizes.size_error(Tag.PUT, request, sizes.REQUEST_BYTES_MAX) is None
+    error = sizes.size_error(Tag.PUT, request, sizes.REQUEST_BYTES_MAX + 1)
     assert error is not None
     assert error.code == errors.Code.INVALID_ARGUMENT
     assert f"{sizes.REQUEST_BYTES_MAX}" in error.message

@@ -179,7 +179,7 @@ def test_full_disk_is_detected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     """LMDB reports a short write as a generic I/O error, so we probe for ENOSPC."""
     error = lmdb.DiskError("mdb_txn_commit: Input/output error")
     vars(error)["code"] = errno.EIO  # Real LMDB errors have this attribute.
-    assert lmdb_directory.explain(error, tmp_path) == str(error)
+    assert lmdb_directory.describe_failure(error, tmp_path) == str(error)
     full = Mock(side_effect=OSError(errno.ENOSPC, "No space left on device"))
     monkeypatch.setattr(tempfile, "TemporaryFile", full)
-    assert lmdb_directory.explain(error, tmp_path) == "No space left on device"
+    assert lmdb_directory.describe_failure(error, tmp_path) == "No space left on device"

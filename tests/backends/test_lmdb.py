@@ -27,7 +27,7 @@ from revstore_conformance.backend.harness import read_all, write_pairs
 from revstore_lmdb import layers
 from revstore_lmdb.backend import LmdbBackend
 from revstore_lmdb.plugin import LmdbOptions
-from revstore_lmdb.writes import ascends
+from revstore_lmdb.writes import is_appendable
 
 MIB = 1024 * 1024
 
@@ -62,8 +62,8 @@ def test_append_mode_drops_unsorted_keys(tmp_path: Path) -> None:
         consumed, _ = cursor.putmulti([(b"b", b""), (b"a", b"")], append=True)
         assert consumed < 2 or [key for key, _ in cursor] == [b"b"]
     for keys in ([b"c", b"c"], [b"d", b"c"], [b"", b"c"], [b"c" * 511]):
-        assert not ascends(keys)
-    assert ascends([b"c", b"d"])
+        assert not is_appendable(keys)
+    assert is_appendable([b"c", b"d"])
 
 
 def test_data_pages_are_always_synced(store: LmdbBackend) -> None:

@@ -19,7 +19,7 @@ import rocksdict
 from revstore.errors import CorruptionError, FormatError, PoisonedError, StorageError
 from revstore.interfaces.backend import Durability, WriteBatch
 from revstore_conformance.backend.harness import contents, read_all, write_pairs
-from revstore_rocksdb.backend import FORMAT_ROW, RANGE_ROWS_FEW, RocksdbBackend
+from revstore_rocksdb.backend import FORMAT_ROW, POINT_DELETES_MAX, RocksdbBackend
 from revstore_rocksdb.engine import open_database
 from revstore_rocksdb.plugin import RocksdbOptions, make_backend
 
@@ -200,12 +200,12 @@ def test_inverted_range_delete_is_skipped(store: RocksdbBackend) -> None:
 
 def test_range_delete_strategy(store: RocksdbBackend) -> None:
     """A small range is deleted row by row, a large one with a range tombstone."""
-    pairs = [(b"%04d" % number, b"v") for number in range(RANGE_ROWS_FEW * 3)]
+    pairs = [(b"%04d" % number, b"v") for number in range(POINT_DELETES_MAX * 3)]
     write_pairs(store, "rows", pairs)
     small, large = mock.Mock(), mock.Mock()
-    store._add_range(small, b"\x010000", b"\x01%04d" % RANGE_ROWS_FEW)
-    store._add_range(large, b"\x010000", b"\x01%04d" % (RANGE_ROWS_FEW + 1))
-    assert small.mock_calls == [mock.call.delete(mock.ANY)] * RANGE_ROWS_FEW
+    store._add_range(small, b"\x010000", b"\x01%04d" % POINT_DELETES_MAX)
+    store._add_range(large, b"\x010000", b"\x01%04d" % (POINT_DELETES_MAX + 1))
+    assert small.mock_calls == [mock.call.delete(mock.ANY)] * POINT_DELETES_MAX
     assert large.mock_calls == [mock.call.delete_range(mock.ANY, mock.ANY)]
 
 

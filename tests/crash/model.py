@@ -54,7 +54,7 @@ def summarize(store: Store, revisions: list[int]) -> Summary:
     """Summarize a store, including its state at the given past revisions."""
     leases = {}
     for key, row in store.system_scan(tables.LEASE):
-        lease = tables.lease_of_prefix(key)
+        lease = tables.decode_lease_prefix(key)
         leases[lease] = (row, tuple(store.lease_keys(lease)))
     return Summary(
         revision=store.revision,

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import revstore
-from revstore.embedded.head import ASK, ROWS_MAX
+from revstore.embedded.head import FALLBACK, ROWS_MAX
 from revstore.state.mvcc.write import Put, WriteTxn
 
 ROUNDS = 150
@@ -76,7 +76,7 @@ def test_read_during_transaction_is_deferred(
     results: list[bytes | None] = []
     with revstore.open(tmp_path / "data", backend="memory") as store:
         store.put("a", "old")
-        assert store._head.get(b"a") is not ASK
+        assert store._head.get(b"a") is not FALLBACK
         original = WriteTxn.put_all
 
         def put_all(txn: WriteTxn, items: list[Put]) -> list[bytes | None]:
@@ -87,8 +87,8 @@ def test_read_during_transaction_is_deferred(
         monkeypatch.setattr(WriteTxn, "put_all", put_all)
         store.txn(success=[revstore.Put("a", "new"), revstore.Put("b", "new")])
         assert results
-        assert all(row is ASK for row in results)
-        assert store._head.get(b"a") is not ASK
+        assert all(row is FALLBACK for row in results)
+        assert store._head.get(b"a") is not FALLBACK
 
 
 @pytest.mark.parametrize("backend", ["memory", "lmdb", "rocksdb"])

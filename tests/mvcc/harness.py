@@ -25,7 +25,7 @@ from revstore.state.mvcc.flush import FlushJob
 from revstore.state.mvcc.options import StoreOptions
 from revstore.state.mvcc.query import RangeResult, range_body
 from revstore.state.mvcc.ranges import read_range
-from revstore.state.mvcc.records import key_of
+from revstore.state.mvcc.records import decode_key
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.transfer import StoreView
 from revstore.types import ApplyResult
@@ -111,7 +111,7 @@ class Harness:
                 store.half_applied = True
                 assert store.range(ALL) == before
                 for row in before.kvs:
-                    assert store.get(key_of(row)) == row
+                    assert store.get(decode_key(row)) == row
                 for lease, keys in leases.items():
                     assert store.lease_keys(lease) == keys
                 assert store.begin_flush() is None
@@ -177,7 +177,9 @@ class Harness:
         with store.pin(request.revision or store.revision):
             rows: list[bytes] = []
             view = store.view(request.revision, self.random.randint(1, 3))
-            more, keys = yield from read_range(view, kv.query_of(request), rows.extend)
+            more, keys = yield from read_range(
+                view, kv.make_query(request), rows.extend
+            )
         body = range_body(RangeResult(rows, more, keys, 0))
         assert rpc_pb2.RangeResponse.FromString(body) == expected
 

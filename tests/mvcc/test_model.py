@@ -64,7 +64,7 @@ def test_random_history_matches_model(
         monkeypatch.setattr(counts, "BLOCK_KEYS", 1)
         monkeypatch.setattr(layers, "PAGE_ROWS", 3)
         monkeypatch.setattr(write, "PAGE_ROWS", 2)
-        monkeypatch.setattr(txn, "ROWS_MANY", 2)
+        monkeypatch.setattr(txn, "YIELD_AFTER_ROWS", 2)
     with closing(Harness(make_backend, seed)) as harness:
         for _ in range(5):
             for _ in range(50):

@@ -29,9 +29,9 @@ def test_rows_match_protobuf(
     message.create_revision, message.mod_revision = create, mod
     row = records.encode_kv(key, create, mod, version, value, lease)
     assert row == message.SerializeToString()
-    assert records.key_of(row) == key
-    assert records.mod_of(row, key) == mod
-    assert records.lease_of(row) == lease
+    assert records.decode_key(row) == key
+    assert records.decode_mod_revision(row, key) == mod
+    assert records.decode_lease(row) == lease
     message.value = b""
     assert records.strip_value(row) == message.SerializeToString()
 
@@ -41,8 +41,8 @@ def test_tombstone_contains_only_the_key(key: bytes) -> None:
     """A tombstone is a KeyValue with only the key set."""
     row = records.encode_tombstone(key)
     assert row == KeyValue(key=key).SerializeToString()
-    assert records.key_of(row) == key
-    assert records.mod_of(row, key) == 0
+    assert records.decode_key(row) == key
+    assert records.decode_mod_revision(row, key) == 0
 
 
 @given(REVISION, st.integers(1, 2**40), TRICKY_KEY, REVISION, st.booleans())
@@ -86,7 +86,7 @@ def test_version_bound_separates_keys(key: bytes, other: bytes, main: int) -> No
 def test_lease_prefixes_sort_by_id(leases: list[int]) -> None:
     """Negative IDs sort before positive ones."""
     rows = sorted(tables.lease_key_prefix(lease) for lease in leases)
-    assert [tables.lease_of_prefix(row) for row in rows] == sorted(leases)
+    assert [tables.decode_lease_prefix(row) for row in rows] == sorted(leases)
 
 
 @pytest.mark.parametrize("lease", [-(2**63), -1, 0, 2**63 - 1])

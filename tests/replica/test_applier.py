@@ -248,7 +248,7 @@ def test_large_overlay_is_freed_after_its_flush(
     shell: VirtualShell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Freeing a flushed overlay in steps does not affect reads or history."""
-    monkeypatch.setattr("revstore.replica.flusher.FREE_AT_ONCE_MAX", KEYS // 2)
+    monkeypatch.setattr("revstore.replica.flusher.FREE_INLINE_MAX", KEYS // 2)
     store = shell.replica.store
     overlay, history = store.layers.active, store.events(1, KEYS, 1 << 30)
     assert len(overlay.events) == KEYS

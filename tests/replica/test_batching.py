@@ -29,7 +29,7 @@ def test_proposals_during_a_sync_form_one_batch(shell: VirtualShell) -> None:
     """Proposals that arrive during a sync are queued without requesting a pump."""
     shell.serve()
     replica = shell.replica
-    replica.log_appender.wakes = True
+    replica.log_appender.wakes_shell = True
     with mock.patch.object(shell, "request_pump") as request_pump:
         first = shell.put(b"a")
         assert request_pump.call_count == 1

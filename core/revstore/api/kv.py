@@ -37,7 +37,7 @@ from revstore.proto import rpc_pb2
 from revstore.replica.replica import Replica
 from revstore.requests import Tag, parse
 from revstore.state.apply.comparisons import may_compare_ranges
-from revstore.state.apply.kv import apply_range, query_of, single_body
+from revstore.state.apply.kv import apply_range, make_query, single_body
 from revstore.state.apply.puts import PlainPut, read_put, read_txn_put
 from revstore.state.apply.requests import parse_txn
 from revstore.state.apply.txn import (
@@ -228,7 +228,7 @@ class KvService:
         store = replica.store
         parts: list[bytes] = []
         scan = store.begin_range(
-            query_of(request), lambda rows: parts.append(messages_field(2, rows))
+            make_query(request), lambda rows: parts.append(messages_field(2, rows))
         )
         if isinstance(scan, Totals):
             body = b"".join((*parts, totals_body(*scan)))

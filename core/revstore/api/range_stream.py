@@ -22,7 +22,7 @@ from revstore.proto import rpc_pb2
 from revstore.proto.varint import varint
 from revstore.replica.replica import Replica
 from revstore.requests import parse
-from revstore.state.apply.kv import query_of
+from revstore.state.apply.kv import make_query
 from revstore.state.apply.validate import check_range_request
 from revstore.state.auth.info import AuthInfo
 from revstore.state.mvcc.query import RangeResult, totals_body
@@ -111,7 +111,9 @@ class RangeStreamer(StreamHandler):
                 raise error.fresh()
             auth.check_range(info, request.key, request.range_end)
             self._auth_revision, self._revision = auth.revision, store.revision
-            self._chunks = store.range_chunks(query_of(request), rows=STREAM_READ_ROWS)
+            self._chunks = store.range_chunks(
+                make_query(request), rows=STREAM_READ_ROWS
+            )
             self._fetch()
             self._send_next()
 

@@ -28,7 +28,7 @@ from revstore.state.apply.cluster import Cluster, member_context
 from revstore.state.auth.state import AuthState
 from revstore.state.mvcc.state import StoreState
 from revstore.state.mvcc.store import Store
-from revstore.state.mvcc.tables import LEASE, lease_of_prefix, log_key
+from revstore.state.mvcc.tables import LEASE, decode_lease_prefix, log_key
 from revstore.state.mvcc.transfer import StoreView
 from revstore.types import ConfState
 
@@ -56,7 +56,8 @@ def export_buckets(view: StoreView) -> dict[bytes, Rows]:
     small: dict[bytes, Iterable[Pair]] = {
         META: _meta(view.state, cluster.conf_state()),
         LEASES: (
-            (_uint64(lease_of_prefix(key)), row) for key, row in view.system_scan(LEASE)
+            (_uint64(decode_lease_prefix(key)), row)
+            for key, row in view.system_scan(LEASE)
         ),
         ALARM: ((alarm.SerializeToString(), b"") for alarm in Alarms(rows).members()),
         AUTH: [(ENABLED, bytes((auth.enabled,))), (REVISION, _uint64(auth.revision))],

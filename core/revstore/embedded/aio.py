@@ -17,9 +17,9 @@ from revstore.common.closing import AsyncOpening, warn_unclosed
 from revstore.common.paths import AnyPath
 from revstore.embedded import jobs
 from revstore.embedded.feeds import RangeFeed, RenewalFeed, WatchFeed, decode_responses
-from revstore.embedded.head import ASK, HeadReader
-from revstore.embedded.jobs import Caller, Job
-from revstore.embedded.loop_answers import LoopAnswer
+from revstore.embedded.head import FALLBACK, HeadReader
+from revstore.embedded.jobs import Job, JobFactory
+from revstore.embedded.loop_promises import LoopPromise
 from revstore.embedded.rows import decode_pair, decode_pairs
 from revstore.embedded.settings import make_shell
 from revstore.embedded.shell import EmbeddedShell
@@ -37,7 +37,7 @@ from revstore.state.mvcc.query import RangeQuery
 
 T = TypeVar("T")
 
-ROWS_DECODED = 128
+DECODE_BATCH_ROWS = 128
 """Rows decoded at a time; small, so that the first pair is returned early."""
 
 
@@ -52,15 +52,15 @@ class AsyncMember(AsyncConnection):
     def __init__(self, shell: EmbeddedShell) -> None:
         self.shell = shell
         self.head: HeadReader
-        self._caller = Caller()
-        shell.belongs_to(self)
+        self._factory = JobFactory()
+        shell.set_owner(self)
 
     async def open(self) -> None:
         """Start the member. Raises: as ``open_store``."""
         try:
-            answer = LoopAnswer(self.shell)
-            self.shell.open(answer)
-            self.head = await answer.wait()
+            promise = LoopPromise(self.shell)
+            self.shell.open(promise)
+            self.head = await promise.wait()
         except BaseException:
             self.shell.close_soon()
             raise
@@ -77,20 +77,20 @@ class AsyncMember(AsyncConnection):
     def clock(self) -> float:
         return time.monotonic()
 
-    async def do(self, job: Job[T]) -> T:
+    async def run_job(self, job: Job[T]) -> T:
         """Run a job on the store's thread and wait for its result."""
-        answer = LoopAnswer(self.shell)
-        self.shell.post(job.begin, answer)
+        promise = LoopPromise(self.shell)
+        self.shell.post(job.begin, promise)
         try:
-            return job.decode(await answer.wait())
+            return job.decode(await promise.wait())
         except ApiError as error:
             raise typed_error(error, self.shell.settings) from None
 
     async def call(self, call: Call[T]) -> T:
-        return await self.do(self._caller.job(call))
+        return await self.run_job(self._factory.job(call))
 
     async def put_all(self, items: list[tuple[bytes, bytes, int]]) -> int:
-        return await self.do(self._caller.put_all(items))
+        return await self.run_job(self._factory.put_all(items))
 
     async def read(
         self, request: rpc_pb2.RangeRequest
@@ -103,32 +103,35 @@ class AsyncMember(AsyncConnection):
             order=request.sort_order,
             keys_only=request.keys_only,
         )
-        if self.shell.refusal is None and (small := self.head.rows(query)) is not None:
+        if (
+            self.shell.make_error is None
+            and (small := self.head.rows(query)) is not None
+        ):
             yield decode_pairs(small)
             return
         feed = RangeFeed(self.shell, query)
-        rows, more = await self.do(self.head.renewing(feed.read))
+        rows, more = await self.run_job(self.head.with_fresh_view(feed.read))
         while rows:
-            for start in range(0, len(rows), ROWS_DECODED):
-                yield decode_pairs(rows[start : start + ROWS_DECODED])
+            for start in range(0, len(rows), DECODE_BATCH_ROWS):
+                yield decode_pairs(rows[start : start + DECODE_BATCH_ROWS])
             if not more:
                 return
-            rows, more = await self.do(Job(feed.read, jobs.same))
+            rows, more = await self.run_job(Job(feed.read, jobs.identity))
 
     def watch(self, request: rpc_pb2.WatchCreateRequest) -> AsyncFeed:
         return AsyncMemberFeed(self.shell, request)
 
     async def renew(self, lease_id: int) -> int:
-        return await self.do(jobs.renew(lease_id))
+        return await self.run_job(jobs.renew(lease_id))
 
     def keep(self, lease_id: int, ttl_s: int, alive_at: float) -> AsyncRenewal:
         return AsyncMemberRenewal(self.shell, lease_id)
 
     async def backup(self, path: AnyPath) -> int:
-        return await self.do(jobs.backup(path))
+        return await self.run_job(jobs.backup(path))
 
     async def sync(self) -> None:
-        await self.do(jobs.sync())
+        await self.run_job(jobs.sync())
 
     async def close(self) -> None:
         """Close the store and unlock its directory, from any event loop or thread.
@@ -137,18 +140,18 @@ class AsyncMember(AsyncConnection):
         waits for it.
         """
         self.shell.close_soon()
-        answer = LoopAnswer(self.shell)
-        self.shell.post_end(answer)
-        await answer.wait()
+        promise = LoopPromise(self.shell)
+        self.shell.when_closed(promise)
+        await promise.wait()
 
     def __repr__(self) -> str:
-        if self.shell.refusal is not None:
+        if self.shell.make_error is not None:
             return f"{self.shell.directory} closed"
         return f"{self.shell.directory} revision={self.head.revision}"
 
     def __del__(self) -> None:
         # Only for the warning: the store also closes without it (see
-        # ``EmbeddedShell.belongs_to``).
+        # ``EmbeddedShell.set_owner``).
         shell: EmbeddedShell | None = self.__dict__.get("shell")
         if shell is not None and shell.is_unclosed:
             warn_unclosed(f"store {shell.directory}", shell.opened_at, self)
@@ -163,9 +166,9 @@ class AsyncMemberFeed(AsyncFeed):
         self._shell = shell
         self._from_now = not request.start_revision
         self._feed = WatchFeed(request)
-        self._feed.owner = shell.when_dropped(self, self._feed.end)
+        self._feed.owner = shell.when_dropped(self, self._feed.close)
         # Jobs run in order: writes from now on are seen without waiting for this one.
-        shell.post(self._feed.open, LoopAnswer(shell))
+        shell.post(self._feed.open, LoopPromise(shell))
 
     async def started(self) -> None:
         self._shell.check_open()
@@ -173,18 +176,18 @@ class AsyncMemberFeed(AsyncFeed):
     async def read(
         self, taken: int, timeout_s: float | None
     ) -> Sequence[WatchItem] | None:
-        answer = LoopAnswer(self._shell)
-        self._shell.post(partial(self._feed.read, taken, timeout_s != 0), answer)
-        if not await answer.arrives_in(timeout_s or None):
+        promise = LoopPromise(self._shell)
+        self._shell.post(partial(self._feed.read, taken, timeout_s != 0), promise)
+        if not await promise.wait_done(timeout_s or None):
             return None
-        responses = answer.value()
+        responses = promise.value()
         return responses and decode_responses(responses, self._from_now)
 
     def request_progress(self) -> None:
         self._shell.post_call(self._feed.request_progress)
 
     def close(self) -> None:
-        self._shell.post_call(self._feed.end)
+        self._shell.post_call(self._feed.close)
 
 
 class AsyncMemberRenewal(AsyncRenewal):
@@ -193,24 +196,24 @@ class AsyncMemberRenewal(AsyncRenewal):
     def __init__(self, shell: EmbeddedShell, lease_id: int) -> None:
         self._shell = shell
         self._feed = RenewalFeed(lease_id)
-        shell.post(self._feed.open, LoopAnswer(shell))
+        shell.post(self._feed.open, LoopPromise(shell))
 
     @property
     def loss(self) -> str:
-        if self._shell.refusal is not None:
-            return f"{self._shell.refusal()}"
+        if self._shell.make_error is not None:
+            return f"{self._shell.make_error()}"
         return self._feed.loss
 
     async def wait(self, timeout_s: float | None) -> str:
-        answer = LoopAnswer(self._shell)
+        promise = LoopPromise(self._shell)
         try:
-            self._shell.post(self._feed.wait, answer)
-            return answer.value() if await answer.arrives_in(timeout_s) else ""
+            self._shell.post(self._feed.wait, promise)
+            return promise.value() if await promise.wait_done(timeout_s) else ""
         except RevstoreError as exc:
             return f"{exc}"
 
     def stop(self) -> None:
-        self._shell.post_call(self._feed.end)
+        self._shell.post_call(self._feed.close)
 
 
 class AsyncEmbeddedStore(AsyncStore):
@@ -227,9 +230,9 @@ class AsyncEmbeddedStore(AsyncStore):
         if revision:
             return await super().get(key, revision=revision)
         raw = key if type(key) is bytes and key else to_key(key)
-        row = ASK if self._shell.refusal is not None else self._head.get(raw)
-        if row is ASK:
-            row = await self._connection.do(self._head.fetch(raw))
+        row = FALLBACK if self._shell.make_error is not None else self._head.get(raw)
+        if row is FALLBACK:
+            row = await self._connection.run_job(self._head.fetch(raw))
         return None if row is None else decode_pair(raw, row)
 
     @property
@@ -243,7 +246,7 @@ class AsyncEmbeddedStore(AsyncStore):
 
         Everything else waits meanwhile. The function must not call the store.
         """
-        return await self._connection.do(jobs.look(work))
+        return await self._connection.run_job(jobs.inline(work))
 
 
 @overload

@@ -12,7 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, cast
 from weakref import ref
 
-from revstore.embedded.answers import Answer
+from revstore.embedded.promises import Promise
 from revstore.library.values import (
     WatchBatch,
     WatchCanceled,
@@ -33,7 +33,7 @@ QUEUE_MAX = 1_000
 QUEUE_BYTES_MAX = 4 << 20
 """The same limit in bytes: one response from the history can be up to 1 MB."""
 
-ROWS_A_CHUNK = 1_000
+ROWS_PER_CHUNK = 1_000
 
 Response = tuple[int, bytes]
 """Header revision of a response, and its other fields, serialized."""
@@ -53,40 +53,40 @@ class WatchFeed:
         self._stream: WatchStream | None = None
         self._responses: deque[Response] = deque()
         self._bytes = 0
-        self._taken = 0
+        self._acknowledged = 0
         """Number of responses that the caller has received."""
-        self._reader: Answer | None = None
+        self._reader: Promise | None = None
         self.owner: ref[object] | None = None
         """The watcher; the watch ends when it is garbage collected."""
 
-    def open(self, replica: Replica, answer: Answer) -> None:
+    def open(self, replica: Replica, promise: Promise) -> None:
         """Start the watch."""
         stream = replica.hub.open_stream(self)
         stream.create(self._request)
         self._stream = stream
-        answer.reply(None)
+        promise.resolve(None)
 
-    def read(self, taken: int, wait: bool, _replica: Replica, answer: Answer) -> None:
+    def read(self, taken: int, wait: bool, _replica: Replica, promise: Promise) -> None:
         """Answer with the responses after the first ``taken``; wait if there are none.
 
         Without ``wait``, the answer is None in that case.
         """
         was_full = self.full
-        while self._taken < taken:
-            self._taken += 1
+        while self._acknowledged < taken:
+            self._acknowledged += 1
             self._bytes -= len(self._responses.popleft()[1])
         if was_full and not self.full and self._stream is not None:
             self._stream.on_writable()
-        self._reader = answer
-        self._hand_over()
+        self._reader = promise
+        self._deliver()
         if not wait:
-            answer.reply(None)
+            promise.resolve(None)
 
-    def _hand_over(self) -> None:
+    def _deliver(self) -> None:
         reader = self._reader
         if reader is not None and self._responses:
             self._reader = None
-            reader.reply(tuple(self._responses))
+            reader.resolve(tuple(self._responses))
 
     @property
     def full(self) -> bool:
@@ -97,7 +97,7 @@ class WatchFeed:
         """See ``WatchSink``."""
         self._responses.append((header_revision, body))
         self._bytes += len(body)
-        self._hand_over()
+        self._deliver()
 
     def writable(self) -> bool:
         """See ``WatchSink``."""
@@ -108,12 +108,12 @@ class WatchFeed:
         if self._stream is not None:
             self._stream.progress()
 
-    def end(self) -> None:
+    def close(self) -> None:
         """End the watch; a waiting caller gets no responses."""
         if self._stream is not None:
             self._stream.close()
         if self._reader is not None:
-            self._reader.reply(())
+            self._reader.resolve(())
 
 
 def decode_responses(responses: Sequence[Response], from_now: bool) -> list[WatchItem]:
@@ -139,14 +139,14 @@ class RenewalFeed:
 
     def __init__(self, lease_id: int) -> None:
         self._lease_id = lease_id
-        self._waiting: list[Answer] = []
+        self._waiting: list[Promise] = []
         self._stopped = False
         self.loss = ""
 
-    def open(self, replica: Replica, answer: Answer) -> None:
+    def open(self, replica: Replica, promise: Promise) -> None:
         """Start renewing."""
         self._renew(replica)
-        answer.reply(None)
+        promise.resolve(None)
 
     def _renew(self, replica: Replica) -> None:
         if self._stopped or replica.stopped:
@@ -156,19 +156,19 @@ class RenewalFeed:
             replica.schedule(partial(self._renew, replica), ttl_s / 3)
             return
         self.loss = "the lease has expired or was revoked"
-        self.end()
+        self.close()
 
-    def wait(self, _replica: Replica, answer: Answer) -> None:
+    def wait(self, _replica: Replica, promise: Promise) -> None:
         """Answer when the lease is lost or released."""
-        self._waiting.append(answer)
+        self._waiting.append(promise)
         if self._stopped:
-            self.end()
+            self.close()
 
-    def end(self) -> None:
+    def close(self) -> None:
         """Stop renewing."""
         self._stopped = True
-        for answer in self._waiting:
-            answer.reply(self.loss)
+        for promise in self._waiting:
+            promise.resolve(self.loss)
 
 
 class RangeFeed:
@@ -180,18 +180,20 @@ class RangeFeed:
         self._chunks: _Chunks | None = None
         self._rows = 0
 
-    def read(self, replica: Replica, answer: Answer) -> None:
+    def read(self, replica: Replica, promise: Promise) -> None:
         """Answer with the next chunk."""
         if self._chunks is None:
-            chunks = replica.store.range_chunks(self._query, ROWS_A_CHUNK, count=False)
+            chunks = replica.store.range_chunks(
+                self._query, ROWS_PER_CHUNK, count=False
+            )
             self._chunks = _Chunks(cast(Generator[RangeResult], chunks))
-            self._chunks.owner = self._shell.when_dropped(self, self._chunks.end)
-        chunk = next(self._chunks.rest)
+            self._chunks.owner = self._shell.when_dropped(self, self._chunks.close)
+        chunk = next(self._chunks.generator)
         self._rows += len(chunk.kvs)
         more = chunk.more and self._rows != self._query.limit
         if not more:
-            self._chunks.end()
-        answer.reply((chunk.kvs, more))
+            self._chunks.close()
+        promise.resolve((chunk.kvs, more))
 
 
 class _Chunks:
@@ -201,11 +203,11 @@ class _Chunks:
     thread. So the callback for a dropped feed keeps a reference to it.
     """
 
-    def __init__(self, rest: Generator[RangeResult]) -> None:
-        self.rest = rest
+    def __init__(self, generator: Generator[RangeResult]) -> None:
+        self.generator = generator
         self.owner: ref[object] | None = None
 
-    def end(self) -> None:
+    def close(self) -> None:
         """Stop reading."""
         self.owner = None
-        self.rest.close()
+        self.generator.close()

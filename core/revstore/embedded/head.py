@@ -5,7 +5,7 @@ The store's thread may change the data during a read. Reads are consistent never
 1. Layers are read from the newest to the oldest, and a row is written to the layer
    below before it leaves a layer. So a read cannot miss it.
 2. While a transaction is being applied, only some of its rows are visible.
-   ``Replica.changes`` is odd during that time; the read is then passed to the store's
+   ``Replica.sequence`` is odd during that time; the read is then passed to the store's
    thread.
 3. Each thread has its own read view. None is borrowed or returned, so an exception
    during a read needs no clean-up.
@@ -16,8 +16,8 @@ from __future__ import annotations
 from _thread import get_ident
 from typing import Any
 
-from revstore.embedded.answers import Answer
-from revstore.embedded.jobs import Begin, Job, same
+from revstore.embedded.jobs import Job, JobFunction, identity
+from revstore.embedded.promises import Promise
 from revstore.errors import StorageError
 from revstore.interfaces.backend import Snapshot
 from revstore.replica.replica import Replica
@@ -25,7 +25,7 @@ from revstore.state.mvcc.layers import MISSING
 from revstore.state.mvcc.query import RangeQuery, bounds
 from revstore.state.mvcc.tables import CURRENT
 
-ASK: bytes = bytes(bytearray(b"\x00ask\x00"))
+FALLBACK: bytes = bytes(bytearray(b"\x00ask\x00"))
 """Sentinel, compared by identity: only the store's thread can serve this read."""
 
 SNAPSHOTS_MAX = 64
@@ -42,7 +42,7 @@ class HeadReader:
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._layers = replica.store.layers
-        self._own: dict[int, tuple[Snapshot, Snapshot]] = {}
+        self._views: dict[int, tuple[Snapshot, Snapshot]] = {}
         """By thread: the store's read view at that time, and the thread's own."""
 
     @property
@@ -56,24 +56,24 @@ class HeadReader:
         return self._replica.store.compact_revision
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the live row of a key, None if there is none, or ``ASK``."""
+        """Return the live row of a key, None if there is none, or ``FALLBACK``."""
         replica, layers = self._replica, self._layers
-        changes = replica.apply_sequence
+        sequence = replica.apply_sequence
         row = layers.active.records.get(key, MISSING)
         if row is MISSING:
             flushing = layers.flushing
             if flushing is not None:
                 row = flushing.records.get(key, MISSING)
             if row is MISSING:
-                own = self._own.get(get_ident())
-                if own is None or own[0] is not layers.snapshot:
-                    return ASK
+                views = self._views.get(get_ident())
+                if views is None or views[0] is not layers.snapshot:
+                    return FALLBACK
                 try:
-                    row = own[1].get(CURRENT, key)
+                    row = views[1].get(CURRENT, key)
                 except StorageError:
-                    return ASK
-        if changes & 1 or replica.apply_sequence != changes:
-            return ASK
+                    return FALLBACK
+        if sequence & 1 or replica.apply_sequence != sequence:
+            return FALLBACK
         return row
 
     def rows(self, query: RangeQuery) -> list[bytes] | None:
@@ -87,9 +87,9 @@ class HeadReader:
             return None
         (lo, hi), limit = span, max(query.limit, 0)
         replica, layers = self._replica, self._layers
-        changes, newest = replica.apply_sequence, layers.snapshot
-        own = self._own.get(get_ident())
-        if own is None or own[0] is not newest or changes & 1:
+        sequence, newest = replica.apply_sequence, layers.snapshot
+        views = self._views.get(get_ident())
+        if views is None or views[0] is not newest or sequence & 1:
             return None
         for layer in (layers.active, layers.flushing):
             if layer is not None and layer.records:
@@ -99,52 +99,52 @@ class HeadReader:
                     if lo <= key and (hi is None or key < hi):
                         return None
         rows: list[bytes] = []
-        wanted = min(limit or ROWS_MAX + 1, ROWS_MAX + 1)
+        scan_limit = min(limit or ROWS_MAX + 1, ROWS_MAX + 1)
         try:
-            for _, values in own[1].scan_values(CURRENT, lo, hi, limit=wanted):
+            for _, values in views[1].scan_values(CURRENT, lo, hi, limit=scan_limit):
                 rows += values
         except StorageError:
             return None
-        if len(rows) > ROWS_MAX or replica.apply_sequence != changes:
+        if len(rows) > ROWS_MAX or replica.apply_sequence != sequence:
             return None
         # A flush during the read may have moved rows between layers.
         return rows if layers.snapshot is newest else None
 
     def fetch(self, key: bytes) -> Job[bytes | None]:
         """Return a job that reads a key and renews the calling thread's read view."""
-        return self.renewing(
-            lambda replica, answer: answer.reply(replica.store.get(key))
+        return self.with_fresh_view(
+            lambda replica, promise: promise.resolve(replica.store.get(key))
         )
 
-    def renewing(self, read: Begin) -> Job[Any]:
+    def with_fresh_view(self, read: JobFunction) -> Job[Any]:
         """Return a job that runs a read and renews the calling thread's read view."""
         thread = get_ident()
 
-        def begin(replica: Replica, answer: Answer) -> None:
-            read(replica, answer)
+        def begin(replica: Replica, promise: Promise) -> None:
+            read(replica, promise)
             newest = self._layers.snapshot
-            own = self._own.get(thread)
-            if own is None or own[0] is not newest:
-                if len(self._own) >= SNAPSHOTS_MAX:
+            views = self._views.get(thread)
+            if views is None or views[0] is not newest:
+                if len(self._views) >= SNAPSHOTS_MAX:
                     self.close()
                 self._release(thread)
-                self._own[thread] = (newest, replica.backend.snapshot())
+                self._views[thread] = (newest, replica.backend.snapshot())
 
-        return Job(begin, same)
+        return Job(begin, identity)
 
     def refresh(self) -> None:
         """Release outdated read views, so that the backend can reuse their space."""
         newest = self._layers.snapshot
-        for thread, own in list(self._own.items()):
-            if own[0] is not newest:
+        for thread, views in list(self._views.items()):
+            if views[0] is not newest:
                 self._release(thread)
 
     def _release(self, thread: int) -> None:
-        own = self._own.pop(thread, None)
-        if own is not None:
-            own[1].close()
+        views = self._views.pop(thread, None)
+        if views is not None:
+            views[1].close()
 
     def close(self) -> None:
         """Release all read views."""
-        for thread in list(self._own):
+        for thread in list(self._views):
             self._release(thread)

@@ -11,8 +11,8 @@ from revstore.api.messages import reply_callback
 from revstore.api.quota import PUT_COST
 from revstore.backup.source import save_steps
 from revstore.common.paths import AnyPath, absolute_path
-from revstore.embedded.answers import Answer
-from revstore.embedded.services import LocalCall, find_functions
+from revstore.embedded.promises import Promise
+from revstore.embedded.services import LocalCall, unary_handlers
 from revstore.errors import ApiError
 from revstore.interfaces.backend import Snapshot
 from revstore.interfaces.transport import UnaryFunction
@@ -30,26 +30,26 @@ from revstore.types import ApplyResult
 
 T = TypeVar("T")
 
-Begin = Callable[[Replica, Answer], None]
+JobFunction = Callable[[Replica, Promise], None]
 """The part of a job that runs on the store's thread; it replies at once or later."""
 
 
 class Job(msgspec.Struct, Generic[T], frozen=True):
     """A job for the store's thread."""
 
-    begin: Begin
+    begin: JobFunction
     decode: Callable[[Any], T]
     """Converts the outcome to the result, on the caller's thread."""
 
 
-def same(outcome: Any) -> Any:
+def identity(outcome: Any) -> Any:
     """Return the outcome unchanged."""
     return outcome
 
 
-def look(work: Callable[[Replica], T]) -> Job[T]:
+def inline(work: Callable[[Replica], T]) -> Job[T]:
     """Make a job that reads a cheap property of the member."""
-    return Job(lambda replica, answer: answer.reply(work(replica)), same)
+    return Job(lambda replica, promise: promise.resolve(work(replica)), identity)
 
 
 WRITES = {
@@ -60,11 +60,11 @@ WRITES = {
 """Methods whose requests are proposed directly, without the parsing of a server."""
 
 
-class Caller:
+class JobFactory:
     """Converts API calls to jobs."""
 
     def __init__(self) -> None:
-        self._functions: dict[str, UnaryFunction] = {}
+        self._handlers: dict[str, UnaryFunction] = {}
 
     def job(self, call: Call[T]) -> Job[T]:
         """Return the job for a call of etcd's API."""
@@ -84,13 +84,13 @@ class Caller:
         begin = self._propose(methods.TXN, request.payload, request, plain=True)
         return Job(begin, _revision)
 
-    def _serve(self, method: Method[Any], payload: bytes) -> Begin:
+    def _serve(self, method: Method[Any], payload: bytes) -> JobFunction:
         """Serve the request as a server does."""
 
-        def begin(replica: Replica, answer: Answer) -> None:
-            if not self._functions:
-                self._functions.update(find_functions(replica))
-            self._functions[method.path](LocalCall(answer), payload)
+        def begin(replica: Replica, promise: Promise) -> None:
+            if not self._handlers:
+                self._handlers.update(unary_handlers(replica))
+            self._handlers[method.path](LocalCall(promise), payload)
 
         return begin
 
@@ -101,18 +101,22 @@ class Caller:
         request: Any,
         *,
         plain: bool = False,
-    ) -> Begin:
+    ) -> JobFunction:
         """Propose the request directly; ``plain`` outcomes are an ``ApplyResult``."""
 
-        def begin(replica: Replica, answer: Answer) -> None:
+        def begin(replica: Replica, promise: Promise) -> None:
             if replica.auth.enabled or not replica.has_space(PUT_COST + len(payload)):
-                self._serve(method, payload)(replica, answer)
+                self._serve(method, payload)(replica, promise)
                 return
             if type(request) is PlainPuts:
                 check_puts(request.items, replica.max_txn_ops)
             elif method is methods.TXN:
                 check_txn_request(request, replica.max_txn_ops)
-            done = answer.reply if plain else reply_callback(replica, LocalCall(answer))
+            done = (
+                promise.resolve
+                if plain
+                else reply_callback(replica, LocalCall(promise))
+            )
             replica.propose(WRITES[method.path], payload, request, done)
 
         return begin
@@ -132,7 +136,7 @@ def _put_result(outcome: ApplyResult | bytes) -> Any:
 def renew(lease_id: int) -> Job[int]:
     """Renew a lease; the result is 0 if it does not exist."""
     return Job(
-        lambda replica, answer: replica.leases.renew(lease_id, answer.reply),
+        lambda replica, promise: replica.leases.renew(lease_id, promise.resolve),
         lambda body: int(rpc_pb2.LeaseKeepAliveResponse.FromString(body).TTL),
     )
 
@@ -141,32 +145,32 @@ def backup(path: AnyPath) -> Job[int]:
     """Save a backup, in steps on the thread that also flushes."""
     target = absolute_path(path)
 
-    def begin(replica: Replica, answer: Answer) -> None:
-        def opened(snapshot: Snapshot | ApiError) -> None:
+    def begin(replica: Replica, promise: Promise) -> None:
+        def on_open(snapshot: Snapshot | ApiError) -> None:
             if isinstance(snapshot, ApiError):
-                answer.reply(snapshot)
+                promise.resolve(snapshot)
                 return
             steps = save_steps(snapshot, target)
 
-            def stepped(result: int | Exception) -> None:
+            def on_step(result: int | Exception) -> None:
                 if result == 0 and not replica.stopped:
-                    replica.run_in_thread(steps.__next__, stepped)
+                    replica.run_in_thread(steps.__next__, on_step)
                     return
                 steps.close()
                 snapshot.close()
-                answer.reply(result)
+                promise.resolve(result)
 
-            replica.run_in_thread(steps.__next__, stepped)
+            replica.run_in_thread(steps.__next__, on_step)
 
-        replica.open_snapshot(opened)
+        replica.open_snapshot(on_open)
 
-    return Job(begin, same)
+    return Job(begin, identity)
 
 
 def sync() -> Job[None]:
     """Flush the log to the backend."""
 
-    def begin(replica: Replica, answer: Answer) -> None:
-        replica.flusher.when_flushed(answer.reply)
+    def begin(replica: Replica, promise: Promise) -> None:
+        replica.flusher.when_flushed(promise.resolve)
 
-    return Job(begin, same)
+    return Job(begin, identity)

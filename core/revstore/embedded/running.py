@@ -14,7 +14,7 @@ import time
 from typing import TYPE_CHECKING
 
 from revstore.common import logs
-from revstore.embedded.answers import ThreadAnswer
+from revstore.embedded.promises import ThreadPromise
 from revstore.errors import LockedError
 
 if TYPE_CHECKING:
@@ -30,20 +30,20 @@ stores: dict[EmbeddedShell, None] = {}
 """In the order in which they were opened."""
 
 
-def wait_for_closing(opening: EmbeddedShell) -> None:
+def wait_until_released(new_store: EmbeddedShell) -> None:
     """Wait while another store of this process closes the same directory."""
-    older = _find(opening)
-    if older is not None and not older.ends:
+    older = _find(new_store)
+    if older is not None and not older.will_close:
         # The old store may have been dropped as part of a reference cycle.
         gc.collect()
-    while older is not None and older.ends:
+    while older is not None and older.will_close:
         _wait(older, None)
-        older = _find(opening)
+        older = _find(new_store)
 
 
-def explained(error: LockedError, opening: EmbeddedShell) -> LockedError:
+def add_open_location(error: LockedError, new_store: EmbeddedShell) -> LockedError:
     """Add the line of this process that has the directory open to the error."""
-    older = _find(opening)
+    older = _find(new_store)
     if older is None:
         return error
     return LockedError(f"{error}; it was opened at {older.opened_at}")
@@ -51,29 +51,29 @@ def explained(error: LockedError, opening: EmbeddedShell) -> LockedError:
 
 def close_all() -> None:
     """Close the stores that the program left open, at exit."""
-    left = list(stores)
-    for store in left:
+    unclosed = list(stores)
+    for store in unclosed:
         store.close_soon()
     deadline = time.monotonic() + EXIT_WAIT_S
-    for store in left:
+    for store in unclosed:
         if not _wait(store, deadline):
             LOG.warn("the process exits with an open store", path=store.directory)
 
 
-def _find(opening: EmbeddedShell) -> EmbeddedShell | None:
+def _find(new_store: EmbeddedShell) -> EmbeddedShell | None:
     """Return an older store of the same directory."""
     for store in list(stores):
-        if store is opening:
+        if store is new_store:
             break
-        if store.directory == opening.directory:
+        if store.directory == new_store.directory:
             return store
     return None
 
 
 def _wait(store: EmbeddedShell, deadline: float | None) -> bool:
-    answer = ThreadAnswer(store)
-    store.post_end(answer)
+    promise = ThreadPromise(store)
+    store.when_closed(promise)
     if deadline is None:
-        answer.wait()
+        promise.wait()
         return True
-    return answer.arrives_in(max(0.0, deadline - time.monotonic()))
+    return promise.wait_done(max(0.0, deadline - time.monotonic()))

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from revstore.api import kv, lease, maintenance
-from revstore.embedded.answers import Answer
+from revstore.embedded.promises import Promise
 from revstore.errors import ApiError
 from revstore.interfaces.transport import Call, UnaryFunction
 from revstore.replica.replica import Replica
@@ -21,10 +21,10 @@ ROOT = {CERTIFICATE_NAME: "root"}
 class LocalCall(Call):
     """A call of this process; the response is delivered to the waiting caller."""
 
-    __slots__ = ("_answer",)
+    __slots__ = ("_promise",)
 
-    def __init__(self, answer: Answer) -> None:
-        self._answer = answer
+    def __init__(self, promise: Promise) -> None:
+        self._promise = promise
 
     def metadata(self) -> Mapping[str, str]:
         return ROOT
@@ -33,16 +33,16 @@ class LocalCall(Call):
         return "embedded"
 
     def reply(self, message: bytes) -> None:
-        self._answer.reply(message)
+        self._promise.resolve(message)
 
     def fail(self, error: ApiError) -> None:
-        self._answer.reply(error)
+        self._promise.resolve(error)
 
     def cancelled(self) -> bool:
         return False
 
 
-def find_functions(replica: Replica) -> Mapping[str, UnaryFunction]:
+def unary_handlers(replica: Replica) -> Mapping[str, UnaryFunction]:
     """Return the functions of the unary methods by path."""
     services = (kv, lease, maintenance)
     methods = [method for service in services for method in service.methods(replica)]

@@ -34,9 +34,9 @@ from weakref import ref
 from revstore.common import logs
 from revstore.common.fork import guard_forks, make_immortal
 from revstore.embedded import running
-from revstore.embedded.answers import Answer
 from revstore.embedded.head import HeadReader
-from revstore.embedded.jobs import Begin
+from revstore.embedded.jobs import JobFunction
+from revstore.embedded.promises import Promise
 from revstore.errors import (
     ApiError,
     ClosedError,
@@ -58,7 +58,7 @@ T = TypeVar("T")
 
 LOCK_POLL_S = 0.05
 """Interval for retrying a directory that another process has locked."""
-JOBS_A_TURN_MAX = 1_000
+JOBS_PER_ITERATION = 1_000
 """Jobs processed before the replica is pumped."""
 
 
@@ -83,50 +83,50 @@ class EmbeddedShell:
         self.directory = os.path.realpath(settings.data_dir)
         self.opened_at = opened_at
         """``file:line`` of the program that opened the store."""
-        self.ready: list[Answer] = []
+        self.ready: list[Promise] = []
         """Answers that have a result but were not delivered to their callers yet."""
         self._close_called = False
         self.closing = False
         """True after the program has closed the store."""
         self.temporary = False
         """True if the directory is deleted when the store is closed."""
-        self.refusal: Callable[[], BaseException] | None = None
+        self.make_error: Callable[[], BaseException] | None = None
         """Makes the error for new jobs; None while jobs are accepted."""
         self._lock_deadline = lock_deadline
         """When to give up a directory that another process has locked; None: never."""
         self._plugins = plugins
-        self._jobs: SimpleQueue[tuple[Any, Answer | None]] = SimpleQueue()
+        self._jobs: SimpleQueue[tuple[Any, Promise | None]] = SimpleQueue()
         """Jobs with their answers. Without an answer, the job is a plain function call.
         Without a job, the answer is delivered when the store has closed.
         """
-        self._works: SimpleQueue[Any] = SimpleQueue()
+        self._worker_queue: SimpleQueue[Any] = SimpleQueue()
         """Functions for ``run_in_thread``; None ends that thread."""
-        self._works_left = 0
-        self._unanswered: set[Answer] = set()
-        self._closers: list[Answer] = []
+        self._worker_tasks = 0
+        self._pending: set[Promise] = set()
+        self._close_waiters: list[Promise] = []
         """Answers to deliver when the store has closed."""
-        self._due: list[tuple[float, int, Callable[[], None]]] = []
-        self._number = 0
+        self._timers: list[tuple[float, int, Callable[[], None]]] = []
+        self._timer_sequence = 0
         self._next_tick = self._wait_s = 0.0
-        self._pump_wanted = False
+        self._pump_requested = False
         self._handle: ref[object] | None = None
         self._ident = 0
-        self._ended = False
-        self._opening: Answer | None = None
+        self._exited = False
+        self._opening: Promise | None = None
         self._head: HeadReader
         self._member: Member | None = None
 
     # ----- called by the program's threads
 
-    def open(self, answer: Answer) -> None:
+    def open(self, promise: Promise) -> None:
         """Start the threads; the answer is a ``HeadReader`` when the store is open."""
-        self._opening = answer
+        self._opening = promise
         try:
             start_new_thread(self._start, ())
         except RuntimeError as exc:
             raise Unavailable(f"the store needs a thread: {exc}") from exc
 
-    def post(self, begin: Begin, answer: Answer) -> None:
+    def post(self, begin: JobFunction, promise: Promise) -> None:
         """Queue a job for the store's thread.
 
         Raises:
@@ -141,24 +141,24 @@ class EmbeddedShell:
                 "by a function given to run(), or by a destructor that the garbage "
                 "collector ran there; let another thread make the call"
             )
-        self._jobs.put((begin, answer))
-        if self._ended:
+        self._jobs.put((begin, promise))
+        if self._exited:
             self._reject_jobs()
 
     def post_call(self, call: Callable[[], None]) -> None:
         """Call a function on the store's thread, if that is still running."""
-        if not self._ended:
+        if not self._exited:
             self._jobs.put((call, None))
 
-    def when_dropped(self, thing: object, call: Callable[[], None]) -> ref[object]:
-        """Call a function on the store's thread when ``thing`` is garbage collected.
+    def when_dropped(self, target: object, call: Callable[[], None]) -> ref[object]:
+        """Call a function on the store's thread when ``target`` is garbage collected.
 
         Valid as long as the result is referenced. Unlike a destructor this runs
         entirely in C, so no exception can prevent it.
         """
-        return ref(thing, partial(self._jobs.put, (call, None)))
+        return ref(target, partial(self._jobs.put, (call, None)))
 
-    def belongs_to(self, handle: object) -> None:
+    def set_owner(self, handle: object) -> None:
         """Close the store when the program drops ``handle``."""
         self._handle = self.when_dropped(handle, self._begin_closing)
 
@@ -168,10 +168,10 @@ class EmbeddedShell:
 
         ``closing`` is not enough: it is also set when the handle is dropped.
         """
-        return not self._close_called and self.refusal in (None, _closed)
+        return not self._close_called and self.make_error in (None, _closed_error)
 
     @property
-    def ends(self) -> bool:
+    def will_close(self) -> bool:
         """True if the store is closing, or will close without a further call."""
         return self.closing or (self._handle is not None and self._handle() is None)
 
@@ -181,37 +181,37 @@ class EmbeddedShell:
         self._jobs.put((self._begin_closing, None))
         self.closing = self._close_called = True
 
-    def post_end(self, answer: Answer) -> None:
+    def when_closed(self, promise: Promise) -> None:
         """Deliver an answer when the store has closed.
 
         Raises:
             Unavailable: the store was opened before a fork.
         """
-        if self.refusal is _forked:
-            raise _forked()
-        self._jobs.put((None, answer))
-        if self._ended:
+        if self.make_error is _forked_error:
+            raise _forked_error()
+        self._jobs.put((None, promise))
+        if self._exited:
             self._reject_jobs()
 
     def check_open(self) -> None:
         """Raises: Unavailable, PoisonedError: no jobs are accepted any more."""
-        if self.refusal is not None:
-            raise self.refusal()
+        if self.make_error is not None:
+            raise self.make_error()
 
     def check_running(self) -> None:
-        """See ``Provider``; in a forked child the store's thread does not exist."""
-        if self._ended:
-            raise (self.refusal or _closed)()
+        """See ``Producer``; in a forked child the store's thread does not exist."""
+        if self._exited:
+            raise (self.make_error or _closed_error)()
 
     @property
     def forked(self) -> bool:
         """True in a child process that inherited the store."""
-        return self.refusal is _forked
+        return self.make_error is _forked_error
 
     def after_fork_in_child(self) -> None:
         """See ``Forkable``."""
-        self.refusal = _forked
-        self._ended = True
+        self.make_error = _forked_error
+        self._exited = True
         running.stores.pop(self, None)
         make_immortal(self)
 
@@ -219,7 +219,7 @@ class EmbeddedShell:
 
     def request_pump(self) -> None:
         """See ``Shell``."""
-        self._pump_wanted = True
+        self._pump_requested = True
 
     def wake(self) -> None:
         """See ``Shell``."""
@@ -227,28 +227,30 @@ class EmbeddedShell:
 
     def schedule(self, work: Callable[[], None], delay_s: float = 0.0) -> None:
         """See ``Shell``."""
-        self._number += 1
-        heapq.heappush(self._due, (self.clock.now() + delay_s, self._number, work))
+        self._timer_sequence += 1
+        heapq.heappush(
+            self._timers, (self.clock.now() + delay_s, self._timer_sequence, work)
+        )
 
     def run_in_thread(
         self, work: Callable[[], T], done: Callable[[T | Exception], None]
     ) -> None:
         """See ``Shell``."""
-        self._works_left += 1
-        self._works.put((work, done))
+        self._worker_tasks += 1
+        self._worker_queue.put((work, done))
 
     def _run_worker(self) -> None:
         """Run the thread for flushes."""
-        while (task := self._works.get()) is not None:
+        while (task := self._worker_queue.get()) is not None:
             work, done = task
             try:
                 result = work()
             except BaseException as exc:
                 result = exc
-            self._jobs.put((partial(self._worked, done, result), None))
+            self._jobs.put((partial(self._on_worker_done, done, result), None))
 
-    def _worked(self, done: Callable[[Any], None], result: Any) -> None:
-        self._works_left -= 1
+    def _on_worker_done(self, done: Callable[[Any], None], result: Any) -> None:
+        self._worker_tasks -= 1
         done(result)
 
     # ----- the store's thread
@@ -263,7 +265,7 @@ class EmbeddedShell:
             Thread(target=self._run, name="revstore", daemon=True).start()
         except RuntimeError as exc:
             self._fail(Unavailable(f"the store needs a thread: {exc}"))
-            self._end()
+            self._shut_down()
 
     def _run(self) -> None:
         self._ident = get_ident()
@@ -280,15 +282,15 @@ class EmbeddedShell:
         except BaseException as exc:
             self._fail(exc)
         finally:
-            self._end()
+            self._shut_down()
 
     def _drive(self, replica: Replica) -> None:
-        replica.read(self._served)
-        while not self._is_over(replica):
-            self._turn(replica)
+        replica.read(self._on_first_read)
+        while not self._should_exit(replica):
+            self._run_once(replica)
 
     def _open_member(self) -> Replica:
-        running.wait_for_closing(self)
+        running.wait_until_released(self)
         until = inf if self._lock_deadline is None else self._lock_deadline
         while True:
             try:
@@ -303,83 +305,87 @@ class EmbeddedShell:
                 break
             except LockedError as exc:
                 if self.closing or self.clock.now() >= until:
-                    raise running.explained(exc, self) from exc
+                    raise running.add_open_location(exc, self) from exc
                 time.sleep(LOCK_POLL_S)
         self._member = member
         self._head = HeadReader(member.replica)
         log_appender = member.replica.log_appender
-        log_appender.wakes = log_appender.may_sync_on_loop = True
+        log_appender.wakes_shell = log_appender.may_sync_on_loop = True
         # Reads do not need this thread, and other writes wait for the disk anyway. So
         # sync on this thread, however slow the disk is.
         log_appender.loop_sync_max_s = inf
         return member.replica
 
-    def _served(self, error: ApiError | None) -> None:
+    def _on_first_read(self, error: ApiError | None) -> None:
         """Handle the result of the first read, which may have to be retried."""
         assert self._member is not None
         replica = self._member.replica
         if error is None:
             opening, self._opening = self._opening, None
             if opening is not None:
-                opening.reply(self._head)
+                opening.resolve(self._head)
         elif not replica.stopped:
             interval = replica.settings.heartbeat_s
-            self.schedule(partial(replica.read, self._served), interval)
+            self.schedule(partial(replica.read, self._on_first_read), interval)
 
-    def _is_over(self, replica: Replica) -> bool:
+    def _should_exit(self, replica: Replica) -> bool:
         if replica.stopped:
             return True
         if not self.closing:
             return False
         if self._opening is not None:
             return True  # The caller was interrupted; the next start replays the log.
-        return self._jobs.empty() and not self._works_left and not replica.busy()
+        return self._jobs.empty() and not self._worker_tasks and not replica.busy()
 
-    def _turn(self, replica: Replica) -> None:
+    def _run_once(self, replica: Replica) -> None:
         """Deliver results, wait for jobs or a timer, and process them."""
-        wait_s = 0.0 if self._pump_wanted else self._wait_s
+        wait_s = 0.0 if self._pump_requested else self._wait_s
         if self.ready:
-            self._arrive()
+            self._notify_callers()
         jobs = self._jobs
         try:
-            self._begin(replica, *jobs.get(True, wait_s))
-            left = JOBS_A_TURN_MAX
+            self._run_job(replica, *jobs.get(True, wait_s))
+            left = JOBS_PER_ITERATION
             while left and not jobs.empty():
                 left -= 1
-                self._begin(replica, *jobs.get())
+                self._run_job(replica, *jobs.get())
         except Empty:
             pass
-        if self._pump_wanted:
-            self._pump_wanted = False
+        if self._pump_requested:
+            self._pump_requested = False
             replica.pump(background=False)
             # The rest of this iteration runs while the callers' threads wake up.
-            self._arrive()
+            self._notify_callers()
             replica.run_background_work()
         now = self.clock.now()
-        while self._due and self._due[0][0] <= now:
-            heapq.heappop(self._due)[2]()
+        while self._timers and self._timers[0][0] <= now:
+            heapq.heappop(self._timers)[2]()
         if now >= self._next_tick:
             self._next_tick = now + replica.settings.heartbeat_s
             replica.tick()
             self._head.refresh()
-        until = min(self._next_tick, self._due[0][0]) if self._due else self._next_tick
+        until = (
+            min(self._next_tick, self._timers[0][0])
+            if self._timers
+            else self._next_tick
+        )
         self._wait_s = max(0.0, until - now)
 
-    def _begin(self, replica: Replica, begin: Any, answer: Answer | None) -> None:
-        if answer is None:
+    def _run_job(self, replica: Replica, begin: Any, promise: Promise | None) -> None:
+        if promise is None:
             begin()
         elif begin is None:
-            self._closers.append(answer)
-        elif self.refusal is not None:
-            answer.reply(self.refusal())
+            self._close_waiters.append(promise)
+        elif self.make_error is not None:
+            promise.resolve(self.make_error())
         else:
-            self._unanswered.add(answer)
+            self._pending.add(promise)
             try:
-                begin(replica, answer)
+                begin(replica, promise)
             except Exception as exc:
-                answer.reply(exc)
+                promise.resolve(exc)
 
-    def _arrive(self) -> None:
+    def _notify_callers(self) -> None:
         """Deliver results to the callers that wait for them."""
         member = self._member
         if member is not None and member.replica.stopped:
@@ -387,27 +393,25 @@ class EmbeddedShell:
             # remote clients by the one for callers.
             return
         ready, self.ready = self.ready, []
-        self._unanswered.difference_update(ready)
+        self._pending.difference_update(ready)
         if len(ready) == 1:
-            ready[0].arrive()
+            ready[0].notify()
             return
-        kinds: set[type[Answer]] = {type(pending) for pending in ready}
+        kinds: set[type[Promise]] = {type(pending) for pending in ready}
         for kind in kinds:
-            kind.arrive_together(
-                [pending for pending in ready if type(pending) is kind]
-            )
+            kind.notify_all([pending for pending in ready if type(pending) is kind])
 
     # ----- closing
 
     def _begin_closing(self) -> None:
         self.closing = True
-        if self.refusal is None:
-            self.refusal = _closed
+        if self.make_error is None:
+            self.make_error = _closed_error
 
     def _fail(self, error: BaseException) -> None:
         """Stop after a failure that no caller has caused."""
         if self._member is None:
-            self.refusal = lambda: error
+            self.make_error = lambda: error
             return
         failure = error if isinstance(error, Exception) else RuntimeError(repr(error))
         self._member.replica.fail(failure)
@@ -427,78 +431,80 @@ class EmbeddedShell:
                 failure,
                 exc_info=failure,
             )
-            what = _failed if self._opening is None else _not_replayed
-            self.refusal = partial(what, failure)
-        self._refuse_unanswered()
-        while self._works_left:
-            self._begin(member.replica, *self._jobs.get())
-            self._arrive()
+            factory = _failure_error if self._opening is None else _replay_error
+            self.make_error = partial(factory, failure)
+        self._fail_pending()
+        while self._worker_tasks:
+            self._run_job(member.replica, *self._jobs.get())
+            self._notify_callers()
         try:
             close_member(member)
         except Exception as exc:
             LOG.error("the last write to the backend failed", error=f"{exc}")
-            for closer in self._closers:
-                closer.reply(exc)
+            for waiter in self._close_waiters:
+                waiter.resolve(exc)
 
-    def _refuse_unanswered(self) -> None:
-        refusal = self.refusal or _closed
-        for answer in self._unanswered:
-            answer.reply(refusal())
-        for answer in self.ready:
+    def _fail_pending(self) -> None:
+        make_error = self.make_error or _closed_error
+        for promise in self._pending:
+            promise.resolve(make_error())
+        for promise in self.ready:
             # The error that a stopped replica returns to remote clients.
-            if getattr(answer.outcome, "code", None) == Code.UNAVAILABLE:
-                answer.outcome = refusal()
-        self._arrive()
+            if getattr(promise.outcome, "code", None) == Code.UNAVAILABLE:
+                promise.outcome = make_error()
+        self._notify_callers()
 
-    def _end(self) -> None:
+    def _shut_down(self) -> None:
         """Answer the callers of ``close`` and reject later jobs."""
-        self._works.put(None)
+        self._worker_queue.put(None)
         if self.temporary:
             shutil.rmtree(self.directory, ignore_errors=True)
         running.stores.pop(self, None)
-        if self.refusal is None:
-            self.refusal = _closed
+        if self.make_error is None:
+            self.make_error = _closed_error
         if self._opening is not None:
-            self._opening.reply(self.refusal())
-        for closer in self._closers:
-            closer.reply(None)
-        self._arrive()
-        self._ended = True
+            self._opening.resolve(self.make_error())
+        for waiter in self._close_waiters:
+            waiter.resolve(None)
+        self._notify_callers()
+        self._exited = True
         self._reject_jobs()
 
     def _reject_jobs(self) -> None:
         """Reject jobs that were posted too late; runs on any thread."""
         while True:
             try:
-                begin, answer = self._jobs.get(False)
+                begin, promise = self._jobs.get(False)
             except Empty:
                 return
-            if answer is not None:
-                answer.finish(None if begin is None else (self.refusal or _closed)())
+            if promise is not None:
+                promise.finish(
+                    None if begin is None else (self.make_error or _closed_error)()
+                )
 
 
-def _closed() -> RevstoreError:
+def _closed_error() -> RevstoreError:
     return ClosedError("the store is closed")
 
 
-def _forked() -> RevstoreError:
+def _forked_error() -> RevstoreError:
     return Unavailable(
         "this process inherited the store by a fork and cannot use it; open a store "
         "after the fork, and one at a time for each directory"
     )
 
 
-def _failed(failure: Exception) -> RevstoreError:
-    return _caused(
+def _failure_error(failure: Exception) -> RevstoreError:
+    return _poisoned_error(
         f"the store has failed; close it and open it again: {failure}", failure
     )
 
 
-def _not_replayed(failure: Exception) -> RevstoreError:
-    return _caused(f"the log cannot be replayed: {failure}", failure)
+def _replay_error(failure: Exception) -> RevstoreError:
+    return _poisoned_error(f"the log cannot be replayed: {failure}", failure)
 
 
-def _caused(text: str, cause: Exception) -> RevstoreError:
+def _poisoned_error(text: str, cause: Exception) -> RevstoreError:
     error = PoisonedError(text)
     error.__cause__ = cause
     return error

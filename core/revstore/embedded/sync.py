@@ -17,10 +17,10 @@ from revstore.codecs import Codec, check_codec
 from revstore.common.closing import warn_unclosed
 from revstore.common.paths import AnyPath
 from revstore.embedded import jobs
-from revstore.embedded.answers import ThreadAnswer
 from revstore.embedded.feeds import RangeFeed, RenewalFeed, WatchFeed, decode_responses
-from revstore.embedded.head import ASK, HeadReader
-from revstore.embedded.jobs import Caller, Job
+from revstore.embedded.head import FALLBACK, HeadReader
+from revstore.embedded.jobs import Job, JobFactory
+from revstore.embedded.promises import ThreadPromise
 from revstore.embedded.rows import decode_pair, decode_pairs
 from revstore.embedded.settings import make_shell
 from revstore.embedded.shell import EmbeddedShell
@@ -38,7 +38,7 @@ from revstore.state.mvcc.query import RangeQuery
 
 T = TypeVar("T")
 
-ROWS_DECODED = 128
+DECODE_BATCH_ROWS = 128
 """Rows decoded at a time; small, so that the first pair is returned early."""
 
 
@@ -53,15 +53,15 @@ class Member(Connection):
     def __init__(self, shell: EmbeddedShell) -> None:
         self.shell = shell
         self.head: HeadReader
-        self._caller = Caller()
-        shell.belongs_to(self)
+        self._factory = JobFactory()
+        shell.set_owner(self)
 
     def open(self) -> None:
         """Start the member. Raises: as ``open_store``."""
         try:
-            answer = ThreadAnswer(self.shell)
-            self.shell.open(answer)
-            self.head = answer.wait()
+            promise = ThreadPromise(self.shell)
+            self.shell.open(promise)
+            self.head = promise.wait()
         except BaseException:
             self.shell.close_soon()
             raise
@@ -78,20 +78,20 @@ class Member(Connection):
     def clock(self) -> float:
         return time.monotonic()
 
-    def do(self, job: Job[T]) -> T:
+    def run_job(self, job: Job[T]) -> T:
         """Run a job on the store's thread and wait for its result."""
-        answer = ThreadAnswer(self.shell)
-        self.shell.post(job.begin, answer)
+        promise = ThreadPromise(self.shell)
+        self.shell.post(job.begin, promise)
         try:
-            return job.decode(answer.wait())
+            return job.decode(promise.wait())
         except ApiError as error:
             raise typed_error(error, self.shell.settings) from None
 
     def call(self, call: Call[T]) -> T:
-        return self.do(self._caller.job(call))
+        return self.run_job(self._factory.job(call))
 
     def put_all(self, items: list[tuple[bytes, bytes, int]]) -> int:
-        return self.do(self._caller.put_all(items))
+        return self.run_job(self._factory.put_all(items))
 
     def read(self, request: rpc_pb2.RangeRequest) -> Iterator[Sequence[KeyValue]]:
         query = RangeQuery(
@@ -102,32 +102,35 @@ class Member(Connection):
             order=request.sort_order,
             keys_only=request.keys_only,
         )
-        if self.shell.refusal is None and (small := self.head.rows(query)) is not None:
+        if (
+            self.shell.make_error is None
+            and (small := self.head.rows(query)) is not None
+        ):
             yield decode_pairs(small)
             return
         feed = RangeFeed(self.shell, query)
-        rows, more = self.do(self.head.renewing(feed.read))
+        rows, more = self.run_job(self.head.with_fresh_view(feed.read))
         while rows:
-            for start in range(0, len(rows), ROWS_DECODED):
-                yield decode_pairs(rows[start : start + ROWS_DECODED])
+            for start in range(0, len(rows), DECODE_BATCH_ROWS):
+                yield decode_pairs(rows[start : start + DECODE_BATCH_ROWS])
             if not more:
                 return
-            rows, more = self.do(Job(feed.read, jobs.same))
+            rows, more = self.run_job(Job(feed.read, jobs.identity))
 
     def watch(self, request: rpc_pb2.WatchCreateRequest) -> Feed:
         return MemberFeed(self.shell, request)
 
     def renew(self, lease_id: int) -> int:
-        return self.do(jobs.renew(lease_id))
+        return self.run_job(jobs.renew(lease_id))
 
     def keep(self, lease_id: int, ttl_s: int, alive_at: float) -> Renewal:
         return MemberRenewal(self.shell, lease_id)
 
     def backup(self, path: AnyPath) -> int:
-        return self.do(jobs.backup(path))
+        return self.run_job(jobs.backup(path))
 
     def sync(self) -> None:
-        self.do(jobs.sync())
+        self.run_job(jobs.sync())
 
     def close(self) -> None:
         """Close the store and unlock its directory, from any event loop or thread.
@@ -136,18 +139,18 @@ class Member(Connection):
         waits for it.
         """
         self.shell.close_soon()
-        answer = ThreadAnswer(self.shell)
-        self.shell.post_end(answer)
-        answer.wait()
+        promise = ThreadPromise(self.shell)
+        self.shell.when_closed(promise)
+        promise.wait()
 
     def __repr__(self) -> str:
-        if self.shell.refusal is not None:
+        if self.shell.make_error is not None:
             return f"{self.shell.directory} closed"
         return f"{self.shell.directory} revision={self.head.revision}"
 
     def __del__(self) -> None:
         # Only for the warning: the store also closes without it (see
-        # ``EmbeddedShell.belongs_to``).
+        # ``EmbeddedShell.set_owner``).
         shell: EmbeddedShell | None = self.__dict__.get("shell")
         if shell is not None and shell.is_unclosed:
             warn_unclosed(f"store {shell.directory}", shell.opened_at, self)
@@ -162,26 +165,26 @@ class MemberFeed(Feed):
         self._shell = shell
         self._from_now = not request.start_revision
         self._feed = WatchFeed(request)
-        self._feed.owner = shell.when_dropped(self, self._feed.end)
+        self._feed.owner = shell.when_dropped(self, self._feed.close)
         # Jobs run in order: writes from now on are seen without waiting for this one.
-        shell.post(self._feed.open, ThreadAnswer(shell))
+        shell.post(self._feed.open, ThreadPromise(shell))
 
     def started(self) -> None:
         self._shell.check_open()
 
     def read(self, taken: int, timeout_s: float | None) -> Sequence[WatchItem] | None:
-        answer = ThreadAnswer(self._shell)
-        self._shell.post(partial(self._feed.read, taken, timeout_s != 0), answer)
-        if not answer.arrives_in(timeout_s or None):
+        promise = ThreadPromise(self._shell)
+        self._shell.post(partial(self._feed.read, taken, timeout_s != 0), promise)
+        if not promise.wait_done(timeout_s or None):
             return None
-        responses = answer.value()
+        responses = promise.value()
         return responses and decode_responses(responses, self._from_now)
 
     def request_progress(self) -> None:
         self._shell.post_call(self._feed.request_progress)
 
     def close(self) -> None:
-        self._shell.post_call(self._feed.end)
+        self._shell.post_call(self._feed.close)
 
 
 class MemberRenewal(Renewal):
@@ -190,24 +193,24 @@ class MemberRenewal(Renewal):
     def __init__(self, shell: EmbeddedShell, lease_id: int) -> None:
         self._shell = shell
         self._feed = RenewalFeed(lease_id)
-        shell.post(self._feed.open, ThreadAnswer(shell))
+        shell.post(self._feed.open, ThreadPromise(shell))
 
     @property
     def loss(self) -> str:
-        if self._shell.refusal is not None:
-            return f"{self._shell.refusal()}"
+        if self._shell.make_error is not None:
+            return f"{self._shell.make_error()}"
         return self._feed.loss
 
     def wait(self, timeout_s: float | None) -> str:
-        answer = ThreadAnswer(self._shell)
+        promise = ThreadPromise(self._shell)
         try:
-            self._shell.post(self._feed.wait, answer)
-            return answer.value() if answer.arrives_in(timeout_s) else ""
+            self._shell.post(self._feed.wait, promise)
+            return promise.value() if promise.wait_done(timeout_s) else ""
         except RevstoreError as exc:
             return f"{exc}"
 
     def stop(self) -> None:
-        self._shell.post_call(self._feed.end)
+        self._shell.post_call(self._feed.close)
 
 
 class EmbeddedStore(Store):
@@ -224,9 +227,9 @@ class EmbeddedStore(Store):
         if revision:
             return super().get(key, revision=revision)
         raw = key if type(key) is bytes and key else to_key(key)
-        row = ASK if self._shell.refusal is not None else self._head.get(raw)
-        if row is ASK:
-            row = self._connection.do(self._head.fetch(raw))
+        row = FALLBACK if self._shell.make_error is not None else self._head.get(raw)
+        if row is FALLBACK:
+            row = self._connection.run_job(self._head.fetch(raw))
         return None if row is None else decode_pair(raw, row)
 
     @property
@@ -240,7 +243,7 @@ class EmbeddedStore(Store):
 
         Everything else waits meanwhile. The function must not call the store.
         """
-        return self._connection.do(jobs.look(work))
+        return self._connection.run_job(jobs.inline(work))
 
 
 @overload

@@ -25,8 +25,8 @@ REPLACEMENTS = {
     r"\b__a(?=enter|exit|iter|next)": "__",
     r"\banext\b": "next",
     r"\baio\b": "sync",
-    r"\bLoopAnswer\b": "ThreadAnswer",
-    r"\bloop_answers\b": "answers",
+    r"\bLoopPromise\b": "ThreadPromise",
+    r"\bloop_promises\b": "promises",
     r"\[(\w+) for \1 in (\w+)\]": r"list(\2)",
     r"\basyncio API": "synchronous API",
 }

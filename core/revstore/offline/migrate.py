@@ -81,7 +81,7 @@ def migrate(
         recovery = wal.recovery()
         member, cluster = entries.decode_metadata(recovery.metadata)
         # Peers check the log ID. An etcd member does not have one yet.
-        log_id = entries.log_id_of(recovery.metadata) or ids.log_id(member, time())
+        log_id = entries.decode_log_id(recovery.metadata) or ids.log_id(member, time())
         identity = datadir.Identity(member, cluster, log_id)
         builder = datadir.MemberBuilder(settings, plugins, directory, identity)
         revision, meta = builder.write_backend(partial(load, progress))

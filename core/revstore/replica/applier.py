@@ -25,7 +25,7 @@ from revstore.replica.read_scheduler import ReadScheduler
 from revstore.replica.slow_requests import log_slow_apply
 from revstore.replica.view import ReplicaView
 from revstore.requests import Tag
-from revstore.state.apply.dispatch import NOTHING, Outcome, StateMachine, Unfinished
+from revstore.state.apply.dispatch import NOTHING, InProgress, Outcome, StateMachine
 from revstore.state.apply.entries import FIELD_TAGS
 from revstore.state.apply.responses import Applied, DeferredResult
 from revstore.types import ApplyResult, Entry, EntryType
@@ -48,7 +48,7 @@ class _PartialEntry:
 
     def __init__(
         self,
-        work: Unfinished,
+        work: InProgress,
         entry: Entry,
         proposal: Proposal | None,
         started_at: float,
@@ -139,7 +139,7 @@ class Applier:
         This is twice as fast as applying them one by one.
         """
         machine, pending = self._machine, self._pending
-        if machine.refuses:
+        if machine.may_reject:
             return 0
         puts, proposals = pending.plain_puts(
             islice(self.entries, GROUP_MAX), GROUP_BYTES_MAX
@@ -160,7 +160,7 @@ class Applier:
     def _apply(self, entry: Entry, started_at: float) -> bool:
         """Apply an entry; return False if later entries have to wait."""
         replica = self._replica
-        proposal = self._pending.take(entry.index, entry.term)
+        proposal = self._pending.pop(entry.index, entry.term)
         outcome: Outcome = NOTHING
         try:
             if entry.type is not EntryType.NORMAL:
@@ -173,12 +173,12 @@ class Applier:
                 # Proposed by another member, before a restart, or forwarded by this
                 # member.
                 request_id, outcome = self._machine.begin_entry(entry.data)
-                proposal = self._pending.take_forwarded(request_id)
+                proposal = self._pending.pop_forwarded(request_id)
             else:
                 self._on_new_term(entry)
             if not self._in_steps:
                 outcome = self._machine.finish(outcome)
-            elif isinstance(outcome, Unfinished):
+            elif isinstance(outcome, InProgress):
                 self._partial = _PartialEntry(outcome, entry, proposal, started_at)
                 replica.shell.schedule(self._resume)
                 return False
@@ -203,13 +203,13 @@ class Applier:
         try:
             for _ in range(STEPS_PER_ITERATION):
                 outcome = self._machine.resume(partial.work)
-                if not isinstance(outcome, Unfinished):
+                if not isinstance(outcome, InProgress):
                     break
         except Exception as exc:
             self._partial = None
             self._fail(exc, partial.proposal)
             return
-        if isinstance(outcome, Unfinished):
+        if isinstance(outcome, InProgress):
             replica.shell.schedule(self._resume)
             return
         self._partial = None

@@ -55,7 +55,7 @@ class BatchDelay:
         self._deadline = 0.0
         self._small_batches = 0
         self._disabled_batches = 0
-        self._last_slept = 0
+        self._last_sleep_batch = 0
         """Size of the last batch that was delayed by sleeping."""
         self._expected_requests = 0
         self._full_batch = FULL_BATCH
@@ -84,7 +84,7 @@ class BatchDelay:
         # A client may need longer than one sleep to send its next request. Each batch
         # also costs the other members CPU time, so wait until half of the clients have
         # sent a request.
-        clients = max(pending, self._last_slept)
+        clients = max(pending, self._last_sleep_batch)
         self._expected_requests = (
             0 if is_only_member or clients < SLEEP_PROPOSALS_MIN else clients // 2
         )
@@ -97,15 +97,15 @@ class BatchDelay:
         """Return the next delay after the previous one has passed."""
         has_grown, self._last_queued = queued > self._last_queued, queued
         if self._uses_sleep:
-            continues = (
+            keep_waiting = (
                 has_grown or queued < self._expected_requests
             ) and queued < self._full_batch
         else:
             self._quiet_iterations_left = (
                 QUIET_ITERATIONS if has_grown else self._quiet_iterations_left - 1
             )
-            continues = queued > 0 and self._quiet_iterations_left > 0
-        if continues and now < self._deadline:
+            keep_waiting = queued > 0 and self._quiet_iterations_left > 0
+        if keep_waiting and now < self._deadline:
             return SLEEP_S if self._uses_sleep else 0.0
         self._last_batch = queued
         if self._uses_sleep:
@@ -113,7 +113,7 @@ class BatchDelay:
         return None
 
     def _record_sleep(self, batch: int) -> None:
-        self._last_slept = batch
+        self._last_sleep_batch = batch
         self._small_batches = (
             0 if batch >= SLEEP_PROPOSALS_MIN else self._small_batches + 1
         )

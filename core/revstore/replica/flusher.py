@@ -21,7 +21,7 @@ from revstore.types import ConfState, SnapshotMeta
 
 LOG = logs.get(__name__)
 
-FREE_AT_ONCE_MAX = 30_000
+FREE_INLINE_MAX = 30_000
 """An overlay with more changes than this is freed in steps, to avoid a stall."""
 
 
@@ -102,7 +102,7 @@ class Flusher:
         del self._waiting[: self._covered]
         for done in covered:
             done(None)
-        if len(job.overlay.events) > FREE_AT_ONCE_MAX:
+        if len(job.overlay.events) > FREE_INLINE_MAX:
             self._free(job.overlay.free())
         self._after_flush()
 

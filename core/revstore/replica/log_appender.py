@@ -31,7 +31,7 @@ class LogAppender:
         self._shell = shell
         self.bytes = 0
         """Total data bytes of the entries appended since the log was opened."""
-        self.wakes = False
+        self.wakes_shell = False
         """True if the log wakes the shell after a sync; set by the shell."""
         self.may_sync_on_loop = False
         """True if the loop may sync the log (invariant 2); set by the server or

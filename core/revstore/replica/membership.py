@@ -93,7 +93,7 @@ class Membership:
             if request.kind == MemberChangeKind.ADD:
                 require_arrow()
             change = self._build_change(request)
-            error = replica.cluster.refusal(change) or self._check(request)
+            error = replica.cluster.check_change(change) or self._check(request)
             if error is not None:
                 done(error)
                 return
@@ -160,7 +160,7 @@ class Membership:
         """Apply a committed membership change (invariant 1)."""
         replica = self._replica
         change = decode_conf_change(entry)
-        error = replica.cluster.refusal(change)
+        error = replica.cluster.check_change(change)
         conf = replica.consensus.apply_conf_change(
             change if error is None else NO_CHANGE
         )

@@ -30,7 +30,7 @@ from revstore.replica.view import ReplicaView
 from revstore.requests import OnApplied, Tag
 from revstore.state.apply import entries
 from revstore.state.apply.puts import PlainPut, read_entry_put
-from revstore.state.apply.sizes import USER_KEY_BYTES_MAX, size_refusal
+from revstore.state.apply.sizes import USER_KEY_BYTES_MAX, size_error
 from revstore.state.auth.info import AuthInfo
 from revstore.state.auth.permissions import ROOT
 from revstore.types import Entry, EntryType
@@ -79,13 +79,13 @@ class Proposals:
         """Add a batch whose entries start at ``first_index``, in ``term``."""
         by_index = self._by_index
         for index, proposal in enumerate(batch, first_index):
-            lost = by_index.get(index)
+            overwritten = by_index.get(index)
             proposal.term, proposal.deadline = term, deadline
             by_index[index] = proposal
             # A new leader has overwritten the older entry at this index.
-            if lost is not None:
+            if overwritten is not None:
                 self.failed += 1
-                lost.done(errors.LEADER_CHANGED)
+                overwritten.done(errors.LEADER_CHANGED)
 
     def add_forwarded(self, batch: list[Proposal], deadline: float) -> None:
         """Add a batch that was forwarded to the leader, by request id."""
@@ -93,11 +93,11 @@ class Proposals:
             proposal.deadline = deadline
             self._forwarded[entries.decode(proposal.data).request_id] = proposal
 
-    def take_forwarded(self, request_id: int) -> Proposal | None:
+    def pop_forwarded(self, request_id: int) -> Proposal | None:
         """Remove and return the forwarded proposal with this request id."""
         return self._forwarded.pop(request_id, None)
 
-    def take(self, index: int, term: int) -> Proposal | None:
+    def pop(self, index: int, term: int) -> Proposal | None:
         """Remove and return the proposal for an entry; None if it was not proposed
         here."""
         proposal = self._by_index.pop(index, None)
@@ -226,7 +226,7 @@ class Proposer:
     def _size_error(self, tag: int, request: Any, size: int) -> ApiError | None:
         if size > self._request_bytes_max:
             return errors.REQUEST_TOO_LARGE
-        return size_refusal(tag, request, size)
+        return size_error(tag, request, size)
 
     def propose_internal(
         self, tag: Tag, request: ProtoMessage, done: OnApplied
@@ -274,7 +274,9 @@ class Proposer:
         """
         log_appender = self._log_appender
         return (
-            log_appender.idle or not log_appender.wakes or len(self.queue) >= FULL_BATCH
+            log_appender.idle
+            or not log_appender.wakes_shell
+            or len(self.queue) >= FULL_BATCH
         )
 
     def flush(self) -> None:

@@ -111,7 +111,7 @@ class AsyncNode:
                 joining=joining,
             )
             node.replica = node.pump.replica = node._member.replica
-            node.replica.log_appender.wakes = True
+            node.replica.log_appender.wakes_shell = True
             node.replica.applier.use_steps()
         except BaseException:
             node._worker.shutdown()
@@ -121,7 +121,7 @@ class AsyncNode:
                 kind = peering_kind(peers.transport)
                 node.peering = await kind.join(node.replica, peers, random_source)
             node._tick()
-            await node._until_serving()
+            await node._wait_until_ready()
             if settings.initial_corrupt_check:
                 await node._check_corruption()
             await node._announce()
@@ -130,7 +130,7 @@ class AsyncNode:
             raise
         return node
 
-    async def _until_serving(self) -> None:
+    async def _wait_until_ready(self) -> None:
         """Wait until the log is replayed and reads can be served."""
         while True:
             self.request_pump()
@@ -155,14 +155,14 @@ class AsyncNode:
 
     async def _check_corruption(self) -> None:
         """Compare this member's data with the others' before it serves requests."""
-        compared: asyncio.Future[str] = self._loop.create_future()
-        self.replica.corruption.check_at_start(compared.set_result)
-        while not compared.done():
+        mismatch: asyncio.Future[str] = self._loop.create_future()
+        self.replica.corruption.check_at_start(mismatch.set_result)
+        while not mismatch.done():
             if self.replica.stopped:
                 raise Unavailable("the member stopped while starting")
-            await asyncio.wait([compared], timeout=self.replica.settings.heartbeat_s)
-        if compared.result():
-            raise CorruptionError(compared.result())
+            await asyncio.wait([mismatch], timeout=self.replica.settings.heartbeat_s)
+        if mismatch.result():
+            raise CorruptionError(mismatch.result())
 
     async def _announce(self) -> None:
         """Wait until the member list contains this member's name and client URLs.
@@ -170,9 +170,9 @@ class AsyncNode:
         Clients use the member list to find other members.
         """
         while not self.replica.stopped:
-            known = asyncio.Event()
-            announce(self.replica, known.set)
-            await known.wait()
+            announced = asyncio.Event()
+            announce(self.replica, announced.set)
+            await announced.wait()
             if is_announced(self.replica):
                 return
             await asyncio.sleep(self.replica.settings.heartbeat_s)

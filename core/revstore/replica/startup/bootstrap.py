@@ -240,7 +240,7 @@ def _recover(
         changes = [add_voter(member) for member in initial]
         hard_state = append_changes(wal, changes, BOOTSTRAP_TERM, vote=0)
     _check_log_range(settings.data_dir, wal, store)
-    log_id = entries.log_id_of(recovery.metadata)
+    log_id = entries.decode_log_id(recovery.metadata)
     _check_owner(settings, own_id, initial, store)
     if settings.force_new_cluster and wal.last_index():
         hard_state = force_new_cluster(wal, store, own_id, settings.peer_urls)

@@ -22,7 +22,7 @@ _ROWS_END = b"\xff" * (_ROW.size + 1)
 RANGE = 3
 """Field number of a range request in InternalRaftRequest; old logs may contain one."""
 
-CORRUPT_REFUSES = frozenset(
+REJECTED_IF_CORRUPT = frozenset(
     (
         RANGE,
         Tag.PUT,
@@ -52,12 +52,12 @@ class Alarms:
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._raised: set[tuple[int, int]] = set()
+        self._active: set[tuple[int, int]] = set()
         self.reload()
 
     def reload(self) -> None:
         """Read the rows again, after the store was replaced."""
-        self._raised = {
+        self._active = {
             _ROW.unpack(key)
             for key, _ in self._store.system_scan(tables.ALARM, b"", _ROWS_END)
         }
@@ -65,20 +65,20 @@ class Alarms:
     @property
     def any(self) -> bool:
         """True if any alarm is raised."""
-        return bool(self._raised)
+        return bool(self._active)
 
     def members(self, alarm: int = 0) -> list[rpc_pb2.AlarmMember]:
         """Return the alarms of one type (0: all types), by member id."""
         return [
             rpc_pb2.AlarmMember(memberID=member, alarm=kind)  # type: ignore[arg-type] # open enum
-            for member, kind in sorted(self._raised)
+            for member, kind in sorted(self._active)
             if alarm in (0, kind)
         ]
 
-    def refusal(self, tag: int, request: object) -> ApiError | None:
+    def check_request(self, tag: int, request: object) -> ApiError | None:
         """Return the error if a raised alarm forbids the request, else None."""
-        kinds = {kind for _, kind in self._raised}
-        if rpc_pb2.CORRUPT in kinds and tag in CORRUPT_REFUSES:
+        kinds = {kind for _, kind in self._active}
+        if rpc_pb2.CORRUPT in kinds and tag in REJECTED_IF_CORRUPT:
             return errors.CORRUPT
         if rpc_pb2.NOSPACE in kinds:
             if tag in (Tag.PUT, Tag.LEASE_GRANT):
@@ -89,19 +89,19 @@ class Alarms:
 
     def apply(self, request: rpc_pb2.AlarmRequest) -> ApplyResult:
         """Raise, clear or list alarms; an unknown action returns an empty list."""
-        answer: list[rpc_pb2.AlarmMember] = []
+        members: list[rpc_pb2.AlarmMember] = []
         row = (request.memberID, int(request.alarm))
         member = rpc_pb2.AlarmMember(memberID=row[0], alarm=request.alarm)
         if request.action == rpc_pb2.AlarmRequest.GET:
-            answer = self.members(int(request.alarm))
+            members = self.members(int(request.alarm))
         elif request.action == rpc_pb2.AlarmRequest.ACTIVATE:
             if request.alarm != rpc_pb2.NONE:
-                self._raised.add(row)
+                self._active.add(row)
                 self._store.system_put(tables.ALARM, _ROW.pack(*row), b"")
-                answer = [member]
-        elif request.action == rpc_pb2.AlarmRequest.DEACTIVATE and row in self._raised:
-            self._raised.discard(row)
+                members = [member]
+        elif request.action == rpc_pb2.AlarmRequest.DEACTIVATE and row in self._active:
+            self._active.discard(row)
             self._store.system_delete(tables.ALARM, _ROW.pack(*row))
-            answer = [member]
-        body = rpc_pb2.AlarmResponse(alarms=answer).SerializeToString()
+            members = [member]
+        body = rpc_pb2.AlarmResponse(alarms=members).SerializeToString()
         return ApplyResult(0, body)

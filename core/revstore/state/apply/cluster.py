@@ -38,19 +38,19 @@ LOG = logs.get(__name__)
 NO_CHANGE = ConfChange((ConfChangeSingle(ConfChangeType.UPDATE_NODE, 0),))
 """A change of member 0, which does not exist. Consensus applies it without effect."""
 
-_OF_KNOWN = frozenset({ConfChangeType.REMOVE_NODE, ConfChangeType.UPDATE_NODE})
+_REQUIRES_MEMBER = frozenset({ConfChangeType.REMOVE_NODE, ConfChangeType.UPDATE_NODE})
 MEMBER, REMOVED, CONF, VERSION = b"m", b"r", b"conf", b"version"
 LEAVING = b"l"
 DOWNGRADE = b"downgrade"
 OUTDATED = b"outdated"
 
 
-PROMOTES = "isPromote"
+IS_PROMOTE = "isPromote"
 
 
 def promotion_context(member_id: int) -> bytes:
     """Encode the context of a change that promotes a learner, as etcd does: JSON."""
-    return json.dumps({"id": member_id, "peerURLs": None, PROMOTES: True}).encode()
+    return json.dumps({"id": member_id, "peerURLs": None, IS_PROMOTE: True}).encode()
 
 
 def member_context(member: membership_pb2.Member) -> bytes:
@@ -234,33 +234,33 @@ class Cluster:
                 key = LEAVING + pack(">Q", member.ID)
                 self._store.system_delete(tables.CLUSTER, key)
 
-    def refusal(self, change: ConfChange) -> ApiError | None:
+    def check_change(self, change: ConfChange) -> ApiError | None:
         """Return the error if a committed change does not fit the current membership,
         else None.
 
         Several changes can be proposed at once, so only this check sees the final
         order.
         """
-        described = parse_member_context(change.context)
-        promotes = described is not None and bool(
-            json.loads(change.context).get(PROMOTES)
+        proposed = parse_member_context(change.context)
+        is_promotion = proposed is not None and bool(
+            json.loads(change.context).get(IS_PROMOTE)
         )
         for step in change.changes:
-            known = self.member(step.node_id)
+            existing = self.member(step.node_id)
             if self.is_removed(step.node_id):
                 return errors.MEMBER_NOT_FOUND
-            if promotes or step.type in _OF_KNOWN:
-                if known is None:
+            if is_promotion or step.type in _REQUIRES_MEMBER:
+                if existing is None:
                     return errors.MEMBER_NOT_FOUND
-                if promotes and not known.raft_attributes.is_learner:
+                if is_promotion and not existing.raft_attributes.is_learner:
                     return errors.MEMBER_NOT_LEARNER
-            elif known is not None and not (
-                known.raft_attributes.is_learner and described is None
+            elif existing is not None and not (
+                existing.raft_attributes.is_learner and proposed is None
             ):
                 return errors.MEMBER_EXIST
             elif step.type == ConfChangeType.ADD_LEARNER_NODE and self._is_full():
                 return errors.TOO_MANY_LEARNERS
-            if described is not None and self._urls_taken(described):
+            if proposed is not None and self._urls_in_use(proposed):
                 return errors.PEER_URL_EXIST
         return None
 
@@ -269,24 +269,24 @@ class Cluster:
         learners = [m for m in self.members() if m.raft_attributes.is_learner]
         return self.max_learners is not None and len(learners) >= self.max_learners
 
-    def _urls_taken(self, described: membership_pb2.Member) -> bool:
-        wanted = set(described.raft_attributes.peer_urls)
+    def _urls_in_use(self, proposed: membership_pb2.Member) -> bool:
+        wanted = set(proposed.raft_attributes.peer_urls)
         return any(
             wanted & set(member.raft_attributes.peer_urls)
             for member in self.members()
-            if member.ID != described.ID
+            if member.ID != proposed.ID
         )
 
     def apply_change(self, change: ConfChange) -> None:
         """Add, update, promote or remove members according to a committed change."""
-        described = parse_member_context(change.context)
+        proposed = parse_member_context(change.context)
         for step in change.changes:
             if step.type == ConfChangeType.REMOVE_NODE:
                 self._remove(step.node_id)
                 continue
             member = self.member(step.node_id)
-            if described is not None and step.node_id == described.ID:
-                member = self._described(member, described)
+            if proposed is not None and step.node_id == proposed.ID:
+                member = self._merge_member(member, proposed)
             if member is None:
                 continue
             if step.type != ConfChangeType.UPDATE_NODE:
@@ -332,16 +332,18 @@ class Cluster:
         row = self._store.system_get(tables.CLUSTER, DOWNGRADE)
         return "" if row is None else row.decode()
 
-    def _described(
-        self, known: membership_pb2.Member | None, described: membership_pb2.Member
+    def _merge_member(
+        self, existing: membership_pb2.Member | None, proposed: membership_pb2.Member
     ) -> membership_pb2.Member:
         """Return a new member, or a known one with the peer URLs of the change."""
-        if known is None:
-            return described
-        if described.raft_attributes.peer_urls:
-            del known.raft_attributes.peer_urls[:]
-            known.raft_attributes.peer_urls.extend(described.raft_attributes.peer_urls)
-        return known
+        if existing is None:
+            return proposed
+        if proposed.raft_attributes.peer_urls:
+            del existing.raft_attributes.peer_urls[:]
+            existing.raft_attributes.peer_urls.extend(
+                proposed.raft_attributes.peer_urls
+            )
+        return existing
 
     def _remove(self, member_id: int) -> None:
         packed = pack(">Q", member_id)

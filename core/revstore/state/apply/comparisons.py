@@ -16,11 +16,11 @@ from revstore.common.steps import Steps
 from revstore.proto import rpc_pb2
 from revstore.state.mvcc.layers import PAGE_ROWS
 from revstore.state.mvcc.query import bounds, contains
-from revstore.state.mvcc.records import decode_kv, key_of
+from revstore.state.mvcc.records import decode_key, decode_kv
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.view import ReadTxn, View
 
-ROWS_MANY = 64
+YIELD_AFTER_ROWS = 64
 """Number of rows after which a range ends a step; there may be a hundred ranges."""
 PRESCANS_MAX = 256
 _COMPARE_BYTES_MAX = 4096
@@ -122,11 +122,13 @@ def _scan(view: View, compare: rpc_pb2.Compare) -> Steps[tuple[bytes, bool]]:
     while position is not None:
         rows, position = view.page(position, hi)
         if not _holds_for(compare, rows):
-            return next(key_of(r) for r in rows if not _holds_for(compare, [r])), False
+            return next(
+                decode_key(r) for r in rows if not _holds_for(compare, [r])
+            ), False
         last = rows[-1] if rows else last
-        if position is not None or len(rows) >= ROWS_MANY:
+        if position is not None or len(rows) >= YIELD_AFTER_ROWS:
             yield
-    return (key_of(last), True) if last else (b"", _holds_if_absent(compare))
+    return (decode_key(last), True) if last else (b"", _holds_if_absent(compare))
 
 
 def _holds_for(compare: rpc_pb2.Compare, rows: Iterable[bytes]) -> bool:

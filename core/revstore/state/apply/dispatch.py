@@ -29,7 +29,7 @@ from revstore.state.apply.comparisons import Prescans
 from revstore.state.apply.puts import PlainPut, PlainPuts
 from revstore.state.apply.requests import PARSERS
 from revstore.state.apply.responses import Applied, DeferredResult
-from revstore.state.apply.sizes import size_refusal
+from revstore.state.apply.sizes import size_error
 from revstore.state.auth.info import AuthInfo
 from revstore.state.auth.store import AUTH_APPLY, AuthStore
 from revstore.state.lease import apply as lease_apply
@@ -42,10 +42,10 @@ LOG = logs.get(__name__)
 Apply = Callable[[Any], ApplyResult | Steps[Applied]]
 
 NOTHING = ApplyResult(0)
-_OWN_TROUBLE = (StorageError, InvariantViolation, MemoryError, RecursionError)
+_LOCAL_FAILURES = (StorageError, InvariantViolation, MemoryError, RecursionError)
 
 
-class Unfinished:
+class InProgress:
     """A partly applied request."""
 
     __slots__ = ("steps", "tag")
@@ -55,7 +55,7 @@ class Unfinished:
         self.steps = steps
 
 
-Outcome = Applied | ApiError | Unfinished
+Outcome = Applied | ApiError | InProgress
 
 
 class StateMachine:
@@ -131,7 +131,7 @@ class StateMachine:
 
     def finish(self, outcome: Outcome) -> ApplyResult | ApiError:
         """Run all remaining steps of a request; return its result."""
-        while isinstance(outcome, Unfinished):
+        while isinstance(outcome, InProgress):
             outcome = self.resume(outcome)
         return finish(outcome.steps) if isinstance(outcome, DeferredResult) else outcome
 
@@ -143,26 +143,26 @@ class StateMachine:
         if type(request) is PlainPut:
             request = request.message()
         try:
-            if self.refuses:
-                refusal = self._refusal(tag, request, info)
-                if refusal is not None:
-                    return refusal
+            if self.may_reject:
+                error = self._check_allowed(tag, request, info)
+                if error is not None:
+                    return error
             result = function(request)
         except Exception as exc:
-            return self._failed(tag, exc)
+            return self._handle_failure(tag, exc)
         if isinstance(result, ApplyResult):
             return result
-        return self.resume(Unfinished(tag, result))
+        return self.resume(InProgress(tag, result))
 
     @property
-    def refuses(self) -> bool:
+    def may_reject(self) -> bool:
         """True if requests may be rejected because of an alarm or a permission."""
         return self.alarms.any or self.auth.enabled
 
     def put_each(self, puts: list[PlainPut]) -> int:
         """Apply puts together, each as a transaction; return the first revision.
 
-        Call it only if not ``refuses``. After an internal error nothing is applied, and
+        Call it only if not ``may_reject``. After an internal error nothing is applied, and
         the result is 0: ``begin`` then finds out which put it was. Other members may
         have divided the same puts differently.
 
@@ -170,15 +170,17 @@ class StateMachine:
         """
         try:
             changes = self.store.begin()
-            changes.put_all([(put.key, put.value, 0) for put in puts], apart=True)
+            changes.put_all(
+                [(put.key, put.value, 0) for put in puts], separate_txns=True
+            )
             return changes.commit() - len(puts) + 1
-        except _OWN_TROUBLE:
+        except _LOCAL_FAILURES:
             raise
         except Exception:
             self.store.undo()
             return 0
 
-    def resume(self, work: Unfinished) -> Outcome:
+    def resume(self, work: InProgress) -> Outcome:
         """Run the next step of a request.
 
         Until it is finished no other request may be applied, and reads do not see its
@@ -192,16 +194,16 @@ class StateMachine:
             return result
         except Exception as exc:
             self.store.half_applied = False
-            return self._failed(work.tag, exc)
+            return self._handle_failure(work.tag, exc)
         self.store.half_applied = True
         return work
 
-    def abandon(self, work: Unfinished) -> None:
+    def abandon(self, work: InProgress) -> None:
         """Undo a partly applied request. Raises: StorageError."""
         work.steps.close()
         self.store.undo()
 
-    def _failed(self, tag: int, exc: Exception) -> ApiError:
+    def _handle_failure(self, tag: int, exc: Exception) -> ApiError:
         """Return the error for a request that raised an exception.
 
         Failures of this member alone, such as a full disk, are raised again, because
@@ -212,7 +214,7 @@ class StateMachine:
             # hold the error: a reference cycle that keeps the request in memory.
             exc.__traceback__ = None
             return exc
-        if isinstance(exc, _OWN_TROUBLE):
+        if isinstance(exc, _LOCAL_FAILURES):
             raise exc
         return self._undo(tag, exc)
 
@@ -234,14 +236,14 @@ class StateMachine:
             if not entry.tag:
                 return request_id, NOTHING
             request = PARSERS[entry.tag](entry.request)
-            refusal = size_refusal(entry.tag, request, len(data))
+            error = size_error(entry.tag, request, len(data))
         except DecodeError as exc:
-            refusal = errors.unreadable_entry(exc)
+            error = errors.unreadable_entry(exc)
         except ApiError as exc:
-            refusal = exc
-        if refusal is not None:
-            LOG.error("skipped a log entry", reason=f"{refusal}", bytes=len(data))
-            return request_id, refusal
+            error = exc
+        if error is not None:
+            LOG.error("skipped a log entry", reason=f"{error}", bytes=len(data))
+            return request_id, error
         info = None
         if entry.username:
             info = AuthInfo(entry.username, entry.auth_revision)
@@ -257,15 +259,15 @@ class StateMachine:
         self.cluster.reload()
         return errors.apply_failed(exc)
 
-    def _refusal(
+    def _check_allowed(
         self, tag: int, request: Any, info: AuthInfo | None
     ) -> ApiError | None:
         """Check alarms and permissions (invariant 3). Raises: ApiError."""
         message = request.message() if type(request) is PlainPuts else request
         if self.alarms.any:
-            refusal = self.alarms.refusal(tag, message)
-            if refusal is not None:
-                return refusal
+            error = self.alarms.check_request(tag, message)
+            if error is not None:
+                return error
         if self.auth.enabled:
             self.auth.check_apply(info, tag, message)
         return None

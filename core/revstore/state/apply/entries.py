@@ -46,7 +46,7 @@ _Entry = make_opaque(
 """An InternalRaftRequest whose request field is bytes."""
 
 
-class Decoded(NamedTuple):
+class DecodedEntry(NamedTuple):
     """A decoded entry; ``request`` is the input for the parser of ``tag``."""
 
     tag: int
@@ -139,7 +139,7 @@ class RequestEncoder:
             self._set_high()
 
 
-def decode(data: bytes) -> Decoded:
+def decode(data: bytes) -> DecodedEntry:
     """Decode an entry, but leave the request as bytes.
 
     Raises:
@@ -152,7 +152,7 @@ def decode(data: bytes) -> Decoded:
         if field.number in FIELD_TAGS:
             tag, request = field.number, value
             break
-    return Decoded(
+    return DecodedEntry(
         tag,
         request,
         header.ID or message.ID,
@@ -178,7 +178,7 @@ def decode_metadata(data: bytes) -> tuple[int, int]:
     return message.NodeID, message.ClusterID
 
 
-def log_id_of(data: bytes) -> int:
+def decode_log_id(data: bytes) -> int:
     """Return the log id from the metadata; 0 if it is unknown.
 
     Raises:

@@ -15,10 +15,10 @@ from revstore import errors
 from revstore.common.steps import Steps
 from revstore.proto import rpc_pb2
 from revstore.proto.varint import varint
-from revstore.state.apply.responses import Applied, Parts, result_of
+from revstore.state.apply.responses import Applied, Parts, make_result
 from revstore.state.mvcc.query import RangeQuery, range_body
 from revstore.state.mvcc.ranges import read_range
-from revstore.state.mvcc.records import decode_kv, lease_of, messages_field
+from revstore.state.mvcc.records import decode_kv, decode_lease, messages_field
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.view import View
 from revstore.state.mvcc.write import WriteTxn
@@ -34,7 +34,7 @@ def apply_range(store: Store, request: rpc_pb2.RangeRequest) -> ApplyResult:
     """
     if request.revision <= 0 and is_single(request):
         return ApplyResult(store.revision, single_body(store.get(request.key)))
-    result = store.range(query_of(request))
+    result = store.range(make_query(request))
     return ApplyResult(result.revision, range_body(result))
 
 
@@ -85,7 +85,7 @@ def apply_delete_range(
     """
     txn = store.begin()
     parts = yield from delete_range(txn, request, may_hide=bool(request.range_end))
-    return result_of(store, txn.commit(), parts)
+    return make_result(store, txn.commit(), parts)
 
 
 def apply_compaction(store: Store, request: rpc_pb2.CompactionRequest) -> ApplyResult:
@@ -98,7 +98,7 @@ def apply_compaction(store: Store, request: rpc_pb2.CompactionRequest) -> ApplyR
     return ApplyResult(store.revision)
 
 
-def query_of(request: rpc_pb2.RangeRequest) -> RangeQuery:
+def make_query(request: rpc_pb2.RangeRequest) -> RangeQuery:
     """Convert a RangeRequest to a query."""
     return RangeQuery(
         request.key,
@@ -162,7 +162,7 @@ def put(txn: WriteTxn, request: rpc_pb2.PutRequest) -> bytes | None:
             if request.ignore_value:
                 value = decode_kv(row).value
             if request.ignore_lease:
-                lease = lease_of(row)
+                lease = decode_lease(row)
     return txn.put(key, value, lease)
 
 
@@ -179,7 +179,7 @@ def delete_range(
     key, end = request.key, request.range_end
     previous: list[bytes] = []
 
-    def take(rows: list[bytes]) -> None:
+    def emit(rows: list[bytes]) -> None:
         previous.append(messages_field(3, rows))
 
     def fields(count: int) -> list[bytes]:
@@ -187,9 +187,9 @@ def delete_range(
 
     def read_fields(before: View) -> Steps[list[bytes]]:
         query = RangeQuery(key, end, count_only=not request.prev_kv)
-        return fields((yield from read_range(before, query, take)).keys)
+        return fields((yield from read_range(before, query, emit)).keys)
 
     if may_hide and (before := txn.maybe_hide_range(key, end)):
         return [read_fields(before)]
-    count = yield from txn.delete(key, end, take if request.prev_kv else None)
+    count = yield from txn.delete(key, end, emit if request.prev_kv else None)
     return [*fields(count)]

@@ -106,10 +106,10 @@ def read_entry_put(data: bytes) -> PlainPut | None:
         size, start = read_varint(data, 1)
         end = start + size
         header = end + len(entries.HEADER_TAG)
-        size, start_of_ids = read_varint(data, header)
+        size, ids_start = read_varint(data, header)
     except IndexError:
         return None
-    if data[end:header] != entries.HEADER_TAG or start_of_ids + size != len(data):
+    if data[end:header] != entries.HEADER_TAG or ids_start + size != len(data):
         return None
     return reader(data[start:end])
 

@@ -66,12 +66,12 @@ _FlatTxn = make_opaque(
 """A TxnRequest whose nested transactions are bytes."""
 
 
-def _parser_of(kind: Any) -> Callable[[bytes], Message]:
+def _get_parser(kind: Any) -> Callable[[bytes], Message]:
     return GetMessageClass(kind).FromString
 
 
 PARSERS: dict[int, Callable[[bytes], Message]] = {
-    field.number: _parser_of(field.message_type)
+    field.number: _get_parser(field.message_type)
     for field in InternalRaftRequest.DESCRIPTOR.fields
     if field.message_type is not None and field.name not in ("header", "v2")
 } | {int(Tag.TXN): parse_txn}

@@ -29,9 +29,9 @@ class DeferredResult(msgspec.Struct, frozen=True):
 Applied = ApplyResult | DeferredResult
 
 
-def result_of(store: Store, revision: int, parts: Parts) -> Applied:
+def make_result(store: Store, revision: int, parts: Parts) -> Applied:
     """Return the result of a committed transaction, given the body of its response."""
-    if (complete := _if_complete(parts)) is not None:
+    if (complete := _as_complete(parts)) is not None:
         return ApplyResult(revision, b"".join(complete))
 
     def read() -> Steps[ApplyResult]:
@@ -48,7 +48,7 @@ def field(number: int, parts: list[bytes]) -> list[bytes]:
 
 def deferred_field(number: int, parts: Parts) -> Parts:
     """Like ``field``, for a message whose length may not be known yet."""
-    if (complete := _if_complete(parts)) is not None:
+    if (complete := _as_complete(parts)) is not None:
         return [*field(number, complete)]
 
     def read() -> Steps[list[bytes]]:
@@ -57,7 +57,7 @@ def deferred_field(number: int, parts: Parts) -> Parts:
     return [read()]
 
 
-def _if_complete(parts: Parts) -> list[bytes] | None:
+def _as_complete(parts: Parts) -> list[bytes] | None:
     for part in parts:
         if type(part) is not bytes:
             return None

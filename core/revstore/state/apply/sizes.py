@@ -26,7 +26,7 @@ REQUEST_BYTES_MAX = VALUE_BYTES_MAX - (1 << 20)
 assert 2 * USER_KEY_BYTES_MAX + 64 <= KEY_BYTES_MAX
 
 
-def size_refusal(tag: int, request: Any, size: int) -> ApiError | None:
+def size_error(tag: int, request: Any, size: int) -> ApiError | None:
     """Return the error for a request that a backend may be unable to store, else None.
 
     ``size`` is the size of the log entry. A small entry cannot contain a long key.

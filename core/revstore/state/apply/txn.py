@@ -20,13 +20,13 @@ from revstore.common.steps import Steps
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2
 from revstore.proto.varint import varint
-from revstore.state.apply.comparisons import ROWS_MANY, Prescans, all_hold
+from revstore.state.apply.comparisons import YIELD_AFTER_ROWS, Prescans, all_hold
 from revstore.state.apply.kv import (
     check_txn_put,
     delete_range,
     is_single,
+    make_query,
     put,
-    query_of,
     single_body,
 )
 from revstore.state.apply.puts import put_response
@@ -35,7 +35,7 @@ from revstore.state.apply.responses import (
     Parts,
     deferred_field,
     field,
-    result_of,
+    make_result,
 )
 from revstore.state.apply.validate import changes_keys_once
 from revstore.state.mvcc.query import totals_body
@@ -76,11 +76,11 @@ def read_txn(txn: ReadTxn, request: rpc_pb2.TxnRequest) -> Steps[list[bytes]]:
         ApiError: COMPACTED or FUTURE_REV.
         StorageError: the engine failed.
     """
-    taken = yield from all_hold(txn.view, request.compare)
-    ops = request.success if taken else request.failure
+    succeeded = yield from all_hold(txn.view, request.compare)
+    ops = request.success if succeeded else request.failure
     for op in ops:
         txn.check_revision(op.request_range.revision)
-    parts = [_SUCCEEDED] if taken else []
+    parts = [_SUCCEEDED] if succeeded else []
     for op in ops:
         parts += field(3, (yield from _range(txn.view, txn.head, op.request_range)))
     return parts
@@ -156,7 +156,7 @@ class _Execution:
         self._puts_to_check: list[rpc_pb2.PutRequest] = []
         self._revisions_to_check: list[int] = []
         self._ops = 0
-        self._defers = False
+        self._deferring = False
         """True after the first long range."""
 
     @cached_property
@@ -178,14 +178,14 @@ class _Execution:
         except ApiError:
             txn.abort()
             raise
-        return result_of(store, txn.commit(), parts)
+        return make_result(store, txn.commit(), parts)
 
     def _plan(self, request: rpc_pb2.TxnRequest) -> Steps[None]:
-        taken = yield from all_hold(self._txn.view, request.compare, self._prescans)
-        self._branches.append(taken)
+        succeeded = yield from all_hold(self._txn.view, request.compare, self._prescans)
+        self._branches.append(succeeded)
         if not len(self._branches) % STEP_TXNS:
             yield
-        for op in request.success if taken else request.failure:
+        for op in request.success if succeeded else request.failure:
             kind = op.WhichOneof("request")
             if kind == "request_put":
                 self._puts_to_check.append(op.request_put)
@@ -196,9 +196,9 @@ class _Execution:
 
     def _run(self, request: rpc_pb2.TxnRequest) -> Steps[Parts]:
         """Execute one branch; return the response without its header."""
-        txn, taken = self._txn, self._branches.popleft()
-        parts: Parts = [_SUCCEEDED] if taken else []
-        ops = request.success if taken else request.failure
+        txn, succeeded = self._txn, self._branches.popleft()
+        parts: Parts = [_SUCCEEDED] if succeeded else []
+        ops = request.success if succeeded else request.failure
         if items := _plain_puts(ops):
             return [*parts, _put_all(txn, items)]
         for op in ops:
@@ -224,12 +224,12 @@ class _Execution:
     def _range(self, request: rpc_pb2.RangeRequest) -> Steps[Parts]:
         """Read a range now if that takes a single step, otherwise after the commit."""
         txn = self._txn
-        if not self._defers or not request.range_end:
+        if not self._deferring or not request.range_end:
             try:
                 next(_range(txn.view, txn.head, request))
             except StopIteration as end:
                 return [*end.value]
-        self._defers = True
+        self._deferring = True
         if view := txn.maybe_freeze():
             return [_range(view, txn.head, request)]
         return [*(yield from _range(txn.view, txn.head, request))]
@@ -238,15 +238,15 @@ class _Execution:
 def _range(view: View, head: int, request: rpc_pb2.RangeRequest) -> Steps[list[bytes]]:
     """Execute a range whose revision was checked; return its ResponseOp in parts."""
     if request.revision > 0:
-        view = view.back_to(request.revision)
+        view = view.at_revision(request.revision)
     parts = [_header(head)]
     if is_single(request):
         return field(1, [*parts, single_body(view.get(request.key))])
     totals = yield from read_range(
-        view, query_of(request), lambda rows: parts.append(messages_field(2, rows))
+        view, make_query(request), lambda rows: parts.append(messages_field(2, rows))
     )
     parts.append(totals_body(*totals))
-    if totals.keys >= ROWS_MANY:
+    if totals.keys >= YIELD_AFTER_ROWS:
         yield
     return field(1, parts)
 

@@ -87,7 +87,7 @@ def check_txn_in_steps(request: rpc_pb2.TxnRequest, max_ops: int) -> Steps[None]
 def changes_keys_once(request: rpc_pb2.TxnRequest) -> bool:
     """Return whether a transaction keeps invariant 3; one logged by etcd may not."""
     try:
-        finish(_changes_of_txn(request))
+        finish(_txn_changes(request))
     except errors.ApiError:
         return False
     return True
@@ -138,7 +138,7 @@ def _changes(
     _check_covered(puts, deletes)
     for txn in nested:
         yield
-        inner_puts, inner_deletes = yield from _changes_of_txn(txn)
+        inner_puts, inner_deletes = yield from _txn_changes(txn)
         if not puts.isdisjoint(inner_puts):
             raise errors.DUPLICATE_KEY.fresh()
         _check_covered(inner_puts, deletes)
@@ -148,7 +148,7 @@ def _changes(
     return puts, deletes
 
 
-def _changes_of_txn(txn: rpc_pb2.TxnRequest) -> Steps[tuple[set[bytes], list[Span]]]:
+def _txn_changes(txn: rpc_pb2.TxnRequest) -> Steps[tuple[set[bytes], list[Span]]]:
     """Return the changes of both branches, although only one of them will run."""
     puts, deletes = yield from _changes(txn.success)
     other_puts, other_deletes = yield from _changes(txn.failure)

@@ -91,11 +91,11 @@ def read_changes(
         return changes, None
     # The last revision may be incomplete.
     last = changes[-1].main
-    whole = [change for change in changes if change.main != last]
-    if not whole:
+    complete = [change for change in changes if change.main != last]
+    if not complete:
         return _read_revision(snapshot, (last, 0), end, rows)
-    whole.sort()
-    return whole, (last, 0)
+    complete.sort()
+    return complete, (last, 0)
 
 
 def _read_revision(
@@ -108,14 +108,14 @@ def _read_revision(
     hi = revision_prefix(main + 1, False)
     deletions = _scan(snapshot, deletion_key(main, sub), hi, rows)
     changes = [change for change in changes if change.sub >= sub]
-    following: Position | None = (main + 1, 0) if main + 1 < end else None
+    resume: Position | None = (main + 1, 0) if main + 1 < end else None
     if len(deletions) == rows:
         last = deletions[-1].sub
         changes = [change for change in changes if change.sub < last]
-        following = main, last + 1
+        resume = main, last + 1
     changes += deletions
     changes.sort()
-    return changes, following
+    return changes, resume
 
 
 def _scan(snapshot: Snapshot, lo: bytes, hi: bytes, limit: int) -> list[Change]:

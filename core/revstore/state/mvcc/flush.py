@@ -37,7 +37,7 @@ from revstore.state.mvcc.tables import (
 )
 from revstore.types import Event
 
-_HAND_OVER_EVERY = 256
+_GIL_YIELD_INTERVAL = 256
 """Number of changes after which the thread yields the GIL. By
 itself Python switches threads only every 5 ms, which would delay each step of a single
 write."""
@@ -84,9 +84,9 @@ class FlushJob:
         try:
             self._write_ahead()
             batch = self._batch()
-            begun = perf_counter()
+            started = perf_counter()
             self._backend.write(batch, self.durability)
-            self.write_s = perf_counter() - begun
+            self.write_s = perf_counter() - started
             # Invariant 4. Clear copies, since the backend may have kept the batch.
             puts = [keyspace.puts.copy() for keyspace in batch.keyspaces.values()]
             del batch
@@ -148,7 +148,7 @@ class FlushJob:
             else:
                 add_change((row_key, put_value(pred, sub, len(keys) in indexed)))
             add_key(key)
-            if not len(keys) % _HAND_OVER_EVERY:
+            if not len(keys) % _GIL_YIELD_INTERVAL:
                 sleep(0)
         deletions = len(versions) - len(overlay.indexed)
         self.puts = len(keys) - deletions
@@ -168,7 +168,7 @@ class FlushJob:
         They may be as large as the store, too large for one batch (invariant 3).
         """
         events = self.overlay.events
-        large = [events[position] for position in self.overlay.unkept]
+        large = [events[position] for position in self.overlay.without_prev]
         if not large:
             return
         level = min(Durability.ORDERED, self.durability)
@@ -180,11 +180,11 @@ class FlushJob:
     def _replaced_rows(self, deletions: list[Event]) -> Iterator[list[Pair]]:
         """Return the rows that these deletions replaced, in lists of limited size."""
         # Rows put since the last flush are in the overlay, all others in the backend.
-        unkept = set(self.overlay.unkept)
+        without_prev = set(self.overlay.without_prev)
         newest: dict[bytes, bytes] = {}
         unflushed: list[bytes | None] = []
         for position, event in enumerate(self.overlay.events):
-            if position in unkept:
+            if position in without_prev:
                 unflushed.append(newest.get(event.key))
             elif not event.deleted:
                 newest[event.key] = event.kv
@@ -217,8 +217,8 @@ def _sorted_keys(keys: list[bytes]) -> list[bytes]:
     """Return the distinct keys in order. Other threads can run in between."""
     if _is_ascending(keys):
         return keys
-    borders = sorted(keys[::_PART_KEYS])
-    parts: list[set[bytes]] = [set() for _ in range(len(borders) + 1)]
+    boundaries = sorted(keys[::_PART_KEYS])
+    parts: list[set[bytes]] = [set() for _ in range(len(boundaries) + 1)]
     for key in keys:
-        parts[bisect(borders, key)].add(key)
+        parts[bisect(boundaries, key)].add(key)
     return [key for part in parts for key in sorted(part)]

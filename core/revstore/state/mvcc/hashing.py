@@ -117,10 +117,10 @@ class HashJob:
 
     def _feed(self, start: Position, rows: int) -> Position | None:
         page = read_page(self._layers, start, self._revision, rows)
-        self._crc = google_crc32c.extend(self._crc, b"".join(self._counted(page)))
+        self._crc = google_crc32c.extend(self._crc, b"".join(self._hash_inputs(page)))
         return page.resume
 
-    def _counted(self, page: LogPage) -> Iterator[bytes]:
+    def _hash_inputs(self, page: LogPage) -> Iterator[bytes]:
         """Yield row key and row of each included change."""
         compact = self._compact
         for event, end in zip(page.events, page.ends, strict=True):

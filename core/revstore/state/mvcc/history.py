@@ -20,7 +20,7 @@ from functools import partial
 from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Pair, Snapshot
 from revstore.state.mvcc.changes import INDEX_EVERY, Change
-from revstore.state.mvcc.records import mod_of, version_of
+from revstore.state.mvcc.records import decode_mod_revision, decode_version
 from revstore.state.mvcc.tables import (
     CURRENT,
     REPLACED,
@@ -54,7 +54,7 @@ def get_at(snapshot: Snapshot, key: bytes, revision: int) -> bytes | None:
         StorageError: the engine failed.
     """
     row = snapshot.get(CURRENT, key)
-    mod = 0 if row is None else mod_of(row, key)
+    mod = 0 if row is None else decode_mod_revision(row, key)
     if row is not None and mod <= revision:
         return row
     find_indexed = partial(_next_indexed, snapshot)
@@ -76,41 +76,41 @@ def _search(
     jumps: list[tuple[int, int]] = []
     """Searches that continue in VERSIONS, with the change to use if there is no row."""
     jumped: set[int] = set()
-    for place, (_, _, end) in enumerate(searches):
+    for index, (_, _, end) in enumerate(searches):
         if end:
-            ends[place] = end
+            ends[index] = end
         else:
-            jumps.append((place, 0))
+            jumps.append((index, 0))
     while ends or jumps:
-        row_keys = [put_key(end, searches[place][0]) for place, end in ends.items()]
+        row_keys = [put_key(end, searches[index][0]) for index, end in ends.items()]
         rows = snapshot.get_many(REPLACED, row_keys)
         older: dict[int, int] = {}
-        for (place, end), row in zip(ends.items(), rows, strict=True):
-            key, revision, _ = searches[place]
+        for (index, end), row in zip(ends.items(), rows, strict=True):
+            key, revision, _ = searches[index]
             if row is None:
                 # The key was created at ``end``. It may have existed and been deleted
                 # earlier, which VERSIONS shows.
-                results[place] = None, 0, end
-                if place not in jumped:
-                    jumps.append((place, 0))
+                results[index] = None, 0, end
+                if index not in jumped:
+                    jumps.append((index, 0))
                 continue
-            mod = mod_of(row, key)
+            mod = decode_mod_revision(row, key)
             if mod <= revision:
-                results[place] = row, mod, end
-            elif place in jumped or version_of(row) <= INDEX_EVERY:
-                older[place] = mod
+                results[index] = row, mod, end
+            elif index in jumped or decode_version(row) <= INDEX_EVERY:
+                older[index] = mod
             else:
-                jumps.append((place, mod))
-        for place, end in jumps:
-            key, revision, _ = searches[place]
+                jumps.append((index, mod))
+        for index, end in jumps:
+            key, revision, _ = searches[index]
             indexed = next_indexed(key, revision)
             if indexed and not (end and end < indexed):
                 end = indexed
             # If this change is not before the creation that was found, the key did not
             # exist at ``revision``.
-            if end and not 0 < results[place][2] <= end:
-                older[place] = end
-        jumped.update(place for place, _ in jumps)
+            if end and not 0 < results[index][2] <= end:
+                older[index] = end
+        jumped.update(index for index, _ in jumps)
         jumps = []
         ends = older
     return results
@@ -125,7 +125,7 @@ def _next_indexed(snapshot: Snapshot, key: bytes, revision: int) -> int:
     return 0
 
 
-def rows_of(snapshot: Snapshot, changes: Sequence[Change]) -> list[Version]:
+def find_written_rows(snapshot: Snapshot, changes: Sequence[Change]) -> list[Version]:
     """Return the rows that consecutive changes wrote, and the next change of each key.
 
     For a deletion the row is None.
@@ -137,33 +137,33 @@ def rows_of(snapshot: Snapshot, changes: Sequence[Change]) -> list[Version]:
     results = [_ABSENT] * len(changes)
     searches: dict[int, Search] = {}
     newest: dict[bytes, int] = {}
-    for place, change in enumerate(changes):
+    for index, change in enumerate(changes):
         if change.replaced:
             earlier = newest.get(change.key)
             if earlier is not None:
                 # This change replaced the row that the earlier one wrote.
                 main = changes[earlier].main
                 searches[earlier] = change.key, main, change.main
-        newest[change.key] = place
+        newest[change.key] = index
     rows = snapshot.get_many(CURRENT, list(newest))
-    for (key, place), row in zip(newest.items(), rows, strict=True):
-        change = changes[place]
-        mod = 0 if row is None else mod_of(row, key)
+    for (key, index), row in zip(newest.items(), rows, strict=True):
+        change = changes[index]
+        mod = 0 if row is None else decode_mod_revision(row, key)
         if mod == change.main:
-            results[place] = row, mod, 0
+            results[index] = row, mod, 0
         elif not change.deleted:
-            searches[place] = key, change.main, mod
+            searches[index] = key, change.main, mod
     if searches:
         versions = _search(
             snapshot, list(searches.values()), partial(_next_indexed, snapshot)
         )
-        for place, version in zip(searches, versions, strict=True):
-            key, main, _ = searches[place]
+        for index, version in zip(searches, versions, strict=True):
+            key, main, _ = searches[index]
             if version[1] != main:
                 raise CorruptionError(
                     f"the row that revision {main} gave to key {key!r} is missing"
                 )
-            results[place] = version
+            results[index] = version
     return results
 
 
@@ -196,7 +196,7 @@ def live_page(
     searches: list[Search] = []
     for pair in pairs:
         key, row = pair
-        mod = mod_of(row, key)
+        mod = decode_mod_revision(row, key)
         if mod <= revision:
             live_pairs.append(pair)
         else:

@@ -21,7 +21,7 @@ from revstore.state.mvcc import history
 from revstore.state.mvcc.counts import CountCache
 from revstore.state.mvcc.history import BLOCK_ROWS, PAGE_BYTES
 from revstore.state.mvcc.overlay import Overlay
-from revstore.state.mvcc.records import key_of
+from revstore.state.mvcc.records import decode_key
 from revstore.state.mvcc.tables import CURRENT
 from revstore.state.mvcc.tombstones import RangeTombstone, remove_row
 
@@ -71,14 +71,14 @@ class Layers:
         records = self.active.records
         if len(keys) == 1:
             return {} if keys[0] in records else {keys[0]: self.below(keys[0])}
-        wanted = [key for key in keys if key not in records]
+        missing = [key for key in keys if key not in records]
         live_rows: dict[bytes, bytes | None] = {}
         if self.flushing is not None:
-            beneath = self.flushing.records
-            live_rows = {key: beneath[key] for key in wanted if key in beneath}
-            wanted = [key for key in wanted if key not in live_rows]
+            lower_rows = self.flushing.records
+            live_rows = {key: lower_rows[key] for key in missing if key in lower_rows}
+            missing = [key for key in missing if key not in live_rows]
         live_rows.update(
-            zip(wanted, self.snapshot.get_many(CURRENT, wanted), strict=True)
+            zip(missing, self.snapshot.get_many(CURRENT, missing), strict=True)
         )
         return live_rows
 
@@ -195,18 +195,18 @@ class Layers:
         if self._counts.snapshot is not self.snapshot:
             self._counts = CountCache(self.snapshot)
         total, resume = self._counts.count_some(lo, stop, COUNT_KEYS)
-        beyond = stop if resume is None else resume
+        end = stop if resume is None else resume
         if revision is None:
-            total += self.active.count_delta(lo, beyond)
+            total += self.active.count_delta(lo, end)
             if self.flushing is not None:
-                total += self.flushing.count_delta(lo, beyond)
+                total += self.flushing.count_delta(lo, end)
         else:
-            for key, row in self._changes(lo, beyond, revision):
+            for key, row in self._changes(lo, end, revision):
                 lowest = self.active
                 if self.flushing is not None and key in self.flushing.records:
                     lowest = self.flushing
                 total += (row is not None) - (key not in lowest.fresh)
-        return total, None if beyond == hi else beyond
+        return total, None if end == hi else end
 
     def _cut(self, lo: bytes, hi: bytes | None, changes_max: int) -> bytes | None:
         """Return the end of the range, or an earlier one to limit the changes in it."""
@@ -226,10 +226,10 @@ class Layers:
         records = active.records
         if flushing is None or not lower:
             return [(key, records[key]) for key in upper]
-        beneath = flushing.records
+        lower_rows = flushing.records
         if not upper:
-            return [(key, beneath[key]) for key in lower]
-        merged = {key: beneath[key] for key in lower}
+            return [(key, lower_rows[key]) for key in lower]
+        merged = {key: lower_rows[key] for key in lower}
         for key in upper:
             merged[key] = records[key]
         return sorted(merged.items())
@@ -263,53 +263,53 @@ class Layers:
         """Merge CURRENT and the overlays in growing pieces, up to ``limit`` rows."""
         rows: list[bytes] = []
         size = seen = 0
-        piece = min(limit, PAGE_ROWS)
+        chunk_rows = min(limit, PAGE_ROWS)
         position: bytes | None = lo
         while position is not None:
-            merged, position = self._merge(position, hi, revision, piece)
+            merged, position = self._merge(position, hi, revision, chunk_rows)
             rows += merged
             size += sum(map(len, merged))
-            seen += piece
+            seen += chunk_rows
             if len(rows) > limit:
                 del rows[limit:]
-                return rows, key_of(rows[-1]) + b"\x00"
+                return rows, decode_key(rows[-1]) + b"\x00"
             if len(rows) == limit or size >= bytes_max or seen >= PAGE_ROWS:
                 break
-            piece = min(2 * piece, PAGE_ROWS)
+            chunk_rows = min(2 * chunk_rows, PAGE_ROWS)
         if size > 2 * bytes_max:
             # The number of merged changes was limited, but not their size.
             del rows[_count_within(rows, bytes_max) :]
-            return rows, key_of(rows[-1]) + b"\x00"
+            return rows, decode_key(rows[-1]) + b"\x00"
         return rows, position
 
     def _merge(
-        self, lo: bytes, hi: bytes | None, revision: int | None, piece: int
+        self, lo: bytes, hi: bytes | None, revision: int | None, chunk_rows: int
     ) -> Page:
-        """Merge up to ``piece`` rows of CURRENT with about as many changes."""
-        beyond = self._cut(lo, hi, piece)
+        """Merge up to ``chunk_rows`` rows of CURRENT with about as many changes."""
+        end = self._cut(lo, hi, chunk_rows)
         rows: dict[bytes, bytes | None] = {}
         size = 0
         for pairs in self.snapshot.scan(
-            CURRENT, lo, beyond, limit=piece, chunk=min(piece, BLOCK_ROWS)
+            CURRENT, lo, end, limit=chunk_rows, chunk=min(chunk_rows, BLOCK_ROWS)
         ):
             rows.update(pairs)
             size += sum(len(row) for _, row in pairs)
-            if len(rows) == piece or size >= PAGE_BYTES:
-                beyond = pairs[-1][0] + b"\x00"
+            if len(rows) == chunk_rows or size >= PAGE_BYTES:
+                end = pairs[-1][0] + b"\x00"
                 break
-        changes = self._changes(lo, beyond, revision)
+        changes = self._changes(lo, end, revision)
         if changes:
             rows.update(changes)
             rows = dict(sorted(rows.items()))
         live = [row for row in rows.values() if row is not None]
-        return live, None if beyond == hi else beyond
+        return live, None if end == hi else end
 
     def _page_below_base(
         self, lo: bytes, hi: bytes | None, revision: int, limit: int
     ) -> Page:
-        looked_at = min(max(limit, BLOCK_ROWS), PAGE_ROWS)
+        scan_limit = min(max(limit, BLOCK_ROWS), PAGE_ROWS)
         old_pairs, resume = history.live_page(
-            self.snapshot, lo, hi, revision, looked_at
+            self.snapshot, lo, hi, revision, scan_limit
         )
         if len(old_pairs) > limit:
             resume = old_pairs[limit][0]

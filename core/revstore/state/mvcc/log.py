@@ -17,9 +17,9 @@ import msgspec
 from revstore.common.steps import Steps
 from revstore.interfaces.backend import Pair, Snapshot
 from revstore.state.mvcc.changes import Position, read_changes
-from revstore.state.mvcc.history import rows_of
+from revstore.state.mvcc.history import find_written_rows
 from revstore.state.mvcc.layers import Layers
-from revstore.state.mvcc.records import encode_tombstone, key_of
+from revstore.state.mvcc.records import decode_key, encode_tombstone
 from revstore.state.mvcc.system import system_scan
 from revstore.state.mvcc.tables import SUPERSEDED, log_key, split_log_key
 from revstore.types import Event
@@ -27,7 +27,7 @@ from revstore.types import Event
 FIRST_CHANGE = 2
 """A new store is at revision 1, so the first change has revision 2."""
 
-_ROWS_READ = 256
+_READ_BATCH_ROWS = 256
 """Number of rows that are read at once. It is small, because values may be large."""
 _PAGE_BYTES_MAX = 4 << 20
 
@@ -57,18 +57,20 @@ def read_page(layers: Layers, start: Position, upto: int, rows: int) -> LogPage:
     )
     if not pairs:
         return page
-    both: list[tuple[Event, int]] = []
+    merged: list[tuple[Event, int]] = []
     for row_key, kv in pairs:
         main, sub, deleted = split_log_key(row_key)
-        both.append((Event(main, sub, key_of(kv), kv, deleted), main))
-    followed = {(event.revision, event.key) for event, _ in both}
+        merged.append((Event(main, sub, decode_key(kv), kv, deleted), main))
+    superseded = {(event.revision, event.key) for event, _ in merged}
     for event, replaced_at in zip(page.events, page.ends, strict=True):
-        if (event.revision, event.key) in followed:
+        if (event.revision, event.key) in superseded:
             # Its ``prev`` is for the flush: the row before the whole revision.
             event = msgspec.structs.replace(event, prev=None)
-        both.append((event, replaced_at))
-    both.sort(key=lambda one: (one[0].revision, one[0].sub))
-    return LogPage([event for event, _ in both], [end for _, end in both], page.resume)
+        merged.append((event, replaced_at))
+    merged.sort(key=lambda item: (item[0].revision, item[0].sub))
+    return LogPage(
+        [event for event, _ in merged], [end for _, end in merged], page.resume
+    )
 
 
 def _page(layers: Layers, start: Position, upto: int, rows: int) -> LogPage:
@@ -84,19 +86,21 @@ def _page(layers: Layers, start: Position, upto: int, rows: int) -> LogPage:
 
 
 def _snapshot_page(
-    snapshot: Snapshot, start: Position, beyond: int, rows: int
+    snapshot: Snapshot, start: Position, end_revision: int, rows: int
 ) -> LogPage:
-    changes, resume = read_changes(snapshot, start, beyond, rows)
+    changes, resume = read_changes(snapshot, start, end_revision, rows)
     events: list[Event] = []
     ends: list[int] = []
     size = 0
     # Each page of a large revision reads all its changes, so use at most eight pages.
     rows = max(rows, len(changes) // 8)
-    for first in range(0, len(changes), _ROWS_READ):
-        part = changes[first : first + _ROWS_READ]
+    for first in range(0, len(changes), _READ_BATCH_ROWS):
+        part = changes[first : first + _READ_BATCH_ROWS]
         if size >= _PAGE_BYTES_MAX or first >= rows:
             return LogPage(events, ends, (part[0].main, part[0].sub))
-        for change, (row, _, end) in zip(part, rows_of(snapshot, part), strict=True):
+        for change, (row, _, end) in zip(
+            part, find_written_rows(snapshot, part), strict=True
+        ):
             kv = encode_tombstone(change.key) if row is None else row
             if not change.key:
                 # A revision that a restore has skipped to: see ``transfer``.
@@ -112,20 +116,20 @@ def _snapshot_page(
 def _overlay_page(layers: Layers, start: Position, upto: int, rows: int) -> LogPage:
     flushing = layers.flushing
     layer = layers.active
-    following: Position | None = None
+    resume: Position | None = None
     if flushing is not None and flushing.events:
         last = flushing.events[-1].revision
         if start[0] <= last:
             layer = flushing
-            following = (last + 1, 0) if last < upto else None
+            resume = (last + 1, 0) if last < upto else None
     first = bisect_left(layer.events, start, key=lambda ev: (ev.revision, ev.sub))
     end = bisect_left(layer.events, upto + 1, key=lambda ev: ev.revision)
     stop = min(end, first + rows)
     if stop < end:
         event = layer.events[stop]
-        following = (event.revision, event.sub)
+        resume = (event.revision, event.sub)
     events = layer.events[first:stop]
-    return LogPage(events, [0] * len(events), following)
+    return LogPage(events, [0] * len(events), resume)
 
 
 def read_events(
@@ -140,14 +144,14 @@ def read_events(
     size = 0
     position: Position | None = (first, 0)
     while position is not None:
-        page = read_page(layers, position, upto, _ROWS_READ)
+        page = read_page(layers, position, upto, _READ_BATCH_ROWS)
         position = page.resume
         for event in page.events:
             if size >= limit_bytes and event.revision != events[-1].revision:
                 return events, event.revision
             events.append(event)
             size += len(event.kv)
-        if position is not None and len(events) > _ROWS_READ:
+        if position is not None and len(events) > _READ_BATCH_ROWS:
             yield
     return events, upto + 1
 

@@ -19,9 +19,9 @@ from msgspec.structs import replace
 from revstore.common.steps import Steps, clear
 from revstore.types import Event
 
-_INSORT_SHARE = 200
+_INSORT_RATIO = 200
 """If less than 1/200 of the keys are new, inserting them is faster than sorting."""
-_revision_of = attrgetter("revision")
+_get_revision = attrgetter("revision")
 
 
 class Overlay:
@@ -43,7 +43,7 @@ class Overlay:
         "size",
         "system",
         "tombstones_added",
-        "unkept",
+        "without_prev",
     )
 
     def __init__(self) -> None:
@@ -57,7 +57,7 @@ class Overlay:
         self.system: dict[str, dict[bytes, bytes | None]] = {}
         self.indexed: list[int] = []
         """Positions of the puts that get a row in VERSIONS, ascending."""
-        self.unkept: list[int] = []
+        self.without_prev: list[int] = []
         """Positions of the deletions whose event does not contain the replaced row."""
         self.compacted: dict[str, list[bytes]] = {}
         """Row keys that compaction deletes, by keyspace."""
@@ -115,7 +115,7 @@ class Overlay:
         new, keys = sorted(self.new_keys), self._sorted
         # New keys are often neighbours, such as those of a deleted range.
         first, last = bisect_left(keys, new[0]), bisect_left(keys, new[-1])
-        if len(new) * _INSORT_SHARE < last - first:
+        if len(new) * _INSORT_RATIO < last - first:
             for key in new:
                 insort(keys, key)
         else:
@@ -167,9 +167,9 @@ class Overlay:
                 return event
         return None
 
-    def position_of(self, revision: int) -> int:
+    def find_position(self, revision: int) -> int:
         """Return the position of the first event at or after a revision."""
-        return bisect_left(self.events, revision, key=_revision_of)
+        return bisect_left(self.events, revision, key=_get_revision)
 
     def maybe_index(self, event: Event) -> bool:
         """Add an event to the history of its key, ahead of ``insert_deletions``.
@@ -177,7 +177,7 @@ class Overlay:
         Returns False if the key already has a change at that revision.
         """
         changes = self.history(event.key)
-        at = bisect_left(changes, event.revision, key=_revision_of)
+        at = bisect_left(changes, event.revision, key=_get_revision)
         if at < len(changes) and changes[at].revision == event.revision:
             return False
         changes.insert(at, event)
@@ -191,46 +191,46 @@ class Overlay:
         if not deletions:
             return
         events, count = self.events, len(deletions)
-        for later in range(position, self.position_of(deletions[0].revision + 1)):
+        for later in range(position, self.find_position(deletions[0].revision + 1)):
             events[later] = replace(events[later], sub=events[later].sub + count)
         events[position:position] = deletions
         self.preds[position:position] = preds
         self._history_end += count
-        for positions in (self.indexed, self.unkept):
+        for positions in (self.indexed, self.without_prev):
             first = bisect_left(positions, position)
             positions[first:] = [later + count for later in positions[first:]]
-        first = bisect_left(self.unkept, position)
-        self.unkept[first:first] = range(position, position + count)
+        first = bisect_left(self.without_prev, position)
+        self.without_prev[first:first] = range(position, position + count)
 
-    def take_back(self, key: bytes, revision: int) -> tuple[Event, bytes]:
+    def pop_change(self, key: bytes, revision: int) -> tuple[Event, bytes]:
         """Remove the change of a key at the newest revision; return it with its
         ``preds``.
 
         Invariant: there is one.
         """
         events = self.events
-        place = len(events) - 1
-        while events[place].key != key:
-            place -= 1
-        event = events[place]
+        index = len(events) - 1
+        while events[index].key != key:
+            index -= 1
+        event = events[index]
         assert event.revision == revision
-        if place < self._history_end:
+        if index < self._history_end:
             self._unindex(event)
             self._history_end -= 1
-        for positions in (self.indexed, self.unkept):
+        for positions in (self.indexed, self.without_prev):
             positions[:] = [
-                other - (other > place) for other in positions if other != place
+                other - (other > index) for other in positions if other != index
             ]
-        del events[place]
-        return event, self.preds.pop(place)
+        del events[index]
+        return event, self.preds.pop(index)
 
-    def forget_from(self, position: int) -> None:
+    def truncate(self, position: int) -> None:
         """Remove the events from a position on, to undo a transaction."""
         for event in self.events[position : self._history_end]:
             self._unindex(event)
         self._history_end = min(self._history_end, position)
         del self.events[position:]
         del self.preds[position:]
-        for positions in (self.indexed, self.unkept):
+        for positions in (self.indexed, self.without_prev):
             while positions and positions[-1] >= position:
                 positions.pop()

@@ -36,7 +36,7 @@ from revstore.state.mvcc.query import (
 from revstore.state.mvcc.records import decode_kv, strip_value
 from revstore.state.mvcc.view import View
 
-Take = Callable[[list[bytes]], None]
+RowCallback = Callable[[list[bytes]], None]
 """Callback that receives each batch of result rows."""
 
 
@@ -59,16 +59,16 @@ _SORT_KEYS: dict[int, Callable[[KeyValue], int | bytes]] = {
 _sort_key = itemgetter(0)
 
 
-def read_range(view: View, query: RangeQuery, take: Take) -> Steps[Totals]:
+def read_range(view: View, query: RangeQuery, emit: RowCallback) -> Steps[Totals]:
     """Execute a query on a view. The view determines the revision, not the query.
 
     Raises:
         StorageError: the engine failed.
     """
     if query.keys_only:
-        take = _without_values(take)
+        emit = _without_values(emit)
     if not query.end:
-        return _read_key(view, query, take)
+        return _read_key(view, query, emit)
     span = bounds(query.key, query.end)
     if span is None:
         return _empty_result()
@@ -77,11 +77,11 @@ def read_range(view: View, query: RangeQuery, take: Take) -> Steps[Totals]:
         return _count(view, lo, hi)
     if query.order == SORT_NONE and not is_filtered(query):
         if query.target == TARGET_KEY:
-            return read_plain(view, lo, hi, query.limit, take)
-        return _read_first_sorted(view, query, lo, hi, take)
+            return read_plain(view, lo, hi, query.limit, emit)
+        return _read_first_sorted(view, query, lo, hi, emit)
     if query.order != SORT_DESCEND and query.target == TARGET_KEY:
-        return _read_filtered(view, query, lo, hi, take)
-    return _read_sorted(view, query, lo, hi, take)
+        return _read_filtered(view, query, lo, hi, emit)
+    return _read_sorted(view, query, lo, hi, emit)
 
 
 def is_plain(query: RangeQuery) -> bool:
@@ -101,8 +101,8 @@ def is_filtered(query: RangeQuery) -> bool:
     return bool(query.min_mod or query.max_mod or query.min_create or query.max_create)
 
 
-def _without_values(take: Take) -> Take:
-    return lambda rows: take([strip_value(row) for row in rows])
+def _without_values(emit: RowCallback) -> RowCallback:
+    return lambda rows: emit([strip_value(row) for row in rows])
 
 
 def _empty_result() -> Steps[Totals]:
@@ -110,13 +110,13 @@ def _empty_result() -> Steps[Totals]:
     return Totals(False, 0)
 
 
-def _read_key(view: View, query: RangeQuery, take: Take) -> Steps[Totals]:
+def _read_key(view: View, query: RangeQuery, emit: RowCallback) -> Steps[Totals]:
     yield from ()
     row = view.get(query.key)
     if row is None:
         return Totals(False, 0)
-    if not query.count_only and _passes(query, row):
-        take([row])
+    if not query.count_only and _matches_filters(query, row):
+        emit([row])
     return Totals(False, 1)
 
 
@@ -135,22 +135,22 @@ def read_plain(
     position: bytes | None,
     hi: bytes | None,
     limit: int,
-    take: Take,
-    given: int = 0,
+    emit: RowCallback,
+    emitted: int = 0,
 ) -> Steps[Totals]:
-    """Return rows in key order, page by page; ``given`` rows were already sent."""
-    while position is not None and not 0 < limit <= given:
-        rows, position = view.page(position, hi, limit - given if limit > 0 else 0)
-        given += len(rows)
-        take(rows)
+    """Return rows in key order, page by page; ``emitted`` rows were already sent."""
+    while position is not None and not 0 < limit <= emitted:
+        rows, position = view.page(position, hi, limit - emitted if limit > 0 else 0)
+        emitted += len(rows)
+        emit(rows)
         if position is not None:
             yield
     rest = yield from _count(view, position, hi)
-    return Totals(rest.keys > 0, given + rest.keys)
+    return Totals(rest.keys > 0, emitted + rest.keys)
 
 
 def _read_filtered(
-    view: View, query: RangeQuery, lo: bytes | None, hi: bytes | None, take: Take
+    view: View, query: RangeQuery, lo: bytes | None, hi: bytes | None, emit: RowCallback
 ) -> Steps[Totals]:
     limit = max(query.limit, 0)
     count = matches = 0
@@ -158,8 +158,8 @@ def _read_filtered(
         rows, lo = view.page(lo, hi)
         count += len(rows)
         if is_filtered(query):
-            rows = [row for row in rows if _passes(query, row)]
-        take(rows[: max(limit - matches, 0)] if limit else rows)
+            rows = [row for row in rows if _matches_filters(query, row)]
+        emit(rows[: max(limit - matches, 0)] if limit else rows)
         matches += len(rows)
         if lo is not None:
             yield
@@ -167,7 +167,7 @@ def _read_filtered(
 
 
 def _read_sorted(
-    view: View, query: RangeQuery, lo: bytes | None, hi: bytes | None, take: Take
+    view: View, query: RangeQuery, lo: bytes | None, hi: bytes | None, emit: RowCallback
 ) -> Steps[Totals]:
     """Sort each page, and merge the pages at the end."""
     sorter = _Sorter(query, view.page_rows)
@@ -176,30 +176,30 @@ def _read_sorted(
         rows, lo = view.page(lo, hi)
         count += len(rows)
         if is_filtered(query):
-            rows = [row for row in rows if _passes(query, row)]
+            rows = [row for row in rows if _matches_filters(query, row)]
         sorter.add(rows)
         if lo is not None:
             yield
-    yield from sorter.give(take)
+    yield from sorter.emit_sorted(emit)
     return Totals(sorter.more, count)
 
 
 def _read_first_sorted(
-    view: View, query: RangeQuery, lo: bytes | None, hi: bytes | None, take: Take
+    view: View, query: RangeQuery, lo: bytes | None, hi: bytes | None, emit: RowCallback
 ) -> Steps[Totals]:
     """Sort only the first limit + 1 keys (invariant 1)."""
     sorter = _Sorter(query, view.page_rows)
     wanted = query.limit + 1 if query.limit > 0 else 0
-    given = 0
-    while lo is not None and not (wanted and given == wanted):
-        rows, lo = view.page(lo, hi, wanted - given if wanted else 0)
-        given += len(rows)
+    emitted = 0
+    while lo is not None and not (wanted and emitted == wanted):
+        rows, lo = view.page(lo, hi, wanted - emitted if wanted else 0)
+        emitted += len(rows)
         sorter.add(rows)
         if lo is not None:
             yield
-    yield from sorter.give(take)
+    yield from sorter.emit_sorted(emit)
     rest = yield from _count(view, lo, hi)
-    return Totals(sorter.more, given + rest.keys)
+    return Totals(sorter.more, emitted + rest.keys)
 
 
 class _Sorter:
@@ -239,14 +239,14 @@ class _Sorter:
             run.sort(key=_sort_key, reverse=self._descend)
         self._runs.append(run)
 
-    def give(self, take: Take) -> Steps[None]:
+    def emit_sorted(self, emit: RowCallback) -> Steps[None]:
         """Return the rows in sorted order."""
         runs = map(_drain, self._runs)
         merged: Iterator[_Keyed] = merge(*runs, key=_sort_key, reverse=self._descend)
         if self._limit:
             merged = islice(merged, self._limit)
         while rows := [row for _, row in islice(merged, self._page_rows)]:
-            take(rows)
+            emit(rows)
             if len(rows) < self._page_rows:
                 break
             yield
@@ -259,7 +259,7 @@ def _drain(run: list[_Keyed]) -> Iterator[_Keyed]:
         yield run.pop()
 
 
-def _passes(query: RangeQuery, row: bytes) -> bool:
+def _matches_filters(query: RangeQuery, row: bytes) -> bool:
     if not is_filtered(query):
         return True
     kv = decode_kv(row)

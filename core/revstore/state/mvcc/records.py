@@ -82,7 +82,7 @@ def read_varint(data: bytes, position: int) -> tuple[int, int]:
         shift += 7
 
 
-def number_of(raw: bytes) -> int:
+def decode_varint(raw: bytes) -> int:
     """Decode a varint."""
     number = 0
     for byte in reversed(raw):
@@ -93,7 +93,7 @@ def number_of(raw: bytes) -> int:
 @lru_cache(maxsize=4096)
 def next_version(raw: bytes) -> bytes:
     """Increment a varint."""
-    return varint(number_of(raw) + 1)
+    return varint(decode_varint(raw) + 1)
 
 
 def fields_at(row: bytes) -> int:
@@ -106,7 +106,7 @@ def fields_at(row: bytes) -> int:
     return position + size
 
 
-def key_of(row: bytes) -> bytes:
+def decode_key(row: bytes) -> bytes:
     """Return the key of a row or tombstone."""
     if not row or row[0] != 0x0A:
         return b""
@@ -116,7 +116,7 @@ def key_of(row: bytes) -> bytes:
     return row[position : position + size]
 
 
-def mod_of(row: bytes, key: bytes) -> int:
+def decode_mod_revision(row: bytes, key: bytes) -> int:
     """Return the mod_revision of a live row; 0 for a tombstone."""
     size = len(key)
     match = FIELDS(row, size + 2 if 0 < size < 128 else fields_at(row))
@@ -126,13 +126,13 @@ def mod_of(row: bytes, key: bytes) -> int:
     if len(raw) == 3:
         # Fast path for most revisions: this runs for each row of a history.
         return raw[0] & 0x7F | (raw[1] & 0x7F) << 7 | raw[2] << 14
-    return number_of(raw)
+    return decode_varint(raw)
 
 
-def version_of(row: bytes) -> int:
+def decode_version(row: bytes) -> int:
     """Return the version of a live row; 0 for a tombstone."""
     match = FIELDS(row, fields_at(row))
-    return number_of(match[3]) if match else 0
+    return decode_varint(match[3]) if match else 0
 
 
 def lease_at(row: bytes, position: int) -> int:
@@ -151,7 +151,7 @@ def lease_at(row: bytes, position: int) -> int:
     return lease - (1 << 64) if lease >> 63 else lease
 
 
-def lease_of(row: bytes) -> int:
+def decode_lease(row: bytes) -> int:
     """Return the lease of a live row; 0 if it has none."""
     match = FIELDS(row, fields_at(row))
     return lease_at(row, match.end()) if match else 0
@@ -166,7 +166,7 @@ def split_row(row: bytes) -> tuple[bytes, bytes, bytes, int]:
     match = FIELDS(row, start)
     if match is None:
         raise CorruptionError(f"a current row is damaged: {row[:80]!r}")
-    key = row[2:start] if start < 130 else key_of(row)
+    key = row[2:start] if start < 130 else decode_key(row)
     # A tombstone is a row that ends after the key.
     return key, row[:start], match[2], lease_at(row, match.end())
 
@@ -179,8 +179,8 @@ def strip_value(row: bytes) -> bytes:
     position = match.end()
     if position == len(row) or row[position] != 0x2A:
         return row
-    size, behind = read_varint(row, position + 1)
-    return row[:position] + row[behind + size :]
+    size, value_start = read_varint(row, position + 1)
+    return row[:position] + row[value_start + size :]
 
 
 def messages_field(field: int, messages: list[bytes]) -> bytes:

@@ -30,7 +30,13 @@ from revstore.state.mvcc.log import read_events
 from revstore.state.mvcc.options import StoreOptions
 from revstore.state.mvcc.overlay import Overlay
 from revstore.state.mvcc.query import RangeQuery, RangeResult, bounds
-from revstore.state.mvcc.ranges import Take, Totals, is_plain, read_plain, read_range
+from revstore.state.mvcc.ranges import (
+    RowCallback,
+    Totals,
+    is_plain,
+    read_plain,
+    read_range,
+)
 from revstore.state.mvcc.state import read_state
 from revstore.state.mvcc.suspended import SuspendedSnapshot
 from revstore.state.mvcc.system import lease_key_pages, system_get, system_scan
@@ -182,10 +188,10 @@ class Store:
             if layers.flushing is None:
                 return layers.snapshot.get(CURRENT, key)
             return layers.below(key)
-        asked = self._asked(revision)
-        if asked is None:
+        resolved = self._resolve_revision(revision)
+        if resolved is None:
             return self._layers.get(key)
-        return self._layers.get_at(key, asked)
+        return self._layers.get_at(key, resolved)
 
     def range(self, query: RangeQuery) -> RangeResult:
         """Read a range at one revision, in a single call.
@@ -195,42 +201,44 @@ class Store:
             StorageError: the engine failed.
         """
         rows: list[bytes] = []
-        begun = self.begin_range(query, rows.extend)
-        more, count = begun if isinstance(begun, Totals) else finish(begun)
+        started = self.begin_range(query, rows.extend)
+        more, count = started if isinstance(started, Totals) else finish(started)
         return RangeResult(rows, more, count, self.revision)
 
-    def begin_range(self, query: RangeQuery, take: Take) -> Totals | Steps[Totals]:
+    def begin_range(
+        self, query: RangeQuery, emit: RowCallback
+    ) -> Totals | Steps[Totals]:
         """Read a range at one revision; in steps, unless it is short.
 
-        ``take`` gets the rows, page by page. Writes, flushes and compactions may run
+        ``emit`` gets the rows, page by page. Writes, flushes and compactions may run
         between the steps and do not change the result.
 
         Raises:
             ApiError: COMPACTED or FUTURE_REV; not from later steps.
             StorageError: the engine failed.
         """
-        asked = self._asked(query.revision)
+        resolved = self._resolve_revision(query.revision)
         span = bounds(query.key, query.end) if is_plain(query) else None
         if span is None:
-            steps = read_range(self.view(query.revision), query, take)
+            steps = read_range(self.view(query.revision), query, emit)
         else:
             limit = query.limit
             room = limit if 0 < limit < FIRST_ROWS else FIRST_ROWS
-            rows, resume = self._layers.page(span[0], span[1], asked, room)
-            take(rows)
+            rows, resume = self._layers.page(span[0], span[1], resolved, room)
+            emit(rows)
             if resume is None:
                 return Totals(False, len(rows))
             view = self.view(query.revision)
-            steps = read_plain(view, resume, span[1], limit, take, len(rows))
+            steps = read_plain(view, resume, span[1], limit, emit, len(rows))
             if len(rows) != limit:
-                return self._pinned(asked or self.revision, steps)
+                return self._pinned(resolved or self.revision, steps)
         # Most ranges are short, so the first step is often the only one.
         try:
             next(steps)
         except StopIteration as end:
             totals: Totals = end.value
             return totals
-        return self._pinned(asked or self.revision, steps)
+        return self._pinned(resolved or self.revision, steps)
 
     def begin_read(self) -> ReadTxn:
         """Start a read of the current state; end it before any other call."""
@@ -252,11 +260,11 @@ class Store:
         Raises:
             ApiError: COMPACTED or FUTURE_REV.
         """
-        pinned = self._asked(revision) or self.revision
+        pinned = self._resolve_revision(revision) or self.revision
         # If the state is replaced later, reads through these layers fail.
         return View(
             self._layers,
-            lambda: self._asked(pinned, readable=True),
+            lambda: self._resolve_revision(pinned, readable=True),
             page_rows,
         )
 
@@ -283,7 +291,7 @@ class Store:
         """
         view = self.view(query.revision, rows)
         found: list[bytes] = []
-        given = 0
+        emitted = 0
         with self.pin(query.revision if query.revision > 0 else self.revision):
             steps = read_range(view, query, found.extend)
             while True:
@@ -293,15 +301,15 @@ class Store:
                     totals: Totals = end.value
                     yield RangeResult(found, totals.more, totals.keys, self.revision)
                     return
-                given += len(found)
-                if not count and given == query.limit:
-                    yield RangeResult(found, True, given, self.revision)
+                emitted += len(found)
+                if not count and emitted == query.limit:
+                    yield RangeResult(found, True, emitted, self.revision)
                     return
                 if found:
                     yield RangeResult(found.copy(), True, 0, self.revision)
                     found.clear()
 
-    def _asked(self, revision: int, *, readable: bool = False) -> int | None:
+    def _resolve_revision(self, revision: int, *, readable: bool = False) -> int | None:
         """Return the revision as ``Layers`` expects it: None for the current one.
 
         Raises:
@@ -388,15 +396,15 @@ class Store:
         events = layers.active.events
         end = len(events)
         if self.half_applied or layers.tombstones:
-            end = layers.active.position_of(self.history_revision + 1)
+            end = layers.active.find_position(self.history_revision + 1)
         drained = self._undrained + events[self._drained : end]
         self._undrained = []
         self._drained = end
         if self.superseded and drained:
             # That revision may still be waiting behind a range tombstone.
             self.superseded = self.expanding
-            first, last, every = drained[0].revision, drained[-1].revision, 1 << 63
-            return finish(read_events(layers, first, last, every, every))[0]
+            first, last, no_limit = drained[0].revision, drained[-1].revision, 1 << 63
+            return finish(read_events(layers, first, last, no_limit, no_limit))[0]
         return drained
 
     # ----- hashes
@@ -631,8 +639,8 @@ class Store:
         ]
         return list(filter(self.get, keys)) if self.expanding else keys
 
-    def read_lease_keys(self, lease: int, take: Take) -> Steps[None]:
-        """Like ``lease_keys``, but in steps and unsorted; ``take`` gets lists of keys.
+    def read_lease_keys(self, lease: int, emit: RowCallback) -> Steps[None]:
+        """Like ``lease_keys``, but in steps and unsorted; ``emit`` gets lists of keys.
 
         Raises:
             ApiError: INSTALLING.
@@ -645,7 +653,7 @@ class Store:
         count = 0
         with self.pin(self.revision):
             for keys in lease_key_pages(self._layers, self._backend, lease):
-                take(list(filter(view.get, keys)) if view else keys)
+                emit(list(filter(view.get, keys)) if view else keys)
                 count += len(keys)
                 if count >= PAGE_ROWS or not keys:
                     yield

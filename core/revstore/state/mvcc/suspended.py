@@ -18,7 +18,7 @@ from revstore.state.mvcc.layers import Layers
 from revstore.state.mvcc.system import system_scan
 from revstore.state.mvcc.tables import ALARM, AUTH, CLUSTER
 
-KEPT = (CLUSTER, ALARM, AUTH)
+CACHED_KEYSPACES = (CLUSTER, ALARM, AUTH)
 
 
 class SuspendedSnapshot(Snapshot):
@@ -26,7 +26,9 @@ class SuspendedSnapshot(Snapshot):
 
     def __init__(self, layers: Layers) -> None:
         """Copy the kept keyspaces. Raises: StorageError."""
-        self._rows = {name: system_scan(layers, name, b"", None) for name in KEPT}
+        self._rows = {
+            name: system_scan(layers, name, b"", None) for name in CACHED_KEYSPACES
+        }
         self._values = {name: dict(rows) for name, rows in self._rows.items()}
 
     def get(self, keyspace: str, key: bytes) -> bytes | None:

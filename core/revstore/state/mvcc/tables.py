@@ -134,11 +134,11 @@ def lease_key_prefix(lease: int) -> bytes:
 
 def lease_key_bounds(lease: int) -> tuple[bytes, bytes | None]:
     """Return the range of LEASE_KEY with the keys of a lease."""
-    following = lease + _SIGN + 1
-    hi = following.to_bytes(8, "big") if following < 1 << 64 else None
+    next_id = lease + _SIGN + 1
+    hi = next_id.to_bytes(8, "big") if next_id < 1 << 64 else None
     return lease_key_prefix(lease), hi
 
 
-def lease_of_prefix(prefix: bytes) -> int:
+def decode_lease_prefix(prefix: bytes) -> int:
     """The inverse of ``lease_key_prefix``; bytes after the first eight are ignored."""
     return int.from_bytes(prefix[:8], "big") - _SIGN

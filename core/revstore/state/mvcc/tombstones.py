@@ -19,7 +19,12 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 
 from revstore.state.mvcc.overlay import Overlay
-from revstore.state.mvcc.records import key_of, lease_of, mod_of, split_row
+from revstore.state.mvcc.records import (
+    decode_key,
+    decode_lease,
+    decode_mod_revision,
+    split_row,
+)
 from revstore.state.mvcc.tables import LEASE_KEY, lease_key_prefix
 from revstore.types import Event
 
@@ -46,8 +51,8 @@ class RangeTombstone:
 
     def hides(self, row: bytes) -> bool:
         """Return whether a row is deleted, from this revision on."""
-        key = key_of(row)
-        return self._matches(key, row) and mod_of(row, key) < self.revision
+        key = decode_key(row)
+        return self._matches(key, row) and decode_mod_revision(row, key) < self.revision
 
     def expand(self) -> int | None:
         """Process one page. After the last one, insert the events into the overlay and
@@ -57,7 +62,7 @@ class RangeTombstone:
         if rows is None:
             overlay.insert_deletions(self.position, events, self._preds)
             return len(events)
-        first_sub = self.position - overlay.position_of(revision)
+        first_sub = self.position - overlay.find_position(revision)
         for row in rows:
             key, tombstone, pred, _ = split_row(row)
             event = Event(revision, first_sub + len(events), key, tombstone, True)
@@ -78,5 +83,5 @@ def remove_row(overlay: Overlay, key: bytes, row: bytes) -> None:
     if key not in overlay.records:
         overlay.new_keys.append(key)
     overlay.records[key] = None
-    if lease := lease_of(row):
+    if lease := decode_lease(row):
         overlay.system.setdefault(LEASE_KEY, {})[lease_key_prefix(lease) + key] = None

@@ -19,7 +19,13 @@ from revstore.state.mvcc.flush import FlushJob
 from revstore.state.mvcc.layers import MISSING, Layers
 from revstore.state.mvcc.log import log_rows
 from revstore.state.mvcc.overlay import Overlay
-from revstore.state.mvcc.records import encode_kv, key_of, lease_of, mod_of, version_of
+from revstore.state.mvcc.records import (
+    decode_key,
+    decode_lease,
+    decode_mod_revision,
+    decode_version,
+    encode_kv,
+)
 from revstore.state.mvcc.state import StoreState, read_state
 from revstore.state.mvcc.system import system_get, system_scan
 from revstore.state.mvcc.tables import (
@@ -114,8 +120,8 @@ class LogLoader:
             self._flush(StoreState(revision=self.revision))
         overlay = self._layers.active
         records = overlay.records
-        keys = [key_of(row) for _, row in rows]
-        beneath = self._layers.prepare_puts(keys)
+        keys = [decode_key(row) for _, row in rows]
+        lower_rows = self._layers.prepare_puts(keys)
         for key, (row_key, row) in zip(keys, rows, strict=True):
             if row_key <= self._last or len(row_key) not in (17, 18):
                 raise CorruptionError(
@@ -127,7 +133,7 @@ class LogLoader:
             self._last = row_key
             before = records.get(key, MISSING)
             if before is MISSING:
-                before = beneath[key]
+                before = lower_rows[key]
                 overlay.new_keys.append(key)
                 if before is None:
                     overlay.fresh.add(key)
@@ -137,15 +143,15 @@ class LogLoader:
                 row = encode_kv(b"", main, main, 1, b"", 0)
             _move_lease(overlay, key, before, None if deleted else row)
             records[key] = None if deleted else row
-            pred = varint(mod_of(before, key)) if before else b"\x00"
+            pred = varint(decode_mod_revision(before, key)) if before else b"\x00"
             if key in self._changed:
                 # See rule 2 of ``write``.
-                event, pred = overlay.take_back(key, main)
+                event, pred = overlay.pop_change(key, main)
                 superseded = overlay.system.setdefault(SUPERSEDED, {})
                 superseded[log_key(main, event.sub, event.deleted)] = event.kv
                 before = event.prev
             self._changed.add(key)
-            if before and not deleted and not version_of(row) % INDEX_EVERY:
+            if before and not deleted and not decode_version(row) % INDEX_EVERY:
                 overlay.indexed.append(len(overlay.events))
             overlay.events.append(Event(main, sub, key, row, deleted, before))
             overlay.preds.append(pred)
@@ -184,8 +190,8 @@ class LogLoader:
 def _move_lease(
     overlay: Overlay, key: bytes, before: bytes | None, row: bytes | None
 ) -> None:
-    old = lease_of(before) if before else 0
-    new = lease_of(row) if row else 0
+    old = decode_lease(before) if before else 0
+    new = decode_lease(row) if row else 0
     if old != new:
         rows = overlay.system.setdefault(LEASE_KEY, {})
         if old:

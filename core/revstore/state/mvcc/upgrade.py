@@ -28,7 +28,7 @@ from revstore.state.mvcc.changes import (
     deletion_value,
     put_value,
 )
-from revstore.state.mvcc.records import key_of, read_varint, version_of
+from revstore.state.mvcc.records import decode_key, decode_version, read_varint
 from revstore.state.mvcc.state import (
     FORMAT,
     STATE_KEY,
@@ -114,14 +114,16 @@ def _convert(
     changes = batch.keyspace(CHANGES).puts
     replaced = batch.keyspace(REPLACED).puts
     versions = batch.keyspace(VERSIONS).puts
-    keys = [key_of(row) for _, row in pairs]
-    places = [split_log_key(row_key) for row_key, _ in pairs]
-    befores = _replaced_rows(snapshot, keys, [place[0] for place in places], finished)
+    keys = [decode_key(row) for _, row in pairs]
+    positions = [split_log_key(row_key) for row_key, _ in pairs]
+    previous_rows = _replaced_rows(
+        snapshot, keys, [index[0] for index in positions], finished
+    )
     size = 0
     for key, (main, sub, deleted), (_, row), (pred, before) in zip(
-        keys, places, pairs, befores, strict=True
+        keys, positions, pairs, previous_rows, strict=True
     ):
-        indexed = deleted or (pred and not version_of(row) % INDEX_EVERY)
+        indexed = deleted or (pred and not decode_version(row) % INDEX_EVERY)
         if main > finished and indexed:
             versions.append((version_key(key, main), b""))
         if before is not None:
@@ -157,23 +159,23 @@ def _replaced_rows(
             )
         preds.append(read_varint(value, 0)[0] if main > finished else 0)
     results: list[tuple[int, bytes | None]] = [(pred, None) for pred in preds]
-    named = [place for place, pred in enumerate(preds) if pred]
+    with_pred = [index for index, pred in enumerate(preds) if pred]
     values = snapshot.get_many(
-        FORMAT_1_INDEX, [version_key(keys[place], preds[place]) for place in named]
+        FORMAT_1_INDEX, [version_key(keys[index], preds[index]) for index in with_pred]
     )
     # A compaction in progress may have deleted some of them.
     left = [
-        (place, log_key(preds[place], _sub_of(value), False))
-        for place, value in zip(named, values, strict=True)
+        (index, log_key(preds[index], _decode_sub(value), False))
+        for index, value in zip(with_pred, values, strict=True)
         if value is not None
     ]
     rows = snapshot.get_many(FORMAT_1_LOG, [row_key for _, row_key in left])
-    for (place, _), row in zip(left, rows, strict=True):
-        results[place] = preds[place], row
+    for (index, _), row in zip(left, rows, strict=True):
+        results[index] = preds[index], row
     return results
 
 
-def _sub_of(value: bytes) -> int:
+def _decode_sub(value: bytes) -> int:
     """Return the sub revision from a row of the old index."""
     _, position = read_varint(value, 0)
     return read_varint(value, position)[0] >> 1

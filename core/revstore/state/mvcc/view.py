@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from revstore import errors
 from revstore.state.mvcc.layers import PAGE_ROWS, Layers, Page
-from revstore.state.mvcc.records import key_of
+from revstore.state.mvcc.records import decode_key
 from revstore.types import Event
 
 
@@ -48,7 +48,7 @@ class View:
         """See ``Layers.count_some``. Raises: StorageError."""
         return self._layers.count_some(lo, hi, self._at())
 
-    def back_to(self, revision: int) -> View:
+    def at_revision(self, revision: int) -> View:
         """Return a view at an older revision."""
         return View(self._layers, lambda: revision, self.page_rows)
 
@@ -76,11 +76,11 @@ class MidTxnView(View):
         keys, end = self._keys, resume or hi
         last = len(keys) if end is None else bisect_left(keys, end)
         if changed := keys[bisect_left(keys, lo) : last]:
-            merged: dict[bytes, bytes | None] = {key_of(row): row for row in rows}
+            merged: dict[bytes, bytes | None] = {decode_key(row): row for row in rows}
             merged.update((key, self._changes[key]) for key in changed)
             rows = [row for _, row in sorted(merged.items()) if row is not None]
         if 0 < limit < len(rows):
-            return rows[:limit], key_of(rows[limit])
+            return rows[:limit], decode_key(rows[limit])
         return rows, resume
 
     def count_some(self, lo: bytes, hi: bytes | None) -> tuple[int, bytes | None]:

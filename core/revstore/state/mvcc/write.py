@@ -24,17 +24,17 @@ from revstore.state.mvcc.changes import INDEX_EVERY
 from revstore.state.mvcc.history import BLOCK_ROWS
 from revstore.state.mvcc.layers import MISSING, PAGE_ROWS, Layers
 from revstore.state.mvcc.query import bounds, contains
-from revstore.state.mvcc.ranges import Take
+from revstore.state.mvcc.ranges import RowCallback
 from revstore.state.mvcc.records import (
     FIELDS,
     HEADS,
     KEY_HEAD,
     VALUE_HEAD,
+    decode_lease,
     encode_kv,
     fields_at,
     key_tag,
     lease_at,
-    lease_of,
     next_version,
     split_row,
     value_tag,
@@ -150,10 +150,12 @@ class WriteTxn:
         """
         return self.put_all([(key, value, lease)])[0]
 
-    def put_all(self, items: list[Put], *, apart: bool = False) -> list[bytes | None]:
+    def put_all(
+        self, items: list[Put], *, separate_txns: bool = False
+    ) -> list[bytes | None]:
         """Put several keys; return their previous rows.
 
-        With ``apart`` each put is a transaction of its own, and this is the last one.
+        With ``separate_txns`` each put is a transaction of its own, and this is the last one.
 
         Raises:
             ApiError: as for ``put``.
@@ -163,12 +165,12 @@ class WriteTxn:
         overlay = layers.active
         records, events = overlay.records, overlay.events
         revision, main, zero = self.revision, self._main, self._zero
-        beneath = layers.prepare_puts([item[0] for item in items])
+        lower_rows = layers.prepare_puts([item[0] for item in items])
         before: list[bytes | None] = []
         for key, value, lease in items:
             prev = records.get(key, MISSING)
             if prev is MISSING:
-                prev = beneath[key]
+                prev = lower_rows[key]
                 overlay.new_keys.append(key)
                 if prev is None:
                     overlay.fresh.add(key)
@@ -212,11 +214,11 @@ class WriteTxn:
             overlay.preds.append(pred)
             overlay.size += len(row)
             before.append(prev)
-            if apart:
+            if separate_txns:
                 zero, revision = zero + 1, revision + 1
                 main = varint(revision)
         self.changed = self.changed or bool(items)
-        if apart:
+        if separate_txns:
             self.revision = revision - 1
         return before
 
@@ -246,7 +248,7 @@ class WriteTxn:
         Returns the row before the transaction and its ``preds`` (invariant 2).
         """
         layers = self._layers
-        event, pred = layers.active.take_back(key, self.revision)
+        event, pred = layers.active.pop_change(key, self.revision)
         row_key = log_key(event.revision, event.sub, event.deleted)
         self._superseded[row_key] = event.kv
         self._zero -= 1
@@ -271,10 +273,10 @@ class WriteTxn:
         finish(self.delete(key, end, removed.extend))
         return removed
 
-    def delete(self, key: bytes, end: bytes, take: Take | None) -> Steps[int]:
+    def delete(self, key: bytes, end: bytes, emit: RowCallback | None) -> Steps[int]:
         """Delete the live keys in a range in steps; return their number.
 
-        ``take`` gets their rows, in key order.
+        ``emit`` gets their rows, in key order.
 
         Raises:
             ApiError: as for ``delete_range``.
@@ -285,8 +287,8 @@ class WriteTxn:
             if row is None:
                 return 0
             self._delete_rows([row], True)
-            if take is not None:
-                take([row])
+            if emit is not None:
+                emit([row])
             return 1
         span = bounds(key, end)
         if span is None:
@@ -298,8 +300,8 @@ class WriteTxn:
             rows, resume = self._layers.page(resume, span[1], None)
             size += sum(map(len, rows))
             self._delete_rows(rows, size <= _PREV_BYTES_MAX)
-            if take is not None:
-                take(rows)
+            if emit is not None:
+                emit(rows)
             count += len(rows)
             if resume is not None:
                 yield
@@ -347,7 +349,7 @@ class WriteTxn:
 
         for _ in reading:
             if len(keys) >= PAGE_ROWS and self._may_hide():
-                self._hide(lambda _, row: lease_of(row) == lease, pages())
+                self._hide(lambda _, row: decode_lease(row) == lease, pages())
                 return
         for key in sorted(keys):
             yield from self.delete(key, b"", None)
@@ -385,7 +387,7 @@ class WriteTxn:
                 overlay.moved += len(row)
             else:
                 prev = None
-                overlay.unkept.append(len(events))
+                overlay.without_prev.append(len(events))
             sub = len(events) - self._zero
             events.append(Event(revision, sub, key, tombstone, True, prev))
             preds.append(pred)
@@ -415,7 +417,7 @@ class WriteTxn:
         layers = self._layers
         overlay = layers.active
         undone = overlay.events[self._start :]
-        overlay.forget_from(self._start)
+        overlay.truncate(self._start)
         while layers.tombstones and layers.tombstones[-1].revision == self.revision:
             layers.tombstones.pop()
         for event in undone:

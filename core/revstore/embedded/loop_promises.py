@@ -6,16 +6,16 @@ import asyncio
 from collections.abc import Sequence
 from typing import Any
 
-from revstore.embedded.answers import Answer, Provider
+from revstore.embedded.promises import Producer, Promise
 
 
-class LoopAnswer(Answer):
+class LoopPromise(Promise):
     """An outcome that a task of the running event loop waits for."""
 
     __slots__ = ("_future", "_loop")
 
-    def __init__(self, provider: Provider) -> None:
-        super().__init__(provider)
+    def __init__(self, producer: Producer) -> None:
+        super().__init__(producer)
         self._loop = asyncio.get_running_loop()
         self._future: asyncio.Future[None] = self._loop.create_future()
 
@@ -24,7 +24,7 @@ class LoopAnswer(Answer):
         await self._future
         return self.value()
 
-    async def arrives_in(self, timeout_s: float | None) -> bool:
+    async def wait_done(self, timeout_s: float | None) -> bool:
         """Wait at most ``timeout_s``; afterwards use ``value``, not ``wait``."""
         try:
             async with asyncio.timeout(timeout_s):
@@ -33,16 +33,16 @@ class LoopAnswer(Answer):
             return False
         return True
 
-    def arrive(self) -> None:
+    def notify(self) -> None:
         _wake(self._loop, [self])
 
     @classmethod
-    def arrive_together(cls, answers: Sequence[Answer]) -> None:
-        """See ``Answer``; one call into each loop wakes all of its tasks."""
-        by_loop: dict[asyncio.AbstractEventLoop, list[LoopAnswer]] = {}
-        for answer in answers:
-            assert isinstance(answer, LoopAnswer)
-            by_loop.setdefault(answer._loop, []).append(answer)
+    def notify_all(cls, promises: Sequence[Promise]) -> None:
+        """See ``Promise``; one call into each loop wakes all of its tasks."""
+        by_loop: dict[asyncio.AbstractEventLoop, list[LoopPromise]] = {}
+        for promise in promises:
+            assert isinstance(promise, LoopPromise)
+            by_loop.setdefault(promise._loop, []).append(promise)
         for loop, group in by_loop.items():
             _wake(loop, group)
 
@@ -52,18 +52,18 @@ class LoopAnswer(Answer):
             self._future.set_result(None)
 
 
-def _wake(loop: asyncio.AbstractEventLoop, answers: Sequence[LoopAnswer]) -> None:
+def _wake(loop: asyncio.AbstractEventLoop, promises: Sequence[LoopPromise]) -> None:
     try:
-        loop.call_soon_threadsafe(_resume, loop, answers)
+        loop.call_soon_threadsafe(_resume, loop, promises)
     except RuntimeError:
         pass  # The loop is closed: no task waits any more.
 
 
-def _resume(loop: asyncio.AbstractEventLoop, answers: Sequence[LoopAnswer]) -> None:
+def _resume(loop: asyncio.AbstractEventLoop, promises: Sequence[LoopPromise]) -> None:
     try:
-        for answer in answers:
-            answer.resume()
+        for promise in promises:
+            promise.resume()
     except BaseException:
         # A signal handler raised an exception here; resume the remaining tasks.
-        loop.call_soon(_resume, loop, answers)
+        loop.call_soon(_resume, loop, promises)
         raise

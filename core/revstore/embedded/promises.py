@@ -2,7 +2,7 @@
 
 Invariants:
 
-1. The store's thread calls ``reply`` and ``arrive``; the caller only waits. An
+1. The store's thread calls ``resolve`` and ``notify``; the caller only waits. An
    exception in the caller, at any point, only means that it does not take the result.
 2. An outcome is a value, or an exception to raise in the caller.
 """
@@ -19,14 +19,14 @@ from revstore.errors import ApiError
 PENDING: Any = object()
 """Placeholder until there is an outcome."""
 
-LOOK_S = 1.0
+LIVENESS_CHECK_S = 1.0
 """Interval at which a waiting caller checks that the store's thread is alive."""
 
 
-class Provider(Protocol):
+class Producer(Protocol):
     """The store's thread, as seen by an answer."""
 
-    ready: list[Answer]
+    ready: list[Promise]
     """Answers that have an outcome but were not delivered yet."""
 
     def check_running(self) -> None:
@@ -34,25 +34,25 @@ class Provider(Protocol):
         ...
 
 
-class Answer(ABC):
+class Promise(ABC):
     """The outcome of one job."""
 
-    __slots__ = ("outcome", "provider")
+    __slots__ = ("outcome", "producer")
 
-    def __init__(self, provider: Provider) -> None:
-        self.provider = provider
+    def __init__(self, producer: Producer) -> None:
+        self.producer = producer
         self.outcome: Any = PENDING
 
-    def reply(self, outcome: Any) -> None:
+    def resolve(self, outcome: Any) -> None:
         """Set the outcome; only the first call has an effect."""
         if self.outcome is PENDING:
             self.outcome = outcome
-            self.provider.ready.append(self)
+            self.producer.ready.append(self)
 
     def finish(self, outcome: Any) -> None:
         """Set the outcome and deliver it, after the store's thread has ended."""
         self.outcome = outcome
-        self.arrive()
+        self.notify()
 
     def value(self) -> Any:
         """Return the outcome's value. Raises: the exception, if the outcome is one."""
@@ -63,38 +63,38 @@ class Answer(ABC):
         return outcome
 
     @abstractmethod
-    def arrive(self) -> None:
-        """Wake the caller; called once, after ``reply``."""
+    def notify(self) -> None:
+        """Wake the caller; called once, after ``resolve``."""
 
     @classmethod
-    def arrive_together(cls, answers: Sequence[Answer]) -> None:
-        """Call ``arrive`` for several answers of this class."""
-        for answer in answers:
-            answer.arrive()
+    def notify_all(cls, promises: Sequence[Promise]) -> None:
+        """Call ``notify`` for several answers of this class."""
+        for promise in promises:
+            promise.notify()
 
 
-class ThreadAnswer(Answer):
+class ThreadPromise(Promise):
     """An outcome that a thread waits for."""
 
-    __slots__ = ("_arrived",)
+    __slots__ = ("_done",)
 
-    def __init__(self, provider: Provider) -> None:
-        super().__init__(provider)
-        self._arrived = allocate_lock()
-        self._arrived.acquire()
+    def __init__(self, producer: Producer) -> None:
+        super().__init__(producer)
+        self._done = allocate_lock()
+        self._done.acquire()
 
-    def arrive(self) -> None:
-        self._arrived.release()
+    def notify(self) -> None:
+        self._done.release()
 
     def wait(self) -> Any:
         """Wait for the outcome and return its value, or raise its exception."""
-        self.arrives_in(None)
+        self.wait_done(None)
         return self.value()
 
-    def arrives_in(self, timeout_s: float | None) -> bool:
+    def wait_done(self, timeout_s: float | None) -> bool:
         """Wait at most ``timeout_s``; afterwards use ``value``, not ``wait``."""
         if timeout_s is not None:
-            return self._arrived.acquire(True, timeout_s)
-        while not self._arrived.acquire(True, LOOK_S):
-            self.provider.check_running()
+            return self._done.acquire(True, timeout_s)
+        while not self._done.acquire(True, LIVENESS_CHECK_S):
+            self.producer.check_running()
         return True
