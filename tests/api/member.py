@@ -238,6 +238,7 @@ class FakeMember(Closing):
         """Run the next scheduled callback; return False if there is none."""
         if not self.waiting:
             return False
+        self.store.compaction_step()  # A real member does this in the background.
         self.waiting.popleft()()
         return True
 

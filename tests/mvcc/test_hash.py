@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import patch
+
 import pytest
 from tests.mvcc.harness import Harness
 from tests.support.store import (
@@ -10,13 +12,16 @@ from tests.support.store import (
     finish_compaction,
     hash_all,
     memory_backend,
+    memory_store,
     outcome,
     put,
+    put_keys,
 )
 
 from revstore import errors
 from revstore.interfaces.backend import Backend
 from revstore.proto import rpc_pb2
+from revstore.state.mvcc.layers import Layers
 from revstore.state.mvcc.options import StoreOptions
 from revstore.state.mvcc.store import Store
 
@@ -156,3 +161,19 @@ def test_full_hash_covers_every_keyspace(store: Store) -> None:
     store.system_put("auth", b"user", b"row")
     seen.add(hash_all(store))
     assert len(seen) == 3
+
+
+def test_deleted_keys_are_skipped_in_steps() -> None:
+    """Each step reads at most one page while searching for the first live key."""
+    store = memory_store()
+    compact(store, put_keys(store, b"z", *(b"k%d" % n for n in range(2000))))
+    revision = delete(store, b"k", b"l")
+    put(store, b"z")
+    store.flush()
+    job = store.hash_kv_job(revision)
+    with patch.object(Layers, "page", autospec=True, side_effect=Layers.page) as page:
+        steps = 1
+        while not job.step(100):
+            assert page.call_count <= steps
+            steps += 1
+    assert job.result == store.hash_kv(revision)

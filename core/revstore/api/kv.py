@@ -31,7 +31,7 @@ from revstore.api.messages import (
 from revstore.api.quota import PUT_COST, txn_cost
 from revstore.api.range_stream import RangeStreamer
 from revstore.common.steps import Steps, advance, finish
-from revstore.errors import ApiError, StorageError
+from revstore.errors import ApiError
 from revstore.interfaces.transport import Call, Method, MethodKind
 from revstore.proto import rpc_pb2
 from revstore.replica.replica import Replica
@@ -70,7 +70,7 @@ PUT, DELETE_RANGE, TXN = int(Tag.PUT), int(Tag.DELETE_RANGE), int(Tag.TXN)
 LARGE_TXN_BYTES = 8192
 """Transactions larger than this are validated in steps."""
 PHYSICAL_POLL_S = 0.02
-"""How often a blocked physical compaction checks for progress."""
+"""How often a physical compaction checks for progress."""
 
 
 def _parse_key_only(message: bytes) -> bytes:
@@ -357,19 +357,11 @@ def _compact(context: RequestContext, request: rpc_pb2.CompactionRequest) -> Non
 
 
 def _finish_compaction(replica: Replica, call: Call, result: ApplyResult) -> None:
-    """Run compaction steps, and respond once the space can be reused."""
+    """Respond once the background compaction has finished."""
     if replica.stopped:
         call.fail(errors.STOPPED)
-        return
-    try:
-        more = replica.store.compaction_step()
-    except StorageError as error:
-        text = f"revstore: compaction failed, restart the member: {error}"
-        call.fail(ApiError(errors.Code.UNAVAILABLE, text))
-        return
-    if not replica.store.compaction_pending():
+    elif not replica.store.compaction_pending():
         reply_with(replica, call, result)
     elif not call.cancelled():
-        # If there is no more work, we are blocked on a flush or a pinned revision.
-        delay = 0.0 if more else PHYSICAL_POLL_S
-        replica.schedule(partial(_finish_compaction, replica, call, result), delay)
+        poll = partial(_finish_compaction, replica, call, result)
+        replica.schedule(poll, PHYSICAL_POLL_S)

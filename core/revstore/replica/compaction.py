@@ -57,7 +57,7 @@ class Compaction:
         store = self._replica.store
         self._flusher.start_if_due()
         has_more = store.compaction_step()
-        if not has_more:
+        if not store.compaction_pending():
             LOG.info("finished scheduled compaction", revision=store.compact_revision)
         return has_more
 

@@ -57,6 +57,7 @@ class HashJob:
         self._revision = revision
         self._release: Callable[[], None] | None = release
         self._compacting = compacting
+        self._search_from = b""
         self._crc = google_crc32c.extend(0, _BUCKET)
         self._position: Position | None = (0, 0)
         self._bound: int | None = None if compact_revision > 0 else revision
@@ -87,7 +88,9 @@ class HashJob:
         if self._layers.has_tombstones(self._revision):
             return False  # Wait until the history is complete.
         if self._bound is None:
-            self._bound = self._revision if self._any_kept() else self._compact
+            if (any_kept := self._any_kept(rows)) is None:
+                return False
+            self._bound = self._revision if any_kept else self._compact
         if self._position is not None:
             self._position = self._feed(self._position, rows)
         if self._position is not None:
@@ -102,13 +105,17 @@ class HashJob:
             self._release()
             self._release = None
 
-    def _any_kept(self) -> bool:
-        """Return whether etcd's set of kept revisions is not empty."""
-        position: bytes | None = b""
-        while position is not None:
-            rows, position = self._layers.page(position, None, self._revision, limit=1)
-            if rows:
-                return True
+    def _any_kept(self, rows: int) -> bool | None:
+        """Return whether etcd would keep any revision, or None to continue later.
+
+        Finding the first live key may mean skipping many deleted ones.
+        """
+        live, resume = self._layers.page(self._search_from, None, self._revision, rows)
+        if live:
+            return True
+        if resume is not None:
+            self._search_from = resume
+            return None
         if not self._compacting:
             return False
         # While compacting, etcd also keeps deletions at the compacted revision.
