@@ -96,6 +96,15 @@ def test_truncated_file_is_rejected(tmp_path: Path) -> None:
             BoltFile(path)
 
 
+def test_zeroed_bucket_root_is_rejected(tmp_path: Path) -> None:
+    """Root page 0 denotes an inline bucket, so a page must follow the header."""
+    path = tmp_path / "db"
+    write({b"bucket": [(b"a", b"b")]}, path)
+    path.write_bytes(path.read_bytes().replace(b"bucket\x03", b"bucket\x00"))
+    with pytest.raises(CorruptionError):
+        read(path)
+
+
 @pytest.mark.parametrize("seed", range(3))
 def test_bit_flips_raise_only_corruption_errors(tmp_path: Path, seed: int) -> None:
     """A bit flip changes values or raises CorruptionError; no other error or hang."""

@@ -152,10 +152,10 @@ class BoltFile(Closing):
         return data
 
     def _leaf_rows(self, data: bytes, number: int, expected_flags: int) -> list[Pair]:
-        count = PAGE_HEADER.unpack_from(data)[2]
         rows: list[Pair] = []
         start = PAGE_HEADER.size
         try:
+            count = PAGE_HEADER.unpack_from(data)[2]
             numbers = unpack_from(f"<{4 * count}I", data, start)
         except struct.error as exc:
             raise self._damaged(number, "its elements overflow the page") from exc
