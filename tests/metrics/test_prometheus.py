@@ -142,6 +142,9 @@ def test_etcd_alert_rules(tmp_path: Path) -> None:
         for member in members[1:]:
             member.kill()
         wait_for(
-            lambda: all(prometheus.states()[name] != "inactive" for name in alerts),
+            lambda: all(
+                prometheus.states().get(name) in ("pending", "firing")
+                for name in alerts
+            ),
             "quorum alerts",
         )

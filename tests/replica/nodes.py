@@ -15,7 +15,7 @@ from revstore.requests import Tag
 from revstore.server.asyncio_shell import AsyncNode
 from revstore.types import ApplyResult
 from revstore_tcp.transport import TcpTransport
-from tests.support.etcd import free_ports
+from tests.support.cluster import free_host
 
 TIMEOUT_S = 30.0
 
@@ -23,8 +23,8 @@ PeerUrls = dict[str, tuple[str, ...]]
 
 
 def make_urls(*names: str) -> PeerUrls:
-    ports = free_ports(len(names))
-    return {name: (f"tcp://127.0.0.1:{ports.pop()}",) for name in names}
+    # A free port on 127.0.0.1 could be taken by another test before we bind it.
+    return {name: (f"tcp://{free_host()}:2380",) for name in names}
 
 
 async def open_node(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import count
 from typing import Any, TypeVar
 
 from revstore.common.steps import finish
@@ -77,7 +78,9 @@ def compact(store: Store, revision: int = 0) -> None:
 
 
 def finish_compaction(store: Store, flush: bool = True) -> None:
+    steps = count()
     while store.compaction_pending():
+        assert next(steps) < 10_000, "the compaction is stuck"
         if not store.compaction_step():
             store.flush()
     if flush:
