@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -10,6 +11,7 @@ import msgspec
 
 from revstore.common.durations import parse_duration
 from revstore.errors import UsageError
+from revstore.plugin.kinds import Kind
 from revstore.plugin.manager import PluginManager
 from revstore.plugin.options import OptionText
 
@@ -85,9 +87,18 @@ class Subject(msgspec.Struct, frozen=True):
         for section, options in self._sections().items():
             lines += [f"\n[{section}]"] if options else []
             for name, text in options.items():
-                value = text if text.replace(".", "").isdigit() else f'"{text}"'
-                lines.append(f"{name} = {value}")
+                lines.append(f"{name} = {_toml_value(section, name, text)}")
         return "\n".join(lines).lstrip() + "\n"
+
+
+def _toml_value(section: str, name: str, text: str) -> str:
+    """Format an option as the type that its plugin declares."""
+    value: object = int(text) if text.isdigit() else text
+    if plugin := section.partition(".")[2]:
+        kind: Kind = "wal" if section.startswith("wal.") else "backend"
+        parsed = PluginManager().convert_options(kind, plugin, {name: OptionText(text)})
+        value = getattr(parsed, name.replace("-", "_"))
+    return json.dumps(value, default=str)
 
 
 def parse_subject(text: str) -> Subject:

@@ -93,6 +93,7 @@ backend = make_backend(pathlib.Path({str(path)!r}), ["rows"], None)
 {textwrap.dedent(after)}
 """
     process = subprocess.run([sys.executable, "-c", code], capture_output=True)
+    assert process.returncode >= 0, "the process was killed by a signal"
     return (process.stdout + process.stderr).decode()
 
 

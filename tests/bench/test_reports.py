@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,7 @@ from revstore.config.profiles import PROFILES
 from revstore_bench.advise import decide
 from revstore_bench.guide import render
 from revstore_bench.results import Contest, Result, Run, load, save
+from revstore_bench.subjects import parse_subject
 from revstore_bench.tables import calibration_report, changed_rows
 from revstore_bench.verdict import candidates, find_winner, summary
 
@@ -65,6 +67,16 @@ def test_recommendation_prefers_speed_then_size(lmdb_rate: int, winner: str) -> 
     verdict = find_winner(both)
     assert verdict is not None
     assert decide(verdict, both)[0] == winner
+
+
+def test_recommended_configuration_has_the_right_types() -> None:
+    """Each option is written with its declared type, whatever its text looks like."""
+    name = "lmdb:engine=1.0,wal.unsafe_no_fsync=true,backend-batch-limit=5"
+    assert tomllib.loads(parse_subject(name).to_toml()) == {
+        "server": {"backend": "lmdb", "backend-batch-limit": 5},
+        "wal": {"segment": {"unsafe_no_fsync": True}},
+        "backend": {"lmdb": {"engine": "1.0"}},
+    }
 
 
 def test_guide_recommends_a_backend_per_workload() -> None:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
+from msgspec.structs import replace
 
 from revstore_conformance import resources, system_calls
 from revstore_conformance.checks import run_check
@@ -15,7 +17,7 @@ from revstore_conformance.runner import Runner
 from revstore_conformance.transport import clients
 from revstore_conformance.verdict import Verdict
 
-HANGING = {"WriteHangs", "SyncHangs", "SharesOneWindow"}
+CALL_TIMEOUTS_S = {"WriteHangs": 1.0, "SyncHangs": 1.0, "SharesOneWindow": 3.0}
 
 BACKENDS = {
     "GapBetweenLogs": ("power_cut_between_files", "B-07"),
@@ -91,12 +93,12 @@ def test_faulty_plugin(
     expected, clause = faults[name]
     subject = Subject(kind=kind, module=f"tests.conformance.faulty.{module}", name=name)
     harness = subject.harness(tmp_path)
-    # These waits are meant to time out, so keep them short.
-    if name in HANGING:
-        harness.call_timeout_s = 1.0
-    else:
-        monkeypatch.setattr(clients, "TIMEOUT_S", 1.0)
-        monkeypatch.setattr(resources, "RELEASE_TIMEOUT_S", 0.2)
+    # Shorten only the waits that are meant to time out. Otherwise, a slow machine could
+    # make a check fail for the wrong reason.
+    harness.call_timeout_s = CALL_TIMEOUTS_S.get(name, harness.call_timeout_s)
+    monkeypatch.setattr(resources, "RELEASE_TIMEOUT_S", 0.2)
+    if name in ("LeaksWatches", "RetriesCalls", "SharesOneLane"):
+        monkeypatch.setattr(clients, "TIMEOUT_S", 2.0)
     outcome = run_check(subject.checks()[expected], harness)
     harness.abandon()  # Closing a faulty plugin could fail.
     assert outcome.verdict is Verdict.FAIL
@@ -117,6 +119,15 @@ def test_correct_log(check: str, tmp_path: Path) -> None:
     )
     outcome = run_check(subject.checks()[check], subject.harness(tmp_path))
     assert outcome.verdict is Verdict.PASS, outcome.explanation
+
+
+def test_options_reach_a_consensus_plugin(tmp_path: Path) -> None:
+    """The checks use the requested options rather than the defaults."""
+    harness = find("raft", options={"pre_vote": "false"}).harness(tmp_path)
+    factory = Mock(wraps=harness.plugin.factory)
+    harness.plugin = replace(harness.plugin, factory=factory)
+    harness.perform(lambda solo: None)
+    assert factory.call_args.args[1].pre_vote is False
 
 
 def test_check_that_cannot_run_does_not_pass(

@@ -56,6 +56,7 @@ class GrpcioClientStream(ChannelStream):
 
     def __init__(self, call: Any) -> None:
         self._call = call
+        self._is_cancelled = False
 
     async def send(self, message: bytes) -> None:
         try:
@@ -73,6 +74,12 @@ class GrpcioClientStream(ChannelStream):
             message = await self._call.read()
         except grpc.aio.AioRpcError as error:
             raise _api_error(error) from error
+        except asyncio.CancelledError:
+            # grpcio raises this for a cancelled call too, not just a cancelled task.
+            task = asyncio.current_task()
+            if not self._is_cancelled or (task and task.cancelling()):
+                raise
+            raise ApiError(Code.CANCELLED, "context canceled") from None
         if message is not grpc.aio.EOF:
             return bytes(message)
         status = await self._status()
@@ -81,6 +88,7 @@ class GrpcioClientStream(ChannelStream):
         return None
 
     async def cancel(self) -> None:
+        self._is_cancelled = True
         self._call.cancel()
 
     async def _status(self) -> ApiError:

@@ -311,6 +311,7 @@ async def check_h05_server_is_notified_of_cancellation(
     stream = await open_echo_stream(channel)
     await stream.cancel()
     await stream.cancel()
+    assert (await expect_failure(stream.receive())).code == Code.CANCELLED
     await until(lambda: service.handlers[0].ended, "the server is notified again")
     assert await echo_when_connected(channel, b"still working") == b"still working"
 

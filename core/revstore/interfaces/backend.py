@@ -138,8 +138,8 @@ class WriteBatch:
 class Snapshot(Closing):
     """A consistent view of all keyspaces.
 
-    It may be passed between threads, but only one may use it at a time. Close it
-    promptly, or use ``with``: a long-lived snapshot makes most engines grow.
+    It may be passed between threads, but only one may use it at a time. It must be
+    closed, for example with ``with``; most engines' files grow while it is open.
     """
 
     @abstractmethod

@@ -69,9 +69,6 @@ class UnisolatedSnapshot(SqliteSnapshot):
         super().__init__(owner)
         self.connection.execute("COMMIT")
 
-    def release(self) -> None:
-        self.connection.close()
-
 
 class NoIsolation(SqliteBackend):
     """Commits a snapshot's transaction right away, so it sees later writes."""
@@ -164,12 +161,12 @@ class WriteHangs(SqliteBackend):
 
     def __init__(self, directory: Path, keyspaces: Sequence[str]) -> None:
         super().__init__(directory, keyspaces)
-        self._write_lock = threading.Lock()
+        self._outer_lock = threading.Lock()
 
     def write(self, batch: WriteBatch, durability: Durability) -> None:
-        self._write_lock.acquire()
+        self._outer_lock.acquire()
         super().write(batch, durability)
-        self._write_lock.release()
+        self._outer_lock.release()
 
 
 class GapBetweenLogs(RocksdbBackend):

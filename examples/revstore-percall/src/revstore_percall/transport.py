@@ -262,7 +262,7 @@ class PerCallStream(ChannelStream):
                 header = await self._reader.readexactly(HEADER_BYTES)
                 payload = await self._reader.readexactly(int.from_bytes(header[:4]))
             except (OSError, EOFError):
-                self._end = ApiError(Code.UNAVAILABLE, "connection lost")
+                self._end = self._end or ApiError(Code.UNAVAILABLE, "connection lost")
             else:
                 if header[4:] == MESSAGE:
                     return payload
@@ -277,6 +277,7 @@ class PerCallStream(ChannelStream):
         self._writer.transport.abort()
 
     async def cancel(self) -> None:
+        self._end = ApiError(Code.CANCELLED, "context canceled")
         self.abort()
 
 
