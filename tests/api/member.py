@@ -1,4 +1,4 @@
-"""A fake member that applies proposals immediately, without log, consensus or clock.
+"""A fake member that applies proposals immediately, with no log or consensus.
 
 The store, leases, auth, alarms and membership are real.
 """
@@ -115,7 +115,7 @@ class FakeMember(Closing):
         """Forwards a request to the leader; None if the leader is unreachable."""
         self.proposals: list[Proposal] = []
         self.before_propose: Callable[[], None] | None = None
-        """Simulates log activity before the next proposal."""
+        """A hook that applies other entries just before the next proposal."""
         self.changes: list[MemberChange] = []
         self.transfers: list[int] = []
         self.index = 0
@@ -320,7 +320,7 @@ class FakeMember(Closing):
         self.hub.notify(self.store.drain_events())
         return result
 
-    def rejection(
+    def try_call(
         self, path: str, request: Message, token: str | None = None
     ) -> ApiError | None:
         """Call as a user; return the error, or None on success."""
@@ -328,18 +328,18 @@ class FakeMember(Closing):
         self.run()
         return call.outcome if isinstance(call.outcome, ApiError) else None
 
-    def do(self, path: str, request: Message, token: str | None = None) -> None:
+    def must_call(self, path: str, request: Message, token: str | None = None) -> None:
         """Call as a user and assert that it succeeds."""
-        assert self.rejection(path, request, token) is None
+        assert self.try_call(path, request, token) is None
 
     def add_user(
         self, name: str, password: str, *roles: str, token: str | None = None
     ) -> None:
         request = rpc_pb2.AuthUserAddRequest(name=name, password=password)
-        self.do("Auth/UserAdd", request, token)
+        self.must_call("Auth/UserAdd", request, token)
         for role in roles:
             grant = rpc_pb2.AuthUserGrantRoleRequest(user=name, role=role)
-            self.do("Auth/UserGrantRole", grant, token)
+            self.must_call("Auth/UserGrantRole", grant, token)
 
     def add_role(
         self,
@@ -347,17 +347,17 @@ class FakeMember(Closing):
         *rules: tuple[Permission.Type, bytes, bytes],
         token: str | None = None,
     ) -> None:
-        """Add a role with permissions (type, key, end)."""
-        self.do("Auth/RoleAdd", rpc_pb2.AuthRoleAddRequest(name=name), token)
+        """Add a role with permissions given as (type, key, end) tuples."""
+        self.must_call("Auth/RoleAdd", rpc_pb2.AuthRoleAddRequest(name=name), token)
         for kind, key, end in rules:
             perm = Permission(permType=kind, key=key, range_end=end)
             grant = rpc_pb2.AuthRoleGrantPermissionRequest(name=name, perm=perm)
-            self.do("Auth/RoleGrantPermission", grant, token)
+            self.must_call("Auth/RoleGrantPermission", grant, token)
 
     def enable_auth(self) -> str:
         """Add root with password ``rp``, enable auth and return root's token."""
         self.add_user("root", "rp", "root")
-        self.do("Auth/AuthEnable", rpc_pb2.AuthEnableRequest())
+        self.must_call("Auth/AuthEnable", rpc_pb2.AuthEnableRequest())
         return self.log_in("root", "rp")
 
     def log_in(self, name: str, password: str) -> str:

@@ -72,23 +72,23 @@ def test_root_only_calls(
 ) -> None:
     """Anonymous and ordinary users are rejected up front; root is allowed."""
     before = member.store.revision
-    assert member.rejection(path, request_, None) == errors.USER_EMPTY
-    assert member.rejection(path, request_, tokens["u"]) == errors.PERMISSION_DENIED
+    assert member.try_call(path, request_, None) == errors.USER_EMPTY
+    assert member.try_call(path, request_, tokens["u"]) == errors.PERMISSION_DENIED
     assert member.store.revision == before
     assert not member.changes
     assert not member.transfers
     denied = (errors.USER_EMPTY, errors.PERMISSION_DENIED)
-    assert member.rejection(path, request_, tokens["root"]) not in denied
+    assert member.try_call(path, request_, tokens["root"]) not in denied
 
 
 @pytest.mark.parametrize(("path", "request_"), ANY_USER)
-def test_calls_for_any_user(
+def test_calls_open_to_any_user(
     member: FakeMember, tokens: dict[str, str], path: str, request_: Message
 ) -> None:
     """Any user is allowed; missing and unknown tokens are rejected."""
-    assert member.rejection(path, request_, None) == errors.USER_EMPTY
-    assert member.rejection(path, request_, "x.1") == errors.INVALID_AUTH_TOKEN
-    assert member.rejection(path, request_, tokens["u"]) is None
+    assert member.try_call(path, request_, None) == errors.USER_EMPTY
+    assert member.try_call(path, request_, "x.1") == errors.INVALID_AUTH_TOKEN
+    assert member.try_call(path, request_, tokens["u"]) is None
 
 
 def test_user_sees_only_own_account(member: FakeMember, tokens: dict[str, str]) -> None:

@@ -63,12 +63,12 @@ def test_rejections(
     assert member.changes == []
 
 
-def test_single_member_error_has_advice(member: FakeMember) -> None:
-    """If membership is fixed, a valid change fails with the reason and a remedy."""
+def test_single_member_error_suggests_fix(member: FakeMember) -> None:
+    """If membership is fixed, a valid change fails with an actionable error."""
     error = member.rpc_error("Cluster/MemberAdd", peerURLs=[NEW_URL])
     assert error == SINGLE_MEMBER
     assert error.code == errors.Code.FAILED_PRECONDITION
-    assert "a single member only" in error.message
+    assert "only a single member" in error.message
     assert "raft" in error.message
 
 

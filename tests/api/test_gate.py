@@ -21,7 +21,7 @@ def try_put(member: FakeMember, **metadata: str) -> object:
 
 
 def test_learner_restrictions(member: FakeMember) -> None:
-    """A learner serves Status, a serializable Range and the Snapshot stream only."""
+    """A learner serves only Status, Snapshot and serializable Range calls."""
     member.is_learner = True
     member.rpc("Maintenance/Status")
     local = r.RangeRequest(key=b"a", serializable=True)
@@ -41,7 +41,7 @@ def test_learner_restrictions(member: FakeMember) -> None:
     stream.cancel()
 
 
-def test_old_cluster_is_not_capable(member: FakeMember) -> None:
+def test_pre_v3_cluster_rejects_calls(member: FakeMember) -> None:
     """Calls fail on a pre-v3 cluster, but not while the version is still unknown."""
     member.cluster_version = "2.3.0"
     assert try_put(member) == errors.NOT_CAPABLE
@@ -70,7 +70,7 @@ def test_clients_that_require_a_leader(member: FakeMember) -> None:
     assert stream.error == errors.NO_LEADER
 
 
-def test_lost_leader_ends_streams_that_require_one(member: FakeMember) -> None:
+def test_leader_loss_fails_hasleader_streams(member: FakeMember) -> None:
     """When the leader is lost, streams with hasleader end and others continue."""
     create = r.WatchRequest(create_request=r.WatchCreateRequest(key=b"a"))
     strict = member.stream(WATCH, create, {"hasleader": "true"})
@@ -116,7 +116,7 @@ def test_check_order(member: FakeMember) -> None:
 
 
 @pytest.mark.parametrize("path", ["Maintenance/Snapshot", "KV/RangeStream"])
-def test_stopped_member_opens_no_streams(member: FakeMember, path: str) -> None:
+def test_stopped_member_rejects_streams(member: FakeMember, path: str) -> None:
     """A stopped member returns STOPPED."""
     member.stopped = True
     assert member.stream(path, r.RangeRequest(key=b"a")).error == errors.STOPPED

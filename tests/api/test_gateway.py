@@ -76,8 +76,8 @@ def test_large_messages(member: FakeMember) -> None:
     assert (status, result["code"]) == (429, errors.Code.RESOURCE_EXHAUSTED)
 
 
-def test_watch_ends_with_its_client(member: FakeMember) -> None:
-    """A client disconnect removes its watcher."""
+def test_disconnect_cancels_watch(member: FakeMember) -> None:
+    """A watcher is removed when its client disconnects."""
     client = Client(member)
     status, body = client.post("/v3/watch", '{"create_request": {"key": "YQ=="}}')
     assert status == 200
@@ -108,9 +108,9 @@ def test_long_history(member: FakeMember) -> None:
     events: list[Any] = []
     steps = 0
     while len(events) < 20 * ROWS_PER_STEP:
-        piece = body.take()
-        if piece:
-            events += json.loads(piece)["result"].get("events", ())
+        chunk = body.take()
+        if chunk:
+            events += json.loads(chunk)["result"].get("events", ())
         else:
             steps += 1
             if not member.turn():
@@ -172,6 +172,6 @@ def test_malformed_json(body: str) -> None:
 def test_duplicate_names() -> None:
     """Duplicate fields are rejected; unknown names are ignored."""
     (duplicate, unknown) = read_values(b'{"key": "", "key": ""} {"x": 1, "x": 2}')
-    with pytest.raises(ValueError, match="field key is duplicated"):
+    with pytest.raises(ValueError, match="duplicate field key"):
         from_json(rpc_pb2.PutRequest, duplicate)
     assert from_json(rpc_pb2.PutRequest, unknown) == rpc_pb2.PutRequest()

@@ -15,7 +15,7 @@ Response = health_pb2.HealthCheckResponse
 
 
 def test_check(member: FakeMember) -> None:
-    """The empty service name reports SERVING, and any other is NOT_FOUND."""
+    """The empty service name reports SERVING, and other names return NOT_FOUND."""
     call = invoke(member.services, CHECK, b"")
     assert Response.FromString(call.result()).status == Response.SERVING
     request = health_pb2.HealthCheckRequest(service="other").SerializeToString()

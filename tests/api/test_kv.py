@@ -89,7 +89,7 @@ def test_failed_barrier_fails_the_read(member: FakeMember) -> None:
 def test_read_only_txn_is_not_proposed(member: FakeMember) -> None:
     """A transaction with only ranges is served as a read, unless it is nested.
 
-    It needs no quorum if all ranges are serializable.
+    It does not need a quorum if all ranges are serializable.
     """
     member.put(b"a", b"1")
     del member.proposals[:]
@@ -103,8 +103,8 @@ def test_read_only_txn_is_not_proposed(member: FakeMember) -> None:
     assert [proposal.tag for proposal in member.proposals] == [Tag.TXN]
 
 
-def test_quota_rejects_before_validation(member: FakeMember) -> None:
-    """Puts beyond the quota get NO_SPACE; deletes and reads pass."""
+def test_quota_is_checked_before_validation(member: FakeMember) -> None:
+    """Puts that exceed the quota fail with NO_SPACE, but deletes still succeed."""
     member.put(b"a", b"1")
     member.quota_bytes = 300
     assert member.rpc_error("KV/Put", key=b"", value=bytes(100)) == errors.NO_SPACE
@@ -166,7 +166,7 @@ def test_auth_change_during_read(member: FakeMember) -> None:
 def test_large_range_is_read_in_steps(
     member: FakeMember, count: int, keys_only: bool
 ) -> None:
-    """A range of any size matches the store, and reads a bounded row count per step."""
+    """A range of any size returns the right rows, a bounded number per step."""
     fill(member, count, 10)
     request = r.RangeRequest(**EVERYTHING, keys_only=keys_only)
     call = member.begin("KV/Range", request)
@@ -244,7 +244,7 @@ def read_stream(member: FakeMember, **fields: Any) -> list[r.RangeResponse]:
 
 @pytest.mark.parametrize("count", [0, 1, 10, 11, 500])
 def test_stream_matches_unary_range(member: FakeMember, count: int) -> None:
-    """The messages add up to the range; only the last has the header and totals."""
+    """The messages cover the whole range; only the last has the header and totals."""
     fill(member, count)
     responses = read_stream(member, **EVERYTHING)
     keys = [kv.key for message in responses for kv in message.kvs]
@@ -318,7 +318,7 @@ def test_stream_rejections(
 
 
 def test_stream_needs_permission(member: FakeMember) -> None:
-    """With auth enabled, a stream needs read permission over its range."""
+    """With auth enabled, a stream needs read permission on its range."""
     ann, _ = set_up_auth(member)
     wide = r.RangeRequest(**EVERYTHING)
     assert member.stream("KV/RangeStream", wide).error == errors.USER_EMPTY

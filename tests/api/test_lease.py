@@ -78,7 +78,7 @@ def test_renewal_responses_are_ordered(member: FakeMember) -> None:
 
 
 def test_renewal_waits_for_pending_grants(member: FakeMember) -> None:
-    """A renewal waits for pending entries; its header predates the wait.
+    """A renewal waits for pending entries; its header is captured before waiting.
 
     etcd 14087, 13932: a keep-alive that overtook its grant reported a missing lease.
     """
@@ -115,7 +115,7 @@ def test_expired_lease_is_not_renewed(member: FakeMember) -> None:
 def test_no_renewal_without_leadership(member: FakeMember) -> None:
     """A stale leader forwards the renewal to its successor (etcd 15247).
 
-    Returning TTL 0 would also be wrong, because the lease may be alive.
+    Returning TTL 0 would also be wrong, because the lease may still be valid.
     """
     grant(member, 10, 1)
     stream = open_keep_alive(member)
@@ -170,7 +170,7 @@ def test_renewal_clears_checkpoint_first(
     assert stream.error == errors.TIMEOUT
 
 
-def test_cancelled_stream_gets_nothing_more(member: FakeMember) -> None:
+def test_no_responses_after_cancel(member: FakeMember) -> None:
     """Responses are dropped after the client disconnects."""
     grant(member, 10, 1)
     stream = open_keep_alive(member)
@@ -256,7 +256,7 @@ def test_rejects_invalid_forwarded_requests(
 
 
 def test_lease_access_requires_key_permissions(member: FakeMember) -> None:
-    """Listing a lease's keys needs read permission; renewing it needs write.
+    """Listing a lease's keys requires read access; renewing requires write access.
 
     etcd 15814: key names leaked through LeaseTimeToLive.
     """

@@ -34,7 +34,7 @@ class Session:
         )
 
     def is_holder(self) -> bool:
-        """Return True if the client was notified that it is first."""
+        """Return True if the client has acquired the lock or won the election."""
         return self.stream is not None and bool(self.stream.queue)
 
     def leave(self) -> None:
@@ -52,13 +52,15 @@ def queue_length(member: FakeMember) -> int:
     return int(member.rpc("KV/Range", key=b"x/", range_end=b"x0").count)
 
 
-@given(moves=st.lists(st.tuples(st.integers(0, CLIENTS - 1), st.booleans())))
-def test_single_holder_in_fifo_order(path: str, moves: list[tuple[int, bool]]) -> None:
-    """The oldest client is the only holder, however clients join and leave."""
+@given(actions=st.lists(st.tuples(st.integers(0, CLIENTS - 1), st.booleans())))
+def test_single_holder_in_fifo_order(
+    path: str, actions: list[tuple[int, bool]]
+) -> None:
+    """Only the oldest client holds the lock, in any sequence of joins and leaves."""
     with FakeMember() as member:
         sessions = [Session(member, path, 16 + client) for client in range(CLIENTS)]
         queue: list[Session] = []
-        for number, settle in moves:
+        for number, settle in actions:
             session = sessions[number]
             if session in queue:
                 session.leave()

@@ -38,7 +38,7 @@ def test_alarms_are_idempotent(member: FakeMember) -> None:
     assert alarm(member, GET, 0) == [NO_SPACE]
 
 
-def test_no_space_alarm_rejects_growth(member: FakeMember) -> None:
+def test_no_space_alarm_blocks_puts(member: FakeMember) -> None:
     """Under a NOSPACE alarm, valid puts are rejected but deletes succeed."""
     member.put(b"a")
     alarm(member, ACTIVATE, NO_SPACE)
@@ -51,7 +51,7 @@ def test_no_space_alarm_rejects_growth(member: FakeMember) -> None:
 
 
 @pytest.mark.parametrize(("action", "kind"), [(7, 1), (ACTIVATE, 9), (DEACTIVATE, 9)])
-def test_unknown_alarm_numbers(member: FakeMember, action: int, kind: int) -> None:
+def test_unknown_alarm_enum_values(member: FakeMember, action: int, kind: int) -> None:
     """Unknown enum values are rejected and change nothing."""
     error = member.rpc_error("Maintenance/Alarm", action=action, memberID=1, alarm=kind)
     assert error.code == errors.Code.INVALID_ARGUMENT
@@ -128,7 +128,7 @@ def test_abandoned_hash_stops(member: FakeMember) -> None:
 
 
 def test_hash_covers_everything(member: FakeMember) -> None:
-    """Equal contents have equal hashes; a key, a lease and an alarm each change it."""
+    """Identical stores hash the same; adding a key, lease or alarm changes the hash."""
 
     def get_hash(replica: FakeMember) -> Any:
         return replica.rpc("Maintenance/Hash").hash
@@ -138,7 +138,7 @@ def test_hash_covers_everything(member: FakeMember) -> None:
         assert get_hash(other) == seen[0]
         for replica in (member, other):
             replica.put(b"a", b"1")
-        # One more entry that changed nothing: only the applied index differs.
+        # Apply a no-op entry, so that only the applied index differs.
         other.rpc("KV/DeleteRange", key=b"x")
         seen.append(get_hash(member))
         assert get_hash(other) == seen[1]

@@ -21,7 +21,7 @@ PATH, REQUEST = "Maintenance/Snapshot", r.SnapshotRequest()
 
 @pytest.mark.parametrize("count", [0, 3, 3000])
 def test_stream_framing(member: FakeMember, count: int) -> None:
-    """Blobs of at most 32 KiB count down the remaining bytes, then the SHA-256 follows.
+    """Each blob is at most 32 KiB and reports the bytes left. The SHA-256 comes last.
 
     There are no headers, and etcd's client accepts the total length.
     """
@@ -81,8 +81,8 @@ def test_snapshot_needs_root(member: FakeMember) -> None:
 def test_read_views_are_limited(member: FakeMember) -> None:
     """Calls beyond the limit wait until others finish or are canceled.
 
-    Regression: 2,100 concurrent Hash calls left LMDB no reader for a flush, which
-    stopped the member.
+    Regression: 2,100 concurrent Hash calls used up LMDB's reader slots, so a flush
+    failed and stopped the member.
     """
     fill(member, 2000, 100)
     slots = range(READ_VIEWS_MAX)

@@ -51,7 +51,7 @@ def health(reason: str) -> tuple[int, str]:
 
 
 def test_health() -> None:
-    """A member is healthy if it has a leader, no alarm, and serves reads."""
+    """A member is healthy if it has a leader, has no alarms and can serve reads."""
     http = Endpoints()
     assert http.get("/health") == health("")
     http.member.read_error = errors.TIMEOUT

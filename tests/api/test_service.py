@@ -24,7 +24,7 @@ def test_every_method_is_registered(member: FakeMember) -> None:
 
 
 def test_extra_methods(member: FakeMember) -> None:
-    """An added service gets the same checks; a duplicate path is an error."""
+    """Extra methods go through the same checks; a duplicate path is an error."""
 
     extra = Method("/x.Y/Echo", MethodKind.UNARY, lambda call, raw: call.reply(raw))
     table = build_table(member.replica, [extra])

@@ -1,8 +1,8 @@
 """Replays sessions recorded against etcd 3.4.23.
 
-Each block has a request and its response in protobuf text format, without IDs and
+Each block has a request and its response in protobuf text format, without IDs or
 terms; streams may have several of each. ``USER>`` sends that user's latest token. Where
-newer etcd versions or revstore behave differently, ``differs`` names the reason in
+newer etcd versions or revstore behave differently, ``differs`` refers to an entry in
 docs/compatibility.md.
 """
 

@@ -39,7 +39,7 @@ def receive(member: FakeMember, stream: DirectStream) -> list[r.WatchResponse]:
 
 
 def test_malformed_request_ends_stream(member: FakeMember) -> None:
-    """Malformed bytes fail the stream with INVALID_ARGUMENT and end its watchers."""
+    """Malformed bytes fail the stream with INVALID_ARGUMENT and drop its watchers."""
     stream = open_watch(member)
     watch(stream, b"a")
     stream.push(b"\xff\xff")
@@ -117,7 +117,7 @@ def token(member: FakeMember) -> str:
 def test_watch_needs_read_permission(
     member: FakeMember, token: str, key: bytes, range_end: bytes
 ) -> None:
-    """A denied watch is created and canceled, with Go's error message."""
+    """An unauthorized watch is canceled immediately, with etcd's error message."""
     stream = open_watch(member, {"token": token})
     watch(stream, key, range_end)
     (response,) = receive(member, stream)
@@ -135,9 +135,9 @@ def test_permission_is_checked_only_on_create(member: FakeMember, token: str) ->
     watch(stream, b"k", b"l")
     root = member.log_in("root", "rp")
     revoke = r.AuthRoleRevokePermissionRequest(role="some", key=b"k", range_end=b"l")
-    member.do("Auth/RoleRevokePermission", revoke, root)
+    member.must_call("Auth/RoleRevokePermission", revoke, root)
     watch(stream, b"k")
-    member.do("KV/Put", r.PutRequest(key=b"k"), root)
+    member.must_call("KV/Put", r.PutRequest(key=b"k"), root)
     created, rejection, event = receive(member, stream)
     assert created.created
     assert rejection.cancel_reason.startswith("rpc error: code = PermissionDenied")

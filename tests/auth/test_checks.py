@@ -20,7 +20,7 @@ from revstore.state.auth.info import AuthInfo
 READ, WRITE, BOTH = Permission.READ, Permission.WRITE, Permission.READWRITE
 
 MINE, THEIRS, WRITABLE, READABLE = b"m", b"t", b"w", b"r"
-"""Keys to which user ``u`` has full, no, write-only and read-only access."""
+"""User ``u`` has full access to MINE, but no access to THEIRS."""
 
 MY_LEASE, THEIR_LEASE, UNKNOWN_LEASE = 1, 2, 3
 
@@ -28,7 +28,7 @@ DENIED = errors.PERMISSION_DENIED
 
 
 @pytest.fixture
-def guarded(member: FakeMember) -> FakeMember:
+def auth_member(member: FakeMember) -> FakeMember:
     """Return a member with auth enabled, user ``u`` and two leases."""
     grants = (BOTH, MINE, b""), (WRITE, WRITABLE, b""), (READ, READABLE, b"")
     member.add_role("some", *grants)
@@ -77,38 +77,46 @@ def nest(op: rpc_pb2.RequestOp, path: str) -> rpc_pb2.TxnRequest:
 
 
 @pytest.mark.parametrize(("op", "allowed"), OPS)
-def test_operations(guarded: FakeMember, op: rpc_pb2.RequestOp, allowed: bool) -> None:
+def test_operations(
+    auth_member: FakeMember, op: rpc_pb2.RequestOp, allowed: bool
+) -> None:
     """An operation needs the same permission on its own and at any nesting depth."""
-    auth, user, expected = guarded.auth, guarded.info("u"), None if allowed else DENIED
+    auth, user, expected = (
+        auth_member.auth,
+        auth_member.info("u"),
+        None if allowed else DENIED,
+    )
     for path in ("s", "f", "ss", "sf", "fs", "ff", "sfs", "fsf", "ffff"):
         request = nest(op, path)
         assert outcome(auth.check_txn, user, request) == expected, path
         assert outcome(auth.check_apply, user, Tag.TXN, request) == expected, path
-        auth.check_txn(guarded.info("root"), request)
+        auth.check_txn(auth_member.info("root"), request)
     if kind := op.WhichOneof("request"):
         tag = TAGS.get(kind, Tag.DELETE_RANGE)
         assert outcome(auth.check_apply, user, tag, getattr(op, kind)) == expected
 
 
 @pytest.mark.parametrize("path", ["", "s", "f", "sf", "ffs"])
-def test_comparisons(guarded: FakeMember, path: str) -> None:
+def test_comparisons(auth_member: FakeMember, path: str) -> None:
     """A comparison needs read access to its whole range, at any depth."""
     cases = (READABLE, b"", None), (WRITABLE, b"", DENIED), (MINE, b"\0", DENIED)
     for key, end, error in cases:
         request = nest(nested(compare=[{"key": key, "range_end": end}]), path)
-        assert outcome(guarded.auth.check_txn, guarded.info("u"), request) == error
+        assert (
+            outcome(auth_member.auth.check_txn, auth_member.info("u"), request) == error
+        )
 
 
-def test_anonymous_stale_and_unknown_users(guarded: FakeMember) -> None:
-    """Each gets a distinct error, and a stale identity is rejected even for root."""
-    auth = guarded.auth
+def test_anonymous_stale_and_unknown_users(auth_member: FakeMember) -> None:
+    """Each case has its own error, and a stale identity is rejected even for root."""
+    auth = auth_member.auth
     for info, error in (
         (None, errors.USER_EMPTY),
         (AuthInfo("", 9), errors.USER_EMPTY),
         (AuthInfo("u", auth.revision - 1), errors.AUTH_OLD_REVISION),
         (AuthInfo("root", auth.revision - 1), errors.AUTH_OLD_REVISION),
-        (guarded.info("deleted"), DENIED),
-        (guarded.info("u"), None),
+        (auth_member.info("deleted"), DENIED),
+        (auth_member.info("u"), None),
     ):
         assert outcome(auth.check_put, info, rpc_pb2.PutRequest(key=MINE)) == error
         assert outcome(auth.check_authenticated, info) == error
@@ -116,28 +124,28 @@ def test_anonymous_stale_and_unknown_users(guarded: FakeMember) -> None:
         assert outcome(auth.check_apply, info, Tag.LEASE_GRANT, grant) == error
 
 
-def test_lease_checks(guarded: FakeMember) -> None:
-    """Revoking a lease needs write permission on its keys; listing them needs read."""
-    auth, user, root = guarded.auth, guarded.info("u"), guarded.info("root")
+def test_lease_checks(auth_member: FakeMember) -> None:
+    """Revoking a lease needs write access to its keys; listing needs read access."""
+    auth, user, root = auth_member.auth, auth_member.info("u"), auth_member.info("root")
     auth.check_lease_revoke(user, MY_LEASE)
     auth.check_lease_revoke(user, UNKNOWN_LEASE)
     auth.check_lease_revoke(root, THEIR_LEASE)
     assert outcome(auth.check_lease_revoke, user, THEIR_LEASE) == DENIED
     assert outcome(auth.check_lease_revoke, None, MY_LEASE) == errors.USER_EMPTY
     assert outcome(auth.check_leases, user, [MY_LEASE]) == DENIED
-    apply(guarded, Tag.PUT, key=WRITABLE)
-    apply(guarded, Tag.PUT, key=READABLE, lease=MY_LEASE)
+    apply(auth_member, Tag.PUT, key=WRITABLE)
+    apply(auth_member, Tag.PUT, key=READABLE, lease=MY_LEASE)
     auth.check_leases(user, [MY_LEASE])
     auth.check_leases(root, [MY_LEASE, THEIR_LEASE])
     assert outcome(auth.check_leases, user, [MY_LEASE, THEIR_LEASE]) == DENIED
     assert outcome(auth.check_leases, None, []) == errors.USER_EMPTY
 
 
-def test_lease_expiry_ignores_auth_changes(guarded: FakeMember) -> None:
+def test_lease_expiry_ignores_auth_changes(auth_member: FakeMember) -> None:
     """The leader's revocation applies even if users changed after it was proposed."""
-    stale_root = AuthInfo("root", guarded.auth.revision - 1)
+    stale_root = AuthInfo("root", auth_member.auth.revision - 1)
     request = rpc_pb2.LeaseRevokeRequest(ID=THEIR_LEASE)
-    guarded.auth.check_apply(stale_root, Tag.LEASE_REVOKE, request)
+    auth_member.auth.check_apply(stale_root, Tag.LEASE_REVOKE, request)
 
 
 ADMIN_ONLY = [
@@ -161,18 +169,18 @@ ADMIN_ONLY = [
 ]
 
 
-def test_root_only(guarded: FakeMember) -> None:
-    """Other requests, even unknown ones, need root. A stale identity is enough."""
-    check = guarded.auth.check_apply
+def test_root_only(auth_member: FakeMember) -> None:
+    """All other request types, known or not, need root, whose identity may be stale."""
+    check = auth_member.auth.check_apply
     for tag, request in ADMIN_ONLY:
         assert outcome(check, None, tag, request) == errors.USER_EMPTY, tag
-        assert outcome(check, guarded.info("u"), tag, request) == DENIED, tag
+        assert outcome(check, auth_member.info("u"), tag, request) == DENIED, tag
         check(AuthInfo("root", 1), tag, request)
 
 
-def test_anonymous_requests(guarded: FakeMember) -> None:
-    """AuthStatus and transactions without keys at any depth need no user."""
-    auth = guarded.auth
+def test_anonymous_requests(auth_member: FakeMember) -> None:
+    """Anonymous clients may send AuthStatus and transactions that touch no keys."""
+    auth = auth_member.auth
     auth.check_apply(None, AUTH_STATUS, rpc_pb2.AuthStatusRequest())
     auth.check_txn(None, txn())
     auth.check_txn(None, txn(nested(), failure=[nested()]))
@@ -180,19 +188,19 @@ def test_anonymous_requests(guarded: FakeMember) -> None:
         assert outcome(auth.check_txn, None, request) == errors.USER_EMPTY
 
 
-def test_own_user_and_own_role(guarded: FakeMember) -> None:
+def test_own_user_and_own_role(auth_member: FakeMember) -> None:
     """Users may read their own account and roles."""
-    check, user = guarded.auth.check_apply, guarded.info("u")
+    check, user = auth_member.auth.check_apply, auth_member.info("u")
     check(user, Tag.AUTH_USER_GET, rpc_pb2.AuthUserGetRequest(name="u"))
     check(user, Tag.AUTH_ROLE_GET, rpc_pb2.AuthRoleGetRequest(role="some"))
     empty = rpc_pb2.AuthUserGetRequest()
     assert outcome(check, None, Tag.AUTH_USER_GET, empty) == errors.USER_EMPTY
 
 
-def test_internal_proposals_are_not_checked(guarded: FakeMember) -> None:
-    """Alarms, lease checkpoints and cluster attributes come from members."""
+def test_internal_proposals_are_not_checked(auth_member: FakeMember) -> None:
+    """Alarms, lease checkpoints and cluster attributes skip permission checks."""
     for tag in (Tag.ALARM, Tag.LEASE_CHECKPOINT, Tag.CLUSTER_VERSION_SET):
-        guarded.auth.check_apply(None, tag, rpc_pb2.AlarmRequest())
+        auth_member.auth.check_apply(None, tag, rpc_pb2.AlarmRequest())
 
 
 def test_everything_passes_while_auth_is_off(member: FakeMember) -> None:
@@ -210,12 +218,14 @@ def test_everything_passes_while_auth_is_off(member: FakeMember) -> None:
         auth.check_apply(None, tag, request)
 
 
-def test_changes_take_effect_immediately(guarded: FakeMember) -> None:
-    """Grants and revocations affect the next check, including through a role."""
+def test_changes_take_effect_immediately(auth_member: FakeMember) -> None:
+    """Changes to a user's roles or their permissions apply to the very next check."""
 
     def can_read_after(tag: Tag, **fields: Any) -> bool:
-        apply(guarded, tag, **fields)
-        return not outcome(guarded.auth.check_range, guarded.info("u"), THEIRS, b"")
+        apply(auth_member, tag, **fields)
+        return not outcome(
+            auth_member.auth.check_range, auth_member.info("u"), THEIRS, b""
+        )
 
     read = Permission(permType=READ, key=THEIRS)
     assert not can_read_after(Tag.AUTH_ROLE_ADD, name="more")

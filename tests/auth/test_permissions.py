@@ -36,14 +36,14 @@ def test_coverage_matches_pointwise_check(
     """A range is covered iff every key in it lies in some granted range."""
     ranges = [granted_range(Permission(key=lo, range_end=hi)) for lo, hi in granted]
     spans = [span for span in ranges if span is not None]
-    wanted = request_range(key, end)
+    requested = request_range(key, end)
     points = [*POINTS, NEAR_INFINITY]
     naive = all(
         any(inside(point, *span) for span in spans)
         for point in points
-        if inside(point, *wanted)
+        if inside(point, *requested)
     )
-    assert RangeSet(spans).covers(*wanted) == naive, f"{spans} {wanted}"
+    assert RangeSet(spans).covers(*requested) == naive, f"{spans} {requested}"
     assert RangeSet(spans).covers_key(key) == RangeSet(spans).covers(key, key + b"\0")
 
 
@@ -57,14 +57,14 @@ def test_open_ended_request() -> None:
 
 
 def test_adjacent_ranges_merge() -> None:
-    """Adjacent grants cover a request that spans both; a one-key gap breaks that."""
+    """Adjacent grants cover a request that spans both, unless there is a gap."""
     assert RangeSet([(b"a", b"b"), (b"b", b"c")]).covers(b"a", b"c")
     assert not RangeSet([(b"a", b"b"), (b"b\0", b"c")]).covers(b"a", b"c")
     point = request_range(b"b", b"")
     assert RangeSet([(b"a", b"b"), point, (b"b\0", b"c")]).covers(b"a", b"c")
 
 
-def test_empty_request_needs_its_key() -> None:
+def test_empty_range_requires_start_key() -> None:
     """An empty range is checked as if it were just its start key."""
     assert request_range(b"c", b"a") == (b"c", b"c\0")
     assert request_range(b"c", b"c") == (b"c", b"c\0")
@@ -72,7 +72,7 @@ def test_empty_request_needs_its_key() -> None:
 
 
 def test_permission_types() -> None:
-    """READ, WRITE and READWRITE grant exactly the named access."""
+    """READ, WRITE and READWRITE grant only the corresponding access."""
     types = {b"r": "READ", b"w": "WRITE", b"x": "READWRITE"}
     granted = [Permission(permType=kind, key=key) for key, kind in types.items()]
     permissions = UserPermissions(False, granted)
@@ -81,7 +81,7 @@ def test_permission_types() -> None:
 
 
 def test_permission_validation() -> None:
-    """A permission needs a key, a known type and a range that is not empty."""
+    """A permission needs a key, a known type and a non-empty range."""
     assert is_grantable(Permission(key=b"a"))
     assert is_grantable(Permission(key=b"b", range_end=OPEN_END))
     assert is_grantable(Permission(key=b"a", range_end=b"b"))

@@ -1,4 +1,4 @@
-"""The Auth service: passwords, login during changes, stale members, limits."""
+"""The Auth service: passwords, concurrent changes, lagging members, limits."""
 
 from __future__ import annotations
 
@@ -52,11 +52,11 @@ def test_no_password_in_the_log(member: FakeMember) -> None:
     member.add_user("u", SECRET)
     root = member.enable_auth()
     change = rpc_pb2.AuthUserChangePasswordRequest(name="u", password=SECRET)
-    member.do("Auth/UserChangePassword", change, root)
+    member.must_call("Auth/UserChangePassword", change, root)
     member.log_in("u", SECRET)
     passwordless = rpc_pb2.AuthUserAddRequest(name="n", password=SECRET)
     passwordless.options.no_password = True
-    member.do("Auth/UserAdd", passwordless, root)
+    member.must_call("Auth/UserAdd", passwordless, root)
     assert len(member.proposals) >= 6
     assert all(SECRET.encode() not in entry.payload for entry in member.proposals)
     hashed = rpc_pb2.AuthUserAddRequest.FromString(member.proposals[0].payload)
@@ -67,9 +67,9 @@ def test_accepts_prehashed_password(member: FakeMember) -> None:
     """A client may send a hash; anything that is not a valid hash is rejected."""
     hashed = to_wire(hash_password(SECRET, 4))
     good = rpc_pb2.AuthUserAddRequest(name="u", hashedPassword=hashed)
-    member.do("Auth/UserAdd", good)
+    member.must_call("Auth/UserAdd", good)
     bad = rpc_pb2.AuthUserAddRequest(name="v", hashedPassword=to_wire(b"clear"))
-    assert member.rejection("Auth/UserAdd", bad) == errors.INVALID_AUTH_MGMT
+    assert member.try_call("Auth/UserAdd", bad) == errors.INVALID_AUTH_MGMT
     member.enable_auth()
     assert member.log_in("u", SECRET)
 
@@ -85,7 +85,7 @@ def test_empty_password_is_valid(member: FakeMember) -> None:
 def test_rejects_long_password(member: FakeMember) -> None:
     """bcrypt uses only 72 bytes, so longer passwords are rejected, not truncated."""
     request = rpc_pb2.AuthUserAddRequest(name="u", password="\u20ac" * 25)
-    assert member.rejection("Auth/UserAdd", request) == auth_api.PASSWORD_TOO_LONG
+    assert member.try_call("Auth/UserAdd", request) == auth_api.PASSWORD_TOO_LONG
     member.add_user("u", "x" * 72)
     member.enable_auth()
     assert member.log_in("u", "x" * 72)
@@ -113,7 +113,7 @@ def test_failed_logins(member: FakeMember, with_user: None) -> None:
 
 
 def test_unknown_user_still_hashes(member: FakeMember) -> None:
-    """Unknown users are verified too, so timing does not leak usernames."""
+    """Unknown users still trigger a hash, so timing does not leak usernames."""
     member.enable_auth()
     call = start_login(member, "nobody", SECRET)
     assert call.outcome is None
@@ -136,10 +136,10 @@ def test_password_changed_while_verifying(member: FakeMember, with_user: None) -
 
 def test_password_changed_while_proposing(member: FakeMember, with_user: None) -> None:
     """No token is issued if the password changes before the entry is applied."""
-    known = len(member.auth.tokens)  # type: ignore[arg-type]  # SimpleTokens
+    token_count = len(member.auth.tokens)  # type: ignore[arg-type]  # SimpleTokens
     member.before_propose = lambda: change_password(member, "u")
     assert try_login(member, "u", SECRET) == errors.AUTH_FAILED
-    assert len(member.auth.tokens) == known  # type: ignore[arg-type]  # as above
+    assert len(member.auth.tokens) == token_count  # type: ignore[arg-type]  # as above
 
 
 def test_other_changes_while_proposing(member: FakeMember, with_user: None) -> None:
@@ -168,7 +168,7 @@ def test_login_gives_up_after_max_attempts(member: FakeMember, with_user: None) 
 
 
 def test_hashing_is_serial_and_bounded(member: FakeMember, with_user: None) -> None:
-    """One hash runs at a time, a limited number are queued, the rest are rejected."""
+    """Hashes run one at a time, and logins are rejected once the queue is full."""
     calls = [start_login(member, "u", "wrong") for _ in range(HASHES_WAITING_MAX + 2)]
     assert len(member.waiting) == 1
     assert calls[-1].outcome == errors.TOO_MANY_REQUESTS
@@ -207,7 +207,7 @@ def test_lagging_member_does_not_reject(member: FakeMember) -> None:
 
 
 def test_new_token_on_lagging_member(member: FakeMember) -> None:
-    """A token that is not applied locally yet is looked up after a read barrier."""
+    """A token this member has not seen yet is looked up after a read barrier."""
     member.enable_auth()
     member.held_reads = []
     add = rpc_pb2.AuthRoleAddRequest(name="r")
@@ -216,7 +216,7 @@ def test_new_token_on_lagging_member(member: FakeMember) -> None:
     member.release_reads()
     assert isinstance(call.outcome, bytes)
     member.held_reads = []
-    rejection = member.rejection("Auth/RoleAdd", add, "malformed token")
+    rejection = member.try_call("Auth/RoleAdd", add, "malformed token")
     assert rejection == errors.INVALID_AUTH_TOKEN
 
 
@@ -224,7 +224,7 @@ def test_entry_includes_caller_identity(member: FakeMember, with_user: None) -> 
     """A change is proposed on behalf of the token's user and checked at apply time."""
     token = member.log_in("u", SECRET)
     add = rpc_pb2.AuthRoleAddRequest(name="r")
-    assert member.rejection("Auth/RoleAdd", add, token) == errors.PERMISSION_DENIED
+    assert member.try_call("Auth/RoleAdd", add, token) == errors.PERMISSION_DENIED
     assert member.proposals[-1].info == member.info("u")
 
 

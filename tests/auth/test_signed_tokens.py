@@ -100,7 +100,7 @@ def keys(tmp_path_factory: pytest.TempPathFactory) -> Path:
         "p384": lambda: ec.generate_private_key(ec.SECP384R1()),
         "ed25519": ed25519.Ed25519PrivateKey.generate,
     }
-    folder = tmp_path_factory.mktemp("keys")
+    directory = tmp_path_factory.mktemp("keys")
     pem, form = serialization.Encoding.PEM, serialization.PublicFormat
     for kind in make_key:
         for name in (kind, f"{kind}-2"):
@@ -109,17 +109,17 @@ def keys(tmp_path_factory: pytest.TempPathFactory) -> Path:
                 pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
             )
             public = key.public_key().public_bytes(pem, form.SubjectPublicKeyInfo)
-            (folder / f"{name}.key").write_bytes(private)
-            (folder / f"{name}.pub").write_bytes(public)
-    (folder / "secret.key").write_bytes(SECRET * 2)
-    return folder
+            (directory / f"{name}.key").write_bytes(private)
+            (directory / f"{name}.pub").write_bytes(public)
+    (directory / "secret.key").write_bytes(SECRET * 2)
+    return directory
 
 
 @pytest.mark.parametrize("method", METHODS)
 def test_methods_accept_only_matching_keys(
     keys: Path, method: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Key files must match, and must not allow signing with a public key."""
+    """Keys must match the method and each other, and a public key can never sign."""
     # Validating an RSA key is slow, so load each key only once.
     load = functools.cache(jwt.algorithms.load_pem_private_key)
     monkeypatch.setattr(jwt.algorithms, "load_pem_private_key", load)
@@ -138,8 +138,10 @@ def test_methods_accept_only_matching_keys(
         assert accepted == {("secret.key", public) for public in files}
         return
     pairs = {(f"{name}.key", f"{name}.pub") for name in (kind, f"{kind}-2")}
-    halves = {(key, None) for key, _ in pairs} | {(None, public) for _, public in pairs}
-    assert accepted == pairs | halves
+    single_keys = {(key, None) for key, _ in pairs} | {
+        (None, public) for _, public in pairs
+    }
+    assert accepted == pairs | single_keys
 
 
 @pytest.mark.parametrize(

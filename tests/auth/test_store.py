@@ -1,4 +1,4 @@
-"""Replicated changes: errors, rows, determinism, reload."""
+"""The auth state machine: errors, stored rows, determinism and reloading."""
 
 from __future__ import annotations
 
@@ -123,7 +123,7 @@ def test_deleting_role_revokes_it_from_users(member: FakeMember) -> None:
     member.add_role("r")
     member.add_role("s")
     member.add_user("u", "p", "s", "r")
-    member.do("Auth/RoleDelete", rpc_pb2.AuthRoleDeleteRequest(role="r"))
+    member.must_call("Auth/RoleDelete", rpc_pb2.AuthRoleDeleteRequest(role="r"))
     request = rpc_pb2.AuthUserGetRequest(name="u")
     response = member.call("Auth/UserGet", request, rpc_pb2.AuthUserGetResponse)
     assert list(response.roles) == ["s"]
@@ -139,12 +139,12 @@ def test_passwordless_user_stays_passwordless(member: FakeMember) -> None:
     """Changing a passwordless user's password does not set one."""
     options = UserAddOptions(no_password=True)
     request = rpc_pb2.AuthUserAddRequest(name="n", options=options)
-    member.do("Auth/UserAdd", request)
+    member.must_call("Auth/UserAdd", request)
     change = rpc_pb2.AuthUserChangePasswordRequest(name="n", password="x")
-    member.do("Auth/UserChangePassword", change)
+    member.must_call("Auth/UserChangePassword", change)
     member.enable_auth()
     log_in = rpc_pb2.AuthenticateRequest(name="n", password="x")
-    assert member.rejection("Auth/Authenticate", log_in) == errors.NO_PASSWORD_USER
+    assert member.try_call("Auth/Authenticate", log_in) == errors.NO_PASSWORD_USER
 
 
 def test_reload_preserves_state(member: FakeMember) -> None:
@@ -163,7 +163,7 @@ def test_reload_preserves_state(member: FakeMember) -> None:
 def test_auth_stays_disabled_after_reload(member: FakeMember) -> None:
     """Disabling auth survives a reload."""
     root = member.enable_auth()
-    member.do("Auth/AuthDisable", rpc_pb2.AuthDisableRequest(), root)
+    member.must_call("Auth/AuthDisable", rpc_pb2.AuthDisableRequest(), root)
     member.auth.reload()
     assert not member.auth.enabled
 
@@ -173,7 +173,9 @@ def test_deleted_user_has_no_permissions(member: FakeMember) -> None:
     member.add_user("other", "p", "root")
     root = member.enable_auth()
     member.auth.check_admin(member.info("other"))
-    member.do("Auth/UserDelete", rpc_pb2.AuthUserDeleteRequest(name="other"), root)
+    member.must_call(
+        "Auth/UserDelete", rpc_pb2.AuthUserDeleteRequest(name="other"), root
+    )
     error = outcome(member.auth.check_admin, member.info("other"))
     assert error == errors.USER_NOT_FOUND
 
@@ -188,7 +190,7 @@ def install_snapshot(member: FakeMember, source: FakeMember) -> None:
 
 
 def test_snapshot_invalidates_tokens(member: FakeMember) -> None:
-    """It invalidates the tokens of changed and deleted users, or all if auth is off."""
+    """A snapshot revokes modified users' tokens, or all tokens if it disables auth."""
     names, authenticate = ("same", "changed", "deleted"), member.auth.authenticate
     for name in names:
         member.add_user(name, name)

@@ -26,7 +26,7 @@ def owner(tokens: SimpleTokens, token: str) -> str | None:
 
 
 def test_format(member: FakeMember) -> None:
-    """A token is 16 letters, a dot, and the index just before its entry."""
+    """A token is 16 letters, a dot, and the index of the preceding log entry."""
     member.enable_auth()
     first = member.log_in("root", "rp")
     second = member.log_in("root", "rp")
@@ -100,7 +100,7 @@ def test_token_overrides_authorization() -> None:
 
 
 def test_unknown_and_missing_tokens(member: FakeMember) -> None:
-    """An unknown token is an error; without a token or auth, a client is anonymous."""
+    """Unknown tokens are rejected if auth is on; a missing token means anonymous."""
     assert member.auth.authenticate({"token": "x"}) is None
     member.enable_auth()
     assert member.auth.authenticate({}) is None
@@ -132,13 +132,13 @@ def test_token_invalidation(member: FakeMember) -> None:
     root = member.enable_auth()
     tokens = {name: member.log_in(name, "p") for name in ("a", "b", "c")}
     change = rpc_pb2.AuthUserChangePasswordRequest(name="a", password="q")
-    member.do("Auth/UserChangePassword", change, root)
-    member.do("Auth/UserDelete", rpc_pb2.AuthUserDeleteRequest(name="b"), root)
+    member.must_call("Auth/UserChangePassword", change, root)
+    member.must_call("Auth/UserDelete", rpc_pb2.AuthUserDeleteRequest(name="b"), root)
     provider = member.auth.tokens
     known = [name for name in tokens if provider.find(tokens[name], 1) is not None]
     assert known == ["c"]
-    member.do("Auth/AuthDisable", rpc_pb2.AuthDisableRequest(), root)
-    member.do("Auth/AuthEnable", rpc_pb2.AuthEnableRequest())
+    member.must_call("Auth/AuthDisable", rpc_pb2.AuthDisableRequest(), root)
+    member.must_call("Auth/AuthEnable", rpc_pb2.AuthEnableRequest())
     assert provider.find(tokens["c"], 1) is None
 
 

@@ -1,1 +1,1 @@
-"""Requests that no well-behaved client sends, against a real server process."""
+"""Fuzz tests that send unusual and malformed requests to a real server."""

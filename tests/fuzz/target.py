@@ -31,7 +31,7 @@ ELECTION_TIMEOUT_MS = 50_000
 TTL_MIN_S = 10**6
 """Long enough that no lease expires between two state checks."""
 
-CLEAN_EVERY = 60
+CLEANUP_INTERVAL = 60
 """Number of calls between cleanups."""
 
 OPTIONS = (
@@ -236,7 +236,7 @@ class Target:
 
     def clean(self) -> None:
         """Periodically clear alarms, leases and keys, to keep later calls varied."""
-        if self.calls % CLEAN_EVERY:
+        if self.calls % CLEANUP_INTERVAL:
             return
         self.disarm()
         for lease in self.must_call("LeaseLeases").leases:
@@ -284,11 +284,11 @@ class Target:
 
 
 @contextmanager
-def start_target(folder: Path) -> Iterator[Target]:
+def start_target(directory: Path) -> Iterator[Target]:
     """Start a fresh LMDB server and yield its target."""
     with start_server(
         "lmdb",
-        folder / "data",
+        directory / "data",
         election_timeout=ELECTION_TIMEOUT_MS,
         heartbeat_interval=1000,
         bcrypt_cost=4,

@@ -50,7 +50,7 @@ def padded(raw: bytes, size: int) -> bytes:
 
 @pytest.mark.parametrize("name", WRITES)
 def test_write_over_the_request_limit(target: Target, name: str) -> None:
-    """A write that fits in a message but not in the log is rejected as too large."""
+    """A write within the transport limit but over the request limit is rejected."""
     before = target.state()
     for size in (REQUEST_BYTES + 100, MESSAGE_BYTES_MAX):
         outcome = target.call(METHODS[name], padded(WRITES[name], size))

@@ -35,7 +35,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(3000)]
 
 BACKENDS = {"a": "lmdb", "b": "rocksdb", "c": "memory"}
 ROUNDS, ROUNDS_LONG = 2, 100
-BATCHES, BATCH = 70, 15
+BATCHES, BATCH_SIZE = 70, 15
 """About a thousand requests per round."""
 RESTART_EVERY = 10
 REQUEST_BYTES_MAX = 3 << 20
@@ -53,7 +53,7 @@ class ClusterFuzzer:
 
     def __init__(self, path: Path, seed: int) -> None:
         self.random = Random(seed)
-        self.requests = RequestGenerator(self.random, valid_share=0.75)
+        self.requests = RequestGenerator(self.random, valid_fraction=0.75)
         self.cluster = VirtualCluster(
             path,
             backends=BACKENDS,
@@ -89,7 +89,7 @@ class ClusterFuzzer:
 
     def fuzz(self) -> None:
         """Send a batch of concurrent requests, spread over all members."""
-        calls = [self._call() for _ in range(BATCH)]
+        calls = [self._call() for _ in range(BATCH_SIZE)]
         self.cluster.settle()
         for _ in range(200):
             if all(
@@ -104,7 +104,7 @@ class ClusterFuzzer:
             assert call.outcome is not None, "a call got no response"
             failed = isinstance(call.outcome, ApiError)
             assert "report this" not in str(call.outcome), call.outcome
-            self.outcomes["rejected" if failed else "done"] += 1
+            self.outcomes["rejected" if failed else "succeeded"] += 1
 
     def _call(self) -> DirectCall | DirectStream:
         random = self.random
@@ -190,7 +190,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 
 def test_members_stay_consistent(tmp_path: Path, seed: int) -> None:
-    """After any requests, all members have the same data and can restart."""
+    """Whatever requests they receive, members stay consistent and can restart."""
     sys.stdout.write(f"replay with {SEED_VARIABLE}={seed}\n")
     fuzzer = ClusterFuzzer(tmp_path, seed)
     for number in range(1, BATCHES + 1):
@@ -201,4 +201,4 @@ def test_members_stay_consistent(tmp_path: Path, seed: int) -> None:
             fuzzer.check()
     fuzzer.cluster.close()
     outcomes = fuzzer.outcomes
-    assert min(outcomes["done"], outcomes["rejected"]) > outcomes.total() // 10
+    assert min(outcomes["succeeded"], outcomes["rejected"]) > outcomes.total() // 10

@@ -18,22 +18,24 @@ from tests.fuzz.wire import RequestGenerator, length_field, number_field
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(3000)]
 
 KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
-LAST_ID = 987_654_321
+SENTINEL_ID = 987_654_321
 
 
 def check_failure(error: Any, kind: type[Any], sent: Sequence[bytes]) -> None:
-    """Assert that a stream failed as malformed only if a request really was."""
+    """Assert that a "malformed" error is reported iff a request was invalid."""
     assert error.code() not in FORBIDDEN_CODES, (sent, error)
-    broken = not all(parses(kind, raw) for raw in sent)
-    assert broken == error.details().startswith(MALFORMED), (sent, error)
+    malformed = not all(parses(kind, raw) for raw in sent)
+    assert malformed == error.details().startswith(MALFORMED), (sent, error)
 
 
 def test_watch(shared_target: Target, long_run: bool) -> None:
-    """Only a malformed request ends a watch stream, and none changes the store."""
+    """Watch requests never modify the store, and only malformed ones end the stream."""
     for index, key in enumerate([b"a", b"b", b"c"] * 10):
         shared_target.must_call("Put", key=key, value=bytes([index]))
     before = shared_target.state()
-    last = rpc.WatchCreateRequest(key=b"zz", watch_id=LAST_ID, start_revision=10**12)
+    last = rpc.WatchCreateRequest(
+        key=b"zz", watch_id=SENTINEL_ID, start_revision=10**12
+    )
     marker = rpc.WatchRequest(create_request=last).SerializeToString()
 
     def body(random: Random) -> None:
@@ -41,7 +43,7 @@ def test_watch(shared_target: Target, long_run: bool) -> None:
         try:
             with shared_target.stream(WATCH, *sent, marker) as call:
                 responses = map(rpc.WatchResponse.FromString, call)
-                assert any(r.created and r.watch_id == LAST_ID for r in responses)
+                assert any(r.created and r.watch_id == SENTINEL_ID for r in responses)
             assert all(parses(rpc.WatchRequest, raw) for raw in sent), sent
         except grpc.RpcError as error:
             check_failure(error, rpc.WatchRequest, sent)

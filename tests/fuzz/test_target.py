@@ -40,7 +40,7 @@ def target(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Target]:
 
 
 def test_side_effect_of_a_rejected_request_is_detected(target: Target) -> None:
-    """A request that fails but changes the state fails the check."""
+    """The target detects a rejected request that changed the state."""
     liar = LyingTarget(target.server)
     with pytest.raises(AssertionError, match="key not found"):
         liar.fuzz(PUT, VALID)
@@ -68,6 +68,6 @@ def test_bad_outcomes_are_detected(
         target.check(PUT, raw, outcome)
 
 
-def test_all_methods_are_known() -> None:
+def test_all_methods_are_covered() -> None:
     """Every single-request method is fuzzed."""
     assert len(methods()) == len(METHODS) == 42

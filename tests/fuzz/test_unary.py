@@ -28,7 +28,7 @@ def random_call(random: Random, *services: str) -> tuple[Rpc, bytes]:
 
 
 def test_key_value(target: Target, long_run: bool) -> None:
-    """KV requests never crash, and rejected ones have no effect, even under alarms."""
+    """KV requests never crash the server, and have no effect when rejected."""
 
     def body(random: Random) -> None:
         call = random_call(random, "KV")
@@ -57,7 +57,7 @@ def test_deep_transactions(shared_target: Target, long_run: bool) -> None:
 
 
 def test_lease_maintenance_and_cluster(target: Target, long_run: bool) -> None:
-    """No lease, maintenance, cluster or health request crashes or fails halfway."""
+    """These requests never crash the server, and have no effect when rejected."""
 
     def body(random: Random) -> None:
         method, raw = random_call(random, "Lease", "Maintenance", "Cluster", "Health")
@@ -72,8 +72,8 @@ def test_lease_maintenance_and_cluster(target: Target, long_run: bool) -> None:
 
 
 def test_auth(target: Target, long_run: bool) -> None:
-    """No request by any user crashes or fails halfway, with auth on or off."""
-    # No generated request names this user, so we cannot lock ourselves out.
+    """No user can crash the server or cause a partial update, with auth on or off."""
+    # No generated request refers to this user, so we cannot lock ourselves out.
     target.must_call("UserAdd", name=ADMIN, password=PASSWORD)
     user_token, was_enabled = "", False
 

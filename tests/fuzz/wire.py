@@ -15,10 +15,10 @@ from revstore.state.apply.requests import TXN_DEPTH_MAX
 
 # The pools are small, so that requests collide.
 VALID_KEYS = (b"a", b"b", b"c", b"ab", b"abc", b"\0", b"a\0b", b"z")
-VALID_TEXTS = (b"root", b"u", b"r", b"secret", b"p", b"3.5.0", b"http://127.0.0.1:1")
+VALID_STRINGS = (b"root", b"u", b"r", b"secret", b"p", b"3.5.0", b"http://127.0.0.1:1")
 VALID_NUMBERS = (0, 0, 0, 1, 1, 2, 3, 5, 7, 50, 777)
 KEYS = (b"a", b"b", b"c", b"ab", b"\0", b"\xff", b"a\0", b"", b"k" * 300, b"v" * 30_000)
-TEXTS = (
+STRINGS = (
     *(b"root", b"u", b"r", b"secret", b"3.5.0", b"3.6.0", b"x.y", b"", b"\0"),
     *(b"http://127.0.0.1:2380", b"http://127.0.0.1:1", b"ftp://x", b"http://[::"),
     *(b"\xff\xfe", b"\xed\xa0\x80", b"\xc3", "\u00e9".encode(), b"x" * 5000),
@@ -56,15 +56,15 @@ def put_txn(key: bytes, branch: int = 2) -> bytes:
 @dataclass
 class RequestGenerator:
     random: Random
-    valid_share: float = 0.5
+    valid_fraction: float = 0.5
 
     def request(self, kind: Any) -> bytes:
-        """Return bytes to send in place of a message with the given descriptor."""
+        """Generate a possibly malformed request for the given message descriptor."""
         if kind.name == "TxnRequest" and self._chance(0.2):
             return self._large_txn()
         if kind.name == "PutRequest" and self._chance(0.002):
             return length_field(1, self.random.choice(HUGE_KEYS))
-        valid = self._chance(self.valid_share)
+        valid = self._chance(self.valid_fraction)
         raw = self.message(kind, valid)
         if valid or not self._chance(0.25):
             return raw
@@ -106,8 +106,8 @@ class RequestGenerator:
         if field.type in (field.TYPE_BYTES, field.TYPE_STRING):
             if not valid and self._chance(0.25):
                 return length_field(number, self._noise(40))
-            keys, texts = (VALID_KEYS, VALID_TEXTS) if valid else (KEYS, TEXTS)
-            pool = keys if field.type == field.TYPE_BYTES else texts
+            keys, strings = (VALID_KEYS, VALID_STRINGS) if valid else (KEYS, STRINGS)
+            pool = keys if field.type == field.TYPE_BYTES else strings
             return length_field(number, random.choice(pool))
         value = self._number(field, valid)
         if self._chance(0.02):

@@ -47,8 +47,8 @@ def test_unary_call_is_one_event(wire: ServerWire) -> None:
     assert "grpc-timeout" not in event.head.metadata
 
 
-def test_equal_heads_are_shared(wire: ServerWire) -> None:
-    """Calls that differ only in their deadline share one parsed head."""
+def test_identical_headers_are_parsed_once(wire: ServerWire) -> None:
+    """Calls that differ only in their deadline share their parsed headers."""
     heads = []
     for timeout in ("4999870u", "4999871u", "12m"):
         _, sent = wire.call(UNARY, b"x", ("grpc-timeout", timeout))
@@ -96,12 +96,12 @@ def test_empty_message(wire: ServerWire) -> None:
     assert wire.response(stream_id)[1] == message(b"")
 
 
-@pytest.mark.parametrize("late", [False, True])
-def test_fragmented_message(wire: ServerWire, late: bool) -> None:
+@pytest.mark.parametrize("separate_end", [False, True])
+def test_fragmented_message(wire: ServerWire, separate_end: bool) -> None:
     """A message may span many frames, and END_STREAM may arrive separately."""
     stream_id = wire.start(UNARY)
     body = bytes(range(256)) * 300
-    *parts, last = split(message(body), 10_000) + ([b""] if late else [])
+    *parts, last = split(message(body), 10_000) + ([b""] if separate_end else [])
     for part in parts:
         assert wire.feed(data(stream_id, part)) == []
     assert wire.expect(Request, data(stream_id, last, END)).message == body
@@ -109,7 +109,7 @@ def test_fragmented_message(wire: ServerWire, late: bool) -> None:
     assert wire.response(stream_id)[1] == message(b"ok")
 
 
-def test_heads_before_messages(wire: ServerWire) -> None:
+def test_interleaved_headers_and_data(wire: ServerWire) -> None:
     """Interleaved HEADERS and DATA still produce one event per call."""
     calls = [(1, b"a"), (3, b"b"), (5, b"c"), (7, b"d")]
     heads = [wire.head(stream_id, call_fields()) for stream_id, _ in calls]
@@ -249,7 +249,7 @@ def test_unary_call_requires_one_message(content: bytes, text: str) -> None:
 
 @pytest.mark.parametrize("path", [UNARY, STREAM])
 def test_oversized_message(path: str) -> None:
-    """An oversized message is rejected by its length prefix, with gRPC's error."""
+    """An oversized message is rejected as soon as its length prefix arrives."""
     wire = ServerWire(message_bytes_max=100)
     stream_id = wire.next_id()
     head = wire.head(stream_id, call_fields(path))
@@ -307,12 +307,12 @@ def test_blocked_stream_becomes_writable() -> None:
     """``send`` returns the queue size; ``Writable`` fires once when it drains."""
     wire = ServerWire(stream_high_bytes=100_000, stream_low_bytes=50_000)
     stream_id = wire.start(STREAM)
-    waiting = 0
-    while waiting < 100_000:
-        waiting = wire.connection.send(stream_id, bytes(10_000))
-        assert waiting >= 0
+    queued = 0
+    while queued < 100_000:
+        queued = wire.connection.send(stream_id, bytes(10_000))
+        assert queued >= 0
     assert (
-        wire.connection.queue_size(stream_id) == waiting == wire.connection.queued_bytes
+        wire.connection.queue_size(stream_id) == queued == wire.connection.queued_bytes
     )
     wire.output()
     more = window(0, 10_005) + window(stream_id, 10_005)

@@ -79,7 +79,7 @@ def test_request_frames(wire: ClientWire) -> None:
 
 
 def test_response_events(wire: ClientWire) -> None:
-    """A successful response produces a start, a message and an end with status 0."""
+    """A successful response produces start, message and end events, with status 0."""
     for body in (b"one", b"two", b""):
         stream_id = wire.connection.call(UNARY, b"x")
         events = wire.feed(_response(wire, stream_id, body))
@@ -119,7 +119,7 @@ def test_large_messages_wait_for_credit(wire: ClientWire) -> None:
     ("fields", "code", "text"),
     [
         ([*HEAD, ("grpc-status", "5"), ("grpc-message", "%C3%B6%20")], 5, "\u00f6 "),
-        ([*HEAD, ("grpc-status", "zwei")], 2, ""),
+        ([*HEAD, ("grpc-status", "two")], 2, ""),
         (HEAD, 2, "the server sent no grpc-status"),
         ([(":status", "503")], 14, None),
         ([(":status", "404")], 12, None),
@@ -209,7 +209,7 @@ def test_max_concurrent_streams(wire: ClientWire) -> None:
 
 
 def test_connection_lost(wire: ClientWire) -> None:
-    """Every open call ends with UNAVAILABLE, once."""
+    """Every open call fails exactly once, with UNAVAILABLE."""
     stream_ids = {wire.connection.call(STREAM) for _ in range(3)}
     events = wire.connection.connection_lost("broken pipe")
     assert {e.stream_id for e in select(CallEnded, events)} == stream_ids
@@ -272,7 +272,7 @@ def test_response_without_trailers(wire: ClientWire) -> None:
     assert _end(wire.feed(sent)).code == 13
 
 
-def test_informational_heads(wire: ClientWire) -> None:
+def test_informational_responses(wire: ClientWire) -> None:
     """1xx headers before the final response are skipped (8.1)."""
     stream_id = wire.connection.call(UNARY, b"x")
     assert wire.feed(wire.head(stream_id, [(":status", "103"), ("link", "x")])) == []
@@ -385,7 +385,7 @@ def test_fragment_that_looks_like_a_message(wire: ClientWire) -> None:
 
 
 @pytest.mark.parametrize("whole", [False, True])
-def test_credit_is_renewed(whole: bool) -> None:
+def test_credit_is_replenished(whole: bool) -> None:
     """A server that keeps sending never runs out of credit."""
     wire = ClientWire(stream_window_bytes=20_000, connection_window_bytes=65_536)
     stream_id = wire.connection.call(STREAM, b"x")

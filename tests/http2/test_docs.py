@@ -29,7 +29,7 @@ def test_documented_limits() -> None:
 
 def test_all_modules_are_documented() -> None:
     """The file table lists every module in the package."""
-    folder = Path(revstore_http2.__file__).parent
-    modules = {path.name for path in folder.glob("*.py")} - {"__init__.py"}
+    directory = Path(revstore_http2.__file__).parent
+    modules = {path.name for path in directory.glob("*.py")} - {"__init__.py"}
     documented = set(re.findall(r"`([a-z0-9_]+\.py)`", TEXT))
     assert modules == documented

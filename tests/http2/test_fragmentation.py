@@ -91,8 +91,8 @@ def test_split_at_every_byte(seed: int) -> None:
     """Splitting the input in two at any position gives the same result."""
     sent = b"".join(client_traffic(seed, 5))
     expected = _serve([sent])
-    for cut in range(1, len(sent)):
-        assert _serve([sent[:cut], sent[cut:]]) == expected, f"cut at {cut}"
+    for offset in range(1, len(sent)):
+        assert _serve([sent[:offset], sent[offset:]]) == expected, f"split at {offset}"
 
 
 @pytest.mark.slow
@@ -132,8 +132,10 @@ def test_split_responses_at_every_byte() -> None:
     sent = b"".join(pieces)
     expected = _client_events([sent])
     assert len(expected) == 12
-    for cut in range(1, len(sent)):
-        assert _client_events([sent[:cut], sent[cut:]]) == expected, f"cut at {cut}"
+    for offset in range(1, len(sent)):
+        assert _client_events([sent[:offset], sent[offset:]]) == expected, (
+            f"split at {offset}"
+        )
 
 
 def test_stream_end_is_reported_once() -> None:

@@ -149,7 +149,7 @@ class EventChecker:
         return active
 
     def end(self, stream_id: int) -> None:
-        """Mark the stream as ended for the shell."""
+        """Record that the shell is done with the stream."""
         self.open.discard(stream_id)
         self.ended.add(stream_id)
 
@@ -246,9 +246,9 @@ def _check_retry_safety(out: bytes, started: set[int]) -> None:
         if f.kind == FrameType.RST_STREAM and f.stream_id in started:
             assert f.code not in (ErrorCode.CANCEL, ErrorCode.REFUSED_STREAM)
         elif f.kind == FrameType.GOAWAY:
-            announced = f.number
-            assert max(started, default=0) <= announced <= last_stream
-            last_stream = announced
+            last_id = f.number
+            assert max(started, default=0) <= last_id <= last_stream
+            last_stream = last_id
 
 
 def _check_well_formed(out: bytes) -> None:
@@ -277,7 +277,7 @@ def test_server_with_random_bytes(noise: bytes, size: int) -> None:
 @settings(max_examples=100)
 @given(st.integers(0, 2**32))
 def test_client_with_mutated_traffic(seed: int) -> None:
-    """The client keeps the same invariants, and every call ends."""
+    """The client maintains its invariants, and every call ends."""
     random = Random(seed)
     client = ClientConnection("h:1", SMALL, now=0.0)
     encoder = hpack.Encoder()
@@ -292,7 +292,7 @@ def test_client_with_mutated_traffic(seed: int) -> None:
             pieces.append(frame(1, 5, stream_id, encoder.encode(end)))
         else:
             pieces.append(random.choice((rst(stream_id), window(stream_id, 5), ping())))
-    # ``mutate`` spares the first piece, so pad the list to expose all of ours.
+    # ``mutate`` never changes the first piece, so prepend an empty one.
     sent = b"".join(mutate([b"", *pieces], random))
     position = 0
     while position < len(sent) and not client.closed:

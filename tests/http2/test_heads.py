@@ -94,7 +94,7 @@ def test_grpc_content_types(wire: ServerWire, kind: str) -> None:
 
 
 def test_metadata(wire: ServerWire) -> None:
-    """Text and binary metadata arrive; the mapping keeps a name's first value."""
+    """All metadata is delivered; the mapping has each key's first value."""
     tokens, agent = [("token", "one"), ("token", "two")], ("user-agent", "etcdctl")
     _, sent = wire.call(UNARY, b"x", *tokens, ("raw-bin", "AAEC,/w=="), agent)
     event = wire.expect(Request, sent)
@@ -123,7 +123,7 @@ def test_timeout_parsing(value: bytes, seconds: float) -> None:
 
 
 def test_malformed_timeouts() -> None:
-    """Any other timeout decodes to -1."""
+    """A malformed timeout decodes to -1."""
     too_long = b"123456789n"
     for value in (b"", b"S", b"1", b"1s", b"-1S", b"+1S", b"1_0S", b" 1S", too_long):
         assert decode_timeout(value) == -1, value
@@ -149,7 +149,7 @@ def test_percent_encoding_round_trip(text: str) -> None:
 
 @given(st.binary())
 def test_percent_decode_never_fails(value: bytes) -> None:
-    """Any bytes can be decoded as a grpc-message."""
+    """Any byte string can be decoded as a grpc-message."""
     percent_decode(value)
 
 
@@ -217,6 +217,6 @@ def test_plain_http_with_a_body() -> None:
     ],
 )
 def test_invalid_limits(change: dict[str, int]) -> None:
-    """A limit that conflicts with another or with the RFC is named in the error."""
+    """An invalid limit raises an error that names the offending field."""
     with pytest.raises(ConfigError, match=next(iter(change))):
         Limits(**change)  # type: ignore[arg-type]  # all are numbers

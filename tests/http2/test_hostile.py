@@ -45,7 +45,7 @@ def test_rapid_reset() -> None:
 
 
 def test_reset_budget_refills() -> None:
-    """Time and completed calls refill the budget, so normal clients are safe."""
+    """The budget refills over time and as calls complete, so normal use is allowed."""
     wire = ServerWire(resets_burst=5, resets_per_s=1)
     for index in range(200):
         stream_id = wire.request()
@@ -60,7 +60,7 @@ def test_reset_budget_refills() -> None:
     assert not wire.connection.closed
 
 
-def test_provoked_resets() -> None:
+def test_stream_error_flood() -> None:
     """Stream errors that make the server send RST_STREAM are rate-limited too."""
     wire = ServerWire(errors_burst=20, errors_per_s=1)
     events = []
@@ -82,7 +82,7 @@ def test_continuation_flood(part: bytes) -> None:
 
 
 def test_header_bomb() -> None:
-    """A small block that repeats a large field is rejected by its decoded size."""
+    """A small block that repeats a large field is rejected for its decoded size."""
     wire = ServerWire(header_list_bytes_max=16_384)
     large = ("x", "y" * 3000)
     wire.feed(wire.head(wire.next_id(), call_fields(STREAM, large)))
@@ -303,7 +303,7 @@ def test_unfinished_messages_are_bounded() -> None:
     assert list(wire.credit()) == [stream_id]
 
 
-def test_credit_is_renewed() -> None:
+def test_credit_is_replenished() -> None:
     """A long-lived stream never exhausts the stream or connection window."""
     wire = ServerWire(stream_window_bytes=20_000, connection_window_bytes=65_536)
     stream_id = wire.start(STREAM)
@@ -312,9 +312,9 @@ def test_credit_is_renewed() -> None:
     for size in [7_000, 1, 16_000, 12_000, 0, 50_000] * 20:
         body = message(bytes(size))
         while body:
-            room = min(16_384, credit[0], credit[stream_id])
-            assert room > 0, "the sender is stuck"
-            part, body = body[:room], body[room:]
+            available = min(16_384, credit[0], credit[stream_id])
+            assert available > 0, "the sender is stuck"
+            part, body = body[:available], body[available:]
             events = wire.feed(data(stream_id, part))
             received += sum(isinstance(event, MessageReceived) for event in events)
             credit[0] -= len(part)
@@ -323,8 +323,8 @@ def test_credit_is_renewed() -> None:
     assert received == 120
 
 
-@pytest.mark.parametrize("late", [False, True])
-def test_credit_is_renewed_on_fast_path(late: bool) -> None:
+@pytest.mark.parametrize("separate_reads", [False, True])
+def test_credit_is_replenished_on_fast_path(separate_reads: bool) -> None:
     """Unary calls consume connection credit and get it back."""
     wire = ServerWire(connection_window_bytes=65_536)
     credit = 65_536
@@ -332,7 +332,7 @@ def test_credit_is_renewed_on_fast_path(late: bool) -> None:
         stream_id = wire.next_id()
         head, body = wire.head(stream_id, call_fields()), message(bytes(1000))
         assert credit >= len(body), "the sender is stuck"
-        if late:
+        if separate_reads:
             wire.feed(head)
             wire.feed(data(stream_id, body, END))
         else:
@@ -368,20 +368,20 @@ def test_slow_preface() -> None:
     assert wire.connection.closed
 
 
-@pytest.mark.parametrize("cut", [3, 12])
-def test_slow_frames(cut: int) -> None:
+@pytest.mark.parametrize("offset", [3, 12])
+def test_slow_frames(offset: int) -> None:
     """An incomplete frame times out; the timer restarts for each frame."""
     wire = ServerWire(frame_timeout_s=30)
     stream_id = wire.start(STREAM)
     sent = data(stream_id, message(b"abc"))
     for _ in range(3):
-        wire.feed(sent[:cut])
+        wire.feed(sent[:offset])
         assert wire.tick(wire.now + 29) == []
-        wire.feed(sent[cut:])
-    wire.feed(sent[:cut])
+        wire.feed(sent[offset:])
+    wire.feed(sent[:offset])
     start = wire.now
     wire.now += 29
-    wire.feed(sent[cut : cut + 1])
+    wire.feed(sent[offset : offset + 1])
     (_, event) = wire.tick(start + 30)
     assert isinstance(event, ConnectionFailed)
     assert wire.goaway().code == ErrorCode.ENHANCE_YOUR_CALM

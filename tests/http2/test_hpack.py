@@ -55,10 +55,10 @@ def compare_decoders(blocks: list[bytes]) -> None:
 
     We are stricter about integer and list sizes, the library about table size updates.
     """
-    ours, theirs = Decoder(), hpack.Decoder()
+    ours, reference = Decoder(), hpack.Decoder()
     with suppress(HpackError, hpack.HPACKError):
         for block in blocks:
-            actual, expected = decode(ours, block), reference_decode(theirs, block)
+            actual, expected = decode(ours, block), reference_decode(reference, block)
             assert actual == expected or not at_most_one_deadline(expected)
 
 
@@ -93,9 +93,9 @@ RFC_EXAMPLES = {
 @pytest.mark.parametrize("section", RFC_EXAMPLES)
 def test_rfc_examples(section: str) -> None:
     """The RFC 7541 examples decode the same way as in the library."""
-    ours, theirs = Decoder(), hpack.Decoder()
+    ours, reference = Decoder(), hpack.Decoder()
     for block in map(bytes.fromhex, RFC_EXAMPLES[section]):
-        assert decode(ours, block) == reference_decode(theirs, block)
+        assert decode(ours, block) == reference_decode(reference, block)
 
 
 def test_every_huffman_symbol() -> None:
@@ -123,11 +123,11 @@ def test_decodes_library_output(lists: list[Fields], data: st.DataObject) -> Non
 def test_plain_blocks_are_stateless(pairs: Fields) -> None:
     """A plain block neither depends on nor modifies the dynamic table."""
     block = encode_plain(pairs)
-    theirs, ours = hpack.Decoder(), Decoder()
+    reference, ours = hpack.Decoder(), Decoder()
     for _ in range(2):
-        assert reference_decode(theirs, block) == pairs
+        assert reference_decode(reference, block) == pairs
         assert decode(ours, block) == pairs
-    assert not theirs.header_table.dynamic_entries
+    assert not reference.header_table.dynamic_entries
     assert not ours._entries
 
 
@@ -140,7 +140,7 @@ def test_plain_blocks_are_stateless(pairs: Fields) -> None:
 def test_mutated_blocks(
     pairs: Fields, garbage: list[bytes], data: st.DataObject
 ) -> None:
-    """A mutated block decodes as in the library or raises ``HpackError``."""
+    """On a mutated block, we either agree with the library or raise ``HpackError``."""
     encoder = hpack.Encoder()
     blocks = [encoder.encode(pairs), encoder.encode(pairs)]
     for extra in garbage:
@@ -160,11 +160,11 @@ def test_random_bytes(block: bytes) -> None:
         decoder.decode(block)
 
 
-BAD = {
+MALFORMED_BLOCKS = {
     "index 0": "80",
     "index past the table": "be",
     "long index past the table": "ff00",
-    "integer that never ends": "ffffffffffffffffffff01",
+    "overlong integer": "ffffffffffffffffffff01",
     "name index past the table": "7e0161",
     "truncated string": "00036162",
     "truncated length": "00",
@@ -178,7 +178,7 @@ BAD = {
 }
 
 
-@pytest.mark.parametrize("text", BAD.values(), ids=BAD.keys())
+@pytest.mark.parametrize("text", MALFORMED_BLOCKS.values(), ids=MALFORMED_BLOCKS.keys())
 def test_malformed_blocks(text: str) -> None:
     """Malformed blocks are rejected (RFC 7541, sections 2.3.3, 4.2, 5, 6)."""
     with pytest.raises(HpackError):
@@ -269,16 +269,16 @@ def test_calls_with_deadlines(
     calls: list[tuple[tuple[Fields, Fields], bytes]],
     data: st.DataObject,
 ) -> None:
-    """A series of calls matches the library, even if the last block is corrupt."""
-    encoder, ours, theirs = hpack.Encoder(), Decoder(), hpack.Decoder()
+    """We agree with the library on a series of calls, even if the last is corrupt."""
+    encoder, ours, reference = hpack.Encoder(), Decoder(), hpack.Decoder()
     encoder.header_table_size = table_size
     blocks = []
     for (before, after), timeout in calls:
         pairs = [*before, (b"grpc-timeout", timeout), *after]
         block = encoder.encode(pairs)
         blocks.append(block)
-        assert decode(ours, block) == reference_decode(theirs, block) == pairs
-        assert len(ours._entries) == len(theirs.header_table.dynamic_entries)
+        assert decode(ours, block) == reference_decode(reference, block) == pairs
+        assert len(ours._entries) == len(reference.header_table.dynamic_entries)
     mutated = bytearray(blocks.pop() if blocks else b"\x82")
     position = data.draw(st.integers(0, len(mutated) - 1))
     mutated[position] = data.draw(st.integers(0, 255))

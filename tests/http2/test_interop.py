@@ -159,13 +159,13 @@ class H2Client(H2Peer):
         self.unsent[stream_id] = self.expected[stream_id] = content
 
     def _send(self, stream_id: int) -> None:
-        rest, size = self.unsent.pop(stream_id), self.frame_size(stream_id)
-        if size > 0 or not rest:
-            part, rest = rest[:size], rest[size:]
+        remaining, size = self.unsent.pop(stream_id), self.frame_size(stream_id)
+        if size > 0 or not remaining:
+            part, remaining = remaining[:size], remaining[size:]
             padded = self.random.random() < 0.1 and len(part) + 20 < size
-            self.h2.send_data(stream_id, part, not rest, 10 if padded else None)
-        if rest:
-            self.unsent[stream_id] = rest
+            self.h2.send_data(stream_id, part, not remaining, 10 if padded else None)
+        if remaining:
+            self.unsent[stream_id] = remaining
 
 
 def _serve(server: ServerConnection, events: list[Event]) -> None:
@@ -227,11 +227,11 @@ class H2Server(H2Peer):
         if not self.content:
             return
         stream_id = random.choice(sorted(self.content))
-        rest, size = self.content[stream_id], self.frame_size(stream_id)
-        if rest and size > 0:
-            self.h2.send_data(stream_id, rest[:size])
-            self.content[stream_id] = rest = rest[size:]
-        if not rest and stream_id in self.ended:
+        remaining, size = self.content[stream_id], self.frame_size(stream_id)
+        if remaining and size > 0:
+            self.h2.send_data(stream_id, remaining[:size])
+            self.content[stream_id] = remaining = remaining[size:]
+        if not remaining and stream_id in self.ended:
             del self.content[stream_id]
             trailers = [*OK, ("seen", self.heads[stream_id][":path"])]
             self.h2.send_headers(stream_id, trailers, end_stream=True)
@@ -256,11 +256,11 @@ def test_h2_server(seed: int) -> None:
                 stream_id = client.call(path, pairs=[("n", str(calls))])
                 unsent[stream_id] = list(bodies)
             sent[stream_id] = path, bodies
-        for stream_id, rest in unsent.items():
-            if not rest:
+        for stream_id, remaining in unsent.items():
+            if not remaining:
                 client.half_close(stream_id)
             elif random.random() < 0.3:
-                client.send(stream_id, rest.pop(0))
+                client.send(stream_id, remaining.pop(0))
         server.receive(flush(client))
         server.act()
         events += client.receive(server.transmit(), 0.0)

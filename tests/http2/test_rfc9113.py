@@ -112,7 +112,7 @@ def test_3_4_settings_come_first() -> None:
 def test_3_4_wrong_first_frame(
     role: type[ServerWire] | type[ClientWire], first: bytes
 ) -> None:
-    """3.4: a first frame other than SETTINGS is PROTOCOL_ERROR."""
+    """3.4: a first frame other than SETTINGS is a PROTOCOL_ERROR."""
     wire = role(handshake=False)
     preface = PREFACE if role is ServerWire else b""
     wire.output()
@@ -131,11 +131,11 @@ def test_3_4_wrong_first_frame(
 )
 def test_3_4_other_protocols(sent: bytes) -> None:
     """3.4: input that is not the preface is returned intact, however it is split."""
-    for cut in range(len(sent)):
+    for offset in range(len(sent)):
         wire = ServerWire(handshake=False)
-        events = wire.feed(sent[:cut]) + wire.feed(sent[cut:])
+        events = wire.feed(sent[:offset]) + wire.feed(sent[offset:])
         returned = b"".join(e.data for e in events if isinstance(e, OtherProtocol))
-        assert returned + (sent[cut:] if len(returned) == cut else b"") == sent
+        assert returned + (sent[offset:] if len(returned) == offset else b"") == sent
         assert wire.connection.closed
         assert wire.output() == b""
 
@@ -174,7 +174,7 @@ def test_4_2_largest_frame(wire: ServerWire) -> None:
 
 @pytest.mark.parametrize("block", [b"\xff\xff\xff\xff\xff\xff", b"\x80", b"\xfe"])
 def test_4_3_invalid_header_blocks(wire: ServerWire, block: bytes) -> None:
-    """4.3: an undecodable block is COMPRESSION_ERROR, even on a closed stream."""
+    """4.3: an undecodable block is a COMPRESSION_ERROR, even on a closed stream."""
     wire.must_fail(ErrorCode.COMPRESSION_ERROR, frame(1, 4, 1, block))
     wire = ServerWire()
     stream_id = wire.start(STREAM)
@@ -199,7 +199,7 @@ def test_4_3_table_stays_in_sync() -> None:
 
 
 def test_5_1_data_after_end_stream() -> None:
-    """5.1: DATA after END_STREAM is STREAM_CLOSED, and the call is cancelled."""
+    """5.1: DATA after END_STREAM causes STREAM_CLOSED, and the call is cancelled."""
     for path in (UNARY, STREAM):
         wire = ServerWire()
         stream_id = wire.request(path)
@@ -210,7 +210,7 @@ def test_5_1_data_after_end_stream() -> None:
 
 
 def test_5_1_frames_after_client_reset(wire: ServerWire) -> None:
-    """5.1: DATA or HEADERS after the client's RST_STREAM is STREAM_CLOSED."""
+    """5.1: DATA or HEADERS after the client's RST_STREAM causes STREAM_CLOSED."""
     stream_id = wire.start(STREAM)
     wire.feed(rst(stream_id))
     wire.must_reset(stream_id, ErrorCode.STREAM_CLOSED, data(stream_id, b"x"))
@@ -263,7 +263,7 @@ def test_5_1_2_concurrent_streams() -> None:
 
 
 def test_5_1_2_stream_limit_is_advertised() -> None:
-    """5.1.2, 6.5.2: SETTINGS includes the stream limit only if configured to."""
+    """5.1.2, 6.5.2: SETTINGS includes the stream limit only if so configured."""
     advertising = ServerWire(streams_max=7, advertise_streams_max=True, handshake=False)
     assert (3).to_bytes(2, "big") + (7).to_bytes(4, "big") in advertising.output()
     wire = ServerWire(handshake=False)
@@ -315,7 +315,7 @@ def test_4_2_blocks_larger_than_a_frame(wire: ServerWire) -> None:
 
 @pytest.mark.parametrize("payload", [b"", b"\x01", b"\x05abcd", b"\xff" + bytes(100)])
 def test_6_1_excessive_padding(wire: ServerWire, payload: bytes) -> None:
-    """6.1, 6.2: padding as long as its frame is PROTOCOL_ERROR."""
+    """6.1, 6.2: padding that exceeds the payload is a PROTOCOL_ERROR."""
     stream_id = wire.start(STREAM)
     wire.must_fail(ErrorCode.PROTOCOL_ERROR, frame(0, 0x08, stream_id, payload))
     ServerWire().must_fail(ErrorCode.PROTOCOL_ERROR, frame(1, 0x0C, 1, payload))
@@ -357,7 +357,7 @@ def test_6_4_rst_stream(wire: ServerWire) -> None:
 
 
 def test_6_5_settings_are_acknowledged() -> None:
-    """6.5, 6.5.3: each SETTINGS is acknowledged, unknown parameters are ignored."""
+    """6.5, 6.5.3: SETTINGS is acknowledged, and unknown parameters are ignored."""
     for wire in (ServerWire(), ClientWire()):
         wire.feed(settings((0xABCD, 2**32 - 1), (Setting.MAX_CONCURRENT_STREAMS, 0)))
         (ack,) = wire.frames()
@@ -379,7 +379,7 @@ def test_6_5_3_settings_are_acknowledged_before_they_are_used(wire: ServerWire) 
 
 
 def test_6_5_2_enable_push() -> None:
-    """6.5.2: ENABLE_PUSH=1 is PROTOCOL_ERROR from a server, but valid from a client."""
+    """6.5.2: clients may send ENABLE_PUSH=1, but servers may not."""
     ClientWire().must_fail(ErrorCode.PROTOCOL_ERROR, settings((Setting.ENABLE_PUSH, 1)))
     wire = ServerWire()
     assert wire.feed(settings((Setting.ENABLE_PUSH, 1))) == []
@@ -613,7 +613,7 @@ def test_8_malformed_requests(section: str, fields: list[Pair]) -> None:
     ],
 )
 def test_8_malformed_responses(fields: list[Pair]) -> None:
-    """8.3.2: a malformed response ends its call with an error and PROTOCOL_ERROR."""
+    """8.3.2: a malformed response fails the call and resets the stream."""
     client = ClientWire()
     stream_id = client.connection.call(UNARY, b"x")
     client.output()

@@ -31,7 +31,7 @@ def _ping_at(wire: ServerWire, now: float) -> bool:
 
 
 def test_too_many_pings() -> None:
-    """Three ping intervals under 5 s trigger too_many_pings, as in etcd."""
+    """Repeated pings less than 5 s apart trigger too_many_pings, as in etcd."""
     wire = ServerWire(ping_min_interval_s=5)
     wire.start(STREAM)
     assert _ping_at(wire, 0)
@@ -146,7 +146,7 @@ def test_drain_takes_two_steps(wire: ServerWire) -> None:
 
 
 def test_goaway_last_stream_id_never_increases(wire: ServerWire) -> None:
-    """Clients retry calls above the id, so a later GOAWAY must not include them."""
+    """Clients retry calls above the last stream id, so it must never increase."""
     running = wire.request()
     wire.connection.drain(0.0)
     wire.tick(5.0)

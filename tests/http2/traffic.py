@@ -32,11 +32,14 @@ def client_traffic(seed: int, calls: int, resets: bool = False) -> list[bytes]:
     pieces = [PREFACE, settings((Setting.INITIAL_WINDOW_SIZE, 100)), frame(4, ACK, 0)]
     pieces.append(window(0, 1_000_000))
     for call in range(calls):
-        rest = _call(random, encoder, 2 * call + 1, resets)
+        remaining = _call(random, encoder, 2 * call + 1, resets)
         # Header blocks must be sent in the order they were encoded.
-        while rest and rest[0][3] in (FrameType.HEADERS, FrameType.CONTINUATION):
-            pieces.append(rest.pop(0))
-        waiting.append(rest)
+        while remaining and remaining[0][3] in (
+            FrameType.HEADERS,
+            FrameType.CONTINUATION,
+        ):
+            pieces.append(remaining.pop(0))
+        waiting.append(remaining)
         for _ in range(random.randrange(4)):
             queue = random.choice(waiting)
             if queue:
@@ -67,12 +70,12 @@ def _call(
     body = message(random.randbytes(random.choice((0, 3, 40, 300))))
     if path == STREAM:
         body = body * random.randrange(3)
-    cut = random.randrange(len(body) + 1)
+    offset = random.randrange(len(body) + 1)
     if random.random() < 0.3:
         pieces += (
-            data(stream_id, body[:cut]),
+            data(stream_id, body[:offset]),
             window(stream_id, 50),
-            data(stream_id, body[cut:]),
+            data(stream_id, body[offset:]),
         )
         pieces.append(data(stream_id, b"", END))
     else:

@@ -210,7 +210,7 @@ class Wire:
         return events
 
 
-def call_fields(path: str = UNARY, *more: Pair) -> list[Pair]:
+def call_fields(path: str = UNARY, *extra_fields: Pair) -> list[Pair]:
     return [
         (":method", "POST"),
         (":scheme", "http"),
@@ -218,7 +218,7 @@ def call_fields(path: str = UNARY, *more: Pair) -> list[Pair]:
         (":authority", "127.0.0.1:2379"),
         ("te", "trailers"),
         ("content-type", "application/grpc"),
-        *more,
+        *extra_fields,
     ]
 
 
@@ -239,23 +239,25 @@ class ServerWire(Wire):
         return self.next_stream - 2
 
     def call(
-        self, path: str = UNARY, body: bytes = b"x", *more: Pair
+        self, path: str = UNARY, body: bytes = b"x", *extra_fields: Pair
     ) -> tuple[int, bytes]:
         """Build a unary call and return its stream id and bytes."""
         stream_id = self.next_id()
-        head = self.head(stream_id, call_fields(path, *more))
+        head = self.head(stream_id, call_fields(path, *extra_fields))
         return stream_id, head + data(stream_id, message(body), END)
 
-    def request(self, path: str = UNARY, body: bytes = b"x", *more: Pair) -> int:
+    def request(
+        self, path: str = UNARY, body: bytes = b"x", *extra_fields: Pair
+    ) -> int:
         """Deliver a unary call and return its stream id."""
-        stream_id, sent = self.call(path, body, *more)
+        stream_id, sent = self.call(path, body, *extra_fields)
         self.feed(sent)
         return stream_id
 
-    def start(self, path: str = STREAM, *more: Pair) -> int:
+    def start(self, path: str = STREAM, *extra_fields: Pair) -> int:
         """Start a call, leave it open and return its stream id."""
         stream_id = self.next_id()
-        self.feed(self.head(stream_id, call_fields(path, *more)))
+        self.feed(self.head(stream_id, call_fields(path, *extra_fields)))
         return stream_id
 
     def round_trip(self, response: bytes = b"x") -> int:

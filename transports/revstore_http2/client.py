@@ -79,7 +79,7 @@ class _ResponseHead(msgspec.Struct, frozen=True, eq=False):
     """A parsed response header block."""
 
     http_status: int
-    """0 in trailers."""
+    """Set to 0 for trailers."""
     code: int | None
     text: str
     details: bytes
@@ -117,9 +117,9 @@ class ClientConnection(Connection):
         self._next_stream = 1
         self._peer_streams_max = STREAM_ID_MAX
         self._closing = False
-        """True if the server accepts no new calls."""
+        """True if the server is no longer accepting new calls."""
         self._blocked = False
-        """True if the shell hit the stream limit and is owed a ``CallsAllowed``."""
+        """True if the shell hit the stream limit and expects ``CallsAllowed``."""
         self._sender.send_end = self._send_end
         self._sender.out.append(PREFACE)
         self._control.write_settings([(Setting.ENABLE_PUSH, 0)])
@@ -128,7 +128,8 @@ class ClientConnection(Connection):
     def can_call(self) -> bool:
         """Return True if another call can be made now.
 
-        If all streams are in use, ``CallsAllowed`` follows; after GOAWAY it does not.
+        At the stream limit, ``CallsAllowed`` is emitted once a slot frees up, unless
+        the server has sent GOAWAY.
         """
         if len(self._streams.open) < self._peer_streams_max:
             return not (
@@ -271,7 +272,7 @@ class ClientConnection(Connection):
     def _try_single_message(
         self, stream: Stream, data: bytes, start: int, end: int
     ) -> bool:
-        """Handle a DATA frame with exactly one message; return False for any other."""
+        """Handle a DATA frame with exactly one message; otherwise, return False."""
         size = end - start
         if (
             stream.head is None

@@ -116,7 +116,7 @@ class Connection(Role, ABC):
         )
 
     def receive(self, data: bytes, now: float) -> list[Event]:
-        """Process received bytes, in pieces of any size."""
+        """Process received bytes, which may arrive in chunks of any size."""
         if self.closed or not data:
             return self.take_pending()
         self._rates.now = now
@@ -154,11 +154,11 @@ class Connection(Role, ABC):
         return self._sender.take()
 
     def pause(self) -> None:
-        """Called when the socket is no longer writable."""
+        """Signal that the socket is no longer writable."""
         self._sender.pause()
 
     def resume(self) -> list[Event]:
-        """Called when the socket is writable again; then check ``output``."""
+        """Signal that the socket is writable again. Call ``output`` afterwards."""
         self._sender.resume()
         return self.take_pending()
 
@@ -233,10 +233,10 @@ class Connection(Role, ABC):
         return self.take_pending()
 
     def next_tick(self) -> float:
-        """Return when ``tick`` is due, or infinity if it never is.
+        """Return when ``tick`` is due, or infinity if nothing is scheduled.
 
         Call this initially, after each ``tick`` and after ``drain``. Timeouts that
-        start in between can be late by up to ``tick_interval_s``.
+        start in between can fire late by up to ``tick_interval_s``.
         """
         if self.closed:
             return inf
@@ -253,7 +253,10 @@ class Connection(Role, ABC):
 
     @abstractmethod
     def _read_frames(self, data: bytes, position: int) -> int:
-        """Read up to a partial frame or header block, and return the new position."""
+        """Process complete frames and return the new position.
+
+        Stop at the first incomplete frame or header block.
+        """
 
     @abstractmethod
     def _handle_headers(
@@ -390,7 +393,7 @@ class Connection(Role, ABC):
 
     def _on_rst_stream(self, flags: int, stream_id: int, payload: bytes) -> None:
         if len(payload) != 4:
-            raise frame_size_error("RST_STREAM is not 4 bytes (6.4)")
+            raise frame_size_error("RST_STREAM must be 4 bytes (6.4)")
         if self._is_idle(stream_id):
             raise protocol_error("RST_STREAM on an idle stream (6.4)")
         self._rates.count_reset(self._opened - self.open_streams)
@@ -400,7 +403,7 @@ class Connection(Role, ABC):
 
     def _on_window_update(self, flags: int, stream_id: int, payload: bytes) -> None:
         if len(payload) != 4:
-            raise frame_size_error("WINDOW_UPDATE is not 4 bytes (6.9)")
+            raise frame_size_error("WINDOW_UPDATE must be 4 bytes (6.9)")
         increment = int.from_bytes(payload, "big") & WINDOW_MAX
         if not stream_id:
             self._control.grow_window(increment)

@@ -87,12 +87,12 @@ class Control:
         if len(payload) % 6:
             raise frame_size_error("SETTINGS is not a multiple of 6 bytes (6.5)")
         self.rates.count_settings()
-        # Keep only each key's last value, so that repeats cannot amplify our work.
+        # Keep only each key's last value, so that duplicates cause no extra work.
         values: dict[int, int] = {}
         for key, value in frames.SETTING.iter_unpack(payload):
             _check_setting(key, value)
             values[key] = value
-        # Acknowledge before sending DATA that uses the new window: grpc's C core
+        # Acknowledge before sending DATA that uses the new window: gRPC's C core
         # applies the old one until the acknowledgement arrives.
         self._send_ack(frames.SETTINGS_ACK)
         # Apply the window last: the DATA it unblocks must respect the other settings.
@@ -121,7 +121,7 @@ class Control:
         if stream_id:
             raise protocol_error("PING on a stream (6.7)")
         if len(payload) != 8:
-            raise frame_size_error("PING is not 8 bytes (6.7)")
+            raise frame_size_error("PING must be 8 bytes (6.7)")
         self.rates.count_control()
         if not flags & Flag.ACK:
             self.role.check_ping()
@@ -159,7 +159,7 @@ class Control:
             raise protocol_error("PRIORITY on stream 0 (6.3)")
         if len(payload) != 5:
             raise StreamError(
-                "PRIORITY is not 5 bytes (6.3)", ErrorCode.FRAME_SIZE_ERROR
+                "PRIORITY must be 5 bytes (6.3)", ErrorCode.FRAME_SIZE_ERROR
             )
 
     def grow_window(self, increment: int) -> None:

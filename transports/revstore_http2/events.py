@@ -5,7 +5,7 @@
    client cancels before then, there is no event.
 2. Any other call produces ``StreamStarted``, one ``MessageReceived`` per message, and
    at most one ``HalfClosed``.
-3. A call is over once the shell responds or gets ``Cancelled``. No events follow.
+3. A call is complete once the shell responds or gets ``Cancelled``. No events follow.
 4. On a client, a call produces ``ResponseStarted`` (unless the response is
    trailers-only), the messages, and exactly one ``CallEnded``. No events follow a
    ``reset``.
@@ -128,7 +128,7 @@ class CallsAllowed(Event, frozen=True):
 
 
 class GoingAway(Event, frozen=True):
-    """The remote side accepts no new calls (GOAWAY); running calls continue."""
+    """The remote side sent GOAWAY. Only in-flight calls may continue."""
 
     last_stream_id: int
     code: ErrorCode | int
@@ -154,7 +154,7 @@ class StreamAborted(StreamEvent, frozen=True):
 
 
 class ConnectionFailed(Event, frozen=True):
-    """The connection has failed: send the output, then close the socket.
+    """The connection has failed: flush the output, then close the socket.
 
     Preceded by ``Cancelled`` or ``CallEnded`` for all open calls.
     """
@@ -166,4 +166,4 @@ class ConnectionFailed(Event, frozen=True):
 
 
 class Drained(Event, frozen=True):
-    """The last call after ``drain`` has finished: send the output, then close."""
+    """Draining is complete: flush the output, then close the socket."""

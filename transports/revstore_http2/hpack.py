@@ -293,8 +293,10 @@ class Decoder:
         while self._size > self._table_max:
             self._size -= self._entries.pop(0).size
 
-    def _resize(self, block: bytes, position: int, first: int, late: bool) -> int:
-        if late:
+    def _resize(
+        self, block: bytes, position: int, first: int, after_field: bool
+    ) -> int:
+        if after_field:
             raise HpackError("table size update after the first field of a block")
         size = first & 0x1F
         if size == 0x1F:

@@ -14,12 +14,12 @@ from revstore_http2.codes import (
 
 
 class Limits(msgspec.Struct, frozen=True):
-    """Per-connection limits and timeouts. The defaults suit client ports."""
+    """Per-connection limits and timeouts. The defaults are tuned for client ports."""
 
     message_bytes_max: int = 1_572_864 + 524_288
     """Maximum size of a message, before and after decompression."""
     streams_max: int = 100_000
-    """Maximum number of open streams; further ones are rejected."""
+    """Maximum number of open streams; additional streams are rejected."""
     advertise_streams_max: bool = False
     """Advertise ``streams_max`` in SETTINGS; many clients then queue further calls."""
 
@@ -34,7 +34,7 @@ class Limits(msgspec.Struct, frozen=True):
     """Maximum frame size accepted (SETTINGS_MAX_FRAME_SIZE)."""
     header_list_bytes_max: int = 64 * 1024
     header_block_bytes_max: int = 64 * 1024
-    """Maximum length of a header block; a longer one closes the connection."""
+    """Maximum length of a header block; exceeding it closes the connection."""
     continuations_max: int = 64
     """Maximum number of frames per header block."""
     plain_http: bool = False
@@ -59,16 +59,16 @@ class Limits(msgspec.Struct, frozen=True):
     """Resets that the client may send per second, plus one per finished call."""
     controls_burst: int = 10_000
     controls_per_s: int = 2_000
-    """PING, PRIORITY, unknown and empty frames per second."""
+    """Rate limit for PING, PRIORITY, unknown and empty frames."""
     settings_burst: int = 100
     settings_per_s: int = 10
     """SETTINGS frames are expensive, because each one can affect every stream."""
     errors_burst: int = 100
     errors_per_s: int = 10
-    """Stream errors per second before the connection is closed."""
+    """Stream errors allowed per second before the connection is closed."""
 
     tick_interval_s: float = 15.0
-    """Maximum time between ticks, and thus the most that a timeout can fire late."""
+    """Maximum time between ticks, which also bounds how late a timeout can fire."""
     preface_timeout_s: float = 10.0
     """Time allowed for the preface to arrive on a new connection."""
     frame_timeout_s: float = 30.0

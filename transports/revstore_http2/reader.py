@@ -62,7 +62,7 @@ class FrameReader:
 
 def check_length(length: int, limit: int) -> None:
     if length > limit:
-        raise frame_size_error(f"{length}-byte frame exceeds the {limit} limit (4.2)")
+        raise frame_size_error(f"{length}-byte frame exceeds {limit} bytes (4.2)")
 
 
 class HeaderBlocks:
@@ -74,7 +74,7 @@ class HeaderBlocks:
         self._limits = limits
         self.decoder = Decoder(limits.header_list_bytes_max)
         self.stream_id = 0
-        """The stream with a partial block, or 0."""
+        """The stream whose header block is incomplete, or 0 if there is none."""
         self.flags = 0
         self.since = 0.0
         self._parts: list[bytes] = []

@@ -8,7 +8,7 @@ Invariants:
    the client stops sending (RFC 9113, section 8.1).
 3. ``content-type`` and ``grpc-status: 0`` are added to the client's dynamic table once,
    and take one byte each from then on. Nothing else is added, so their indexes never
-   change. A table smaller than the default is not used at all.
+   change. We do not use the table if it is smaller than the default.
 """
 
 from __future__ import annotations

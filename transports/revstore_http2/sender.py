@@ -50,7 +50,7 @@ class Sender:
     closed: bool = False
     finishing: OrderedDict[int, float] = field(default_factory=OrderedDict)
     """When each finished stream with queued data last made progress, oldest first.
-    Commands have no clock, so they store -1 and the next tick fills in the time.
+    Commands do not know the current time, so they store -1 until the next tick.
     """
     send_end: Callable[[Stream], None] = field(init=False)
     """Writes END_STREAM once a stream's queue has drained. Set by the role."""
@@ -119,7 +119,7 @@ class Sender:
     def enqueue(self, stream: Stream, pieces: tuple[bytes, ...], size: int) -> bool:
         """Queue DATA; return False if too much is queued already."""
         queued = self.queued_bytes
-        # An empty queue accepts any size, or a large response could never be sent.
+        # Accept any size if nothing is queued, so that large responses can be sent.
         if queued and queued + size > self.limits.queued_bytes_max:
             return False
         if stream.queue is EMPTY:

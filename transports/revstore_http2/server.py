@@ -84,7 +84,7 @@ class ServerConnection(Connection):
         self.end_body = responder.end_body
         self._route = route
         self._streams_max = self.limits.streams_max
-        """Maximum number of open streams; 0 when no new ones are accepted."""
+        """Maximum number of open streams; 0 once we stop accepting new streams."""
         self._drain_deadline = inf
         """When to send the final GOAWAY if the drain ping is not acknowledged."""
         self._preface_seen = False

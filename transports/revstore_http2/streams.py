@@ -26,7 +26,7 @@ class Streams:
     report_abort: Callable[[int, int, int, str], None]
     """Emits ``Cancelled`` on a server, or ``CallEnded`` on a client."""
     recent_resets: dict[int, None] = field(default_factory=dict)
-    """Streams we reset, oldest first. Late frames for them are ignored."""
+    """Streams that we recently reset, oldest first. Their late frames are ignored."""
 
     def find(self, stream_id: int) -> Stream | None:
         """Return an open stream's state, creating it if necessary."""

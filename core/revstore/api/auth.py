@@ -8,7 +8,7 @@ Invariants:
    the time the entry is applied, the entry is rejected and the login is retried.
 3. Permissions are enforced when an entry is applied. The checks here only avoid wasted
    work, and are repeated after a read barrier before a call is rejected.
-4. Status, get and list are linearizable reads, whereas etcd sends them through the log.
+4. Read-only methods use a read barrier, whereas etcd sends them through the log.
 """
 
 from __future__ import annotations
@@ -43,11 +43,11 @@ from revstore.types import ApplyResult
 SERVICE = "/etcdserverpb.Auth/"
 
 LOGIN_ATTEMPTS_MAX = 16
-"""Bounds login retries when users or roles keep changing."""
+"""Limits login retries when users or roles keep changing."""
 
 PASSWORD_TOO_LONG = ApiError(
     errors.Code.INVALID_ARGUMENT,
-    f"revstore: password is longer than {passwords.PASSWORD_BYTES_MAX} bytes, "
+    f"revstore: password is longer than {passwords.PASSWORD_BYTES_MAX} bytes; "
     "use a shorter one",
 )
 
@@ -108,7 +108,7 @@ def _write(tag: int, context: RequestContext, request: Message) -> None:
 def _propose(
     context: RequestContext, tag: int, request: Message, info: AuthInfo | None
 ) -> None:
-    # Never propose the client's own bytes, which may contain a password.
+    # Never propose the original request bytes, which may contain a password.
     context.payload = request.SerializeToString()
     context.propose(tag, request, info)
 

@@ -1,6 +1,7 @@
 """The etcdserverpb.Cluster service: listing and changing members.
 
-Changes are validated against the applied membership here, and again by consensus.
+Changes are validated against the applied membership here, and again by the
+consensus plugin.
 As in etcd, response headers carry no revision.
 """
 
@@ -23,7 +24,7 @@ from revstore.state.auth.tokens import get_token
 
 SINGLE_MEMBER = ApiError(
     errors.Code.FAILED_PRECONDITION,
-    "revstore: this consensus plugin supports a single member only; to change the "
+    "revstore: this consensus plugin supports only a single member; to change the "
     "membership, use a replicated plugin such as 'raft'",
 )
 

@@ -51,9 +51,9 @@ def methods(table: ServiceTable) -> list[Method]:
 
 async def _lock(caller: Caller, request: LockRequest) -> LockResponse:
     lease = request.lease or await _grant_lease(caller)
-    async with _enqueue(caller, request.name, b"", lease) as (_, ours):
-        header = await _wait_until_first(caller, request.name, ours, SESSION_EXPIRED)
-    return LockResponse(header=header, key=ours.key)
+    async with _enqueue(caller, request.name, b"", lease) as (_, our_kv):
+        header = await _wait_until_first(caller, request.name, our_kv, SESSION_EXPIRED)
+    return LockResponse(header=header, key=our_kv.key)
 
 
 async def _unlock(caller: Caller, request: UnlockRequest) -> UnlockResponse:
@@ -64,20 +64,20 @@ async def _unlock(caller: Caller, request: UnlockRequest) -> UnlockResponse:
 
 async def _campaign(caller: Caller, request: election.CampaignRequest) -> Message:
     lease = request.lease or await _grant_lease(caller)
-    async with _enqueue(caller, request.name, request.value, lease) as (header, ours):
-        if ours.value != request.value:
-            await _update(caller, ours, request.value, lease)
-        await _wait_until_first(caller, request.name, ours, NOT_LEADER)
+    async with _enqueue(caller, request.name, request.value, lease) as (header, our_kv):
+        if our_kv.value != request.value:
+            await _update(caller, our_kv, request.value, lease)
+        await _wait_until_first(caller, request.name, our_kv, NOT_LEADER)
     leader = election.LeaderKey(
-        name=request.name, key=ours.key, rev=ours.create_revision, lease=lease
+        name=request.name, key=our_kv.key, rev=our_kv.create_revision, lease=lease
     )
     return election.CampaignResponse(header=header, leader=leader)
 
 
 async def _proclaim(caller: Caller, request: election.ProclaimRequest) -> Message:
-    ours = _leader_key(request)
+    our_kv = _leader_key(request)
     lease = request.leader.lease or await _grant_lease(caller)
-    header = await _update(caller, ours, request.value, lease)
+    header = await _update(caller, our_kv, request.value, lease)
     return election.ProclaimResponse(header=header)
 
 
@@ -127,28 +127,28 @@ async def _enqueue(
     caller: Caller, name: bytes, value: bytes, lease: int
 ) -> AsyncIterator[tuple[rpc_pb2.ResponseHeader, KeyValue]]:
     """Create the client's key if necessary, and delete it if the block fails."""
-    ours = KeyValue(key=b"%s/%x" % (name, lease), value=value)
-    put = rpc_pb2.PutRequest(key=ours.key, value=value, lease=lease)
-    get = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=ours.key))
-    response = await _txn(caller, ours, rpc_pb2.RequestOp(request_put=put), get)
+    our_kv = KeyValue(key=b"%s/%x" % (name, lease), value=value)
+    put = rpc_pb2.PutRequest(key=our_kv.key, value=value, lease=lease)
+    get = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=our_kv.key))
+    response = await _txn(caller, our_kv, rpc_pb2.RequestOp(request_put=put), get)
     if response.succeeded:
-        ours.create_revision = response.header.revision
+        our_kv.create_revision = response.header.revision
     else:
-        ours = response.responses[0].response_range.kvs[0]
+        our_kv = response.responses[0].response_range.kvs[0]
     try:
-        yield response.header, ours
+        yield response.header, our_kv
     except (ApiError, ClientGoneError):
         # An abandoned key would eventually win, with no client to release it.
-        await _delete(caller, ours)
+        await _delete(caller, our_kv)
         raise
 
 
 async def _wait_until_first(
-    caller: Caller, name: bytes, ours: KeyValue, expired: ApiError
+    caller: Caller, name: bytes, our_kv: KeyValue, expired: ApiError
 ) -> rpc_pb2.ResponseHeader:
-    """Wait until no older key remains. Raise ``expired`` if ours is gone by then."""
-    while ours.create_revision > 1:
-        response = await _peek(caller, name, "DESCEND", ours.create_revision - 1)
+    """Wait until no older key remains. Raise ``expired`` if our key is gone."""
+    while our_kv.create_revision > 1:
+        response = await _peek(caller, name, "DESCEND", our_kv.create_revision - 1)
         if not response.kvs:
             break
         # Watch only our predecessor, to avoid a thundering herd.
@@ -156,9 +156,9 @@ async def _wait_until_first(
             async for _, event in watch:
                 if event.type == Event.DELETE:
                     break
-    request = rpc_pb2.RangeRequest(key=ours.key)
+    request = rpc_pb2.RangeRequest(key=our_kv.key)
     response = await caller.call("KV/Range", request, rpc_pb2.RangeResponse)
-    if [kv.create_revision for kv in response.kvs] != [ours.create_revision]:
+    if [kv.create_revision for kv in response.kvs] != [our_kv.create_revision]:
         raise expired.fresh()
     if caller.disconnected:
         raise ClientGoneError
@@ -181,18 +181,18 @@ async def _peek(
 
 
 async def _update(
-    caller: Caller, ours: KeyValue, value: bytes, lease: int
+    caller: Caller, our_kv: KeyValue, value: bytes, lease: int
 ) -> rpc_pb2.ResponseHeader:
-    put = rpc_pb2.PutRequest(key=ours.key, value=value, lease=lease)
-    response = await _txn(caller, ours, rpc_pb2.RequestOp(request_put=put))
+    put = rpc_pb2.PutRequest(key=our_kv.key, value=value, lease=lease)
+    response = await _txn(caller, our_kv, rpc_pb2.RequestOp(request_put=put))
     if not response.succeeded:
         raise NOT_LEADER.fresh()
     return response.header
 
 
-async def _delete(caller: Caller, ours: KeyValue) -> rpc_pb2.ResponseHeader:
-    delete = rpc_pb2.RequestOp(request_delete_range={"key": ours.key})
-    return (await _txn(caller, ours, delete)).header
+async def _delete(caller: Caller, our_kv: KeyValue) -> rpc_pb2.ResponseHeader:
+    delete = rpc_pb2.RequestOp(request_delete_range={"key": our_kv.key})
+    return (await _txn(caller, our_kv, delete)).header
 
 
 async def _txn(

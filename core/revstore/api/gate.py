@@ -35,8 +35,9 @@ SNAPSHOT = "/etcdserverpb.Maintenance/Snapshot"
 _SURROGATE = re.compile(r"[\ud800-\udfff]")
 
 DEFERRED_BYTES_MAX = 64 * 1024
+"""Input buffer limit for a deferred stream, not counting its first message."""
 MESSAGE_OVERHEAD_BYTES = 64
-"""Limits on input buffered for a deferred stream, excluding its first message."""
+"""Added to the size of each buffered message, so that empty ones count too."""
 
 
 class LeaderStream(Stream, StreamHandler):
@@ -102,7 +103,7 @@ class LeaderStream(Stream, StreamHandler):
 
 
 class DeferredHandler(StreamHandler):
-    """Buffers a stream's input until this member has caught up with its token."""
+    """Buffers a stream's input until this member has applied the client's login."""
 
     def __init__(self, stream: Stream, open_stream: StreamFunction) -> None:
         self._stream = stream
@@ -179,7 +180,7 @@ def _guard_unary(path: str, serve: UnaryFunction, replica: Replica) -> UnaryFunc
         ):
             serve(call, message)
             return
-        rejection = _rejection(replica, metadata, _learner_serves(path, message))
+        rejection = _rejection(replica, metadata, _allowed_on_learner(path, message))
         if rejection is not None:
             call.fail(rejection)
         elif not _token_is_ahead(replica, metadata):
@@ -242,7 +243,7 @@ def _supports_v3(cluster_version: str) -> bool:
     return not re.match(r"[0-2]\.\d", cluster_version)
 
 
-def _learner_serves(path: str, message: bytes) -> bool:
+def _allowed_on_learner(path: str, message: bytes) -> bool:
     if path != RANGE:
         return path == STATUS
     try:

@@ -4,8 +4,8 @@ Invariants:
 
 1. Gateway calls use the service table, with the same checks as other calls.
 2. If a streaming call fails before its first message, the error determines the HTTP
-   status. Later errors are the last line of the body.
-3. Large messages are converted on another thread, because a row takes about 40 us.
+   status. Later errors are sent as the last line of the body.
+3. Large messages are converted on another thread, because each row takes about 40 us.
 """
 
 from __future__ import annotations
@@ -220,13 +220,13 @@ class StreamBody(HttpBody):
 
     _gateway: Gateway
     _stream: DirectStream
-    _kind: type[Message]
+    _response_type: type[Message]
     _unregister: Callable[[], None]
     _wake: Callable[[], None] | None = None
     _line: bytes = b""
     _converting: bool = False
     _in_take: bool = False
-    """True during ``take``, when the transport does not need waking."""
+    """True during ``take``, when the transport does not need to be woken up."""
     _closed: bool = False
 
     def start(self, wake: Callable[[], None]) -> None:
@@ -258,7 +258,7 @@ class StreamBody(HttpBody):
             self._converting = True
             # A watch can return a long history, so convert it in steps.
             self._gateway.replica.read_scheduler.run(
-                _result_steps(self._kind, message),
+                _result_steps(self._response_type, message),
                 self._on_converted,
                 lambda: self._wake is None,
             )
@@ -311,13 +311,13 @@ def _read_requests(rule: Rule, body: bytes, bytes_max: int) -> list[bytes] | Api
     return requests or ([] if rule.client_streaming else [b""])
 
 
-def _result_steps(kind: type[Message], message: bytes) -> Steps[bytes]:
-    value = yield from to_json_steps(kind.FromString(message))
+def _result_steps(message_type: type[Message], message: bytes) -> Steps[bytes]:
+    value = yield from to_json_steps(message_type.FromString(message))
     return _line("result", value)
 
 
-def _write_response(kind: type[Message], message: bytes) -> bytes:
-    return write_value(to_json(kind.FromString(message)))
+def _write_response(message_type: type[Message], message: bytes) -> bytes:
+    return write_value(to_json(message_type.FromString(message)))
 
 
 def _line(name: str, value: Any) -> bytes:

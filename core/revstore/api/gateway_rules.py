@@ -10,7 +10,7 @@ from google.protobuf.message_factory import GetMessageClass
 
 from revstore.proto import rpc_pb2, v3election_pb2, v3lock_pb2
 
-CALLS = {
+ROUTES = {
     "etcdserverpb.KV": {
         "/v3/kv/range": "Range",
         "/v3/kv/put": "Put",
@@ -80,7 +80,7 @@ class Rule(msgspec.Struct, frozen=True):
     """The RPC behind an HTTP path."""
 
     method: str
-    """Its path in the service table."""
+    """The method's path in the service table."""
     request: type[Message]
     response: type[Message]
     client_streaming: bool
@@ -92,7 +92,7 @@ def _rules() -> Mapping[str, Rule]:
     for module in (rpc_pb2, v3lock_pb2, v3election_pb2):
         package = module.DESCRIPTOR.package
         for name, service in module.DESCRIPTOR.services_by_name.items():
-            for path, method in CALLS[f"{package}.{name}"].items():
+            for path, method in ROUTES[f"{package}.{name}"].items():
                 descriptor = service.methods_by_name[method]
                 rules[path] = Rule(
                     method=f"/{package}.{name}/{method}",

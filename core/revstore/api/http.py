@@ -1,7 +1,7 @@
 """Routes for plain HTTP requests.
 
 The same routes serve HTTP/1.1 and HTTP/2, on the gRPC port or on a separate one. Paths
-are registered before the server starts; unknown ones return etcd's 404.
+are registered before the server starts; unknown paths get a 404, as in etcd.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ CORS = {
     "access-control-allow-headers": "accept, content-type, authorization",
 }
 
-WRONG_HOST = """\
+HOST_NOT_ALLOWED = """\
 The Host header {host!r} is not in --host-whitelist. Add it there, or use https.
 This check protects against DNS rebinding attacks.
 """
@@ -37,14 +37,14 @@ class HttpCall(msgspec.Struct, frozen=True):
 
     method: str
     path: str
-    """Path without the query."""
+    """The path, without the query string."""
     query: Mapping[str, list[str]]
     headers: Mapping[str, str]
     """The first value for each header, keyed by lowercase name."""
     body: bytes
     respond: HttpAnswer
 
-    def is_get(self) -> bool:
+    def require_get(self) -> bool:
         """Return True for GET; otherwise respond with 405 and return False."""
         if self.method == "GET":
             return True
@@ -63,9 +63,9 @@ HttpFunction = Callable[[HttpCall], GiveUp | None]
 
 
 class HttpRoutes:
-    """Request handlers by path.
+    """Maps paths to request handlers.
 
-    Requests without TLS must be for one of ``hosts`` (``host-whitelist``). ``origins``
+    Plaintext requests must target one of ``hosts`` (``host-whitelist``). ``origins``
     are the allowed CORS origins (``cors``).
     """
 
@@ -74,13 +74,13 @@ class HttpRoutes:
     ) -> None:
         self._hosts = frozenset(() if "*" in hosts else hosts)
         self._origins = frozenset(origins)
-        self._functions: dict[str, HttpFunction] = {}
+        self._handlers: dict[str, HttpFunction] = {}
         self.on_drain: Callable[[], None] | None = None
         """Closes long-lived responses."""
 
-    def register(self, path: str, function: HttpFunction) -> None:
+    def register(self, path: str, handler: HttpFunction) -> None:
         """Add or replace a handler. A trailing slash matches the whole subtree."""
-        self._functions[path] = function
+        self._handlers[path] = handler
 
     def serve(
         self,
@@ -96,7 +96,7 @@ class HttpRoutes:
         if self._hosts and not secure:
             host = _parse_host(headers.get("host", ""))
             if host not in self._hosts:
-                respond(421, TEXT, WRONG_HOST.format(host=host).encode())
+                respond(421, TEXT, HOST_NOT_ALLOWED.format(host=host).encode())
                 return None
         cors = self._cors_headers(headers.get("origin", ""))
         responded = False
@@ -115,16 +115,16 @@ class HttpRoutes:
         if method == "OPTIONS" and self._origins:
             call.respond(200, {}, b"")
             return None
-        function = self._functions.get(path)
+        handler = self._handlers.get(path)
         prefix = path
-        while function is None and "/" in prefix:
+        while handler is None and "/" in prefix:
             prefix = prefix.rpartition("/")[0]
-            function = self._functions.get(prefix + "/")
-        if function is None:
+            handler = self._handlers.get(prefix + "/")
+        if handler is None:
             call.text(404, "404 page not found\n")
             return None
         try:
-            return function(call)
+            return handler(call)
         except Exception:
             _log.exception("unhandled exception in an HTTP handler", path=path)
             call.text(500, "Internal Server Error\n")

@@ -26,7 +26,7 @@ Check = Callable[[Replica, OnResult], None]
 
 def add_probes(routes: HttpRoutes, replica: Replica) -> None:
     routes.register("/health", partial(_health, replica))
-    for path, checks in (("/livez", LIVE), ("/readyz", READY)):
+    for path, checks in (("/livez", LIVENESS_CHECKS), ("/readyz", READINESS_CHECKS)):
         routes.register(path, partial(_run_checks, replica, checks))
         for name in checks:
             routes.register(
@@ -38,7 +38,7 @@ def add_version(routes: HttpRoutes, replica: Replica) -> None:
     """Register /version (member, cluster and storage versions) and /debug/vars."""
 
     def version(call: HttpCall) -> None:
-        if call.is_get():
+        if call.require_get():
             versions = {
                 "etcdserver": ETCD_API_VERSION,
                 "etcdcluster": replica.cluster_version,
@@ -47,7 +47,7 @@ def add_version(routes: HttpRoutes, replica: Replica) -> None:
             call.json(200, versions)
 
     def variables(call: HttpCall) -> None:
-        if call.is_get():
+        if call.require_get():
             status = {
                 "id": f"{replica.member_id:x}",
                 "term": replica.term,
@@ -63,7 +63,7 @@ def add_version(routes: HttpRoutes, replica: Replica) -> None:
 
 
 def _health(replica: Replica, call: HttpCall) -> None:
-    if not call.is_get():
+    if not call.require_get():
         return
     serializable = call.query.get("serializable", [""])[0] == "true"
 
@@ -102,8 +102,8 @@ def _non_learner(replica: Replica, on_result: OnResult) -> None:
     on_result("not supported for learner" if replica.is_learner else "")
 
 
-LIVE: dict[str, Check] = {"serializable_read": _local_read}
-READY: dict[str, Check] = {
+LIVENESS_CHECKS: dict[str, Check] = {"serializable_read": _local_read}
+READINESS_CHECKS: dict[str, Check] = {
     "data_corruption": _data_corruption,
     "serializable_read": _local_read,
     "linearizable_read": _linearizable_read,
@@ -113,7 +113,7 @@ READY: dict[str, Check] = {
 
 def _run_checks(replica: Replica, checks: dict[str, Check], call: HttpCall) -> None:
     """Run the checks that are not excluded, then respond."""
-    if not call.is_get():
+    if not call.require_get():
         return
     excluded = call.query.get("exclude", [])
     selected = {name: check for name, check in checks.items() if name not in excluded}

@@ -66,7 +66,7 @@ class DirectCall(_InProcessCall):
         self._complete(error)
 
     def cancel(self) -> None:
-        """Cancel the call; a later response is dropped."""
+        """Cancel the call; any later response is dropped."""
         self._cancelled = True
 
     def result(self) -> bytes:
@@ -99,7 +99,7 @@ class DirectStream(_InProcessCall, Stream):
     """Called whenever a message is queued or the stream closes."""
     _blocked: bool = False
 
-    # The service's end.
+    # Server side.
 
     def reply(self, message: bytes) -> None:
         self.send(message)
@@ -123,7 +123,7 @@ class DirectStream(_InProcessCall, Stream):
     def finish(self) -> None:
         self._complete(None)
 
-    # The client's end.
+    # Client side.
 
     def push(self, message: bytes) -> None:
         """Send a message to the service; ignored after the stream has ended."""
@@ -135,7 +135,7 @@ class DirectStream(_InProcessCall, Stream):
             self._guard(self.handler.on_half_close)
 
     def cancel(self) -> None:
-        """Cancel the stream; the service gets ``on_cancel`` unless it has ended."""
+        """Cancel the stream and notify the service, unless it is already closed."""
         if self.closed:
             return
         self._cancelled = True
@@ -257,7 +257,7 @@ class InProcessServer(ClientServer):
 
 
 class InProcessTransport(Transport):
-    """An in-process transport. It ignores all options but ``request_bytes_max``."""
+    """An in-process transport. It ignores all options except ``request_bytes_max``."""
 
     capabilities = TransportCapabilities(clients=True)
 

@@ -35,7 +35,7 @@ def to_json(message: Message) -> Any:
 
 
 def to_json_steps(message: Message) -> Steps[Any]:
-    """``to_json`` in bounded steps, for messages with many events or pairs."""
+    """Like ``to_json``, but yield periodically while converting repeated fields."""
     rows: dict[str, list[Any]] = {}
     for field, values in message.ListFields():
         if not field.is_repeated or field.message_type is None:
@@ -49,11 +49,11 @@ def to_json_steps(message: Message) -> Steps[Any]:
     return {**to_json(message), **rows}
 
 
-def from_json(kind: type[M], value: Any) -> M:
+def from_json(message_type: type[M], value: Any) -> M:
     """Convert a JSON object to a message, raising ``ValueError`` if it is invalid."""
     if not isinstance(value, dict):
         raise ValueError("the request must be a JSON object")
-    message = kind()
+    message = message_type()
     try:
         _check(message.DESCRIPTOR, value)
         json_format.ParseDict(value, message, ignore_unknown_fields=True)
@@ -110,7 +110,7 @@ def _check(descriptor: Any, fields: dict[str, Any]) -> None:
         for name in {field.name, field.json_name}:
             value = fields.get(name)
             if value is _DUPLICATE:
-                raise ValueError(f"field {name} is duplicated")
+                raise ValueError(f"duplicate field {name}")
             for item in value if isinstance(value, list) else (value,):
                 if field.message_type is not None and item is not None:
                     if not isinstance(item, dict):

@@ -1,6 +1,6 @@
 """The etcdserverpb.KV service; see also ``range_stream``.
 
-Writes are proposed using the client's own bytes, and reads wait for a read barrier.
+Writes are proposed using the original request bytes. Reads wait for a read barrier.
 This is the hot path, so it avoids the overhead of ``RequestContext``.
 
 Invariants:
@@ -74,7 +74,7 @@ PHYSICAL_POLL_S = 0.02
 
 
 def _parse_key_only(message: bytes) -> bytes:
-    """Return the key if it is a RangeRequest's only field, or else empty bytes.
+    """Return the key from a RangeRequest with no other fields; otherwise, ``b''``.
 
     Protobuf encodes field 1 as the byte 0x0a, followed by the length and the key.
     """
@@ -162,7 +162,7 @@ class KvService:
             key = _parse_key_only(message)
             if key and not replica.auth.enabled:
                 # Most reads ask for one key and nothing else. Parsing and validating
-                # such a request would take a third of the time.
+                # such a request would account for a third of its cost.
                 if replica.can_read_now():
                     call.reply(replica.header() + single_body(replica.store.get(key)))
                 else:
@@ -257,7 +257,7 @@ class KvService:
         replica = self._replica
         try:
             request = parse(parse_txn, message)
-            # A put takes at least four bytes, so most requests need no exact cost.
+            # A put takes at least four bytes, so we rarely need the exact cost.
             if not replica.has_space(len(message) * (1 + PUT_COST // 4)):
                 cost = txn_cost(request)
                 if cost and not replica.has_space(cost):

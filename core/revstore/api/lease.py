@@ -30,10 +30,10 @@ from revstore.state.auth.info import AuthInfo
 
 SERVICE = "etcdserverpb.Lease"
 
-STEP_KEYS = 512
-"""Keys whose permissions are checked per step."""
-STEP_LEASES = 128
-"""Leases listed per step; each may have many keys to check."""
+KEYS_PER_STEP = 512
+"""The number of keys to authorize in each step."""
+LEASES_PER_STEP = 128
+"""The number of leases to list in each step. A lease may have many keys to check."""
 
 PENDING_RENEWALS_MAX = 65_536
 """Per-stream limit on pending or unread renewals."""
@@ -121,7 +121,7 @@ def _check_keys(
 ) -> Steps[None]:
     for count, key in enumerate(keys, 1):
         replica.auth.check_range(info, key, b"")
-        if not count % STEP_KEYS:
+        if not count % KEYS_PER_STEP:
             yield
 
 
@@ -130,10 +130,10 @@ def _list_leases(replica: Replica, info: AuthInfo | None) -> Steps[list[bytes]]:
     lease_ids = replica.lessor.leases()
     replica.auth.check_leases(info, ())
     parts: list[bytes] = []
-    for start in range(0, len(lease_ids), STEP_LEASES):
+    for start in range(0, len(lease_ids), LEASES_PER_STEP):
         if start:
             yield
-        batch = lease_ids[start : start + STEP_LEASES]
+        batch = lease_ids[start : start + LEASES_PER_STEP]
         replica.auth.check_leases(info, batch)
         leases = [rpc_pb2.LeaseStatus(ID=lease_id) for lease_id in batch]
         parts.append(rpc_pb2.LeaseLeasesResponse(leases=leases).SerializeToString())

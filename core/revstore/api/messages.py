@@ -41,7 +41,7 @@ class RequestContext(msgspec.Struct):
     payload: bytes
 
     def identify(self) -> AuthInfo | None:
-        """Return the caller's identity; None if anonymous or auth is disabled."""
+        """Return the caller's identity, or None if anonymous or auth is disabled."""
         if self.replica.auth.enabled:
             return self.replica.authenticate(self.call.metadata())
         return None
@@ -137,7 +137,7 @@ def on_success(call: Call, step: Callable[[Any], None]) -> Callable[[Any], None]
 
 
 def reply_with(replica: Replica, call: Call, result: ApplyResult) -> None:
-    """Respond with the result's body, under a header for its revision."""
+    """Respond with the result's body, preceded by a header for its revision."""
     message = replica.header(result.revision) + result.body
     if len(message) > RESPONSE_BYTES_MAX:
         call.fail(response_too_large(len(message)))

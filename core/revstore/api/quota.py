@@ -13,7 +13,7 @@ PUT_COST = 256
 """Per-put overhead in bytes, on top of the key and value."""
 
 LEASE_COST = 64
-"""Size of a lease in bytes."""
+"""Estimated size of a lease in bytes."""
 
 
 def txn_cost(request: rpc_pb2.TxnRequest) -> int:

@@ -29,11 +29,11 @@ from revstore.state.mvcc.query import RangeResult, totals_body
 from revstore.state.mvcc.records import messages_field
 
 INITIAL_BATCH_ROWS = 10
-"""Rows in the first message; later ones are adapted to the target size."""
+"""Row count for the first message. Later batches adapt to the target size."""
 
 BATCH_ROWS_MAX = 10_000
 STREAM_READ_ROWS = 32
-"""Rows read from the store per step; limits memory for large values."""
+"""Rows to fetch from the store at a time. This bounds memory use for large values."""
 
 KVS = 2
 """Field number of the rows in a RangeResponse."""
@@ -83,7 +83,7 @@ class RangeStreamer(StreamHandler):
             request = parse(rpc_pb2.RangeRequest.FromString, message)
             check_range_request(request)
             _check_streamable(request)
-            # Range honors sort_target even with no order, but streams use key order.
+            # Range honors sort_target without sort_order; streams use key order.
             request.ClearField("sort_target")
             info = self._replica.authenticate(self._stream.metadata())
             if request.serializable:

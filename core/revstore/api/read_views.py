@@ -1,7 +1,7 @@
 """Limits how many read views clients can hold open.
 
-A backend may support only a fixed number, and the member stops if a flush cannot get
-one.
+Some backends support only a fixed number of read views, and the member stops if none
+is available for a flush.
 """
 
 from __future__ import annotations

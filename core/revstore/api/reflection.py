@@ -1,4 +1,4 @@
-"""gRPC server reflection, so that tools like grpcurl need no .proto files."""
+"""gRPC server reflection, so that tools like grpcurl work without .proto files."""
 
 from __future__ import annotations
 

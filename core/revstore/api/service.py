@@ -50,7 +50,7 @@ def build_table(
         ConfigError: reflection needs a package that is not installed.
     """
     methods = [method for service in SERVICES for method in service.methods(replica)]
-    # Locks and elections pass the gate themselves, so their nested calls skip it.
+    # Lock and election calls have already passed the gate, so nested calls skip it.
     methods += concurrency.methods({method.path: method for method in methods})
     methods += extra
     if reflect:

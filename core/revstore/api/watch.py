@@ -2,7 +2,7 @@
 
 Invariants:
 
-1. As in etcd, permissions are checked only when a watcher is created, so it keeps
+1. As in etcd, permissions are checked only at creation time, so a watcher keeps
    running after its token expires.
 2. A rejected create request gets a response on the stream. Only malformed messages
    close the stream.

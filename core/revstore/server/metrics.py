@@ -58,7 +58,7 @@ class MetricsPage:
                 self._latencies.append((_method_labels(method), latency))
 
     def __call__(self, call: HttpCall) -> None:
-        if call.is_get():
+        if call.require_get():
             call.respond(200, TEXT_FORMAT, generate_latest(cast("Any", self)))
 
     def collect(self) -> Iterator[Metric]:

@@ -55,7 +55,7 @@ def _fail(call: HttpCall, error: ApiError) -> None:
 
 
 def _members(replica: Replica, call: HttpCall) -> None:
-    if call.is_get():
+    if call.require_get():
         members = b",".join(map(member_context, replica.cluster.members()))
         call.respond(200, {"content-type": "application/json"}, b"[%b]\n" % members)
 
@@ -162,5 +162,5 @@ def _downgrade(replica: Replica, call: HttpCall) -> None:
             enabled = bool(replica.cluster.downgrade_target())
             call.respond(200, TEXT, b"true" if enabled else b"false")
 
-    if call.is_get():
+    if call.require_get():
         replica.read(on_read)

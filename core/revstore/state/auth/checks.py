@@ -39,7 +39,7 @@ UNCHECKED_TAGS = frozenset(
         Tag.DOWNGRADE_INFO_SET,
     }
 )
-"""Internal entries. Where clients can trigger one, the service checks for root."""
+"""Internal entry types. If a client triggers one, the service requires root."""
 
 
 class AuthChecks:
@@ -116,14 +116,17 @@ class AuthChecks:
             _require_read(self._permissions(info), key, range_end)
 
     def check_put(self, info: AuthInfo | None, request: rpc_pb2.PutRequest) -> None:
-        """Require write access to the key and its lease, and read for ``prev_kv``."""
+        """Require write access to the key and to every key attached to its lease.
+
+        ``prev_kv`` also requires read access.
+        """
         if self._state.enabled:
             self._put(self._permissions(info), request)
 
     def check_delete(
         self, info: AuthInfo | None, request: rpc_pb2.DeleteRangeRequest
     ) -> None:
-        """Require write access to the whole range, and read for ``prev_kv``."""
+        """Require write access to the range, plus read access for ``prev_kv``."""
         if self._state.enabled:
             _require_delete(self._permissions(info), request)
 

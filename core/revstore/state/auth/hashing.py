@@ -1,7 +1,7 @@
-"""A bounded queue that feeds password hashes to the worker thread one at a time.
+"""A bounded queue that feeds hashing jobs to the worker thread one at a time.
 
-Storage work shares that thread, and so waits for at most one hash no matter how many
-clients are logging in.
+Storage jobs share that thread. This way they wait for at most one hash, no matter how
+many clients are logging in.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class HashQueue:
     def __init__(self, run_in_thread: Callable[[Work, OnResult], None]) -> None:
         self._run_in_thread = run_in_thread
         self._jobs: deque[tuple[Work, OnResult]] = deque()
-        """The running job, followed by the waiting ones."""
+        """The running job, followed by the queued jobs."""
 
     def submit(self, work: Work, done: OnResult) -> None:
         """Queue a job, or raise TOO_MANY_REQUESTS rather than let it time out."""
@@ -48,7 +48,7 @@ class HashQueue:
 
 
 def hashing_error(result: object) -> ApiError | None:
-    """Return an error that is safe to show the client, or None if hashing worked."""
+    """Return an error that is safe to show the client, or None on success."""
     if isinstance(result, Exception):
         return ApiError(errors.Code.INTERNAL, "revstore: password hashing failed")
     return None

@@ -39,7 +39,7 @@ def is_hash(hashed: bytes) -> bool:
 
 
 def decoy_hash(cost: int) -> bytes:
-    """Return an unmatchable hash, so that unknown users take as long to reject."""
+    """Return a dummy hash to check for unknown users, to prevent timing attacks."""
     return b"$2a$%02d$" % cost + b"." * 53
 
 

@@ -31,7 +31,7 @@ def request_range(key: bytes, range_end: bytes) -> Range:
 
 
 def granted_range(permission: Permission) -> Range | None:
-    """Return the granted range, or None if it is empty, as old etcd versions allow."""
+    """Return the granted range, or None if it is empty (older etcd allowed that)."""
     key, end = permission.key, permission.range_end
     return request_range(key, end) if end in (b"", OPEN_END) or end > key else None
 
@@ -63,7 +63,7 @@ class RangeSet:
                 self._ends[-1] = None if end is None else max(last, end)
 
     def covers(self, start: bytes, end: bytes | None) -> bool:
-        """Return whether the set contains all of a non-empty range."""
+        """Return whether the set fully contains a non-empty range."""
         position = bisect_right(self._starts, start) - 1
         if position < 0:
             return False

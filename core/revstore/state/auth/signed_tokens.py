@@ -1,7 +1,7 @@
 """JSON Web Tokens (RFC 7519) with the claims ``username``, ``revision`` and ``exp``.
 
 JWTs cannot be revoked individually, so any change to users or roles invalidates them
-all. etcd enforces this only for key requests; we enforce it everywhere, so that an
+all. etcd enforces this only for KV requests; we enforce it everywhere, so that an
 admin's old token stops working after a password change.
 
 PyJWT is optional, so this module is imported lazily.

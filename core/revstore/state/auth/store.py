@@ -72,7 +72,7 @@ class AuthStore(AuthChecks):
         low, high = passwords.COST_MIN, passwords.COST_MAX
         if not low <= bcrypt_cost <= high:
             raise errors.ConfigError(
-                f"bcrypt cost {bcrypt_cost} is not in {low}..{high}"
+                f"bcrypt cost {bcrypt_cost} is outside the range {low}..{high}"
             )
         self.bcrypt_cost = bcrypt_cost
         self._certificate_users = certificate_users
@@ -91,7 +91,7 @@ class AuthStore(AuthChecks):
     def reload(self) -> None:
         """Rebuild the cache after a snapshot install.
 
-        Also invalidates tokens as the entries covered by the snapshot would have.
+        Also revoke any tokens that the skipped log entries would have invalidated.
         """
         old, self._state = self._state, AuthState(self._state.store)
         if not self._state.enabled:
@@ -103,7 +103,7 @@ class AuthStore(AuthChecks):
                 self.tokens.invalidate_user(name)
 
     def authenticate(self, metadata: Mapping[str, str]) -> AuthInfo | None:
-        """Identify a request's user; None if auth is disabled or it is anonymous.
+        """Return the caller's identity, or None if anonymous or auth is disabled.
 
         Raises:
             ApiError: INVALID_AUTH_TOKEN, or AUTH_OLD_REVISION for a stale JWT.
@@ -126,7 +126,7 @@ class AuthStore(AuthChecks):
         return AuthInfo(name, self._state.revision)
 
     def password_check(self, username: str) -> PasswordCheck:
-        """Look up a user's hash. Recheck the revision after verifying against it."""
+        """Look up a user's hash. The caller must recheck the revision afterwards."""
         if not self._state.enabled:
             raise errors.AUTH_NOT_ENABLED.fresh()
         user = self._state.users.get(username)

@@ -1,6 +1,6 @@
 """Simple tokens: random strings that a member keeps in memory for a limited time.
 
-Tokens are never stored. Each member derives the same ones from the replicated
+Tokens are never persisted. Each member derives the same tokens from the replicated
 Authenticate entries, and forgets them on restart.
 """
 
@@ -26,7 +26,7 @@ INDEX_DIGITS_MAX = 20
 
 
 class TokenProvider(ABC):
-    """Issues and verifies tokens. The default methods suit stateless tokens."""
+    """Issues and verifies tokens. The defaults are for stateless tokens."""
 
     def make_prefix(self) -> str:
         """Return the random part of a new token, which is sent in the log entry."""
@@ -38,7 +38,7 @@ class TokenProvider(ABC):
 
     @abstractmethod
     def find(self, token: str, revision: int) -> AuthInfo | None:
-        """Identify a token's user at the current auth revision; None if invalid.
+        """Return the user at the current auth revision, or None for an invalid token.
 
         Raises:
             ApiError: AUTH_OLD_REVISION, if the token is bound to an older revision.
