@@ -173,7 +173,7 @@ class FakeMember(Closing):
     def has_space(self, cost: int) -> bool:
         return self.quota_bytes <= 0 or cost <= self.quota_bytes
 
-    def reject_for_space(self, done: Callable[[ApiError], None]) -> None:
+    def reject_over_quota(self, done: Callable[[ApiError], None]) -> None:
         done(errors.NO_SPACE)
 
     def status(self) -> ReplicaStatus:

@@ -156,11 +156,11 @@ def test_alarm_precedes_nospace_error(shell: VirtualShell) -> None:
         alarms = [alarm.memberID for alarm in replica.alarms.members()]
         rejections.append((error, alarms))
 
-    replica.reject_for_space(on_rejected)
-    replica.reject_for_space(on_rejected)
+    replica.reject_over_quota(on_rejected)
+    replica.reject_over_quota(on_rejected)
     assert not rejections
     shell.settle()
-    replica.reject_for_space(on_rejected)
+    replica.reject_over_quota(on_rejected)
     assert rejections == [(errors.NO_SPACE, [replica.member_id])] * 3
 
 

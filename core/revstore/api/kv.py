@@ -110,7 +110,7 @@ class KvService:
         try:
             request = _parse_put(message)
             if not replica.has_space(PUT_COST + len(message)):
-                replica.reject_for_space(call.fail)
+                replica.reject_over_quota(call.fail)
                 return
             check_put_request(request)
             info = None
@@ -261,7 +261,7 @@ class KvService:
             if not replica.has_space(len(message) * (1 + PUT_COST // 4)):
                 cost = txn_cost(request)
                 if cost and not replica.has_space(cost):
-                    replica.reject_for_space(call.fail)
+                    replica.reject_over_quota(call.fail)
                     return
             if len(message) > LARGE_TXN_BYTES:
                 steps = check_txn_in_steps(request, replica.max_txn_ops)

@@ -56,7 +56,7 @@ def _grant(context: RequestContext, request: rpc_pb2.LeaseGrantRequest) -> None:
     replica, lessor = context.replica, context.replica.lessor
     info = context.identify()
     if not replica.has_space(LEASE_COST):
-        replica.reject_for_space(context.call.fail)
+        replica.reject_over_quota(context.call.fail)
         return
     # Choose the ID and TTL before proposing, so that all members agree on them.
     if request.ID == 0 or lessor.min_ttl_s > request.TTL:

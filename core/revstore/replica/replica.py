@@ -115,7 +115,7 @@ class Replica(ReplicaView):
         self.can_read_now = self.reads.can_serve_now
         self.read = self.reads.read
         self.has_space = self.space.has_room
-        self.reject_for_space = self.space.reject
+        self.reject_over_quota = self.space.reject
         self.defragment = self.space.defragment
         self.forward_to_leader = self.forwarding.forward
         self.transfer_leader = self.membership.transfer
