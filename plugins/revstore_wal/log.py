@@ -326,7 +326,8 @@ class SegmentWal(Wal):
                 self._drain()
         else:
             with self._lock:
-                if not self._queue and not self._busy:
+                # The last write may have failed since the check above.
+                if not self._queue and not self._busy and self._poison is None:
                     return
                 done = threading.Event()
                 self._queue.append(Item(on_durable=lambda _error: done.set()))

@@ -337,3 +337,19 @@ def test_concurrent_syncs_write_in_order(files: SimulatedFiles) -> None:
     wal.close()
     with closing(open_wal(files)) as wal:
         assert [entry.index for entry in wal.read(1, 5)] == [1, 2, 3, 4]
+
+
+def test_sync_reports_a_concurrent_failure(
+    files: SimulatedFiles, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Regression: sync succeeded if the write failed just after its initial check."""
+    wal = open_wal(files, threaded=True)
+    files.fail("fdatasync")
+    failed = threading.Event()
+    wal.append(None, make_entries(1, 1), lambda error: failed.set())
+    assert failed.wait(TIMEOUT_S)
+    with wal._drain_lock:  # Wait for the writer thread to go idle.
+        monkeypatch.setattr(wal, "_check_usable", lambda: None)
+    for call in (wal.sync, wal.close):
+        with pytest.raises(StorageError):
+            call()
