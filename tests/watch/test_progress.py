@@ -178,3 +178,15 @@ def test_closed_streams_do_not_leak_deadlines() -> None:
     assert len(member.hub._notify_due) < 100
     member.tick(111)
     assert member.hub.next_deadline() is None
+
+
+def test_closing_during_a_tick_does_not_duplicate_deadlines() -> None:
+    """A stream keeps a single timer when other streams close while being notified."""
+    member = Member(notify_interval_s=100.0, notify_jitter=0.0)
+    for _ in range(100):
+        stream, sink = member.open(create(b"a", progress_notify=True))
+        vars(sink)["send"] = lambda revision, body, stream=stream: stream.close()
+    _, sink = member.open(create(b"a", progress_notify=True))
+    member.tick(100)
+    member.tick(1)
+    assert sink.read() == ["created", "progress"]

@@ -337,8 +337,9 @@ class WatchHub:
         due, open_streams = self._notify_due, self._notify_streams
         # Rebuild the heap once closed streams dominate it.
         if len(due) > 2 * len(open_streams) + 64:
-            self._notify_due = [entry for entry in due if entry[2] in open_streams]
-            heapq.heapify(self._notify_due)
+            # Modify it in place, because ``tick`` may be popping from it.
+            due[:] = [entry for entry in due if entry[2] in open_streams]
+            heapq.heapify(due)
 
     def _start_future(self) -> None:
         starts = self._future_starts

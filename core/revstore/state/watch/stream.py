@@ -42,7 +42,7 @@ def make_spec(request: rpc_pb2.WatchCreateRequest) -> Spec:
     )
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, eq=False, repr=False)
 class WatchStream:
     """Handles one stream's requests. Invalid ones get a response, not an exception."""
 

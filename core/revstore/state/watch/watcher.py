@@ -79,7 +79,7 @@ class Watcher:
     """True if nothing has been sent during the current progress interval."""
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, eq=False, repr=False)
 class Selection:
     """The live watchers that share a spec."""
 
