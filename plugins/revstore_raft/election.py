@@ -92,7 +92,8 @@ def handle_vote_request(raft: Raft, message: Message) -> None:
         # Respond with the request's term. For a pre-vote, that is a future term, and
         # the candidate would ignore a response with our current one.
         raft.send(response, message.sender, term=message.term)
-        # A pre-vote is not a promise, so it leaves the vote and timer alone.
+        # A pre-vote is not a promise, so it leaves the vote and timer alone
+        # (thesis, section 9.6).
         if not is_pre_vote:
             # Only a granted vote resets the timeout. Otherwise, a candidate that cannot
             # win could prevent others from campaigning.
@@ -152,6 +153,7 @@ def handle_vote_response(raft: Raft, message: Message) -> None:
 
 def check_quorum(raft: Raft) -> None:
     """Step down unless a quorum was active during the last election timeout."""
+    # A partitioned leader would otherwise keep clients waiting (thesis, section 6.2).
     if not raft.tracker.quorum_active():
         roles.become_follower(raft, raft.term, NONE)
     for member, progress in raft.tracker.members:

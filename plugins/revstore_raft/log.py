@@ -173,6 +173,7 @@ class RaftLog:
         Matching entries are kept, because a delayed message must not truncate entries
         that a newer one has added (paper, figure 2, AppendEntries, step 3).
         """
+        # This check maintains the log matching property (paper, figure 3).
         if not self.matches(term, index):
             return None
         last_new = index + len(entries)

@@ -1,4 +1,4 @@
-"""The leader's view of one follower, including flow control::
+"""The leader's view of one follower, including flow control.
 
         append accepted                 needs a compacted entry
 PROBE -----------------> REPLICATE         (any) ------> SNAPSHOT

@@ -67,11 +67,13 @@ def handle_response(raft: Raft, message: Message) -> None:
 
 
 def committed_in_term(raft: Raft) -> bool:
-    # A leader's commit index may lag until it commits an entry from its own term.
+    # A leader's commit index may lag until it commits an entry from its own term
+    # (thesis, section 6.4).
     return raft.log.committed >= raft.term_first_index
 
 
 def has_lease(raft: Raft) -> bool:
+    """Return True while a quorum's promises still hold (thesis, section 6.4.1)."""
     if not raft.config.lease_reads or raft.lease_broken:
         return False
     election_ticks = raft.config.election_ticks

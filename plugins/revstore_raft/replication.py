@@ -98,6 +98,7 @@ def _maybe_send_snapshot(raft: Raft, to: int, progress: Progress) -> bool:
 
 def maybe_commit(raft: Raft) -> bool:
     """Commit what is durable on a quorum; return True if the commit index advanced."""
+    # Only an entry from the current term can be committed (paper, section 5.4.2).
     return raft.log.maybe_commit(raft.term, raft.tracker.committed())
 
 

@@ -55,7 +55,8 @@ def make_raft(
     if applied:
         log.applied_to(applied, 0)
     roles.become_follower(raft, raft.term, NONE)
-    # The member may have promised not to vote before the restart.
+    # The member may have promised not to vote before the restart, and a leader's
+    # lease may still depend on that (``reads.py``).
     if raft.term:
         reads.promise_not_to_vote(raft)
     return raft

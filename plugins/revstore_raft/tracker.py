@@ -102,7 +102,8 @@ def majority_committed(acknowledged: Collection[int]) -> int:
     count = len(acknowledged)
     if count == 0:
         return NO_LIMIT
-    # In ascending order, a quorum has acknowledged this index or a later one.
+    # A quorum is n // 2 + 1 voters (paper, section 5.3). In ascending order, that many
+    # have acknowledged this index or a later one.
     return sorted(acknowledged)[count - (count // 2 + 1)]
 
 
