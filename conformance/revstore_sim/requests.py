@@ -59,15 +59,18 @@ class Requests:
     ) -> Operation:
         """Complete an operation with the response from ``member``."""
         parsed = getattr(rpc_pb2, f"{method}Response").FromString(response)
-        kvs = []
+        values: dict[bytes, Value] = {}
         if method == "Range":
-            kvs = parsed.kvs
+            values = {kv.key: kv.value for kv in parsed.kvs}
         elif method == "DeleteRange":
-            kvs = parsed.prev_kvs
+            values = {kv.key: kv.value for kv in parsed.prev_kvs}
         elif method == "Txn":
-            kvs = [kv for item in parsed.responses for kv in item.response_range.kvs]
             operation = replace(operation, succeeded=parsed.succeeded)
-        values = {kv.key: kv.value for kv in kvs}
+            # Match by position, so that missing or reordered results are detected.
+            results = zip(operation.executed, parsed.responses, strict=True)
+            values = {
+                a.key: kv.value for a, r in results for kv in r.response_range.kvs
+            }
         for action in operation.executed:
             after = {"put": action.value, "get": values.get(action.key), "delete": None}
             self._last_seen[action.key] = after[action.kind]

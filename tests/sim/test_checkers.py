@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from contextlib import nullcontext
+from random import Random
 
 import pytest
 
-from revstore.proto import kv_pb2
+from revstore.proto import kv_pb2, rpc_pb2
 from revstore.types import Entry, Event
 from revstore_sim import final_checks
 from revstore_sim.checkers import LeaderCompleteness
 from revstore_sim.journal import Journal
+from revstore_sim.linearizability import Action, Operation
 from revstore_sim.profile import CALM
+from revstore_sim.requests import Requests
 from revstore_sim.scenarios.storage import StubStorage
 from revstore_sim.world import Violation, World
 
@@ -50,3 +53,14 @@ def test_repeated_write_is_detected() -> None:
         journal.record("m1", [Event(revision, 0, b"k/0/0", row, False)])
     with pytest.raises(Violation, match="revisions 2 and 4"):
         final_checks.check_single_effect(world, journal)
+
+
+def test_transaction_results_are_matched_by_position() -> None:
+    """Swapped results must stay swapped in the history, so that the check fails."""
+    operation = Operation("c", 0, then=(Action("get", b"a"), Action("get", b"b")))
+    response = rpc_pb2.TxnResponse(succeeded=True)
+    for key in (b"b", b"a"):
+        response.responses.add().response_range.kvs.add(key=key, value=key)
+    requests = Requests("c", Random(0), 1, 2, lambda: 1.0)
+    result = requests.finish(operation, "Txn", response.SerializeToString(), "m1")
+    assert result.seen == (b"b", b"a")

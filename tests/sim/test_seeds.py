@@ -104,7 +104,9 @@ def test_transcript_is_reproducible_across_processes() -> None:
     """The transcript does not depend on hash values, which differ between processes."""
     command = [sys.executable, "-c", SCRIPT]
     first, second = (
-        subprocess.check_output(command, env=os.environ | {"PYTHONHASHSEED": seed})
+        subprocess.check_output(
+            command, env=os.environ | {"PYTHONHASHSEED": seed}, timeout=120
+        )
         for seed in ("1", "2")
     )
     assert first == second

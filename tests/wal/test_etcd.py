@@ -33,7 +33,8 @@ pytestmark = [
 
 def etcdctl(url: str, *arguments: str | bytes) -> bytes:
     command = ["etcdctl", f"--endpoints={url}", *arguments]
-    return subprocess.check_output(command, env=os.environ | {"ETCDCTL_API": "3"})
+    env = os.environ | {"ETCDCTL_API": "3"}
+    return subprocess.check_output(command, env=env, timeout=30)
 
 
 @pytest.fixture(scope="module")
