@@ -61,7 +61,7 @@ class LeaderCompleteness:
 
 
 class Observations:
-    """Everything seen so far across all members, for each one to be checked against."""
+    """The cluster-wide record against which each member is checked."""
 
     def __init__(self, world: World) -> None:
         self.world = world
@@ -108,7 +108,7 @@ class MemberChecker:
         last = self._wal.last_index()
         self._terms = {last: self._wal.term(last) or 0}
         self._commit_at_election: int | None = None
-        """Set from winning an election until the first commit."""
+        """The commit index when elected; cleared by the leader's first commit."""
         self._new_membership: ConfState | None = None
         """The membership that takes effect with the entry being applied."""
         self._resume_at(replica.store.applied_index, self._status().conf_state)
@@ -231,7 +231,7 @@ class MemberChecker:
             count = sum(self._seen.is_durable(voter, entry) for voter in voters)
             if count <= len(voters) // 2:
                 problem = f"commits {entry.index} with {count} of {len(voters)} copies"
-                self._fail("committed is durable", problem)
+                self._fail("commit durability", problem)
 
     # ----- the state machine
 
@@ -269,7 +269,7 @@ class MemberChecker:
         snapshots.adopt = checked_adopt  # type: ignore[method-assign] # hook
 
     def _resume_at(self, index: int, conf: ConfState) -> None:
-        """Check the state that a restart or a snapshot left at ``index``."""
+        """Check the state at ``index`` after a restart or a snapshot install."""
         self._applied = index
         self._new_membership = None
         if index in self._seen.revisions:

@@ -129,7 +129,7 @@ def _run_all(seeds: list[int], profile: Profile, jobs: int, mutant: str) -> int:
     for name, count in sorted(total.items()):
         click.echo(f"  {name:<42} {count:>12,}")
     if outcome.ok:
-        click.echo("no violation")
+        click.echo("no violations")
         return 0
     _show_failure(outcome, profile, mutant)
     return 1

@@ -18,7 +18,7 @@ REJECTED = frozenset(
 ) | {"rpc not supported for learner", "etcdserver: rpc not supported for learner"}
 """Errors that guarantee that the operation was not executed."""
 
-RETRIED = frozenset(
+RETRYABLE = frozenset(
     error.message
     for error in (
         errors.INVALID_AUTH_TOKEN,
@@ -29,14 +29,14 @@ RETRIED = frozenset(
 """Errors after which etcd's Go client retries any call."""
 
 
-def is_retried(error: ApiError) -> bool:
+def is_retryable(error: ApiError) -> bool:
     """Return True if etcd's Go client retries even a write after this error.
 
     The member must not have executed the write; see ``docs/design/statuses.md``.
     """
     # Until its own deadline passes, the client treats these as a failure to connect.
     codes = errors.Code.CANCELLED, errors.Code.DEADLINE_EXCEEDED
-    return error.code in codes or error.message in RETRIED
+    return error.code in codes or error.message in RETRYABLE
 
 
 class KvClient(Actor):
@@ -93,7 +93,7 @@ class KvClient(Actor):
             self.call(target, KV + method, message, deadline - self.loop.now, on_reply)
 
         def on_reply(reply: Reply) -> None:
-            if isinstance(reply, ApiError) and is_retried(reply):
+            if isinstance(reply, ApiError) and is_retryable(reply):
                 target = self.cluster.random_node(self.random)
                 if target is not None and self.loop.now < deadline:
                     self.world.counters["operations retried"] += 1
@@ -121,7 +121,7 @@ class KvClient(Actor):
             # If it took effect anyway, someone will read a value that nobody wrote.
             self.world.counters["operations rejected"] += 1
         elif operation.writes():
-            self.world.counters["operations of unknown outcome"] += 1
+            self.world.counters["operations with unknown outcome"] += 1
             return operation
         else:
             self.world.counters["reads without a response"] += 1

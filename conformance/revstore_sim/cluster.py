@@ -11,7 +11,7 @@ from revstore.replica import ids
 from revstore.replica.startup.bootstrap import JoinInfo
 from revstore_conformance.simulated_disk import PowerCut
 from revstore_sim.checkers import Observations
-from revstore_sim.disk import check_damage_detection
+from revstore_sim.disk import check_corruption_detection
 from revstore_sim.network import Network
 from revstore_sim.node import Node, NoResponse, OnReply
 from revstore_sim.world import World
@@ -67,8 +67,10 @@ class SimCluster:
             node.shut_down()
             return
         if self.world.faults_enabled:
-            if self._random.random() < self.world.profile.damage:
-                check_damage_detection(self.world, node.name, node.disk, node.random)
+            if self._random.random() < self.world.profile.corruption:
+                check_corruption_detection(
+                    self.world, node.name, node.disk, node.random
+                )
             if self._random.random() < self.world.profile.second_power_cut:
                 node.disk.operations_until_power_cut = self._random.randint(1, 8)
         try:

@@ -1,8 +1,8 @@
 """A member's simulated storage: WAL, backend and snapshot inbox.
 
-Everything written survives a process exit, but only synced data is sure to survive a
-power failure. The backend then keeps some prefix of its unsynced batches (B-01, B-07),
-and ``SimulatedFiles`` decides how much of the WAL is left.
+Everything written survives a process exit, but only synced data is guaranteed to
+survive a power failure. The backend then keeps some prefix of its unsynced batches
+(B-01, B-07), and ``SimulatedFiles`` decides how much of the WAL is left.
 """
 
 from __future__ import annotations
@@ -67,8 +67,7 @@ class Disk:
         self._unsynced_from: dict[str, int] = {}
 
     def before(self) -> None:
-        """Inject faults; call this before every change to the disk. Raises:
-        PowerCut."""
+        """Raise PowerCut if the power is out. Call this before every disk change."""
         if self.operations_until_power_cut:
             self.operations_until_power_cut -= 1
             if not self.operations_until_power_cut:
@@ -93,7 +92,7 @@ class Disk:
     def in_tail(self, path: str, offset: int) -> bool:
         """Return True if an offset is in or after a file's last synced batch.
 
-        Damage there cannot be distinguished from a torn write.
+        Corruption there cannot be distinguished from a torn write.
         """
         return offset >= self._synced_from.get(path, 0)
 
@@ -212,9 +211,9 @@ class SimulatedWal(SegmentWal):
         self.newest_state = self.recovery().hard_state
         """The most recently appended hard state."""
         self.durable_state = self.newest_state
-        """Term and vote that survive a power failure."""
+        """The term and vote that would survive a power failure."""
         self.durable_index = self.last_index()
-        """Last entry that survives a power failure."""
+        """The last index that would survive a power failure."""
 
     def append(
         self,
@@ -275,7 +274,9 @@ class SimulatedPlugins:
         return RaftConsensus(start, RaftOptions(**(options or {})))
 
 
-def check_damage_detection(world: World, name: str, disk: Disk, random: Random) -> None:
+def check_corruption_detection(
+    world: World, name: str, disk: Disk, random: Random
+) -> None:
     """Flip one bit in a copy of the WAL; it must be either detected or harmless."""
 
     def recover() -> tuple[int, int, int]:
@@ -295,15 +296,17 @@ def check_damage_detection(world: World, name: str, disk: Disk, random: Random) 
         return
     expected = recover()
     offset = random.randrange(written)
-    damaged = bytearray(content)
-    damaged[offset] ^= 1 << random.randrange(8)
-    files.replace(path, bytes(damaged))
+    corrupted = bytearray(content)
+    corrupted[offset] ^= 1 << random.randrange(8)
+    files.replace(path, bytes(corrupted))
     try:
         actual = recover()
     except CorruptionError:
-        world.counters["fault: WAL damage, detected"] += 1
+        world.counters["fault: WAL corruption, detected"] += 1
     else:
-        world.counters["fault: WAL damage, harmless"] += 1
+        world.counters["fault: WAL corruption, harmless"] += 1
         if actual != expected and not disk.in_tail(str(path), offset):
-            world.fail("damage detection", f"{name} recovered {actual}, not {expected}")
+            world.fail(
+                "corruption detection", f"{name} recovered {actual}, not {expected}"
+            )
     files.replace(path, content)

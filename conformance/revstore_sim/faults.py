@@ -61,7 +61,7 @@ class Faults(Actor):
         if draw < 0.1:
             # Crash all members, or nearly all.
             victims = [n for n in self.cluster.running() if self.random.random() < 0.9]
-            self._count("crash of most members")
+            self._count("mass crash")
         for node in victims:
             if node is None or not node.up:
                 continue
@@ -75,8 +75,8 @@ class Faults(Actor):
     def _on_install(self, member: int) -> None:
         """Cut the power during a snapshot install, which rarely happens by chance."""
         node = self.cluster.by_id[member]
-        if self.network.chance(self.profile.power_cut_installing):
-            self._count("power cut during an installation")
+        if self.network.chance(self.profile.power_cut_during_install):
+            self._count("power cut during a snapshot install")
             node.disk.operations_until_power_cut = self.random.randint(1, 12)
 
     def _freeze(self) -> None:
@@ -167,7 +167,7 @@ class DiskLosses(Actor):
     """
 
     _victim: Node | None = None
-    """One at a time, or data acknowledged by a majority could really be lost."""
+    """Only one disk is wiped at a time; otherwise committed data could be lost."""
 
     def start(self) -> None:
         if self.profile.lost_disk_every_s:
@@ -210,7 +210,7 @@ class DiskLosses(Actor):
     def _is_known(self, node: Node) -> bool:
         """Return True if all other members know this one's log ID.
 
-        Otherwise there may be a majority that does not know what the member has
+        Until then, a majority may be unaware of what the member has
         acknowledged.
         """
         for other in self.cluster.running():

@@ -15,7 +15,7 @@ ACKNOWLEDGED = "acknowledged writes"
 REVISIONS = "monotonic revisions"
 
 
-def check_members_equal(world: World, members: Sequence[Node]) -> None:
+def check_members_agree(world: World, members: Sequence[Node]) -> None:
     """HashKV and the system keyspaces match on all members."""
 
     def state(node: Node) -> dict[str, object]:
@@ -28,7 +28,9 @@ def check_members_equal(world: World, members: Sequence[Node]) -> None:
         for name, actual in state(node).items():
             if actual != expected[name]:
                 message = f"{members[0].name} and {node.name} differ in {name}"
-                world.fail("equal members", f"{message}: {expected[name]} != {actual}")
+                world.fail(
+                    "member consistency", f"{message}: {expected[name]} != {actual}"
+                )
 
 
 def check_acknowledged_writes(
@@ -46,7 +48,7 @@ def check_acknowledged_writes(
 
 
 def check_final_values(world: World, journal: Journal, members: Sequence[Node]) -> None:
-    """Every member ends up with each key's last change."""
+    """Every member ends up with the latest value of each key."""
     for node, (key, changes) in product(members, journal.by_key.items()):
         row, last = node.replica.store.get(key), changes[-1]
         if row != (None if last.deleted else last.row):
@@ -56,7 +58,7 @@ def check_final_values(world: World, journal: Journal, members: Sequence[Node]) 
 def check_revisions(
     world: World, journal: Journal, operations: Sequence[Operation]
 ) -> None:
-    """Revisions never go back in real time, and each read matches its revision."""
+    """Revisions never decrease over time, and each read matches its revision."""
     known = [operation for operation in operations if operation.known]
     ended = sorted(known, key=lambda operation: operation.end)
     newest: Operation | None = None
@@ -92,7 +94,7 @@ def check_linearizability(world: World, operations: Sequence[Operation]) -> None
             world.fail("linearizability", verdict.text)
 
 
-def check_single_effect(world: World, journal: Journal) -> None:
+def check_applied_at_most_once(world: World, journal: Journal) -> None:
     """Clients write each value only once, so a repeat means a call ran twice."""
     for key, changes in journal.by_key.items():
         if not key.startswith(b"k/"):
@@ -105,6 +107,6 @@ def check_single_effect(world: World, journal: Journal) -> None:
             if value in written:
                 revisions = f"{written[value]} and {change.revision}"
                 text = f"{value!r} was written to {key!r} at revisions {revisions}"
-                world.fail("single effect", text)
+                world.fail("at-most-once writes", text)
             written[value] = change.revision
             world.counters["checked: values written once"] += 1

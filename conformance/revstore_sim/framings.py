@@ -1,4 +1,4 @@
-"""Real transports' framing, applied to simulated links.
+"""Applies the real transports' framing to simulated links.
 
 The seed picks one of ``FRAMINGS`` for each link. Add new sans-I/O framings there.
 """
@@ -44,7 +44,7 @@ _MESSAGE = int(RecordType.MESSAGE)
 class Framing(Protocol):
     """The encoder and decoder for one connection."""
 
-    detects_damage: bool
+    detects_corruption: bool
     """True if flipped bits are detected. Other transports rely on TCP and TLS
     checksums, so no bits are flipped for them.
     """
@@ -62,7 +62,7 @@ class Framing(Protocol):
 class TcpFraming:
     """The "tcp" transport's framing: greeting, records, frames, checksums."""
 
-    detects_damage = True
+    detects_corruption = True
 
     def __init__(self) -> None:
         self._writer = FrameWriter()
@@ -97,7 +97,7 @@ class GrpcFraming:
     The server's output (settings, window updates) arrives immediately.
     """
 
-    detects_damage = False
+    detects_corruption = False
 
     def __init__(self) -> None:
         self._client = ClientConnection("member", PEER_LIMITS, now=0.0)
@@ -141,6 +141,6 @@ def _output(connection: Connection) -> bytes:
 
 
 NO_FRAMING = "none"
-"""Name for links without a connection: payloads may be reordered or duplicated."""
+"""Selects a connectionless link, on which payloads may be reordered or duplicated."""
 
 FRAMINGS: Mapping[str, Callable[[], Framing]] = {"tcp": TcpFraming, "grpc": GrpcFraming}

@@ -1,4 +1,4 @@
-"""Lease clients, which check that their leases expire neither early nor partially."""
+"""Lease clients, which check that leases expire atomically and never early."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class LeaseClient(Actor):
         return [lease.id for lease in self._leases if None in self._deletions(lease)]
 
     def check(self) -> None:
-        """Each lease lasted its TTL, less clock skew, and lost all its keys at once."""
+        """Check that leases expired atomically and, allowing for skew, not early."""
         for lease in self._leases:
             self.world.counters["checked: leases"] += 1
             deletions = self._deletions(lease)

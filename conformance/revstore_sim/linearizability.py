@@ -1,7 +1,7 @@
 """Checks whether a history of operations is linearizable.
 
-This is Wing and Gong's algorithm with Lowe's memoization. Groups of keys that no
-transaction combines are searched separately: a history is linearizable if and only if
+This is Wing and Gong's algorithm with Lowe's memoization. Groups of keys that never
+share a transaction are searched separately: a history is linearizable if and only if
 each group's history is.
 
 An operation compares keys with expected values, then executes one of two lists of
@@ -41,7 +41,7 @@ class Operation(msgspec.Struct, frozen=True, gc=False):
     client: str
     begin: float
     end: float = UNKNOWN_TIME
-    """``UNKNOWN_TIME``: it is unknown whether and when the operation took effect."""
+    """``UNKNOWN_TIME`` if the operation may or may not have taken effect."""
     compares: tuple[tuple[bytes, Value], ...] = ()
     then: tuple[Action, ...] = ()
     otherwise: tuple[Action, ...] = ()
@@ -101,7 +101,7 @@ class Verdict(msgspec.Struct, frozen=True):
 
 
 def partitions(operations: Sequence[Operation]) -> list[list[Operation]]:
-    """Group operations by keys that transactions combine; sort by start time."""
+    """Split operations into groups with disjoint keys, each sorted by start time."""
     parent: dict[bytes, bytes] = {}
 
     def find(key: bytes) -> bytes:
@@ -149,7 +149,7 @@ def check(history: Sequence[Operation], steps_max: int = 400_000) -> Verdict:
                 longest, longest_state = [call - 1 for call, _ in stack], state
             event = pending.next[0]
         elif stack:
-            # An operation has returned without finding a place, so backtrack.
+            # An operation returned before it could be linearized, so backtrack.
             call, state = stack.pop()
             linearized &= ~(1 << call)
             remaining += operations[call - 1].known

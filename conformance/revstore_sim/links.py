@@ -1,4 +1,4 @@
-"""Links between members, with or without a connection.
+"""Connectionless and connection-oriented links between members.
 
 Invariants:
 
@@ -51,13 +51,13 @@ class Receiver(Protocol):
 
 
 def may_be_duplicated(payload: bytes) -> bool:
-    """Raft tolerates duplicates; forwarded proposals and calls cannot detect them."""
+    """Raft messages are safe to duplicate; forwarded proposals and calls are not."""
     return payload[0] != 0 and payload[:2] != PROPOSAL
 
 
 @dataclass
 class DatagramLink:
-    """A link without a connection: payloads travel independently."""
+    """A connectionless link, on which payloads travel independently."""
 
     _network: Network
     _route: Route
@@ -209,7 +209,7 @@ class Connection:
             self._arrival_s = max(
                 self._arrival_s, network.world.loop.now + network.delay(self._route)
             )
-            self._chunks.append((self._arrival_s, self._damage(chunk)))
+            self._chunks.append((self._arrival_s, self._maybe_corrupt(chunk)))
         self._schedule_arrival()
 
     def _split(self, data: bytes) -> Sequence[bytes]:
@@ -220,10 +220,10 @@ class Connection:
         middle = random.randrange(1, len(data))
         return data[:middle], data[middle:]
 
-    def _damage(self, chunk: bytes) -> bytes:
+    def _maybe_corrupt(self, chunk: bytes) -> bytes:
         network = self._network
         flips = network.world.profile.flips
-        if not self._framing.detects_damage or not network.chance(flips):
+        if not self._framing.detects_corruption or not network.chance(flips):
             return chunk
         network.world.counters["fault: bit flipped on a connection"] += 1
         # A corrupt frame length leaves the reader waiting for data that never arrives.
@@ -277,7 +277,7 @@ class Connection:
             payloads = self._framing.feed(chunk)
         except TransportError as exc:
             self._network.world.trace("net", f"a connection was closed: {exc}")
-            self._network.world.counters["connections closed after damage"] += 1
+            self._network.world.counters["connections closed after corruption"] += 1
             self.close()
             return
         for payload in payloads:

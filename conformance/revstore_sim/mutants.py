@@ -85,7 +85,7 @@ def mutant(
 
 
 def is_broken_mutant(message: str) -> bool:
-    """Return True if a run failed only because a patch no longer fits the code."""
+    """Return True if a run failed only because a patch is out of date."""
     return bool(re.search(r"\b(TypeError|AttributeError|NameError)[(:]", message))
 
 
@@ -149,7 +149,7 @@ def joint_one_half() -> Sequence[Patch]:
 
 @mutant(seeds=(13,))
 def transfer_drops_entries() -> Sequence[Patch]:
-    """A leadership transfer elects its target even if its log is incomplete."""
+    """The target of a leadership transfer is elected even if its log is incomplete."""
     original = election.handle_vote_request
 
     def handle_transfer(raft: Raft, message: Message) -> None:
@@ -173,7 +173,7 @@ def transfer_drops_entries() -> Sequence[Patch]:
 
 @mutant("losses", seeds=(14,))
 def lost_logs_campaign() -> Sequence[Patch]:
-    """Members that have lost their data vote, and can be elected."""
+    """Members that have lost their data can still vote and be elected."""
     return [(replica_module, "has_lost_log", lambda cluster, message: False)]
 
 
@@ -328,7 +328,7 @@ def proposals_by_index() -> Sequence[Patch]:
 
 @mutant()
 def applied_index_first() -> Sequence[Patch]:
-    """A flush writes the applied index in a batch before its data."""
+    """A flush writes the applied index in a separate batch, ahead of the data."""
 
     def run(self: FlushJob) -> None:
         try:

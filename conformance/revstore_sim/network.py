@@ -60,9 +60,9 @@ class Network:
 
     def flip_bit(self, data: bytes) -> bytes:
         bit = self.random.randrange(8 * len(data))
-        damaged = bytearray(data)
-        damaged[bit // 8] ^= 1 << bit % 8
-        return bytes(damaged)
+        corrupted = bytearray(data)
+        corrupted[bit // 8] ^= 1 << bit % 8
+        return bytes(corrupted)
 
     def delay(self, route: Route) -> float:
         """Return the delay for the next transmission on a link."""

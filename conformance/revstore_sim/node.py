@@ -355,7 +355,7 @@ class Node:
             replica.pump()
             busy = replica.flusher.running or replica.installing
             if not replica.stopped and not busy:
-                text = f"{self.name} continues after its disk has failed"
+                text = f"{self.name} kept running after its disk failed"
                 self.world.fail("stop after a disk failure", text)
         replica.tick()
         if replica.stopped:

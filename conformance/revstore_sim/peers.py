@@ -29,7 +29,7 @@ CALL_HEAD_BYTES = 10
 
 
 class SimulatedPeers(Peers):
-    """``Peers`` for one run of a process. Streams are not simulated."""
+    """``Peers`` for the lifetime of one process. Streams are not simulated."""
 
     def __init__(self, node: Node) -> None:
         self._node = node

@@ -21,7 +21,7 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     operations_min: int = 1_000
     """Minimum number of client operations in the fault phase."""
     fault_phase_max_s: float = 90.0
-    heal_bound_s: float = 40.0
+    recovery_timeout_s: float = 40.0
     """Time allowed for recovery once the faults stop."""
 
     # Clients.
@@ -58,11 +58,11 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
 
     # Members.
     crash_every_s: float = 5.0
-    """Process or machine crashes."""
+    """Mean time between process or machine crashes."""
     down_s: float = 1.5
     second_power_cut: float = 0.1
     """Probability of a second power failure during or soon after startup."""
-    power_cut_installing: float = 0.15
+    power_cut_during_install: float = 0.15
     """Probability of a power failure during or soon after a snapshot install."""
     pause_every_s: float = 8.0
     pause_s: float = 2.5
@@ -77,11 +77,11 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     slow_disk_sync_s: float = 0.15
     failing_sync_every_s: float = 25.0
     failing_write_every_s: float = 40.0
-    """Backend write failures."""
+    """Mean time between backend write failures."""
     lost_disk_every_s: float = 0.0
-    """Disks that are replaced by empty ones."""
-    damage: float = 0.08
-    """Probability that a member finds damaged data in its WAL when it restarts."""
+    """Mean time between disk wipes."""
+    corruption: float = 0.08
+    """Probability that a member finds corrupted data in its WAL when it restarts."""
 
     # Operators.
     transfer_every_s: float = 8.0
@@ -102,7 +102,7 @@ STANDARD = Profile(name="standard")
 HARSH = Profile(
     name="harsh",
     loss=0.04,
-    power_cut_installing=0.3,
+    power_cut_during_install=0.3,
     duplicates=0.04,
     reorder=0.05,
     reorder_delay_s=0.8,
@@ -117,14 +117,14 @@ HARSH = Profile(
     slow_disk_every_s=5.0,
     failing_sync_every_s=15.0,
     failing_write_every_s=20.0,
-    damage=0.15,
+    corruption=0.15,
     transfer_every_s=4.0,
     membership_every_s=2.0,
     compaction_every_s=4.0,
     snapshot_count=30,
     catchup_entries=5,
     operations_min=800,
-    heal_bound_s=60.0,
+    recovery_timeout_s=60.0,
 )
 
 CALM = Profile(
@@ -139,13 +139,13 @@ CALM = Profile(
     slow_link_every_s=0.0,
     crash_every_s=0.0,
     second_power_cut=0.0,
-    power_cut_installing=0.0,
+    power_cut_during_install=0.0,
     pause_every_s=0.0,
     clock_skew=0.0,
     slow_disk_every_s=0.0,
     failing_sync_every_s=0.0,
     failing_write_every_s=0.0,
-    damage=0.0,
+    corruption=0.0,
     transfer_every_s=0.0,
     membership_every_s=0.0,
 )
@@ -169,6 +169,6 @@ BATCHED = Profile(name="batched", batching=True)
 """The standard faults; members batch proposals as servers do."""
 
 LOSSES = Profile(name="losses", lost_disk_every_s=3.0, membership_every_s=1.5)
-"""The standard faults, and disks that are lost permanently."""
+"""The standard faults plus permanent disk loss."""
 
 PROFILES = {p.name: p for p in (STANDARD, HARSH, CALM, SOLO, FRAMED, LOSSES, BATCHED)}

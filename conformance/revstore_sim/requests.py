@@ -89,7 +89,7 @@ class Requests:
         return method, request.SerializeToString(), operation
 
     def _transaction(self, writes: list[bytes], reads: list[bytes]) -> KvRequest:
-        """Write and read if ``writes[0]`` is unchanged; otherwise read ``writes``."""
+        """Build a compare-and-swap on ``writes[0]`` that falls back to reading."""
         guard = writes[0], self._last_seen.get(writes[0])
         then, otherwise = (*map(self._unique_put, writes), *_gets(reads)), _gets(writes)
         request = rpc_pb2.TxnRequest(

@@ -97,7 +97,7 @@ class Run:
         world.trace("sim", "the faults end")
         self.faults.heal()
         start = loop.now
-        deadline = start + world.profile.heal_bound_s
+        deadline = start + world.profile.recovery_timeout_s
         world.run_for(2.0)
         for client in self.clients:
             client.final_write()
@@ -136,12 +136,12 @@ class Run:
         world, journal = self.world, self.cluster.observations.journal
         members = self.cluster.members() or []
         operations = [op for client in self.clients for op in client.history]
-        final_checks.check_members_equal(world, members)
+        final_checks.check_members_agree(world, members)
         final_checks.check_acknowledged_writes(world, journal, operations)
         final_checks.check_final_values(world, journal, members)
         final_checks.check_revisions(world, journal, operations)
         final_checks.check_linearizability(world, operations)
-        final_checks.check_single_effect(world, journal)
+        final_checks.check_applied_at_most_once(world, journal)
         for client in self.lease_clients:
             client.check()
 

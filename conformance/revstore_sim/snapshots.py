@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 @dataclass(eq=False)
 class SnapshotEndpoint:
-    """Sends and receives snapshots for one run of a process."""
+    """Sends and receives snapshots for the lifetime of one process."""
 
     node: Node
     replica: Replica
@@ -101,7 +101,7 @@ class SnapshotTransfer:
         try:
             self._incoming.finish()
         except RevstoreError as exc:
-            self._network.world.counters["snapshots rejected as damaged"] += 1
+            self._network.world.counters["snapshots rejected as corrupted"] += 1
             self._abort(f"{exc}")
             return
         self._target.replica.snapshots.finish_receiving(self._incoming)

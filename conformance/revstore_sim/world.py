@@ -28,7 +28,7 @@ class Violation(AssertionError):  # noqa: N818 - a result, not a simulator error
 
 
 class Loop:
-    """An event loop on virtual time. Ties run in the order they were scheduled."""
+    """An event loop on virtual time. Simultaneous events run in FIFO order."""
 
     def __init__(self) -> None:
         self._heap: list[tuple[float, int, Callable[..., None], Any]] = []

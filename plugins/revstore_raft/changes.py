@@ -1,7 +1,7 @@
 """Proposing and applying membership changes.
 
 As in etcd, a change takes effect when it is applied, not when it is appended as in the
-paper (section 6). This is safe because at most one change is unapplied at a time, and
+paper (section 6). This is safe because at most one change is pending at a time, and
 a member with an unapplied committed change does not campaign (``election.py``).
 """
 
@@ -59,7 +59,8 @@ def check(raft: Raft, change: ConfChange) -> None:
 def replace_invalid_changes(raft: Raft, entries: Sequence[Entry]) -> Sequence[Entry]:
     """Replace invalid changes with empty entries.
 
-    Rejecting them at apply time is too late: all members must get the same result.
+    Rejecting them at apply time would be too late: all members must get the same
+    result.
     """
     if all(entry.type is EntryType.NORMAL for entry in entries):
         return entries
@@ -138,12 +139,12 @@ def _set_membership(
 ) -> ConfState:
     tracker = raft.tracker
     tracker.replace(membership, progress)
-    own_progress = tracker.get(raft.id)
+    self_progress = tracker.get(raft.id)
     state = membership.conf_state()
     if raft.role is not Role.LEADER:
         return state
-    if own_progress is None or own_progress.learner:
-        # Without this option, the leader stays in charge but has no vote.
+    if self_progress is None or self_progress.learner:
+        # Without this option, the member remains leader but has no vote.
         if raft.config.step_down_on_removal:
             roles.become_follower(raft, raft.term, NONE)
         return state

@@ -37,7 +37,7 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     validate_changes: bool = True
     """Reject a membership change that is not valid for the current membership."""
     step_down_on_removal: bool = False
-    respond_to_old_candidates: bool = False
+    respond_to_stale_candidates: bool = False
     """Reject candidates with an older term, as in the paper (section 5.1). etcd's
     library ignores them, so without pre-vote a candidate that gets no other messages
     from this member may never learn the current term.
@@ -78,7 +78,7 @@ class RaftOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Serve reads without contacting a quorum. Requires bounded clock drift."""
     step_down_on_removal: bool = True
     message_bytes_max: int = 1 << 20
-    """Limit on the entries in one append message, as in etcd."""
+    """Size limit for the entries in one append message, as in etcd."""
     inflight_messages_max: int = 512
     """Limit on unacknowledged append messages per follower, as in etcd."""
     inflight_bytes_max: int = 64 << 20
@@ -86,4 +86,4 @@ class RaftOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     uncommitted_bytes_max: int = 256 << 20
     """Limit on uncommitted payload; further proposals are dropped (C-07)."""
     committed_bytes_max: int = 16 << 20
-    """Limit on the entries being applied (C-09)."""
+    """Size limit for the entries being applied (C-09)."""

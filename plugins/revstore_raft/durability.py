@@ -13,11 +13,11 @@ def handle_append_done(raft: Raft, message: Message) -> None:
     if message.index:
         raft.log.stable_to(message.log_term, message.index)
     if message.snapshot is not None:
-        handle_old_append_done(raft, message)
+        handle_stale_append_done(raft, message)
 
 
-def handle_old_append_done(raft: Raft, message: Message) -> None:
-    """Handle a report from an older term, of which only the snapshot still counts.
+def handle_stale_append_done(raft: Raft, message: Message) -> None:
+    """Handle a report from an older term, ignoring everything but its snapshot.
 
     The reported entry may since have been replaced and appended again with the same
     term and index, without being written (the ABA problem). A later report will cover

@@ -71,11 +71,11 @@ def _maybe_restore(raft: Raft, snapshot: Snapshot) -> bool:
     if meta.index <= raft.log.committed or raft.role is not Role.FOLLOWER:
         return False
     conf = meta.conf_state
-    # Otherwise, this member would not be part of its own membership.
+    # Ignore a snapshot whose membership does not include this member.
     if raft.id not in (*conf.voters, *conf.learners, *conf.voters_outgoing):
         return False
     # The log contains the snapshot's last entry, and therefore all entries before it
-    # (log matching). Keep it, because it may contain more.
+    # (log matching). Keep the log, because it may also contain later entries.
     if raft.log.matches(meta.term, meta.index):
         raft.log.commit_to(meta.index)
         return False

@@ -6,7 +6,7 @@ Invariants:
 2. Committed entries are never replaced. An attempt to do so means there is a bug or
    the disk has lost durable data, and raises InvariantViolation.
 3. If storage and ``unstable`` both have an entry at an index, the unstable one wins.
-4. Committed entries are handed out for applying exactly once, in order.
+4. Committed entries are handed out to be applied exactly once, in order.
 """
 
 from __future__ import annotations
@@ -99,11 +99,10 @@ class RaftLog:
         return (term, index) >= (self.last_term(), self.last_index)
 
     def conflict_by_term(self, index: int, term: int) -> tuple[int, int]:
-        """Return (index, term) of the last entry up to ``index`` whose term <=
-        ``term``.
+        """Find the last entry at or before ``index`` whose term is at most ``term``.
 
-        The leader and follower use this to skip entries that cannot match. The term is
-        0 if the entry was compacted: it may match.
+        Returns its index and term, which lets the leader and follower skip entries that
+        cannot match. A compacted entry might match, and is returned with term 0.
         """
         while index > 0:
             entry_term = self.term(index)
@@ -307,7 +306,7 @@ class RaftLog:
         self.applying_paused = remaining >= self.applying_bytes_max
 
     def has_unapplied_change(self, page_bytes: int) -> bool:
-        """Return True if a committed membership change is not applied yet."""
+        """Return True if a committed membership change has not been applied yet."""
         lo = self.applied + 1
         while lo <= self.committed:
             page = self.slice(lo, self.committed + 1, page_bytes)
@@ -327,7 +326,7 @@ class Unstable:
     offset: int
     """Index of ``entries[0]``. Earlier entries are in storage."""
     in_progress: int
-    """Entries before this index are being written. In [offset, last index + 1]."""
+    """Entries from ``offset`` up to, but excluding, this index are being written."""
     entries: list[Entry] = field(default_factory=list)
     snapshot: Snapshot | None = None
     """A received snapshot awaiting installation. It ends just before ``offset``."""

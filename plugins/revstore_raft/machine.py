@@ -47,14 +47,14 @@ CAPABILITIES = ConsensusCapabilities(
 _LOCAL_ONLY_TYPES = LOCAL_TYPES | {MessageType.FORGET_LEADER}
 
 _Epoch = tuple[int, int, Role]
-"""Term, leader and role. A pending read is dropped when they change."""
+"""Term, leader and role. A pending read is dropped if any of them changes."""
 
 
 class _InFlight(msgspec.Struct):
     """A batch that is being written, and the messages that depend on it."""
 
     sequence: int
-    own_responses: list[Message]
+    self_responses: list[Message]
     append_done: Message | None
     peer_messages: list[Message]
     """Later messages that have no batch of their own (C-02)."""
@@ -71,7 +71,7 @@ class RaftConsensus(Consensus):
         """Start as a follower without a leader.
 
         Raises:
-            ConfigError: the options contradict one another.
+            ConfigError: the options are inconsistent.
             InvariantViolation: the log lacks a committed or applied entry.
         """
         config = RaftConfig(
@@ -79,7 +79,7 @@ class RaftConsensus(Consensus):
             election_ticks=start.election_ticks,
             heartbeat_ticks=start.heartbeat_ticks,
             log_id=start.log_id,
-            respond_to_old_candidates=True,
+            respond_to_stale_candidates=True,
             **msgspec.structs.asdict(options or RaftOptions()),
         )
         self._raft = make_raft(
@@ -96,7 +96,7 @@ class RaftConsensus(Consensus):
         """The hard state in storage, including batches that are still being written."""
         self._conf_state = start.conf_state
         """The membership at the applied index."""
-        self._newest_conf_state = start.conf_state
+        self._latest_conf_state = start.conf_state
         self._sequence = 0
         self._persisted = 0
         self._in_flight: deque[_InFlight] = deque()
@@ -148,13 +148,13 @@ class RaftConsensus(Consensus):
             [Entry(term, index, item) for index, item in enumerate(data, first)]
         )
         # The limit protects the leader's memory if the quorum is slow.
-        if not replication.append_own(raft, entries):
+        if not replication.append_as_leader(raft, entries):
             raise ProposalDropped("too many unapplied proposals")
         replication.broadcast_append(raft)
         return term, first
 
     def propose_conf_change(self, change: ConfChange) -> tuple[int, int] | None:
-        """Also raises UsageError if the change does not fit the current membership."""
+        """Propose a change. Raises UsageError if it is invalid for this membership."""
         raft = self._raft
         is_leader = raft.role is Role.LEADER
         if is_leader:
@@ -166,12 +166,12 @@ class RaftConsensus(Consensus):
         return position if is_leader else None
 
     def apply_conf_change(self, change: ConfChange) -> ConfState:
-        """Steps for member 0 are ignored, which lets a shell cancel a change."""
+        """Apply a change. A shell can cancel it by setting its member IDs to 0."""
         try:
-            self._newest_conf_state = changes.apply(self._raft, change)
+            self._latest_conf_state = changes.apply(self._raft, change)
         except InvalidChangeError as exc:
             raise InvariantViolation(f"{change} cannot be applied: {exc}") from exc
-        return self._newest_conf_state
+        return self._latest_conf_state
 
     def read_index(self, context: bytes) -> None:
         raft = self._raft
@@ -263,20 +263,20 @@ class RaftConsensus(Consensus):
     ) -> tuple[Persist | None, tuple[Message, ...]]:
         """Return the batch to persist and the messages that must wait for it."""
         # A new commit index is not worth a write; it goes out with the next batch.
-        changes_storage = output.must_sync or output.snapshot is not None
-        if not changes_storage and not output.after_append and not after_persist:
+        needs_write = output.must_sync or output.snapshot is not None
+        if not needs_write and not output.after_append and not after_persist:
             return None, ()
         id = self._raft.id
-        own_responses: list[Message] = []
+        self_responses: list[Message] = []
         for message in output.after_append:
-            (own_responses if message.to == id else after_persist).append(message)
-        if changes_storage:
+            (self_responses if message.to == id else after_persist).append(message)
+        if needs_write:
             self._sequence += 1
             state = self._output.hard_state
             new_state = None if state == self._persisted_state else state
             self._persisted_state = state
             self._in_flight.append(
-                _InFlight(self._sequence, own_responses, output.append_done, [])
+                _InFlight(self._sequence, self_responses, output.append_done, [])
             )
             persist = Persist(
                 self._sequence, new_state, output.entries, output.snapshot
@@ -284,11 +284,11 @@ class RaftConsensus(Consensus):
             return persist, tuple(after_persist)
         if not self._in_flight:
             # No write is in progress, so everything the messages reveal is durable.
-            if own_responses:
-                self._step_all(own_responses)
+            if self_responses:
+                self._step_all(self_responses)
             return None, tuple(after_persist)
         newest = self._in_flight[-1]
-        newest.own_responses += own_responses
+        newest.self_responses += self_responses
         newest.peer_messages += after_persist
         return None, ()
 
@@ -302,7 +302,7 @@ class RaftConsensus(Consensus):
         while in_flight and in_flight[0].sequence <= sequence:
             batch = in_flight.popleft()
             self._released += batch.peer_messages
-            self._step_all(batch.own_responses)
+            self._step_all(batch.self_responses)
             if batch.append_done is not None:
                 self._finish_append(batch.append_done)
 
@@ -315,7 +315,7 @@ class RaftConsensus(Consensus):
             log.applied_to(log.applied, sum(size for _, size, _ in self._to_apply))
             self._to_apply.clear()
             self._conf_state = append_done.snapshot.meta.conf_state
-            self._newest_conf_state = self._conf_state
+            self._latest_conf_state = self._conf_state
 
     def _step_all(self, messages: list[Message]) -> None:
         for message in messages:
@@ -328,7 +328,7 @@ class RaftConsensus(Consensus):
                 f"applied({index}) is not between {raft.log.applied} and "
                 f"{raft.log.applying}"
             )
-        self._conf_state = self._newest_conf_state
+        self._conf_state = self._latest_conf_state
         size = payload = 0
         while self._to_apply and self._to_apply[0][0] <= index:
             _, batch_size, batch_payload = self._to_apply.popleft()

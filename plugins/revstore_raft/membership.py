@@ -53,7 +53,7 @@ class Changer:
     def apply(self, change: ConfChange) -> Result:
         if leaves_joint(change):
             return self.leave_joint()
-        # Multi-step changes always use joint consensus, even if they are safe without.
+        # Multi-step changes always use joint consensus, even when it is not needed.
         if change.transition == ConfChangeTransition.AUTO and len(change.changes) == 1:
             return self.simple(change.changes)
         auto_leave = change.transition != ConfChangeTransition.JOINT_EXPLICIT
@@ -145,7 +145,7 @@ class Changer:
         self._incoming.discard(member)
         self._learners.discard(member)
         self._learners_next.discard(member)
-        # Outgoing voters need their progress until joint consensus ends.
+        # Keep tracking an outgoing voter's progress until joint consensus ends.
         if member not in self._outgoing:
             self._progress.pop(member, None)
 
@@ -153,8 +153,8 @@ class Changer:
         # Probe at the end of the log first. The rejection contains the member's last
         # index, which is usually 0.
         progress = Progress(max(self._last_index, 1), Inflights(*self._window), learner)
-        # Otherwise, the leader could step down at the next quorum check, before the new
-        # member can respond.
+        # Mark it as active, or the leader could step down at the next quorum check,
+        # before the new member can respond.
         progress.recent_active = True
         self._progress[member] = progress
 

@@ -28,7 +28,7 @@ class Output(msgspec.Struct, frozen=True):
     after_append: list[Message]
     """To be sent when this batch is durable. Includes messages to the member itself."""
     append_done: Message | None
-    """To be stepped once this batch is durable. Names the last unstable entry."""
+    """Identifies the last unstable entry. Pass it to ``step`` after the sync."""
     read_states: list[ReadState]
     must_sync: bool
     """False if only the commit index changed, which is safe to lose in a crash."""
@@ -131,6 +131,6 @@ class OutputCollector:
 
 def _check_monotonic(previous: HardState, new: HardState) -> None:
     if new.term < previous.term or new.commit < previous.commit:
-        raise InvariantViolation(f"{new} after {previous}")
+        raise InvariantViolation(f"hard state regressed from {previous} to {new}")
     if new.term == previous.term and previous.vote not in (0, new.vote):
-        raise InvariantViolation(f"a second vote in term {new.term}: {previous}, {new}")
+        raise InvariantViolation(f"voted twice in term {new.term}: {previous}, {new}")

@@ -36,7 +36,7 @@ class Inflights:
 
     count_max: int
     bytes_max: int
-    """The last message may exceed this, or a large one could never be sent."""
+    """The last message may exceed this limit, so that oversized ones can be sent."""
     _items: deque[tuple[int, int]] = field(default_factory=deque)
     """Last index and size of each message, in ascending order."""
     _bytes: int = 0
@@ -130,7 +130,7 @@ class Progress:
             if count:
                 self.flow_paused = True
         else:
-            raise InvariantViolation("an append was sent while a snapshot is pending")
+            raise InvariantViolation("an append was sent while a snapshot was pending")
 
     def maybe_update(self, index: int) -> bool:
         """Record an acknowledged index; return True if it is new."""

@@ -74,7 +74,7 @@ def committed_in_term(raft: Raft) -> bool:
 
 def has_lease(raft: Raft) -> bool:
     """Return True while a quorum's promises still hold (thesis, section 6.4.1)."""
-    if not raft.config.lease_reads or raft.lease_broken:
+    if not raft.config.lease_reads or raft.lease_invalidated:
         return False
     election_ticks = raft.config.election_ticks
     # Subtract one tick for rounding, and a fifth of the timeout for clock drift.

@@ -21,10 +21,10 @@ _REPLICATE = ProgressState.REPLICATE
 _SNAPSHOT = ProgressState.SNAPSHOT
 
 
-def append_own(raft: Raft, entries: tuple[Entry, ...]) -> bool:
+def append_as_leader(raft: Raft, entries: tuple[Entry, ...]) -> bool:
     """Append to the leader's log; return False if there are too many uncommitted bytes.
 
-    The entries must have the current term and the next indexes.
+    The entries must be from the current term and directly follow the last entry.
     """
     size = payload_size(entries)
     uncommitted = raft.uncommitted_bytes
@@ -97,7 +97,7 @@ def _maybe_send_snapshot(raft: Raft, to: int, progress: Progress) -> bool:
 
 
 def maybe_commit(raft: Raft) -> bool:
-    """Commit what is durable on a quorum; return True if the commit index advanced."""
+    """Commit entries that are durable on a quorum; return True if there were any."""
     # Only an entry from the current term can be committed (paper, section 5.4.2).
     return raft.log.maybe_commit(raft.term, raft.tracker.committed())
 
@@ -125,7 +125,7 @@ def propose(raft: Raft, proposals: Sequence[Entry]) -> bool:
             for index, entry in enumerate(proposals, first)
         ]
     )
-    if not append_own(raft, entries):
+    if not append_as_leader(raft, entries):
         return False
     broadcast_append(raft)
     return True

@@ -14,11 +14,11 @@ from revstore_raft.state import NONE, Raft
 _F, _P, _C, _L = Role.FOLLOWER, Role.PRE_CANDIDATE, Role.CANDIDATE, Role.LEADER
 
 TRANSITIONS: Final[dict[tuple[Role, Role], str]] = {
-    (_F, _F): "it discovers a higher term or the leader of this term",
+    (_F, _F): "it discovered a higher term or the current term's leader",
     (_F, _P): "the election timeout expired; pre-vote is enabled",
     (_F, _C): (
-        "the election timeout expired or the leader transfers leadership; pre-vote is "
-        "disabled or skipped"
+        "the election timeout expired or leadership is being transferred to it; "
+        "pre-vote is disabled or skipped"
     ),
     (_P, _P): "the pre-vote timed out",
     (_P, _C): "a quorum would vote for it",
@@ -62,12 +62,12 @@ def become_leader(raft: Raft) -> None:
     _enter(raft, Role.LEADER)
     _reset(raft, raft.term)
     raft.leader = raft.id
-    own_progress = raft.tracker.get(raft.id)
-    if own_progress is None:
+    self_progress = raft.tracker.get(raft.id)
+    if self_progress is None:
         raise InvariantViolation("a non-member was elected leader")
     # The leader tracks its own log like a follower's.
-    own_progress.become_replicate()
-    own_progress.recent_active = True
+    self_progress.become_replicate()
+    self_progress.recent_active = True
     # The log may contain an unapplied membership change. It is cheaper to block new
     # changes until the existing entries are applied than to search for it.
     raft.pending_change_index = raft.log.last_index
@@ -75,7 +75,7 @@ def become_leader(raft: Raft) -> None:
     # Older entries can only be committed along with one from this term, so append
     # one right away (paper, sections 5.4.2 and 8).
     empty = Entry(raft.term, raft.term_first_index)
-    if not replication.append_own(raft, (empty,)):
+    if not replication.append_as_leader(raft, (empty,)):
         raise InvariantViolation("a new leader's empty entry was rejected")
 
 
@@ -87,7 +87,7 @@ def _enter(raft: Raft, role: Role) -> None:
 
 def _reset(raft: Raft, term: int) -> None:
     if term < raft.term:
-        raise InvariantViolation(f"term {term} after term {raft.term}")
+        raise InvariantViolation(f"term went backwards from {raft.term} to {term}")
     if term != raft.term:
         raft.term = term
         raft.vote = NONE
@@ -96,7 +96,7 @@ def _reset(raft: Raft, term: int) -> None:
     raft.heartbeat_elapsed = 0
     randomize_election_timeout(raft)
     raft.transfer_target = NONE
-    raft.lease_broken = False
+    raft.lease_invalidated = False
     raft.tracker.votes.clear()
     next_index = raft.log.last_index + 1
     for member, progress in raft.tracker.members:
@@ -114,7 +114,8 @@ def _reset(raft: Raft, term: int) -> None:
 def randomize_election_timeout(raft: Raft) -> None:
     """Choose a random election timeout (paper, section 5.2).
 
-    Otherwise, members would often campaign at the same time and split the vote.
+    With a fixed timeout, members would often campaign at the same time and split the
+    vote.
     """
     base = raft.config.election_ticks
     raft.randomized_election_ticks = base + raft.random.randrange(base)

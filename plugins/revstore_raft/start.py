@@ -33,7 +33,7 @@ def make_raft(
     first = log.committed + 1
     if applied and applied < first - 1:
         raise InvariantViolation(
-            f"applied is {applied}, but the log begins at {first}: entries are missing"
+            f"entries are missing between applied index {applied} and entry {first}"
         )
     for name, index in (("commit", hard_state.commit), ("applied", applied)):
         if index > log.last_index:

@@ -85,7 +85,7 @@ class Raft:
     term_first_index: int = 0
     heartbeat_elapsed: int = 0
     transfer_target: int = NONE
-    lease_broken: bool = False
+    lease_invalidated: bool = False
     """Set by a leadership transfer, whose target may be elected despite the lease."""
     pending_change_index: int = 0
     """The next membership change can be proposed once this index is applied."""

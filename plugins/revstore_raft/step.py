@@ -66,8 +66,8 @@ def tick(raft: Raft) -> None:
         _tick_leader(raft)
         return
     raft.election_elapsed += 1
-    # Without a message from the leader for a whole timeout, assume that it has failed
-    # (paper, section 5.2).
+    # If we have not heard from the leader for a full election timeout, assume it has
+    # failed (paper, section 5.2).
     if raft.election_elapsed >= raft.randomized_election_ticks and raft.promotable():
         raft.election_elapsed = 0
         step(raft, Message(MessageType.HUP, sender=raft.id))
@@ -142,12 +142,12 @@ def _handle_lower_term(raft: Raft, message: Message) -> None:
         )
     elif kind is MessageType.VOTE:
         # This deviates from etcd's library; see ``RaftConfig``.
-        if config.respond_to_old_candidates:
+        if config.respond_to_stale_candidates:
             raft.send(
                 MessageType.VOTE_RESP, message.sender, term=raft.term, reject=True
             )
     elif kind is MessageType.STORAGE_APPEND_RESP:
-        durability.handle_old_append_done(raft, message)
+        durability.handle_stale_append_done(raft, message)
 
 
 def _hup(raft: Raft, message: Message) -> None:
@@ -199,7 +199,8 @@ def _forward(raft: Raft, message: Message) -> None:
 
 
 def _forget_leader(raft: Raft, message: Message) -> None:
-    # Otherwise, the member could break its promise not to vote.
+    # With lease reads, forgetting the leader could make the member break its promise
+    # not to vote.
     if not raft.config.lease_reads:
         raft.leader = NONE
 

@@ -59,7 +59,7 @@ class Tracker:
     def replace(self, membership: Membership, progress: dict[int, Progress]) -> None:
         self.membership = membership
         self.progress = progress
-        """Has an item for every voter and learner, and no others. Read-only."""
+        """Contains exactly one entry per voter and learner. Read-only."""
         self._incoming = [progress[voter] for voter in membership.incoming]
         self._outgoing = [progress[voter] for voter in membership.outgoing]
         self.get: Callable[[int], Progress | None] = progress.get

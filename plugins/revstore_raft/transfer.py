@@ -1,7 +1,8 @@
 """Leadership transfer (thesis, section 3.10).
 
 The leader drops proposals until the target has caught up, then asks it to campaign.
-The target skips the pre-vote, and voters consider it despite having an active leader.
+The target skips the pre-vote, and voters may vote for it even if they have an active
+leader.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ def handle_transfer(raft: Raft, message: Message) -> None:
     # The transfer is aborted after one election timeout.
     raft.election_elapsed = 0
     raft.transfer_target = target
-    # With a shorter log, the target could lose the election.
+    # The target must catch up first, or it could lose the election.
     if progress.match == raft.log.last_index:
         send_timeout_now(raft, target)
     else:
@@ -34,5 +35,5 @@ def send_timeout_now(raft: Raft, target: int) -> None:
     """Ask the target to campaign immediately."""
     # Voters may elect the target despite their promise, even after the transfer is
     # aborted, so the lease is unsafe for the rest of the term.
-    raft.lease_broken = True
+    raft.lease_invalidated = True
     raft.send(MessageType.TIMEOUT_NOW, target)

@@ -42,7 +42,7 @@ class SoloConsensus(Consensus):
     def __init__(self, start: ConsensusStart) -> None:
         others = {*start.conf_state.voters, *start.conf_state.learners} - {start.id}
         if others:
-            raise UsageError(f"{SINGLE_MEMBER_ONLY}; this log has {len(others)} more")
+            raise UsageError(f"{SINGLE_MEMBER_ONLY}; found {len(others)} other members")
         self._id = start.id
         self._log = start.log
         self._conf_state = start.conf_state
@@ -142,7 +142,8 @@ class SoloConsensus(Consensus):
         if self._applying == self._commit:
             return ()
         first = self._applying + 1
-        # Entries from earlier runs are durable, hence committed, and are applied first.
+        # Entries from earlier runs are durable and therefore committed. Apply them
+        # first.
         if first < self._term_first_index:
             end = min(
                 first + COMMITTED_ENTRIES_MAX, self._term_first_index, self._commit + 1

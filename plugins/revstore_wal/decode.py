@@ -69,9 +69,9 @@ def read_varint(data: bytes, offset: int) -> tuple[int, int]:
                 break
             shift += 7
     except IndexError:
-        raise MalformedError("a number is truncated") from None
+        raise MalformedError("truncated varint") from None
     if number > _U64_MAX:
-        raise MalformedError("a number is too large")
+        raise MalformedError("varint overflows 64 bits")
     return number, offset
 
 
@@ -107,8 +107,7 @@ def read_frame(data: bytes, offset: int, end: int, crc: int) -> Frame:
 
 
 def _read_record(data: bytes, offset: int, stop: int) -> tuple[int, int, bytes]:
-    """Return the type, checksum and data of the walpb.Record in
-    ``data[offset:stop]``."""
+    """Decode a walpb.Record into its type, checksum and data."""
     if data[offset] != 0x08 or data[offset + 2 : offset + 3] != b"\x10":
         raise MalformedError("the record is invalid")
     kind = data[offset + 1]
@@ -125,7 +124,7 @@ def _read_record(data: bytes, offset: int, stop: int) -> tuple[int, int, bytes]:
     return kind, crc, data[offset:stop]
 
 
-def read_common_entry(
+def read_entry_fast(
     data: bytes, offset: int, end: int, crc: int
 ) -> tuple[int, int, Entry] | None:
     """Fast path for ``read_frame`` plus ``read_entry``; halves the time to open a log.
@@ -225,7 +224,7 @@ def read_fields(data: bytes) -> list[tuple[int, int | bytes]]:
             fields.append((tag >> 3, data[offset : offset + value]))
             offset += value
         else:
-            raise MalformedError("a field has an unknown encoding")
+            raise MalformedError("unsupported wire type")
     return fields
 
 
@@ -248,7 +247,7 @@ def _read_conf_state(data: bytes) -> ConfState:
     auto_leave = False
     for number, value in read_fields(data):
         if not isinstance(value, int):
-            raise MalformedError("a membership contains bytes")
+            raise MalformedError("non-integer field in a membership")
         if number in members:
             members[number].append(value)
         elif number == 5:

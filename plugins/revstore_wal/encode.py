@@ -30,7 +30,7 @@ HEADER_DATA = struct.Struct("<IIII")
 OFFSET_MAX = (1 << 32) - 1
 """Maximum file offset that a header can contain."""
 
-_DIRECT_DATA_MIN = 2048
+_ZERO_COPY_MIN = 2048
 """Entries with at least this much data are written without copying the data."""
 _TABLE_SIZE_MAX = 4096
 _WORD = struct.Struct("<Q")
@@ -52,7 +52,7 @@ def varint(number: int) -> bytes:
 
 
 def crc_varint(crc: int) -> bytes:
-    """Encode a checksum as a varint, usually of five bytes."""
+    """Encode a checksum as a varint, which is usually five bytes long."""
     if crc < _FIVE_BYTE_CRC_MIN:
         return varint(crc)
     return _PAIR[crc & 0x3FFF] + _PAIR[crc >> 14 & 0x3FFF] + _SHORT[crc >> 28]
@@ -87,7 +87,7 @@ def _encode_vote(term: int, vote: int) -> bytes:
 
 
 @lru_cache(maxsize=16)
-def _entry_head(kind: int, term: int) -> bytes:
+def _entry_prefix(kind: int, term: int) -> bytes:
     """Encode the entry fields that precede the index."""
     return b"\x08" + varint(kind) + b"\x10" + varint(term) + b"\x18"
 
@@ -121,13 +121,13 @@ def encode_batch_header(synced: int, offset: int, length: int, crc: int) -> byte
     return encode_record(CRC, crc, HEADER_DATA.pack(synced, offset, length, check))
 
 
-def encode_head(
+def encode_preamble(
     crc: int, metadata: bytes, state: HardState, snapshot: SnapshotMeta
 ) -> tuple[bytes, int]:
-    """Encode the first records in a file: crc, metadata, hard state, snapshot marker.
+    """Encode a file's preamble: crc, metadata, hard state, snapshot marker.
 
-    They are followed by an empty batch, which signals that the file uses batch headers.
-    Returns the bytes and the checksum after them.
+    It ends with an empty batch, which signals that the file uses batch headers.
+    Returns the encoded bytes and the updated checksum.
     """
     parts = [encode_record(CRC, crc, None)]
     records = [(METADATA, metadata)]
@@ -137,12 +137,12 @@ def encode_head(
     for kind, data in records:
         crc = crc32c_extend(crc, data)
         parts.append(encode_record(kind, crc, data))
-    head = b"".join(parts)
-    return head + encode_batch_header(len(head), len(head), 0, crc), crc
+    data = b"".join(parts)
+    return data + encode_batch_header(len(data), len(data), 0, crc), crc
 
 
 def _entry_frame(size: int) -> tuple[bytes, bytes, bytes]:
-    """Return the parts of an entry's frame before, between and after its crc and data.
+    """Return the prefix, separator and padding around an entry's crc and data.
 
     Assumes ``size`` bytes of data and a five-byte crc varint.
     """
@@ -152,7 +152,7 @@ def _entry_frame(size: int) -> tuple[bytes, bytes, bytes]:
 
 
 _FRAMES = [_entry_frame(size) for size in range(_TABLE_SIZE_MAX)]
-_DATA_HEADS = [b""] + [b'"' + varint(size) for size in range(1, _DIRECT_DATA_MIN)]
+_DATA_PREFIXES = [b""] + [b'"' + varint(size) for size in range(1, _ZERO_COPY_MIN)]
 """Field prefix for an entry's data, indexed by length. Empty data is omitted."""
 
 
@@ -200,7 +200,7 @@ def encode_entries(
         if entry.term != term or entry.type != kind:
             term = entry.term
             kind = entry.type
-            head = _entry_head(kind, term)
+            head = _entry_prefix(kind, term)
             out.terms.append((index, term))
         if index >> 14 != high:
             high = index >> 14
@@ -209,7 +209,7 @@ def encode_entries(
         payload = entry.data
         length = len(payload)
         data_bytes += length
-        if length >= _DIRECT_DATA_MIN:
+        if length >= _ZERO_COPY_MIN:
             start = head + index_bytes + b'"' + varint(length)
             crc = crc32c_extend(crc32c_extend(crc, start), payload)
             before, pad = _long_frame(crc, len(start) + length)
@@ -217,7 +217,7 @@ def encode_entries(
             size += len(before) + len(start) + length + len(pad)
             index += 1
             continue
-        data = head + index_bytes + _DATA_HEADS[length] + payload
+        data = head + index_bytes + _DATA_PREFIXES[length] + payload
         crc = crc32c_extend(crc, data)
         if crc >= _FIVE_BYTE_CRC_MIN:
             before, middle, pad = _FRAMES[len(data)]

@@ -1,4 +1,4 @@
-"""The log's only access to the disk, so that tests can simulate one.
+"""The log does all disk I/O through this interface, so that tests can simulate it.
 
 Methods raise ``OSError`` on failure and never retry. After a failed ``fdatasync``
 there is no way to know which data is durable.

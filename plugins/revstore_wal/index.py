@@ -2,8 +2,9 @@
 
 Invariants:
 
-1. Memory use barely grows with the log: ``tail_bytes_max`` limits the newest entries,
-   and there is one offset per ``sample_bytes`` and one term per change.
+1. Memory use barely grows with the log: ``tail_bytes_max`` bounds the cache of recent
+   entries, offsets are recorded only every ``sample_bytes``, and terms only when they
+   change.
 2. A sample (index, segment, offset, checksum) means that the segment contains the
    entries from ``index`` to the next sample at ``offset``, in order and with none
    replaced. A segment's first entry, and any entry that replaces another, therefore
@@ -59,7 +60,7 @@ class LogIndex:
         terms: Sequence[tuple[int, int]],
         data_bytes: int,
     ) -> None:
-        """Add entries that continue the log or replace its end.
+        """Append entries, overwriting any existing ones from the same index onward.
 
         ``terms`` and ``data_bytes`` are as in ``EncodedRecords``.
         """
@@ -102,7 +103,7 @@ class LogIndex:
         self.last = start - 1
         self.first = min(self.first, start)
 
-    def restart(self, first: int) -> None:
+    def reset(self, first: int) -> None:
         """Remove all entries. The next one has index ``first``."""
         self.epoch += 1
         self.first = first
@@ -114,17 +115,18 @@ class LogIndex:
         del self._terms[:]
 
     def mark_snapshot(self, meta: SnapshotMeta) -> bool:
-        """Record a newer snapshot marker; return True if the log restarts after it.
+        """Record a newer snapshot marker; return True if this resets the log.
 
-        It restarts if the marker is after the last entry, or if the entry at that index
-        has a different term. Either way, the log does not lead up to the snapshot.
+        The log is reset if the marker is after the last entry, or if the entry at that
+        index has a different term. Either way, the log does not contain the snapshot's
+        last entry.
         """
         if meta.index < self.snapshot.index:
             return False
         term = self.entry_term(meta.index)
         self.snapshot = meta
         if meta.index > self.last or (term is not None and term != meta.term):
-            self.restart(meta.index + 1)
+            self.reset(meta.index + 1)
             return True
         return False
 
@@ -138,7 +140,7 @@ class LogIndex:
         return self._tail_bytes > self._tail_bytes_max * 5 // 4
 
     def trim(self, keep_from: int) -> None:
-        """Trim the tail to its limit, but keep entries from ``keep_from``."""
+        """Trim the tail to its limit, keeping ``keep_from`` and later entries."""
         count = 0
         tail_bytes = self._tail_bytes
         limit = min(keep_from - self.tail_first, len(self.tail))

@@ -4,10 +4,11 @@ Invariants:
 
 1. ``append`` validates and encodes entries on the caller's thread, and queues the
    bytes. The log's thread, or ``sync``, writes them in order. All bytes that are queued
-   for a segment become one batch, with one write and one sync before the callbacks.
+   for a segment become one batch, which takes one write and one sync, after which the
+   callbacks run.
 2. ``_lock`` protects the queue and the index, and is never held during I/O.
-   ``_read_lock`` protects the reader. ``_drain_lock`` is held while the queue is
-   written.
+   ``_read_lock`` protects the reader. ``_drain_lock`` is held while the queue is being
+   drained.
 3. A batch that only changes the commit index is written without a sync, and becomes
    durable with the next sync. Its callbacks are called after the write. It is safe to
    lose in a crash, because consensus recovers the commit index.
@@ -42,7 +43,7 @@ from revstore_wal.encode import (
     STATE,
     EncodedRecords,
     encode_entries,
-    encode_head,
+    encode_preamble,
     encode_snapshot,
     encode_state,
 )
@@ -66,7 +67,7 @@ class SegmentWal(Wal):
 
     Raises:
         LockedError: the directory is open elsewhere.
-        CorruptionError: the log is damaged.
+        CorruptionError: the log is corrupt.
         ConfigError: an option is out of range.
         StorageError: an I/O error.
     """
@@ -147,9 +148,9 @@ class SegmentWal(Wal):
         self._hard_state = scanner.hard_state
         self._crc = scanner.crc
         self._used = end
-        """Maximum length of the newest segment after the queue is written."""
-        self._head_bytes = end
-        """Length of its head. A segment that holds nothing else is never full."""
+        """Upper bound on the newest segment's length once the queue is drained."""
+        self._preamble_bytes = end
+        """Preamble length. A segment that holds nothing else never counts as full."""
         index = self._index
         self._recovery = WalRecovery(
             metadata=scanner.metadata,
@@ -194,8 +195,8 @@ class SegmentWal(Wal):
                 self._drain_lock.release()
             if not self._writer.needs_next_segment():
                 return
-        # The thread must prepare a segment, or is writing. It checks the queue before
-        # it sleeps.
+        # The writer thread is either busy or needs to prepare a segment. It checks the
+        # queue before it sleeps.
         self._wake_thread()
 
     def _enqueue(
@@ -214,7 +215,7 @@ class SegmentWal(Wal):
             item.replaces = start <= index.last
             if start > index.last + 1 or start < index.first:
                 raise InvariantViolation(
-                    f"an append at {start} does not continue a log from {index.first} "
+                    f"cannot append at {start} to a log spanning {index.first} "
                     f"to {index.last}"
                 )
         if must_sync or state is not None:
@@ -229,7 +230,7 @@ class SegmentWal(Wal):
         previous = self._hard_state
         if state.term < previous.term or state.commit < previous.commit:
             raise InvariantViolation(
-                f"the hard state decreased from {previous} to {state}"
+                f"the hard state regressed from {previous} to {state}"
             )
         return state.term != previous.term or state.vote != previous.vote
 
@@ -253,15 +254,15 @@ class SegmentWal(Wal):
     def _maybe_cut(self, size: int) -> bool:
         """Start a new segment and return True if ``size`` more bytes do not fit."""
         fits = self._used + size <= self._options.segment_bytes
-        if fits or self._used <= self._head_bytes:
+        if fits or self._used <= self._preamble_bytes:
             return False
         segment = Segment(self._segments[-1].sequence + 1, self._index.last + 1)
-        head, crc = encode_head(
+        preamble, crc = encode_preamble(
             self._crc, self._metadata, self._hard_state, self._index.snapshot
         )
-        item = Item(must_sync=True, cut=(segment, head))
+        item = Item(must_sync=True, cut=(segment, preamble))
         self._crc = crc
-        self._used = self._head_bytes = len(head)
+        self._used = self._preamble_bytes = len(preamble)
         with self._lock:
             self._segments.append(segment)
             self._queue.append(item)
@@ -283,7 +284,7 @@ class SegmentWal(Wal):
             self._wake.acquire()
 
     def _drain(self) -> bool:
-        """Write the queue and run its callbacks; return False if it was empty.
+        """Write queued items and run their callbacks; return False if there are none.
 
         Never raises. The caller must hold ``_drain_lock``.
         """
@@ -350,7 +351,7 @@ class SegmentWal(Wal):
             return
         item = self._encode_marker(meta)
         with self._lock:
-            item.restarts = index.mark_snapshot(meta)
+            item.resets_log = index.mark_snapshot(meta)
             self._queue.append(item)
         if self._thread is not None:
             self._wake_thread()
@@ -369,7 +370,7 @@ class SegmentWal(Wal):
         self._check_usable()
         if index > self._index.snapshot.index:
             raise InvariantViolation(
-                f"purge to {index} is after the snapshot marker at "
+                f"cannot purge to {index}, which is past the snapshot marker at "
                 f"{self._index.snapshot.index}"
             )
         self.sync()

@@ -9,9 +9,9 @@ Invariants:
    last one, or if a later header says so. That is corruption: we raise CorruptionError
    and truncate nothing.
 3. Files are zero-filled in advance, so a torn write leaves at least one 512-byte sector
-   of zeros. An invalid record without such a sector is damaged.
-4. Other records (file heads, unsynced hard states, and anything written by etcd) are
-   checked one by one, as in etcd.
+   of zeros. An invalid record without such a sector is corrupt.
+4. Other records (file preambles, unsynced hard states, and anything written by etcd)
+   are checked one by one, as in etcd.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ from revstore_wal.decode import (
     FrameError,
     MalformedError,
     read_batch_header,
-    read_common_entry,
     read_entry,
+    read_entry_fast,
     read_frame,
     read_snapshot,
     read_state,
@@ -72,7 +72,7 @@ class Scanner:
             OSError: a file cannot be read.
         """
         offset = 0
-        self._index.restart(max(segments[0].first, 1))
+        self._index.reset(max(segments[0].first, 1))
         for segment in segments:
             offset = self._read_segment(segment, segment is segments[-1])
         self._finish_snapshot()
@@ -99,7 +99,7 @@ class Scanner:
         finally:
             self._files.close(handle)
         self.content_end = _find_content_end(data)
-        offset = self._read_first()
+        offset = self._check_preamble()
         while offset < self.content_end:
             try:
                 offset = self._read_next(offset)
@@ -109,11 +109,11 @@ class Scanner:
                 raise self._corrupt(error.offset, error.reason) from None
         return offset
 
-    def _read_first(self) -> int:
+    def _check_preamble(self) -> int:
         """Check the checksum and metadata records at the start of a file.
 
-        A file gets its final name only after its head is durable, so an invalid head
-        means damage.
+        A file gets its final name only after its preamble is durable, so an invalid
+        preamble indicates corruption.
         """
         try:
             frame = read_frame(self._data, 0, len(self._data), 0)
@@ -128,7 +128,7 @@ class Scanner:
         except FrameError as error:
             raise self._corrupt(error.offset, error.reason) from None
         if self.crc is not None and frame.crc != self.crc:
-            raise self._corrupt(0, "the file does not continue the previous one")
+            raise self._corrupt(0, "checksum does not match the previous file")
         self.crc = frame.crc
         return frame.end
 
@@ -161,13 +161,13 @@ class Scanner:
     def _read_batch(
         self, position: int, end: int, crc: int
     ) -> list[tuple[int, int, Entry | Frame]]:
-        """Return a batch's records, each with its offset and the checksum before it."""
+        """Return a batch's records, each with its offset and preceding checksum."""
         data = self._data
         if end > len(data):
             raise FrameError(position, end - position, "the batch is truncated")
         records: list[tuple[int, int, Entry | Frame]] = []
         while position < end:
-            entry_record = read_common_entry(data, position, end, crc)
+            entry_record = read_entry_fast(data, position, end, crc)
             if entry_record is not None:
                 records.append((position, crc, entry_record[2]))
                 position, crc, _ = entry_record
@@ -223,7 +223,7 @@ class Scanner:
         index = self._index
         if entry_index == index.snapshot.index + 1 > index.last:
             index.clear_samples()
-            index.restart(entry_index)
+            index.reset(entry_index)
         elif not 0 < entry_index <= index.last + 1:
             reason = f"entry {entry_index} leaves a gap after {index.last}"
             raise self._corrupt(offset, reason)
@@ -232,15 +232,15 @@ class Scanner:
         state = read_state(frame.data)
         previous = self.hard_state
         if state.term < previous.term or state.commit < previous.commit:
-            raise MalformedError("the hard state decreased")
+            raise MalformedError("the term or commit index went backwards")
         self.hard_state = state
 
     def _apply_snapshot(self, frame: Frame, in_batch: bool) -> None:
         """Apply a snapshot marker.
 
-        A marker outside of a batch is a copy in a file head, or was written by etcd.
-        Whether the log restarts after it depends on the next entry, or on the end of
-        the log.
+        A marker outside of a batch is a copy in a file preamble, or was written by
+        etcd. Whether it resets the log depends on the next entry or, if there is none,
+        on where the log ends.
         """
         meta = read_snapshot(frame.data)
         if in_batch:
@@ -251,12 +251,12 @@ class Scanner:
             self._index.snapshot = meta
 
     def _finish_snapshot(self) -> None:
-        """Ensure that the log contains or follows the snapshot marker."""
+        """Ensure that there is no gap between the snapshot marker and the log."""
         index = self._index
         marker = index.snapshot.index
         if marker > index.last:
             index.clear_samples()
-            index.restart(marker + 1)
+            index.reset(marker + 1)
         elif index.first > marker + 1:
             raise self._corrupt(
                 0, f"entries {marker + 1} to {index.first - 1} are missing"
@@ -279,7 +279,7 @@ class Scanner:
         if error.offset + 8 > size:
             return True
         if stop > size:
-            return self._is_short(end)
+            return self._is_torn_at_eof(end)
         if stop > end:
             return False
         position = error.offset + 8
@@ -289,7 +289,7 @@ class Scanner:
             position = _sector_end(position)
         return False
 
-    def _is_short(self, end: int) -> bool:
+    def _is_torn_at_eof(self, end: int) -> bool:
         """Return True if a record that runs past EOF may be a torn write.
 
         In a file with headers, records outside of batches are short. etcd's records may
@@ -297,8 +297,8 @@ class Scanner:
         """
         if self._batch_end is not None:
             return end > len(self._data)
-        in_content = len(self._data) - self.content_end < SECTOR_BYTES
-        return in_content or not self._has_headers
+        data_reaches_eof = len(self._data) - self.content_end < SECTOR_BYTES
+        return data_reaches_eof or not self._has_headers
 
     def _is_zero(self, start: int, stop: int) -> bool:
         part = self._data[start:stop]

@@ -21,7 +21,7 @@ from revstore_wal.encode import (
     OFFSET_MAX,
     EncodedRecords,
     encode_batch_header,
-    encode_head,
+    encode_preamble,
 )
 from revstore_wal.files import Files
 from revstore_wal.index import LogIndex, Sample
@@ -40,10 +40,10 @@ class Item(msgspec.Struct, eq=False):
     """Index of the first entry; 0 if there is none."""
     replaces: bool = False
     """True if the first entry replaces an existing one."""
-    restarts: bool = False
-    """True if this is a snapshot marker after which the log restarts."""
+    resets_log: bool = False
+    """True if this is a snapshot marker that resets the log."""
     cut: tuple[Segment, bytes] | None = None
-    """The next segment and its first records."""
+    """The next segment and its preamble."""
 
 
 @dataclass(eq=False)
@@ -100,7 +100,7 @@ class BatchWriter:
         """Record the offsets of an item's entries."""
         index = self._index
         segment = self._writer.segment.sequence
-        if item.restarts:
+        if item.resets_log:
             index.clear_samples()
             self._sampled_at = None
         if not item.first:
@@ -160,7 +160,7 @@ class SegmentWriter:
         files.fsync_dir(self._directory)
 
     def write(self, pieces: list[bytes], size: int, crc: int, must_sync: bool) -> int:
-        """Write records and return their offset; ``crc`` is the checksum before them.
+        """Write records and return their offset; ``crc`` is the running checksum.
 
         With ``must_sync`` they get a batch header and one ``fdatasync``.
         """
@@ -182,13 +182,13 @@ class SegmentWriter:
         return start
 
     def sync(self) -> None:
-        """Sync records that were written without a sync."""
+        """Sync any records that are not durable yet."""
         if self.synced != self.offset:
             self._files.fdatasync(self._handle)
             self.synced = self.offset
 
-    def cut(self, segment: Segment, head: bytes) -> None:
-        """Switch to a new segment that starts with ``head``."""
+    def cut(self, segment: Segment, preamble: bytes) -> None:
+        """Switch to a new segment that starts with ``preamble``."""
         self._files.truncate(self._handle, self.offset)
         self._files.fdatasync(self._handle)
         self.prepare()
@@ -196,9 +196,9 @@ class SegmentWriter:
         handle, self._prepared = self._prepared, None
         previous_handle, self._handle = self._handle, handle
         self._files.close(previous_handle)
-        publish(self._files, self._directory, handle, segment, head)
+        publish(self._files, self._directory, handle, segment, preamble)
         self.segment = segment
-        self.offset = self.synced = len(head)
+        self.offset = self.synced = len(preamble)
 
     def needs_next_segment(self) -> bool:
         return self._prepared is None and self.offset > self._prepare_from
@@ -217,7 +217,7 @@ class SegmentWriter:
     def prepare(self) -> None:
         """Create the next segment in advance, so that ``cut`` is fast."""
         if self._prepared is None:
-            self._prepared = create_prepared(
+            self._prepared = preallocate_segment(
                 self._files, self._directory, self._segment_bytes
             )
 
@@ -230,7 +230,7 @@ class SegmentWriter:
         self._files.close(self._handle)
 
 
-def create_prepared(files: Files, directory: Path, segment_bytes: int) -> int:
+def preallocate_segment(files: Files, directory: Path, segment_bytes: int) -> int:
     """Create a preallocated file with a temporary name."""
     path = directory / PREPARED_NAME
     handle = files.open(path, create=True)
@@ -244,10 +244,10 @@ def create_prepared(files: Files, directory: Path, segment_bytes: int) -> int:
 
 
 def publish(
-    files: Files, directory: Path, handle: int, segment: Segment, head: bytes
+    files: Files, directory: Path, handle: int, segment: Segment, preamble: bytes
 ) -> None:
-    """Make a prepared file's head durable, then its name. Only then may it be used."""
-    files.pwrite(handle, head, 0)
+    """Sync the preamble, then durably rename the file. Only then may it be used."""
+    files.pwrite(handle, preamble, 0)
     files.fdatasync(handle)
     files.rename(directory / PREPARED_NAME, directory / segment.name)
     files.fsync_dir(directory)
@@ -267,10 +267,10 @@ def create_log(
     files: Files, directory: Path, metadata: bytes, segment_bytes: int
 ) -> Segment:
     segment = Segment(0, 0)
-    handle = create_prepared(files, directory, segment_bytes)
+    handle = preallocate_segment(files, directory, segment_bytes)
     try:
-        head, _ = encode_head(0, metadata, HardState(), SnapshotMeta())
-        publish(files, directory, handle, segment, head)
+        preamble, _ = encode_preamble(0, metadata, HardState(), SnapshotMeta())
+        publish(files, directory, handle, segment, preamble)
     finally:
         files.close(handle)
     return segment

@@ -231,7 +231,7 @@ def test_renewal_resets_ttl(leases: Leases) -> None:
     assert leases.expired_after(1) == [1]
 
 
-def test_dead_lease_cannot_be_renewed(leases: Leases) -> None:
+def test_expired_lease_cannot_be_renewed(leases: Leases) -> None:
     """Renewing an expired lease returns 0, even after a failed revocation.
 
     etcd 20615: success was reported for a lease that was being revoked.
@@ -373,7 +373,7 @@ def test_leases_are_listed_by_expiry(leases: Leases) -> None:
 
 @pytest.mark.parametrize(("count", "staggered"), [(998, False), (1500, True)])
 def test_mass_expiry_is_staggered(leases: Leases, count: int, staggered: bool) -> None:
-    """A new primary delays a burst of expirations to at most 750 per second."""
+    """A new primary throttles a burst of expirations to 750 per second."""
     leases.grant_many(count, 10)
     leases.grant(count + 1, 100)
     leases.lessor.promote(1)
@@ -412,7 +412,7 @@ def test_work_is_bounded(leases: Leases, monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 def test_long_leases_are_checkpointed() -> None:
-    """Every five minutes, only long leases save their remaining TTL, rounded up."""
+    """Only long leases are checkpointed, every five minutes, with TTLs rounded up."""
     leases = Leases(checkpoints=True)
     leases.grant(1, 1000)
     leases.grant(2, 300)
@@ -492,7 +492,7 @@ def test_leases_expire_on_time(seed: int) -> None:
         elif action < 0.6:
             leases.checkpoint(*leases.checkpoints_after(0))
         elif action < 0.62:
-            remaining = {lease: rest for lease, (_, rest) in leases.rows().items()}
+            remaining = {lease: row[1] for lease, row in leases.rows().items()}
             lessor.promote(1.0)
             for lease_id, ttl in ttls.items():
                 deadline = now + 1.0 + (remaining[lease_id] or ttl)

@@ -110,9 +110,9 @@ def persist(raft: Raft) -> None:
     stub_storage(raft).append(entries)
     if entries:
         raft.log.stable_to(entries[-1].term, entries[-1].index)
-    own_responses = [m for m in raft.after_append if m.to == raft.id]
+    self_responses = [m for m in raft.after_append if m.to == raft.id]
     raft.after_append = [m for m in raft.after_append if m.to != raft.id]
-    for message in own_responses:
+    for message in self_responses:
         step.step(raft, message)
 
 

@@ -95,7 +95,7 @@ def test_responses_wait_for_earlier_batches() -> None:
     assert acknowledged(machine.ready().messages) == [1]
 
 
-def test_responses_about_durable_entries_do_not_wait() -> None:
+def test_responses_for_durable_entries_do_not_wait() -> None:
     """If no write is in progress, a response is sent immediately."""
     machine = Machine(Entry(1, 1))
     ready = machine.append(1, (0, 0), 1)
@@ -158,7 +158,7 @@ def test_log_with_a_gap_is_rejected() -> None:
 
 
 def test_unapplied_entries_are_limited() -> None:
-    """Committed entries are handed out up to a limit, then held until some apply."""
+    """Committed entries are handed out up to a limit, then wait for the applier."""
     _, leader = start_cluster(1, committed_bytes_max=1000)
     machine = leader.machine
     machine.propose([bytes(300)] * 10)
@@ -183,7 +183,7 @@ def test_uncommitted_entries_are_limited() -> None:
 
 
 def test_dropped_change_does_not_block_others() -> None:
-    """A membership change that was dropped by a limit does not count as pending."""
+    """A membership change that exceeded a size limit does not count as pending."""
     cluster, leader = start_cluster(3, uncommitted_bytes_max=10)
     leader.machine.propose([bytes(10)])
     change = make_change((ConfChangeType.ADD_LEARNER_NODE, 4))
@@ -258,7 +258,7 @@ def test_only_voters_can_become_leader() -> None:
         Machine().transfer_leader(9)
 
 
-def test_confirmation_includes_earlier_reads() -> None:
+def test_confirmation_covers_earlier_reads() -> None:
     """Confirming a read also confirms all earlier ones."""
     cluster, _ = start_cluster()
     member = cluster.members[2]
@@ -376,7 +376,7 @@ def test_forget_leader() -> None:
     ],
 )
 def test_invalid_settings_are_rejected(settings: dict[str, int]) -> None:
-    """Contradictory settings raise an error."""
+    """Invalid settings raise an error."""
     with pytest.raises(ConfigError):
         RaftConfig(**{"id": 1, "election_ticks": 10, "heartbeat_ticks": 1, **settings})  # type: ignore[arg-type] # on purpose
 

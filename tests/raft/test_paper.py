@@ -87,7 +87,7 @@ def test_higher_term_is_adopted(role: Role) -> None:
 
 
 def test_lower_term_is_ignored() -> None:
-    """5.1: a request with an old term is rejected."""
+    """5.1: a request with a stale term is rejected."""
     raft = make_member(term=5)
     receive(raft, T.APP, 2, term=4, entries=(Entry(4, 1),), commit=1)
     assert (raft.term, raft.leader, raft.log.last_index) == (5, 0, 0)
@@ -96,7 +96,7 @@ def test_lower_term_is_ignored() -> None:
 
 def test_stale_candidate_is_rejected() -> None:
     """5.1: the rejection contains the current term, so the candidate steps down."""
-    raft = make_member(term=5, respond_to_old_candidates=True)
+    raft = make_member(term=5, respond_to_stale_candidates=True)
     receive(raft, T.VOTE, 2, term=4, log_term=9, index=9)
     (rejection,) = take(raft, T.VOTE_RESP)
     assert (rejection.reject, rejection.term) == (True, 5)
@@ -255,7 +255,7 @@ def test_conflicting_entries_are_replaced(
 
 
 def test_rejections_skip_terms() -> None:
-    """5.3, end: a rejection's hint skips a whole term of conflicting entries."""
+    """5.3: a rejection's hint skips a whole term of conflicting entries."""
     raft = make_member(1, 2, 2, 2, 2, term=2)
     rejection = append(raft, 5, (4, 6))
     assert (rejection.reject, rejection.reject_hint, rejection.log_term) == (True, 5, 2)
@@ -418,8 +418,7 @@ def test_reads_are_dropped_when_leadership_ends() -> None:
 
 
 def test_transfer_requests_a_campaign() -> None:
-    """3.10: the leader drops proposals and sends TimeoutNow once the target is
-    ready."""
+    """3.10: proposals are dropped, and TimeoutNow is sent once the target is ready."""
     raft = elect(make_member())
     step.step(raft, Message(T.TRANSFER_LEADER, sender=2))
     assert take(raft, T.TIMEOUT_NOW) == []
@@ -439,7 +438,7 @@ def test_transfer_times_out() -> None:
 
 
 def test_transfer_target_skips_pre_vote() -> None:
-    """3.10, 4.2.3: voters accept its requests despite having a leader."""
+    """3.10, 4.2.3: members vote for the target even though they have a leader."""
     raft = make_member(pre_vote=True, check_quorum=True)
     receive(raft, T.HEARTBEAT, 2, term=1)
     take(raft)
@@ -525,7 +524,7 @@ def test_unapplied_change_prevents_a_campaign() -> None:
 
 @pytest.mark.parametrize("pre_vote", [True, False])
 def test_candidate_that_discovers_a_change_steps_down(pre_vote: bool) -> None:
-    """4.1: a rejection can reveal that its membership is stale (simulator seed 782)."""
+    """4.1: a rejection can show a candidate that its membership is stale (seed 782)."""
     raft = make_member(1, 1, 1, term=1, commit=1, pre_vote=pre_vote)
     stub_storage(raft).append([change_entry(2, REMOVE, 1), Entry(1, 3)])
     raft.log.applied_to(1, 0)

@@ -102,7 +102,7 @@ def test_majority_vote(voters: set[int], votes: dict[int, bool]) -> None:
 def test_joint_vote(
     incoming: set[int], outgoing: set[int], votes: dict[int, bool]
 ) -> None:
-    """A joint vote is won if both votes are won, and lost if one is lost."""
+    """A joint vote must be won in both configurations, and fails if lost in either."""
     expected = model_vote(votes, incoming, outgoing)
     assert joint_vote(incoming, outgoing, votes) is expected
     assert joint_vote(outgoing, incoming, votes) is expected
@@ -236,7 +236,7 @@ def test_limit_size(entries: list[Entry], bytes_max: int) -> None:
 def test_inflights(
     count_max: int, bytes_max: int, steps: list[tuple[bool, int]]
 ) -> None:
-    """The window contains all unacknowledged messages, up to both limits."""
+    """The window contains all unacknowledged messages, within both limits."""
     window = Inflights(count_max, bytes_max)
     model: list[tuple[int, int]] = []
     index = 0
@@ -271,7 +271,7 @@ def test_probing_resets_the_sent_commit_index() -> None:
 
 
 @given(st.integers(0, 10_000), st.sampled_from((20, 60, NO_LIMIT)))
-def test_log_equals_a_list(seed: int, bytes_max: int) -> None:
+def test_log_matches_list_model(seed: int, bytes_max: int) -> None:
     """The log behaves like a list under appends, writes, applies and compactions."""
     random = Random(seed)
     storage = StubStorage()

@@ -86,7 +86,7 @@ class RandomRun:
         return [m for m in self.cluster.members.values() if m.up]
 
     def step(self) -> None:
-        """Run a random action, and the work that follows."""
+        """Perform a random action and process the resulting work."""
         random, cluster = self.random, self.cluster
         member = random.choice(self.up())
         if random.random() < self.tick_probability:

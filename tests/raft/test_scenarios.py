@@ -29,7 +29,7 @@ def test_shared_scenarios(capsys: pytest.CaptureFixture[str]) -> None:
     assert capsys.readouterr().out == f"{count} passed, 0 failed\n"
 
 
-def test_difference_is_reported(
+def test_mismatch_is_reported(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A failure shows the directive and a diff, followed by a summary line."""

@@ -22,7 +22,8 @@ from revstore_sim.world import Violation, World
 @pytest.mark.parametrize(
     ("committed_in", "leader_term", "last", "ok"),
     [
-        # In seed 531 a member froze while campaigning, and won its old term later.
+        # In seed 531 a member froze while campaigning, and later won the election for
+        # that stale term.
         ([4], 3, Entry(2, 59), True),
         ([4], 5, Entry(2, 63), True),
         ([4], 5, Entry(2, 59), False),
@@ -48,11 +49,11 @@ def test_repeated_write_is_detected() -> None:
     world = World(0, CALM)
     journal = Journal(world)
     for revision, value in enumerate((b"c1.1", b"c2.1", b"c1.1"), 2):
-        final_checks.check_single_effect(world, journal)
+        final_checks.check_applied_at_most_once(world, journal)
         row = kv_pb2.KeyValue(key=b"k/0/0", value=value).SerializeToString()
         journal.record("m1", [Event(revision, 0, b"k/0/0", row, False)])
     with pytest.raises(Violation, match="revisions 2 and 4"):
-        final_checks.check_single_effect(world, journal)
+        final_checks.check_applied_at_most_once(world, journal)
 
 
 def test_transaction_results_are_matched_by_position() -> None:

@@ -63,7 +63,7 @@ def test_unexpected_exception_is_reported(
 def test_broken_mutant_does_not_count_as_caught(
     replacement: object, monkeypatch: pytest.MonkeyPatch, capsys: Capture
 ) -> None:
-    """A mutant that no longer fits the code fails without testing its fault."""
+    """An outdated mutant crashes before its bug is exercised, so it proves nothing."""
     broken = Mutant(lambda: [(LogAppender, "add", replacement)])
     monkeypatch.setattr(cli, "MUTANTS", {"odd": broken})
     assert main(["sim", "--mutants", "--seeds", "0", "--jobs", "1"]) == 1
@@ -94,7 +94,7 @@ def test_summary_of_successful_runs(capsys: Capture) -> None:
     assert main(["sim", "--seeds", "0..1", "--jobs", "1", "--profile", "solo"]) == 0
     output, progress = capsys.readouterr()
     assert "1/2 runs" in progress
-    assert "no violation" in output
+    assert "no violations" in output
     assert "checked: operations" in output
     assert "fault: power cut" in output
 

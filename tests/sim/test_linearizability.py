@@ -1,5 +1,4 @@
-"""The linearizability checker, tested against known histories and a brute-force
-search."""
+"""Tests the linearizability checker against known histories and brute force."""
 
 from __future__ import annotations
 
@@ -36,7 +35,8 @@ def get(seen: Value, begin: float, end: float) -> Operation:
         # A read after a write must see it.
         ([put(b"1", 0, 1), get(b"1", 2, 3)], True),
         ([put(b"1", 0, 1), get(None, 2, 3)], False),
-        # A read during a write may see either value, but cannot go back.
+        # A read during a write may see either value, but once the new one is seen,
+        # later reads cannot return the old one.
         ([put(b"1", 0, 3), get(None, 1, 2)], True),
         ([put(b"1", 0, 3), get(b"1", 1, 2)], True),
         ([put(b"1", 0, 9), get(b"1", 1, 2), get(None, 3, 4)], False),
@@ -54,7 +54,7 @@ def test_known_histories(history: list[Operation], linearizable: bool) -> None:
 
 
 def test_transactions_merge_key_groups() -> None:
-    """Keys that no transaction combines are in different groups."""
+    """Keys that never appear in the same transaction are in different groups."""
     both = Operation("t", 0, 1, then=PUT_BOTH)
     other = Operation("t", 2, 3, then=(Action("put", b"c", b"3"),))
     late = Operation("t", 4, 5, then=(Action("get", b"b"),), seen=(b"2",))
@@ -104,5 +104,5 @@ def histories(draw: st.DrawFn) -> list[Operation]:
 @given(histories())
 @settings(max_examples=150, deadline=None)
 def test_search_agrees_with_brute_force(history: list[Operation]) -> None:
-    """On small histories, the search agrees with trying every order."""
+    """On small histories, the search agrees with a check of every ordering."""
     assert check(history).linearizable == any(map(_is_valid, permutations(history)))

@@ -72,7 +72,7 @@ def test_payloads_are_reassembled(name: str, payloads: list[bytes], seed: int) -
 @given(st.binary(min_size=1, max_size=300), st.integers(0), st.booleans())
 @settings(max_examples=100, deadline=None)
 def test_bit_flip_yields_no_payload(payload: bytes, bit: int, more: bool) -> None:
-    """The damage is detected, or the reader waits for more data."""
+    """The corruption is detected, or the reader waits for more data."""
     framing = TcpFraming()
     framing.add(payload)
     data = bytearray(framing.take())
@@ -109,7 +109,7 @@ def test_only_raft_messages_are_duplicated() -> None:
         assert net.received == [(Lane.LOG, payload)] * times
 
 
-def test_data_survives_short_partitions_only() -> None:
+def test_data_survives_only_short_partitions() -> None:
     """A connection holds its data during a partition, until it times out."""
     for seconds, arrivals, breaks in ((2.0, 1, 0), (9.0, 0, 1)):
         net = Harness("tcp")
@@ -132,7 +132,7 @@ def test_connection_breaks_on_restart() -> None:
 
 
 def test_rejected_sender_is_dropped() -> None:
-    """This holds for links with and without a connection."""
+    """Payloads from a rejected sender are dropped on both kinds of link."""
     for framing in ("tcp", "none"):
         net = Harness(framing)
         net.restart_receiver(accepts=False)
@@ -141,7 +141,7 @@ def test_rejected_sender_is_dropped() -> None:
 
 
 def test_changed_payload_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The checker detects a framing that loses a byte."""
+    """The checker detects a framing layer that drops a byte."""
 
     class Lossy(TcpFraming):
         def add(self, payload: bytes) -> None:

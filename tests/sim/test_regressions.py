@@ -108,7 +108,7 @@ def test_deposed_leader_cannot_revoke_leases(sim: StableCluster) -> None:
 
 
 def test_outgoing_voters_keep_voting(sim: StableCluster) -> None:
-    """Three of five stopped too early, so joint consensus never ended (seed 11)."""
+    """Outgoing voters stopped too early, so joint consensus never ended (seed 11)."""
     staying, leaving = sim.shrink(ConfChangeTransition.JOINT_IMPLICIT)
     sim.run_for(8.0)
     assert sim.leader().conf_state == ConfState(tuple(sorted(staying)))
@@ -133,7 +133,7 @@ def test_outgoing_voters_remain_peers(sim: StableCluster) -> None:
 
 
 def test_new_member_can_respond_after_an_early_restart(sim: StableCluster) -> None:
-    """A member restarted before its first entry knew no peers (harsh seed 9)."""
+    """A member that restarted with an empty log had no peers (harsh seed 9)."""
     node = sim.add_member(learner=True)
     node.crash(power=False)
     assert node.replica.store.applied_index == 0
@@ -179,7 +179,7 @@ def test_removed_member_receives_its_removal_from_the_log(sim: StableCluster) ->
 
 
 def test_removed_member_waits_for_peers_to_catch_up(sim: StableCluster) -> None:
-    """Others may need it to learn what is committed (seeds 1, 1383; harsh 169)."""
+    """Peers may need a removed member's commit index (seeds 1, 1383; harsh 169)."""
     follower = sim.remove_follower()
     while not follower.replica.removed:
         sim.run_for(0.001)
@@ -195,7 +195,7 @@ def test_removed_member_waits_for_peers_to_catch_up(sim: StableCluster) -> None:
 
 
 def test_rejection_waits_for_durable_removal(sim: StableCluster) -> None:
-    """Otherwise a power failure could undo the removal (harsh seed 169)."""
+    """A power failure could undo a removal that is not yet durable (harsh seed 169)."""
     follower = sim.remove_follower()
     leader = sim.leader().replica
     while not leader.cluster.is_removed(follower.member_id):
@@ -209,7 +209,7 @@ def test_rejection_waits_for_durable_removal(sim: StableCluster) -> None:
 
 
 def test_membership_change_survives_a_power_failure(sim: StableCluster) -> None:
-    """A member that forgets a removal campaigns among removed members (seed 1)."""
+    """A member forgot a removal and asked removed members for votes (seed 1)."""
     sim.remove_follower()
     sim.run_for(0.4)
     for node in sim.cluster.running():

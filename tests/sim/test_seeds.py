@@ -86,7 +86,7 @@ def test_every_operation_completes_without_faults() -> None:
     outcome = Run(1, profile).run()
     assert outcome.ok, outcome.message
     assert not [name for name in outcome.counters if name.startswith("fault:")]
-    assert outcome.counters.get("operations of unknown outcome", 0) == 0
+    assert outcome.counters.get("operations with unknown outcome", 0) == 0
 
 
 SCRIPT = """

@@ -1,4 +1,4 @@
-"""Truncates and damages a small log at every position."""
+"""Truncates and corrupts a small log at every position."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from revstore_wal.log import SegmentWal
 from revstore_wal.options import SegmentOptions
 
 OPTIONS = SegmentOptions(segment_bytes=16384)
-HEAD_BYTES = 96
+PREAMBLE_BYTES = 96
 """Number of leading bytes to corrupt in each file."""
 SIZES = (5, 300, 0, 900, 40, 700, 10, 1300, 64)
 
@@ -47,7 +47,7 @@ class SmallLog:
         return -(-len(self.files.content(FIRST_SEGMENT).rstrip(b"\0")) // 8) * 8
 
     def batch_at(self, offset: int) -> int:
-        """Return the number of the batch at ``offset``; 0 is the head."""
+        """Return the number of the batch at ``offset``; 0 is the preamble."""
         return sum(end <= offset for end in self.ends)
 
     def read(self, content: bytes) -> list[Entry]:
@@ -70,17 +70,17 @@ def test_truncated_file_keeps_complete_batches(log: SmallLog) -> None:
         assert log.read(log.content[:size]) == log.entries[:count], f"cut at {size}"
 
 
-def test_truncated_head_is_corrupt(log: SmallLog) -> None:
-    """A file is only named once its head is durable, so a partial head is corrupt."""
+def test_truncated_preamble_is_corrupt(log: SmallLog) -> None:
+    """The preamble is synced before the rename, so a partial one is corrupt."""
     for size in range(8):
         with pytest.raises(CorruptionError, match="offset 0"):
             log.read(log.content[:size])
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("damage", ["zero", "noise", "flip"])
-def test_damaged_sector_is_detected(log: SmallLog, damage: str) -> None:
-    """A damaged sector raises CorruptionError with the offset of its batch.
+@pytest.mark.parametrize("mode", ["zero", "noise", "flip"])
+def test_corrupt_sector_is_detected(log: SmallLog, mode: str) -> None:
+    """A corrupt sector raises CorruptionError with the offset of its batch.
 
     The exception is zeros in the last batch or the last sector, which look like a torn
     write and are truncated."""
@@ -90,9 +90,9 @@ def test_damaged_sector_is_detected(log: SmallLog, damage: str) -> None:
     for start in range(0, end, SECTOR_BYTES):
         stop = min(start + SECTOR_BYTES, end)
         content = bytearray(log.content)
-        if damage == "zero":
+        if mode == "zero":
             content[start:stop] = bytes(stop - start)
-        elif damage == "noise":
+        elif mode == "noise":
             content[start:stop] = random.randbytes(stop - start)
         else:
             content[random.randrange(start, stop)] ^= 1 << random.randrange(8)
@@ -104,7 +104,7 @@ def test_damaged_sector_is_detected(log: SmallLog, damage: str) -> None:
             assert first <= log.batch_at(offset) <= log.batch_at(stop - 1)
             assert log.files.content(FIRST_SEGMENT) == content, "the file was truncated"
             continue
-        assert damage == "zero", f"damage to the sector at {start} was not detected"
+        assert mode == "zero", f"the corrupt sector at {start} was not detected"
         assert entries == log.entries[: len(entries)]
         lost_from = log.ends[log.counts.index(len(entries))]
         assert lost_from >= log.ends[-2] or start >= last_sector
@@ -112,15 +112,15 @@ def test_damaged_sector_is_detected(log: SmallLog, damage: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("bits", [0xFF, 0x01, 0x80])
-def test_damaged_byte_is_detected(log: SmallLog, bits: int) -> None:
-    """Damage to any single byte before the end of the log is detected."""
+def test_corrupt_byte_is_detected(log: SmallLog, bits: int) -> None:
+    """Corruption of any single byte before the end of the log is detected."""
     for offset in range(bits % 3, log.ends[-1], 3):
         with pytest.raises(CorruptionError, match="nothing was changed"):
             log.read(flip(log.content, offset, bits))
 
 
-def test_damaged_bit_in_a_head_is_detected() -> None:
-    """Checksums omit the record type; metadata passed as a marker (harsh seed 439)."""
+def test_bit_flip_in_preamble_is_detected() -> None:
+    """A flipped record type made metadata look like a marker (harsh seed 439)."""
     files, options = SimulatedFiles(), SegmentOptions(segment_bytes=2048)
     wal = open_wal(files, options)
     for index in range(1, 5):
@@ -130,7 +130,7 @@ def test_damaged_bit_in_a_head_is_detected() -> None:
     assert len(segment_paths(files)) > 2
     for path in segment_paths(files):
         original = files.content(path)
-        for bit in range(8 * HEAD_BYTES):
+        for bit in range(8 * PREAMBLE_BYTES):
             files.replace(path, flip(original, bit // 8, 1 << bit % 8))
             with pytest.raises(CorruptionError, match="nothing was changed"):
                 open_wal(files, options)

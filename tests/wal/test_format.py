@@ -99,12 +99,12 @@ def test_snapshot_markers_match_protobuf(
     assert decode.read_snapshot(data) == meta
 
 
-def test_file_head() -> None:
-    """A file starts with the running checksum and state, so it can be read alone."""
-    head, crc = encode.encode_head(
+def test_file_preamble() -> None:
+    """A file starts with the running checksum and state, so it is self-contained."""
+    preamble, crc = encode.encode_preamble(
         77, b"meta", HardState(3, 2, 1), SnapshotMeta(9, 2, ConfState((1,)))
     )
-    records = read_records(head)
+    records = read_records(preamble)
     assert [record.type for record in records] == [CRC, METADATA, STATE, SNAPSHOT, CRC]
     assert records[0].crc == 77
     assert not records[0].HasField("data")

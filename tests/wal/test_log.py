@@ -50,7 +50,7 @@ def files() -> SimulatedFiles:
 
 
 def test_appends_share_a_write_and_a_sync(files: SimulatedFiles) -> None:
-    """All appends since the last sync need one write and one sync."""
+    """All appends since the last sync share one write and one sync."""
     wal = open_wal(files, SegmentOptions())
     take_operations(files)
     for index in range(1, 100):
@@ -102,7 +102,7 @@ def test_appends_during_a_sync_share_the_next_one(files: SimulatedFiles) -> None
 
 
 def test_new_segment_is_durable_before_it_is_used(files: SimulatedFiles) -> None:
-    """A new segment's head is synced, then its name, and only then is it used."""
+    """A segment is used only after its preamble and directory entry are synced."""
     wal = open_wal(files)
     wal.append(None, make_entries(1, 20))
     wal.append(None, make_entries(21, 20))
@@ -199,7 +199,7 @@ def test_recovered_entries_are_durable(files: SimulatedFiles) -> None:
 
 
 def test_recovery_rewrites_pages_after_a_failed_sync(files: SimulatedFiles) -> None:
-    """Regression: the kernel considered them clean, so a power failure left a gap."""
+    """Regression: pages marked clean by a failed sync were lost in a power cut."""
     wal = open_wal(files)
     wal.append(HardState(1, 1, 0), make_entries(1, 1, size=600))
     wal.sync()
@@ -235,7 +235,7 @@ def test_torn_batch_is_overwritten_with_zeros(files: SimulatedFiles) -> None:
 
 
 def test_exception_in_a_callback_stops_the_log(files: SimulatedFiles) -> None:
-    """The thread survives, and all further calls fail."""
+    """If a callback raises, the writer thread survives but all further calls fail."""
     wal = open_wal(files, threaded=True)
 
     wal.append(None, make_entries(1, 1), Mock(side_effect=RuntimeError("a bug")))
@@ -247,7 +247,7 @@ def test_exception_in_a_callback_stops_the_log(files: SimulatedFiles) -> None:
         wal.close()
 
 
-def test_reads_detect_damage(files: SimulatedFiles) -> None:
+def test_reads_detect_corruption(files: SimulatedFiles) -> None:
     """Entries that are read from disk are verified."""
     wal = open_wal(files)
     for first in range(1, 61, 10):

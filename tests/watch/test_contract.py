@@ -45,7 +45,7 @@ class WatcherView:
 
 
 class Client:
-    """A stream whose every response is checked."""
+    """A watch client that checks every response."""
 
     def __init__(self, member: Member, capacity: int | None) -> None:
         self.member = member
@@ -112,7 +112,7 @@ class Client:
         self.compare(watcher, watcher.confirmed)
 
     def compare(self, watcher: WatcherView, revision: int) -> None:
-        """Check that the watcher received exactly its events, up to a revision."""
+        """Check that the watcher received the expected events up to a revision."""
         expected = [
             (event.revision, int(event.deleted), event.key)
             for event in self.member.store.log
@@ -150,7 +150,7 @@ class Client:
             self.read()
             self.member.run()
         if all(watcher.start <= head + 1 for watcher in self.watchers.values()):
-            assert not self.progress_requested, "a progress request events no response"
+            assert not self.progress_requested, "a progress request got no response"
         for watcher in self.watchers.values():
             assert not watcher.in_fragments
             self.compare(watcher, head)
@@ -193,7 +193,7 @@ class Scenario:
             for key in keys
         ]
         if self.random.random() < 0.2:
-            # Like etcd, put and delete the same key in either order.
+            # etcd allows a put and a delete of the same key, in either order.
             ops += [(key, self.value() if old is None else None) for key, old in ops]
             self.repeated.add(self.member.store.revision + 1)
         self.member.store.write(ops)

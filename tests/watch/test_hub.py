@@ -43,7 +43,7 @@ def test_negative_ids_are_kept(member: Member) -> None:
 
 
 def test_duplicate_id_is_rejected(member: Member) -> None:
-    """A duplicate is created and canceled with ID -1; the first watcher continues."""
+    """A duplicate ID is rejected with ID -1, and the first watcher is unaffected."""
     stream, sink = member.open(create(b"a", watch_id=5))
     assert stream.create(create(b"a", watch_id=5)) is None
     member.put(b"a")
@@ -56,7 +56,7 @@ def test_duplicate_id_is_rejected(member: Member) -> None:
 
 @pytest.mark.parametrize("end", [b"a", b"z"])
 def test_empty_range_is_rejected(member: Member, end: bytes) -> None:
-    """A range whose end is at or below its key is created and canceled with ID -1."""
+    """A watch whose range end is at or below its key is rejected with ID -1."""
     stream, sink = member.open()
     assert stream.create(create(b"z", end)) is None
     assert sink.read() == ["#-1 created canceled (mvcc: watcher range is empty)"]
@@ -209,7 +209,7 @@ def test_compacted_previous_pair(member: Member) -> None:
 
 
 def test_history_then_live(member: Member) -> None:
-    """RecordingStore is sent first, with the current revision in the header."""
+    """Historical events are sent first, with the current revision in the header."""
     member.put(b"a", times=4)
     member.put(b"other")
     _, sink = member.open(create(b"a", start=3))
@@ -279,7 +279,7 @@ def test_repeated_events_are_delivered_once(member: Member) -> None:
 
 
 def test_hub_without_watchers_does_nothing(member: Member) -> None:
-    """Unwatched events are not replayed to the first watcher."""
+    """Events from before the first watcher was created are not replayed to it."""
     assert not member.hub.active
     member.put(b"a")
     member.store.write([(b"a", b"")])
@@ -376,8 +376,8 @@ def test_revision_jump_is_read_from_history(member: Member) -> None:
     assert sink.read() == ["created", "a@2", "a@3 a@4", "a@5"]
 
 
-def test_jump_over_a_compaction_cancels(member: Member) -> None:
-    """After a jump, a watcher whose history was compacted is canceled."""
+def test_jump_past_compaction_cancels_watcher(member: Member) -> None:
+    """After a revision jump, a watcher whose history was compacted is canceled."""
     _, sink = member.open(create(b"a"), create(b"a", start=20))
     for _ in range(9):
         member.store.write([(b"a", b"")])

@@ -36,12 +36,12 @@ class IndexMachine(RuleBasedStateMachine):
 
     @rule(key=KEYS)
     def find(self, key: bytes) -> None:
-        wanted = sorted(
+        expected = sorted(
             item
             for low, high, item in self.model
             if low <= key and (high is None or key < high)
         )
-        assert sorted(self.index.find(key)) == wanted
+        assert sorted(self.index.find(key)) == expected
 
     @invariant()
     def same_size(self) -> None:

@@ -15,7 +15,7 @@ def test_progress_is_immediate_without_watchers(member: Member) -> None:
 
 
 def test_progress_waits_for_history(member: Member) -> None:
-    """Progress is held until all of the stream's watchers have reached its revision.
+    """Progress is deferred until all of the stream's watchers have caught up.
 
     etcd 15220: progress overtook undelivered events.
     """
@@ -88,7 +88,7 @@ def test_progress_waits_for_a_future_start(member: Member) -> None:
 
 
 def test_canceling_last_lagging_watcher_releases_progress(member: Member) -> None:
-    """Held progress is sent once the watcher that blocked it is canceled."""
+    """Deferred progress is sent once the watcher that blocked it is canceled."""
     member.put(b"a")
     stream, sink = member.open(create(b"a", start=99))
     stream.progress()
@@ -100,7 +100,7 @@ def test_canceling_last_lagging_watcher_releases_progress(member: Member) -> Non
 
 
 def test_closed_stream_is_forgotten(member: Member) -> None:
-    """Closing a stream drops its held progress notification."""
+    """Closing a stream drops its deferred progress notification."""
     member.put(b"a")
     stream, sink = member.open(create(b"a", start=2))
     stream.progress()

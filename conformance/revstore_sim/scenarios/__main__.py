@@ -1,4 +1,4 @@
-"""Replays scenario files and compares their output with what is expected."""
+"""Replays scenario files and compares their actual and expected output."""
 
 from __future__ import annotations
 

@@ -77,7 +77,7 @@ class Session:
         return self._cluster.output or "ok"
 
     def do__breakpoint(self, directive: Directive) -> None:
-        """Do nothing; this is a place to stop a debugger."""
+        """Do nothing; this is a place to set a breakpoint."""
 
     def do_add_nodes(self, directive: Directive) -> None:
         known = "voters", "learners", "index", "content", "async-storage-writes"

@@ -10,7 +10,7 @@ from revstore_sim.scenarios.script import CommandError
 
 
 class StubStorage:
-    """The entries after a compaction point, whose term is still known."""
+    """Holds the entries after the compaction point, and the term at that point."""
 
     def __init__(self) -> None:
         self._base = Entry(0, 0)
@@ -47,7 +47,7 @@ class StubStorage:
         self.entries[position:] = entries
 
     def apply_snapshot(self, meta: SnapshotMeta) -> None:
-        """Restart the log after a snapshot."""
+        """Discard the log and continue from a snapshot."""
         self._base = Entry(meta.term, meta.index)
         self.entries = []
 

@@ -1,7 +1,7 @@
 """Applies lease requests from the log.
 
 Results never depend on a clock or on the lessor's deadlines, and any ApiError is raised
-before making a change. A lease's row and its keys change in the same atomic batch.
+before anything is changed. A lease's row and its keys change in the same atomic batch.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from revstore.types import ApplyResult
 def apply_grant(
     store: Store, lessor: Lessor, request: rpc_pb2.LeaseGrantRequest
 ) -> ApplyResult:
-    """Create a lease, rounding its TTL up to the minimum if necessary."""
+    """Create a lease, raising its TTL to the minimum if necessary."""
     lease_id = request.ID
     if lease_id == 0:
         raise errors.LEASE_NOT_FOUND.fresh()

@@ -28,7 +28,7 @@ from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import LEASE
 
 TTL_MAX_S = 9_000_000_000
-"""etcd's limit."""
+"""The same limit as in etcd."""
 
 ROUND_S = 0.5
 ROUND_LEASES_MAX = 500
@@ -43,7 +43,7 @@ EXAMINED_MAX = 5_000
 STAGGER_THRESHOLD = 2 * ROUND_LEASES_MAX
 """``promote`` staggers deadlines once there are this many leases."""
 STAGGERED_PER_S = 750
-"""Staggered deadlines per second: 3/4 of the maximum revocation rate."""
+"""Staggering limits expirations to this rate, 3/4 of the revocation limit."""
 
 CHECKPOINT_INTERVAL_S = 300.0
 CHECKPOINTS_MAX = 1_000
@@ -63,7 +63,7 @@ class Lease:
     lease_id: int
     ttl: int
     remaining: int = 0
-    """Seconds left at the last checkpoint; 0 if none, or renewed since."""
+    """Seconds left at the last checkpoint, or 0 if the full TTL applies."""
     deadline: float = NEVER
     revoking: bool = False
     checkpointing: bool = False
@@ -209,7 +209,7 @@ class Lessor:
     def must_checkpoint(self, lease_id: int) -> bool:
         """Return whether a renewal has to wait for a checkpoint of 0 to be applied.
 
-        Without one, the next primary would use the remaining TTL from an earlier
+        Otherwise, the next primary would use the remaining TTL from an earlier
         checkpoint, which might even be applied after the renewal.
         """
         lease = self._leases.get(lease_id)

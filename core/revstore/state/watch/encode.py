@@ -1,7 +1,8 @@
 """Encodes watch responses, except for the header.
 
 Each event is encoded at most once per batch and variant (with or without its previous
-pair), and all watchers share the bytes. Only fragmentation ever splits a revision.
+pair), and all watchers share the bytes. A revision is split across responses only by
+fragmentation.
 """
 
 from __future__ import annotations
@@ -94,7 +95,7 @@ class Batch:
         return data
 
     def with_previous(self, position: int) -> bytes:
-        """Encode an event with its previous pair, if that exists and is readable."""
+        """Encode an event with its previous pair, if it is still available."""
         if not self._previous:
             self._previous = [None] * len(self.events)
             self._before = _predecessors(self.events)
@@ -105,7 +106,7 @@ class Batch:
             if event.revision <= self.floor:
                 previous = None
             elif previous is None:
-                previous = self._look_up(event, self._before[position])
+                previous = self._find_previous(event, self._before[position])
             if previous is None:
                 data = self.plain(position)
             else:
@@ -113,7 +114,7 @@ class Batch:
             self._previous[position] = data
         return data
 
-    def _look_up(self, event: Event, before: int) -> bytes | None:
+    def _find_previous(self, event: Event, before: int) -> bytes | None:
         """Find the previous pair for an event that does not carry it."""
         if not event.deleted:
             created = KeyValue.FromString(event.kv).create_revision
@@ -157,8 +158,8 @@ class Batch:
             end = bisect_right(positions, last, key=revisions.__getitem__)
             part = fields[start:end]
             body = b"".join(part)
-            splits = fragment and len(body) >= fragment_bytes and len(part) > 1
-            fragments = _fragments(part, fragment_bytes) if splits else ()
+            should_split = fragment and len(body) >= fragment_bytes and len(part) > 1
+            fragments = _fragments(part, fragment_bytes) if should_split else ()
             pieces.append(Piece(revisions[positions[start]], body, fragments))
             start = end
         return pieces

@@ -38,14 +38,14 @@ from revstore.types import Event
 
 
 class WatchOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """Hub limits and intervals. The defaults match etcd's, where it has any."""
+    """Hub limits and intervals. The defaults match etcd's where applicable."""
 
     notify_interval_s: float = 600.0
     """Time between progress notifications for an idle watcher that requested them."""
     notify_jitter: float = 0.1
     """Each stream extends the interval by a random fraction, up to this much."""
     piece_bytes: int = 1 << 20
-    """Size after which a response ends at the next revision boundary."""
+    """Once a response reaches this size, it ends at the next revision boundary."""
     fragment_bytes: int = 1_572_864 + 524_288
     """Size at which a response is split, if the watcher allows fragments."""
     chunk_revisions: int = 256
@@ -56,7 +56,7 @@ class WatchOptions(msgspec.Struct, frozen=True, kw_only=True):
     step_events: int = 2048
     """Events matched or encoded per step."""
     queued_events_max: int = 200_000
-    """Events that may queue up behind a large batch."""
+    """Maximum number of events queued behind a large batch."""
 
 
 class WatchHub:
@@ -158,7 +158,7 @@ class WatchHub:
                 hits.setdefault(selection, []).extend(positions)
             yield
         for selection, positions in hits.items():
-            yield from self._encode_ahead(batch, positions, selection.spec)
+            yield from self._pre_encode(batch, positions, selection.spec)
         # Don't yield from here on: all live watchers share ``_head``.
         self._head = events[-1].revision
         for selection, positions in hits.items():
@@ -167,7 +167,7 @@ class WatchHub:
         self._on_delivered()
         self.notify(queued)
 
-    def _encode_ahead(
+    def _pre_encode(
         self, batch: Batch, positions: Sequence[int], spec: Spec
     ) -> Steps[None]:
         """Warm the batch's encoding cache in steps, if there are many events."""
@@ -180,7 +180,7 @@ class WatchHub:
 
     def _on_delivered(self) -> None:
         if self._future_starts:
-            self._start_future()
+            self._start_future_watchers()
         if self._progress:
             self._report_progress()
 
@@ -294,7 +294,7 @@ class WatchHub:
         watcher.state = WatcherState.DETACHED
 
     def _resume(self, watcher: Watcher, revision: int) -> None:
-        """Make a watcher live if it is past ``revision``; otherwise let it catch up."""
+        """Mark a watcher as live if it is past ``revision``, or else start catch-up."""
         if watcher.next_revision > revision:
             self._live.add(watcher)
             watcher.state = WatcherState.LIVE
@@ -341,14 +341,14 @@ class WatchHub:
             due[:] = [entry for entry in due if entry[2] in open_streams]
             heapq.heapify(due)
 
-    def _start_future(self) -> None:
+    def _start_future_watchers(self) -> None:
         starts = self._future_starts
         while starts and starts[0] <= self._head + 1:
             for watcher in self._future.pop(heapq.heappop(starts), ()):
                 self._resume(watcher, self._head)
 
     def resync(self) -> None:
-        """Catch live watchers up from history after a gap, such as a snapshot."""
+        """Catch live watchers up from history after a snapshot or other gap."""
         self._chunk = self._catching_up = self._delivery = None
         self._queued = []
         for watcher in self._live.watchers():
@@ -356,7 +356,7 @@ class WatchHub:
             watcher.next_revision = max(watcher.next_revision, self._head + 1)
             self._resume(watcher, self.store.revision)
         self._head = self.store.revision
-        self._start_future()
+        self._start_future_watchers()
         if self._progress:
             self._wake()
 
@@ -388,12 +388,14 @@ class WatchHub:
         shared: dict[tuple[Spec, int], list[Piece]] = {}
         last = chunk.next_revision - 1
         for watcher in self._behind.pick(first, last, options.chunk_watchers):
-            wanted = (watcher.spec, watcher.next_revision)
-            pieces = shared.get(wanted)
+            cache_key = (watcher.spec, watcher.next_revision)
+            pieces = shared.get(cache_key)
             if pieces is None:
-                batch, positions = chunk.batch, chunk.positions(*wanted)
-                yield from self._encode_ahead(batch, positions, watcher.spec)
-                pieces = shared[wanted] = self._pieces(batch, positions, watcher.spec)
+                batch, positions = chunk.batch, chunk.positions(*cache_key)
+                yield from self._pre_encode(batch, positions, watcher.spec)
+                pieces = shared[cache_key] = self._pieces(
+                    batch, positions, watcher.spec
+                )
             # It may have been canceled during a yield or another watcher's send.
             if watcher.state is not WatcherState.BEHIND:
                 continue

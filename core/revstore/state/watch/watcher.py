@@ -29,7 +29,7 @@ class WatchSink(Protocol):
         """Send ``body`` with a header. A revision of 0 is omitted from the header."""
 
     def writable(self) -> bool:
-        """Return whether events may be sent; if not, call ``on_writable`` later."""
+        """Return False if full. The sink must call ``on_writable`` once it drains."""
 
 
 class Spec(NamedTuple):
@@ -54,9 +54,9 @@ class WatcherState(IntEnum):
     BEHIND = 2
     """Reading history, starting at ``next_revision``."""
     BLOCKED = 3
-    """CatchUpQueue for its stream to become writable."""
+    """Waiting for its stream to become writable."""
     FUTURE = 4
-    """CatchUpQueue for the store to reach ``next_revision``."""
+    """Waiting for the store to reach ``next_revision``."""
 
 
 @dataclass(slots=True, eq=False)
@@ -71,8 +71,8 @@ class Watcher:
     send: Callable[[int, bytes], None]
     writable: Callable[[], bool]
     next_revision: int = 0
-    """All requested events before this revision have been sent. It never decreases,
-    and is only a lower bound while LIVE, when the hub's position applies instead."""
+    """All requested events before this revision have been sent. It never decreases.
+    For a LIVE watcher it is only a lower bound, since the hub tracks its position."""
     state: WatcherState = WatcherState.DETACHED
     selection: Selection | None = None
     idle: bool = True
