@@ -273,10 +273,10 @@ class ServerConfig:
         Format.RETENTION,
     )
     compaction_batch_limit: int = _store(
-        1000, "Maximum revisions deleted per compaction step.", low=1, zero=True
+        250, "Maximum revisions deleted per compaction step.", low=1, zero=True
     )
     compaction_sleep_interval: float = _store(
-        0.01, "Pause between compaction steps.", low=0, zero=True
+        0.003, "Pause between compaction steps.", low=0, zero=True
     )
     corrupt_check_time: float = _store(
         0.0, "Interval between corruption checks; 0 disables them.", low=0

@@ -65,8 +65,8 @@ class MemberSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Data bytes between snapshot markers; limits how much a restart replays."""
     catchup_entries: Count = 5_000
     """Number of entries kept before a snapshot marker for lagging peers."""
-    compaction_batch_limit: Positive = 1000
-    compaction_sleep_s: Seconds = 0.01
+    compaction_batch_limit: Positive = 250
+    compaction_sleep_s: Seconds = 0.003
     flush_events: Positive = FLUSH_EVENTS
     flush_interval_s: Seconds = FLUSH_INTERVAL_S
     """See ``StoreOptions`` for this and ``flush_events``."""

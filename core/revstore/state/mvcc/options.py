@@ -24,7 +24,7 @@ class StoreOptions(msgspec.Struct, frozen=True):
     """Writes wait once this many changes (at least ``flush_events``) are queued for the
     next flush. A copy-on-write B+tree needs up to one spare page per change in a batch,
     so this caps the spare pages at about 80 MB."""
-    compaction_batch_limit: int = 1000
+    compaction_batch_limit: int = 250
     """Number of log rows that one compaction step reads."""
     compaction_hashes: bool = True
     """True if each compaction computes and keeps its HashKV result, as in etcd. That
