@@ -9,6 +9,7 @@ from google.protobuf.message import Message
 
 from revstore import errors
 from revstore.api import range_stream as ranges
+from revstore.api.messages import join_in_steps
 from revstore.proto import rpc_pb2 as r
 from revstore.proto.auth_pb2 import Permission
 from revstore.requests import Tag
@@ -49,6 +50,14 @@ def test_get_fast_path_matches_general_path(member: FakeMember, size: int) -> No
             for request in (plain, plain + b"\x40\x00")
         ]
         assert responses[0] == responses[1]
+
+
+def test_large_response_is_joined_in_steps(member: FakeMember) -> None:
+    """A response that takes several steps to assemble arrives intact."""
+    fill(member, 7, 1 << 20)
+    response = member.call("KV/Range", r.RangeRequest(**EVERYTHING), r.RangeResponse)
+    assert [kv.mod_revision for kv in response.kvs] == list(range(2, 9))
+    assert len(list(join_in_steps([kv.value for kv in response.kvs]))) == 3
 
 
 def test_apply_error_does_not_retain_request(member: FakeMember) -> None:

@@ -14,6 +14,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import closing
 from functools import partial
 from typing import TypeVar
 
@@ -22,6 +23,7 @@ from google.protobuf.message import DecodeError
 from revstore import errors
 from revstore.api.messages import (
     RequestContext,
+    join_in_steps,
     on_success,
     reply_parts,
     reply_with,
@@ -30,7 +32,7 @@ from revstore.api.messages import (
 )
 from revstore.api.quota import PUT_COST, txn_cost
 from revstore.api.range_stream import RangeStreamer
-from revstore.common.steps import Steps, advance, finish
+from revstore.common.steps import Steps, advance, finish, within
 from revstore.errors import ApiError
 from revstore.interfaces.transport import Call, Method, MethodKind
 from revstore.proto import rpc_pb2
@@ -230,11 +232,15 @@ class KvService:
         scan = store.begin_range(
             make_query(request), lambda rows: parts.append(messages_field(2, rows))
         )
+
+        def body(totals: Totals) -> list[bytes]:
+            parts.append(totals_body(*totals))
+            return parts
+
         if isinstance(scan, Totals):
-            body = b"".join((*parts, totals_body(*scan)))
-            reply_with(replica, call, ApplyResult(store.revision, body))
+            reply_with(replica, call, ApplyResult(store.revision, b"".join(body(scan))))
         else:
-            self._reply_after(call, scan, lambda totals: [*parts, totals_body(*totals)])
+            self._reply_after(call, scan, body)
 
     def _reply_after(
         self, call: Call, steps: Steps[T], body: Callable[[T], list[bytes]]
@@ -243,12 +249,16 @@ class KvService:
         replica = self._replica
         revision, auth_revision = replica.store.revision, replica.auth.revision
 
-        def reply(result: T) -> None:
+        def respond() -> Steps[bytes]:
+            parts = body((yield from steps))
             if replica.auth.revision != auth_revision:
                 raise errors.AUTH_OLD_REVISION.fresh()
-            reply_parts(call, [replica.header(revision), *body(result)])
+            parts.insert(0, replica.header(revision))
+            return (yield from join_in_steps(parts))
 
-        replica.read_scheduler.run(steps, on_success(call, reply), call.cancelled)
+        # ``steps`` must be closed even if the read is canceled before it starts.
+        work = within(closing(steps), respond())
+        replica.read_scheduler.run(work, on_success(call, call.reply), call.cancelled)
 
     def txn(self, call: Call, message: bytes) -> None:
         plain = read_txn_put(message)

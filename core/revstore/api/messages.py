@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from io import BytesIO
 from typing import Any, TypeVar
 
 import msgspec
@@ -27,6 +28,7 @@ from revstore.requests import OnApplied, parse
 from revstore.state.auth.info import AuthInfo
 from revstore.types import ApplyResult
 
+JOIN_STEP_BYTES = 2 << 20
 RESPONSE_BYTES_MAX = 2**31 - 1
 """etcd's response size limit."""
 
@@ -151,6 +153,25 @@ def reply_parts(call: Call, parts: list[bytes]) -> None:
         call.fail(response_too_large(size))
     else:
         call.reply(b"".join(parts))
+
+
+def join_in_steps(parts: list[bytes]) -> Steps[bytes]:
+    """Concatenate a response, consuming its parts. Raises: ApiError if it is too large.
+
+    Copying into newly allocated memory can take several milliseconds per megabyte.
+    """
+    size = sum(map(len, parts))
+    if size > RESPONSE_BYTES_MAX:
+        raise response_too_large(size)
+    # BytesIO neither copies the initial bytes nor the result.
+    output, copied = BytesIO(bytes(size)), 0
+    parts.reverse()
+    while parts:
+        copied += output.write(parts.pop())
+        if copied >= JOIN_STEP_BYTES:
+            copied = 0
+            yield
+    return output.getvalue()
 
 
 def reply_callback(replica: Replica, call: Call) -> OnApplied:
