@@ -29,7 +29,7 @@ LEASES = (7, -3)
 
 
 class MemberPair:
-    """Two members with the same input: one is eager, the other defers all it can."""
+    """Two members fed the same input: one applies eagerly, the other defers work."""
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)

@@ -1,4 +1,4 @@
-"""Applying entries: malformed, oversized or deeply nested ones, and plain puts."""
+"""Tests for applying plain puts and malformed, oversized or deeply nested entries."""
 
 from __future__ import annotations
 
@@ -214,7 +214,7 @@ def test_fast_path_matches_parser(
 
 
 def propose_fast(shell: VirtualShell, tag: Tag, request: Any) -> list[Any]:
-    """Propose a request like the API does, using the fast path where possible."""
+    """Propose a request as the API does, using the fast path where possible."""
     payload = request.SerializeToString()
     decoded = READERS[tag](payload) if tag in READERS else None
     if decoded is None:

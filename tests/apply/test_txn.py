@@ -86,7 +86,7 @@ def test_error_rolls_back_transaction(
 
 
 def test_standalone_put_checks_lease_first(store: Store) -> None:
-    """A put in a transaction checks its key first instead; both match etcd."""
+    """As in etcd, a standalone put checks its lease before checking its key."""
     request = rpc_pb2.PutRequest(key=b"c", ignore_value=True, lease=99)
     assert outcome(kv.apply_put, store, request) == errors.LEASE_NOT_FOUND
 
@@ -138,7 +138,7 @@ def test_put_fast_path_matches_general_path(store: Store) -> None:
 
 
 def test_read_only_means_top_level_ranges(store: Store) -> None:
-    """Nesting or a write in either branch makes it a write transaction."""
+    """A transaction is not read-only if either branch has a write or a nested txn."""
     reads = txn(get(b"a"), failure=[get(b"b")])
     assert is_read_only(reads)
     assert is_read_only(txn())
@@ -230,7 +230,7 @@ def validate(request: rpc_pb2.TxnRequest, max_ops: int = 128) -> ApiError | None
     ],
 )
 def test_duplicate_keys(candidate: rpc_pb2.TxnRequest, rejected: bool) -> None:
-    """One execution path may not put a key twice, or put and delete it."""
+    """A single execution path must not put a key twice, or put and delete it."""
     assert validate(candidate) == (errors.DUPLICATE_KEY if rejected else None)
 
 

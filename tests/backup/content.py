@@ -56,7 +56,7 @@ class Api(Closing):
         """Raise or clear NOSPACE for a nonexistent member, so the alarm persists."""
         self("Maintenance/Alarm", action=action, memberID=7, alarm=r.NOSPACE)
 
-    def put_despite_alarm(self, value: str) -> int:
+    def put_bypassing_alarm(self, value: str) -> int:
         """Put a key after ``fill``, clearing the alarm temporarily."""
         self.alarm(r.AlarmRequest.DEACTIVATE)
         revision = self.put("key/after", value)
@@ -64,7 +64,7 @@ class Api(Closing):
         return revision
 
     def events(self, start: int, end: int) -> list[Event]:
-        """Return all events from ``start`` to ``end``, which must have an event."""
+        """Return all events from ``start`` to ``end``. One must exist at ``end``."""
         create = r.WatchCreateRequest(**ALL_KEYS, start_revision=start, prev_kv=True)
         request = r.WatchRequest(create_request=create).SerializeToString()
         call = self._channel.stream_stream("/etcdserverpb.Watch/Watch")

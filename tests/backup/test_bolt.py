@@ -63,7 +63,7 @@ def read(path: Path) -> Buckets:
 
 @pytest.mark.parametrize("seed", range(12))
 def test_round_trip(tmp_path: Path, seed: int) -> None:
-    """Both our reader and bbolt, which checks the structure, read the rows back."""
+    """Our reader and bbolt read back the same rows, and bbolt's checks pass."""
     buckets = random_buckets(Random(seed))
     path = tmp_path / "db"
     write(buckets, path)
@@ -107,7 +107,7 @@ def test_zeroed_bucket_root_is_rejected(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("seed", range(3))
 def test_bit_flips_raise_only_corruption_errors(tmp_path: Path, seed: int) -> None:
-    """A bit flip changes values or raises CorruptionError; no other error or hang."""
+    """A bit flip never causes a hang or any error other than CorruptionError."""
     random = Random(seed)
     path = tmp_path / "db"
     pairs = [(b"%05d" % number, bytes(20)) for number in range(5000)]

@@ -28,7 +28,7 @@ def assert_consistent(cluster: Cluster) -> None:
         with Api(leader.address) as first, Api(member.address) as other:
             first.log_in()
             other.log_in()
-            revision = first.put_despite_alarm(member.name)
+            revision = first.put_bypassing_alarm(member.name)
 
             def caught_up(api: Api = other, revision: int = revision) -> bool:
                 return api.revision() >= revision
@@ -51,7 +51,7 @@ def change_backends(cluster: Cluster) -> None:
 
 
 def test_restore_a_cluster(tmp_path: Path) -> None:
-    """Members on different backends restore one file; a later member catches up."""
+    """One backup restores members on different backends; a new member catches up."""
     etcd = start_etcd(tmp_path / "etcd", binary=tool("etcd"), bcrypt_cost=4)
     with etcd, Api(etcd.address) as api:
         fill(api)
@@ -63,7 +63,7 @@ def test_restore_a_cluster(tmp_path: Path) -> None:
         cluster.start()
         with Api(cluster.members["b"].address) as api:
             assert dump_state(api.log_in()) == before
-            # The helper that adds members has no password.
+            # The helper that adds members cannot authenticate.
             api("Auth/AuthDisable")
             cluster.add("d", "memory", learner=False)
             api("Auth/AuthEnable")

@@ -37,7 +37,7 @@ def test_stopped_member_is_defragmented(
 
 
 def test_only_data_directories_are_defragmented(tmp_path: Path) -> None:
-    """Any other directory is rejected and left untouched."""
+    """A path that is not a data directory is rejected and left untouched."""
     with pytest.raises(ConfigError, match="is not a revstore data directory"):
         defragment(tmp_path, PluginManager())
     assert not list(tmp_path.iterdir())

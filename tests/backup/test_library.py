@@ -68,7 +68,7 @@ def test_unwritable_backup_path(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_backup_through_a_client(tmp_path: Path) -> None:
-    """A client saves the same file from a server."""
+    """A client can download a restorable backup from a server."""
     with (
         start_server("lmdb", tmp_path / "data") as server,
         revstore.client.connect_sync(server.url) as client,

@@ -51,7 +51,7 @@ def test_from_etcd(tmp_path: Path, binary: str) -> None:
     with server, Api(server.address) as api:
         after = dump_state(api.log_in())
         assert after | {"auth": before["auth"] and after["auth"]} == before
-        api.put_despite_alarm("the migration")
+        api.put_bypassing_alarm("the migration")
     with start_etcd(source, binary=binary) as etcd, Api(etcd.address) as api:
         assert dump_state(api.log_in()) == before
 
@@ -75,7 +75,7 @@ def test_from_etcd_killed_right_after_startup(tmp_path: Path, binary: str) -> No
         assert api.put("a", "1") == 2
 
 
-def test_from_backend_to_backend(tmp_path: Path) -> None:
+def test_migrate_between_backends(tmp_path: Path) -> None:
     """Data survives migration through every backend, with writes in between."""
     backends = ("lmdb", "rocksdb", "memory", "lmdb", "memory")
     before = None
@@ -87,7 +87,7 @@ def test_from_backend_to_backend(tmp_path: Path) -> None:
             if before is None:
                 fill(api)
             assert before in (None, dump_state(api.log_in()))
-            api.put_despite_alarm(backend)
+            api.put_bypassing_alarm(backend)
             before = dump_state(api)
             if number % 2:
                 server.kill()

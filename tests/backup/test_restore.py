@@ -37,11 +37,11 @@ with patch(point, lambda *_, **__: os.kill(os.getpid(), signal.SIGKILL)):
 @pytest.fixture(scope="module")
 def snapshot(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A backup of 100 keys."""
-    folder = tmp_path_factory.mktemp("source")
-    with revstore.open(folder / "data", backend="memory") as store:
+    directory = tmp_path_factory.mktemp("source")
+    with revstore.open(directory / "data", backend="memory") as store:
         store.put_many([(f"key{number:03}", "value") for number in range(100)])
-        store.backup(folder / "snapshot.db")
-    return folder / "snapshot.db"
+        store.backup(directory / "snapshot.db")
+    return directory / "snapshot.db"
 
 
 def revision_and_count(target: Path) -> tuple[int, int]:
@@ -63,7 +63,7 @@ def test_killed_restore_can_be_retried(
     assert revision_and_count(target) == (2, 100)
 
 
-def test_failed_restore_leaves_nothing(
+def test_failed_restore_leaves_nothing_behind(
     tmp_path: Path, snapshot: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An error or Ctrl-C leaves the directory unchanged."""
@@ -79,7 +79,7 @@ def test_failed_restore_leaves_nothing(
     assert list(tmp_path.rglob("*")) == [tmp_path / "empty"]
 
 
-def test_data_is_not_replaced(tmp_path: Path, snapshot: Path) -> None:
+def test_existing_data_is_not_overwritten(tmp_path: Path, snapshot: Path) -> None:
     """A directory that contains data is rejected and left untouched."""
     with revstore.open(tmp_path / "data") as store:
         store.put("a", "1")
@@ -88,7 +88,7 @@ def test_data_is_not_replaced(tmp_path: Path, snapshot: Path) -> None:
     assert revision_and_count(tmp_path / "data") == (2, 1)
 
 
-def test_bad_files_are_rejected(tmp_path: Path, snapshot: Path) -> None:
+def test_invalid_backup_files_are_rejected(tmp_path: Path, snapshot: Path) -> None:
     """Each kind of bad file has its own message, and no directory is created."""
     data = snapshot.read_bytes()
     middle = len(data) // 2
@@ -118,7 +118,7 @@ def test_skip_hash_check_accepts_a_file_without_checksum(
 ) -> None:
     """``--skip-hash-check`` is for a database copied from a stopped etcd."""
     copied = tmp_path / "db"
-    # Such a file is longer than its content.
+    # A real database file has unused space at the end.
     copied.write_bytes(snapshot.read_bytes()[:-32] + bytes(1 << 20))
     revstore.restore(copied, tmp_path / "data", skip_hash_check=True)
     assert revision_and_count(tmp_path / "data") == (2, 100)

@@ -63,52 +63,52 @@ def restore_both(file: Path, workdir: Path, *flags: str) -> Iterator[tuple[Api, 
 @pytest.fixture(scope="module")
 def from_etcd(tmp_path_factory: pytest.TempPathFactory) -> EtcdBackup:
     """A backup of a real etcd that holds every kind of data."""
-    folder = tmp_path_factory.mktemp("etcd")
-    etcd = start_etcd(folder / "data", binary=tool("etcd"), bcrypt_cost=4)
+    directory = tmp_path_factory.mktemp("etcd")
+    etcd = start_etcd(directory / "data", binary=tool("etcd"), bcrypt_cost=4)
     with etcd, Api(etcd.address) as api:
         fill(api)
-        return EtcdBackup(save(etcd.url, folder / "snapshot.db"), dump_state(api))
+        return EtcdBackup(save(etcd.url, directory / "snapshot.db"), dump_state(api))
 
 
 @pytest.mark.parametrize("backend", ["lmdb", "rocksdb", "memory"])
-def test_from_etcd_and_back(
+def test_round_trip_from_etcd(
     tmp_path: Path, from_etcd: EtcdBackup, backend: str
 ) -> None:
     """Revisions, hashes, leases and users survive etcd -> revstore -> etcd."""
     server = restore(from_etcd.file, tmp_path / "ours", backend)
     with server, Api(server.address) as api:
         assert dump_state(api.log_in()) == from_etcd.state
-        api.put_despite_alarm("after the restore")
+        api.put_bypassing_alarm("after the restore")
         file, expected = save(server.url, tmp_path / "snapshot.db"), dump_state(api)
     with restore_in_etcd(file, tmp_path / "theirs") as etcd, Api(etcd.address) as api:
         assert dump_state(api.log_in()) == expected
-        api.put_despite_alarm("both")
+        api.put_bypassing_alarm("both")
 
 
 def test_bumped_revisions(tmp_path: Path, from_etcd: EtcdBackup) -> None:
-    """Bumping and compacting the revision matches etcd, even when done twice."""
+    """``--bump-revision --mark-compacted`` matches etcd, even when applied twice."""
     flags = ("--bump-revision=1000", "--mark-compacted")
     with restore_in_etcd(from_etcd.file, tmp_path / "first", *flags) as etcd:
         bumped = save(etcd.url, tmp_path / "bumped.db")
     with restore_both(bumped, tmp_path, *flags) as (ours, theirs):
         for api in (ours, theirs):
-            assert api.put_despite_alarm("the restore") == 2041
+            assert api.put_bypassing_alarm("the restore") == 2041
         assert dump_state(ours) == dump_state(theirs)
 
 
 def test_compaction_after_restore(tmp_path: Path, from_etcd: EtcdBackup) -> None:
-    """The same compactions leave the same data as in etcd."""
+    """After a restore, compaction leaves the same data in revstore and etcd."""
     with restore_both(from_etcd.file, tmp_path) as (ours, theirs):
         for api in (ours, theirs):
             revision = from_etcd.state["revision"]
             for compacted in (revision - 1, revision):
                 api("KV/Compact", revision=compacted, physical=True)
-            api.put_despite_alarm("the restore")
+            api.put_bypassing_alarm("the restore")
         assert dump_state(ours) == dump_state(theirs)
 
 
 def test_key_changed_twice_in_a_revision(tmp_path: Path) -> None:
-    """Only etcd allows this, but a restore preserves all its events and hashes."""
+    """Events and hashes survive a restore if etcd changed a key twice in one txn."""
     put = r.RequestOp(request_put=r.PutRequest(key=b"twice", value=b"1"))
     delete = r.RequestOp(
         request_delete_range=r.DeleteRangeRequest(key=b"twice", range_end=b"\0")

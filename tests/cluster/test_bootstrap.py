@@ -12,7 +12,7 @@ from tests.support.cluster import Cluster, MemberProcess, free_host
 pytestmark = [pytest.mark.etcd, pytest.mark.slow]
 
 
-def start_error(member: MemberProcess) -> str:
+def start_expecting_failure(member: MemberProcess) -> str:
     """Start a member that is expected to fail, and return its log."""
     member.spawn()
     assert member.wait() != 0
@@ -45,7 +45,7 @@ def test_all_members_restart(cluster: Cluster) -> None:
 
 
 def test_stopping_leader_transfers_leadership(cluster: Cluster) -> None:
-    """The leader hands over before it stops, so the cluster stays available."""
+    """The leader transfers leadership on shutdown, so the cluster stays available."""
     old = cluster.leader()
     assert old.stop() == 0
     others = [m for m in cluster.members.values() if m is not old]
@@ -84,11 +84,11 @@ def test_member_must_be_added_before_it_joins(tmp_path: Path) -> None:
         unknown = MemberProcess("z", tmp_path, "memory", free_host())
         cluster.members["z"] = unknown
         unknown.command = cluster.command(unknown, "--initial-cluster-state=existing")
-        text = start_error(unknown)
+        text = start_expecting_failure(unknown)
         assert f"member add z --peer-urls={unknown.peer_url}" in text
 
 
-def test_joining_member_needs_the_correct_members(tmp_path: Path) -> None:
+def test_join_with_wrong_initial_cluster(tmp_path: Path) -> None:
     """``--initial-cluster`` must contain exactly the cluster's members."""
     with Cluster(tmp_path, ("memory",)) as cluster:
         cluster.start()
@@ -101,21 +101,23 @@ def test_joining_member_needs_the_correct_members(tmp_path: Path) -> None:
             f"--initial-cluster={cluster.initial_cluster()},x={other.peer_url}",
         ]
         new.command = cluster.command(new, *flags)
-        assert f"x={other.peer_url}, which is not a member" in start_error(new)
+        assert f"x={other.peer_url}, which is not a member" in start_expecting_failure(
+            new
+        )
 
 
 def test_member_with_lost_data_does_not_start(cluster: Cluster) -> None:
-    """Having lost its votes and log entries, it must be removed and added again."""
+    """A member that has lost its votes and log must be removed and re-added."""
     member = cluster.followers()[0]
     member.kill()
     for state in ("new", "existing"):
         shutil.rmtree(member.data_dir, ignore_errors=True)
         member.command = cluster.command(member, f"--initial-cluster-state={state}")
-        assert "its data is missing" in start_error(member)
+        assert "its data is missing" in start_expecting_failure(member)
 
 
-def test_member_with_old_data_stops(cluster: Cluster) -> None:
-    """A member with an old copy of its data stops, and does not start again."""
+def test_member_with_stale_data_stops(cluster: Cluster) -> None:
+    """A member running on a stale copy of its data stops and refuses to restart."""
     old = cluster.followers()[0]
     old.stop()
     shutil.copytree(old.data_dir, cluster.path / "copy")
@@ -126,7 +128,7 @@ def test_member_with_old_data_stops(cluster: Cluster) -> None:
     shutil.rmtree(old.data_dir)
     (cluster.path / "copy").rename(old.data_dir)
     for _ in range(2):
-        assert "lost or replaced by an old copy" in start_error(old)
+        assert "lost or replaced by an old copy" in start_expecting_failure(old)
 
 
 def test_force_new_cluster(cluster: Cluster) -> None:

@@ -42,6 +42,6 @@ def test_demo_runs_until_ctrl_c(tmp_path: Path) -> None:
 def test_demo_rejects_unknown_plugins(
     flags: list[str], capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
-    """An unknown plugin is an error before any process starts."""
+    """An unknown plugin is rejected before any process starts."""
     assert main(["demo", f"--data-dir={tmp_path}", *flags]) == 1
     assert "nope" in capsys.readouterr().err

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from revstore.discovery.dns import Record, discover, find_own_record
+from revstore.discovery.dns import Record, discover, find_local_record
 from revstore.errors import ConfigError
 from tests.config.test_load import load
 
@@ -69,7 +69,7 @@ def test_srv_records_become_members(resolver: Any) -> None:
 
 
 def test_suffix_and_tls(resolver: Any) -> None:
-    """The service name contains the suffix, and the records select TLS."""
+    """The service name contains the suffix, and ``-ssl`` records imply TLS."""
     flags = ["--discovery-srv=example.test", "--discovery-srv-name=blue"]
     config = load(*flags).config
     with pytest.raises(ConfigError, match="https://localhost:2380 matches"):
@@ -86,16 +86,16 @@ def test_no_records(resolver: Any) -> None:
         discover(config, resolver)
 
 
-def test_own_record_has_the_same_address() -> None:
+def test_local_record_is_matched_by_address() -> None:
     """The host name may differ, but the scheme, port and address must match."""
     addresses = {"a.test": "10.0.0.1", "10.0.0.1": "10.0.0.1", "b.test": "10.0.0.2"}
     records = [Record("http", "b.test", 2380), Record("http", "a.test", 2380)]
 
-    def find_own(url: str) -> Record | None:
-        return find_own_record(
+    def find_local(url: str) -> Record | None:
+        return find_local_record(
             records, [url], lambda host, _: frozenset([addresses.get(host, "")])
         )
 
-    assert find_own("http://10.0.0.1:2380") == records[1]
-    assert find_own("https://10.0.0.1:2380") is None
-    assert find_own("http://10.0.0.1:2381") is None
+    assert find_local("http://10.0.0.1:2380") == records[1]
+    assert find_local("https://10.0.0.1:2380") is None
+    assert find_local("http://10.0.0.1:2381") is None

@@ -1,4 +1,4 @@
-"""Servers use TLS between members."""
+"""Tests for TLS on peer connections."""
 
 from __future__ import annotations
 

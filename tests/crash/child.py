@@ -156,7 +156,7 @@ def read_state(store: EmbeddedStore, plan: Plan, countdown: Countdown) -> Opened
 def write(
     store: EmbeddedStore, plan: Plan, writer: int, compactable: int, pipe: FrameWriter
 ) -> None:
-    """Run one writer. Only revisions already reported to the parent are compacted."""
+    """Run one writer. It compacts only revisions already reported to the parent."""
     load = Workload(Random(plan.seed * 10 + writer), writer, plan.run)
     try:
         for number in range(plan.ops):

@@ -170,7 +170,7 @@ class RecordedBackend(Backend):
 
 
 class Plugins:
-    """A plugin manager that supplies the WAL and backend of ``machine``."""
+    """A plugin manager that supplies the current machine's WAL and backend."""
 
     def __init__(self, kind: str) -> None:
         self.machine: Machine | None = None

@@ -1,9 +1,10 @@
 """Repeatedly kill a process on one data directory, and verify what survives.
 
-Checks for every child that lives long enough to report its initial state:
+The following is checked for every child that survives long enough to report its initial
+state:
 
-1. Each new revision is one request from one writer, in that writer's order. Every
-   acknowledged request is present at the revision that was returned.
+1. Each new revision corresponds to one request from one writer, in that writer's order.
+   Every acknowledged request is present at the revision that was returned.
 2. An unacknowledged request is applied fully or not at all, and persists once observed.
 3. The state (current and past HashKV and key-value pairs, leases with their keys,
    compact revision) matches a model that applied the same requests.

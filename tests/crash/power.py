@@ -4,7 +4,8 @@ The real replica, store, WAL and backend run under the virtual shell. The seed d
 how syncs, proposals, applies, flushes, purges and compactions interleave. Before each
 WAL disk operation and after each backend write, a clone loses power. It must reopen
 with a prefix of the proposals that includes every acknowledged one. Occasionally the
-clone's recovery is cut too, or the run itself continues from a power cut.
+clone also loses power during recovery, or the main run resumes from the state left by a
+power cut.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ ACTIONS = 130
 
 
 class Member:
-    """A member on a machine."""
+    """A member running on a simulated machine."""
 
     def __init__(
         self, machine: Machine, plugins: Plugins, settings: dict[str, Any]
@@ -112,7 +113,7 @@ class PowerRun:
         self._ops: list[Op] = []
         self._results: list[list[ApplyResult | ApiError]] = []
         self._states = [summarize_recent(self._model.store)]
-        """The expected state after each number of proposals."""
+        """Item n is the expected state after n proposals."""
         self._failure: Exception | None = None
         self.points = 0
         self.purged = 0
@@ -257,7 +258,7 @@ class PowerRun:
         )
 
     def _reopen(self) -> None:
-        """Close, kill or power-cut the member, and continue from what survives."""
+        """Simulate a shutdown, kill or power cut, then resume from what survives."""
         draw, old = self._random.random(), self._member
         acknowledged = self._acknowledged()
         machine = old.machine

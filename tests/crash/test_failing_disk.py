@@ -84,7 +84,7 @@ class FailingRun:
                 return
 
     def check_rejected(self) -> None:
-        """Check that writes and reads are rejected, citing the first failure."""
+        """Check that reads and writes fail with an error naming the root cause."""
         replica = self.member.shell.replica
         results = self.member.shell.put(b"0/late")
         reads: list[ApiError | None] = []

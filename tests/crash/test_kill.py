@@ -1,11 +1,11 @@
 """SIGKILL at random points, reopening the same directory each time.
 
-Written data survives a kill, so this covers state held only in memory, kills during
-recovery, and every file state between two calls. See ``test_power_cut`` and
-``test_system_calls`` for power cuts.
+Anything written to a file survives a kill, so this test covers the loss of in-memory
+state, kills during recovery, and files left half-updated between two calls. See
+``test_power_cut`` and ``test_system_calls`` for power cuts.
 
-Either the parent kills the child after some acknowledgements and bytes of output, or
-the child kills itself some function calls into opening, writing or closing.
+Either the parent kills the child after a random amount of output, or the child kills
+itself after a random number of function calls while opening, writing or closing.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """A power cut at every write boundary of several seeded runs.
 
 Unsynced WAL sectors and directory entries are dropped or torn, and the backend is
-rolled back as far as its guarantees allow. Both are combined with purges and with cuts
-during recovery. ``test_system_calls`` covers cuts in the middle of a backend write.
+rolled back as far as its guarantees allow. The runs also include log purges and power
+cuts during recovery. ``test_system_calls`` covers cuts in the middle of a backend
+write.
 """
 
 from __future__ import annotations

@@ -6,9 +6,9 @@ resulting directory is then opened.
 
 Covered: the data directory and its manifest, the WAL, LMDB's file (meta pages and torn
 commits), RocksDB's log, tables and manifests, purging, compaction and closing. As on a
-journaling file system, directory entries persist in order and an append keeps a prefix.
-RocksDB relies on that for its manifest; our WAL does not (``test_power_cut`` tears it
-sector by sector).
+journaling file system, directory entries persist in order and a torn append leaves a
+prefix of the data. RocksDB relies on that for its manifest; our WAL does not
+(``test_power_cut`` tears it sector by sector).
 
 Not covered: mmap writes (only LMDB's lock file, which holds no data), and disks that
 lie about syncs.
@@ -124,7 +124,7 @@ class Recording:
 
 
 def _states(frames: list[Frame]) -> list[Summary]:
-    """Return the expected state after each number of requests."""
+    """Return the expected state after each prefix of the requests."""
     model = Model()
     states = [summarize_recent(model.store)]
     for frame in frames:
@@ -157,7 +157,7 @@ def test_nothing_acknowledged_is_lost(fast_path: Path, backend: str) -> None:
 
 
 def test_no_gap_between_rocksdb_logs(fast_path: Path) -> None:
-    """RocksDB starts a new log without syncing the old, and would replay past a gap."""
+    """RocksDB rotates logs without syncing, and would replay past a resulting gap."""
     recording = Recording(fast_path / "root", "rocksdb", seed=3)
     replay = Replay(recording.root)
     for call in parse_trace(recording.trace):

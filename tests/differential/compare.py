@@ -1,4 +1,4 @@
-"""Normalize responses for comparison, ignoring ids, terms and unspecified order."""
+"""Normalize responses for comparison, ignoring IDs, terms and unspecified order."""
 
 from __future__ import annotations
 
@@ -69,8 +69,8 @@ def _text(response: Any) -> str:
 def normalize_ties(request: rpc.RangeRequest, expected: Any, actual: Any) -> None:
     """Put rows with equal sort keys in the same order on both sides.
 
-    Go's sort is unstable for more than a few rows. A limit may then keep any rows of
-    the last group, so only their sort keys are compared.
+    Go's sort is unstable for more than a few rows. With a limit, any subset of the last
+    group of ties may be returned, so only the sort keys of those rows are compared.
     """
     sort_key = SORT_KEYS.get(request.sort_target)
     if sort_key is None or expected.count <= STABLE_SORT_MAX:

@@ -62,7 +62,7 @@ class Differences:
         return [name for name in DIFFERENCES if not self.used[name]]
 
     def rejection(self, request: Message) -> ApiError | None:
-        """Return revstore's expected error if etcd 3.4.23 must not get the request."""
+        """Return revstore's expected error if the request must not go to etcd."""
         if not all(map(valid_sort, ranges(request))):
             self.use("sort option")
             return errors.INVALID_SORT_OPTION
@@ -163,7 +163,7 @@ Span = tuple[bytes, bytes]
 def is_disjoint(txn: rpc.TxnRequest, *, etcd: bool) -> bool:
     """Return whether no branch puts a key twice, or puts a key that it deletes.
 
-    With ``etcd``, apply the weaker check of etcd's interval tree.
+    With ``etcd``, apply etcd's weaker interval tree check.
     """
     try:
         for branch in (txn.success, txn.failure):
@@ -187,22 +187,22 @@ def _collect(
     deletes. etcd checks only the deletes of earlier parts, and orders the branch's own
     deletes first and its own puts last.
     """
-    own_puts: list[bytes] = []
-    own_spans: list[Span] = []
+    direct_puts: list[bytes] = []
+    direct_spans: list[Span] = []
     parts: list[tuple[set[bytes], list[Span]]] = []
     for op in branch:
         if op.HasField("request_delete_range"):
             delete = op.request_delete_range
-            own_spans.append((delete.key, delete.range_end))
+            direct_spans.append((delete.key, delete.range_end))
         elif op.HasField("request_put"):
-            own_puts.append(op.request_put.key)
+            direct_puts.append(op.request_put.key)
         elif op.HasField("request_txn"):
             puts, spans = _collect(op.request_txn.success, etcd=etcd)
             more_puts, more_spans = _collect(op.request_txn.failure, etcd=etcd)
             parts.append((puts | more_puts, spans + more_spans))
-    if len(set(own_puts)) < len(own_puts):
+    if len(set(direct_puts)) < len(direct_puts):
         raise _DuplicateError
-    parts = [(set(), own_spans), *parts, (set(own_puts), [])]
+    parts = [(set(), direct_spans), *parts, (set(direct_puts), [])]
     all_puts: set[bytes] = set()
     for index, (puts, _) in enumerate(parts):
         others = parts[:index] if etcd else parts[:index] + parts[index + 1 :]

@@ -1,8 +1,8 @@
 """A seeded generator of valid and invalid requests.
 
 The key set is small to force collisions. It includes 00 and ff bytes and keys too long
-for an LMDB page. ``differences`` keeps a request from etcd 3.4.23 if it would crash it
-(unknown sort targets), or if etcd would apply it although revstore rejects it.
+for an LMDB page. ``differences`` withholds requests that would crash etcd 3.4.23
+(unknown sort targets), and those that etcd would apply but revstore rejects.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from tests.differential.ops import (
 )
 
 PLAIN_KEYS = [bytes([letter]) for letter in b"abcdefgh"]
-ODD_KEYS = [
+EDGE_CASE_KEYS = [
     b"\x00",
     b"\x00\x00",
     b"a\x00",
@@ -46,13 +46,13 @@ ODD_KEYS = [
     b"long" * 150 + b"\x00",
     b"longer" * 500,
 ]
-KEYS = PLAIN_KEYS + ODD_KEYS
+KEYS = PLAIN_KEYS + EDGE_CASE_KEYS
 LEASES = (1, 2, 7, -3, 2**62)
 UNKNOWN_LEASE = 999
 VALUES = (b"", b"x", b"y", b"z", b"\x00\xff", b"v" * 40, b"w" * 700)
 STREAMS = 3
 WATCH_IDS = (501, 502, -7, 2**40)
-"""Client-chosen ids, out of reach of server-assigned ones."""
+"""Client-chosen IDs that will not collide with server-assigned IDs."""
 
 DEPTH_MAX = 3
 
@@ -79,11 +79,11 @@ class Generator:
         self.compacted = 0
 
     def key(self) -> bytes:
-        """A key, rarely the empty one."""
+        """A random key, occasionally empty."""
         draw = self.random.random()
         if draw < 0.01:
             return b""
-        return self.random.choice(PLAIN_KEYS if draw < 0.7 else ODD_KEYS)
+        return self.random.choice(PLAIN_KEYS if draw < 0.7 else EDGE_CASE_KEYS)
 
     def span(self) -> tuple[bytes, bytes]:
         """A key and range_end, in any of the possible forms."""
@@ -95,7 +95,7 @@ class Generator:
         return key, ends[form] if form < len(ends) else self.key()
 
     def pick_revision(self) -> int:
-        """Usually the current revision, else past, compacted, future or negative."""
+        """Mostly current, but sometimes historical, compacted, future or negative."""
         draw = self.random.random()
         if draw < 0.55:
             return 0
@@ -114,7 +114,7 @@ class Generator:
         return self.random.randint(-1, self.revision + 1)
 
     def range(self, *, valid_sort: bool = True) -> rpc.RangeRequest:
-        """A range with any of the fields set."""
+        """A range request with random fields set."""
         random = self.random
         key, end = self.span()
         request = rpc.RangeRequest(
@@ -141,7 +141,7 @@ class Generator:
         return request
 
     def put(self) -> rpc.PutRequest:
-        """A put with any of the flags."""
+        """A put with random flags."""
         random = self.random
         request = rpc.PutRequest(
             key=self.key(), value=random.choice(VALUES), prev_kv=random.random() < 0.3
@@ -166,7 +166,7 @@ class Generator:
         )
 
     def compare(self) -> rpc.Compare:
-        """A compare with any target, result and value, including invalid ones."""
+        """A comparison with a random, possibly invalid, target, result and value."""
         random = self.random
         compare = rpc.Compare(key=self.key())
         if random.random() < 0.25:
@@ -205,7 +205,7 @@ class Generator:
         return request
 
     def txn_op(self, depth: int, unused_keys: list[bytes]) -> rpc.RequestOp:
-        """One operation of a branch; most puts use a distinct key."""
+        """One operation for a branch; most puts use a distinct key."""
         random = self.random
         draw = random.random()
         if draw < 0.005:
@@ -283,7 +283,7 @@ class Generator:
         return Unary("LeaseLeases", rpc.LeaseLeasesRequest())
 
     def watch_create(self) -> rpc.WatchRequest:
-        """A watch with any of the fields set."""
+        """A watch request with random fields set."""
         random = self.random
         key, end = self.span()
         draw = random.random()
@@ -349,7 +349,7 @@ class Generator:
         return [activate, get, activate, *between, clear, clear, get]
 
     def compacted_deletion(self) -> list[Op]:
-        """A deletion, a compaction at it, and a watch from there."""
+        """Delete a key, then compact at that revision and watch from it."""
         put = rpc.PutRequest(key=b"h", value=b"short-lived")
         deleted = self.revision + 2
         compact = rpc.CompactionRequest(revision=deleted, physical=True)

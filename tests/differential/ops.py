@@ -1,7 +1,7 @@
-"""The operations of a differential run.
+"""The operations used in a differential run.
 
-Each holds its complete request, so a recorded list can be replayed without the
-generator. Server-assigned lease ids never appear in it.
+Each operation holds its complete request, so a recorded list can be replayed without
+the generator. Server-assigned lease IDs never appear in it.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class KeepAlive(Op, frozen=True):
 
 
 class AutoIdLease(Op, frozen=True):
-    """Grant, query and revoke a lease with a server-assigned id."""
+    """Grant, query and revoke a lease with a server-assigned ID."""
 
     ttl: int
 

@@ -1,4 +1,4 @@
-"""WatcherRecord a server's watch responses, grouped by watcher.
+"""Record a server's watch responses, grouped by watcher.
 
 A server may batch events however it likes as long as it does not split a revision, so
 each watcher's events are kept in one flat list.

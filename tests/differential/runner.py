@@ -61,7 +61,7 @@ class Runner:
         self._sides = etcd, revstore
         self._reads: list[asyncio.Task[None]] = []
         self._starts: dict[int, list[tuple[int, int]]] = {}
-        """Per stream, each watcher's start revision and the compact revision then."""
+        """Each watcher's start revision and initial compact revision, by stream."""
         self._needs_barrier = False
         self._lagging = False
         self._hashes: dict[int, Any] = {}
@@ -225,7 +225,7 @@ class Runner:
             self._assert_equal(op, None, expected, actual)
 
     async def _use_lease(self, side: Side, ttl: int) -> list[str]:
-        """Grant, use and revoke a lease; return the results without its id."""
+        """Grant, use and revoke a lease; return the results without its ID."""
         granted = await side.call("LeaseGrant", rpc.LeaseGrantRequest(TTL=ttl))
         assert not isinstance(granted, ApiError), granted
         lease = granted.ID
@@ -275,9 +275,9 @@ class Runner:
     async def _let_etcd_catch_up(self) -> None:
         """Wait until etcd's watchers have read the history they requested.
 
-        etcd syncs all lagging watchers together every 100 ms, and an earlier compaction
-        cancels even those with nothing to read. An extra watcher that is sure to get a
-        response signals when the sync has run.
+        etcd syncs all lagging watchers together every 100 ms, and a compaction that
+        happens before then cancels even those with nothing to read. An extra watcher
+        that is sure to get a response signals when the sync has run.
         """
         if not self._lagging:
             return
@@ -340,7 +340,7 @@ class Runner:
         else:
             progress = await etcd.request_progress(), await revstore.request_progress()
             self._assert_equal(op, None, *progress)
-            at_progress = messages(revstore)  # It must have sent every event by now.
+            at_progress = messages(revstore)  # All events must have been sent by now.
 
         def expected() -> list[list[Any]]:
             return messages(revstore) if at_progress is None else at_progress

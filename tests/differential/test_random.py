@@ -1,4 +1,4 @@
-"""Thousands of random operations get the same responses as from a real etcd."""
+"""revstore and a real etcd respond identically to thousands of random operations."""
 
 from __future__ import annotations
 

@@ -84,7 +84,7 @@ def test_fragmentation(run_on_both: RunOnBoth, fragment: bool) -> None:
 
 
 def test_assigned_ids_skip_ids_in_use(run_on_both: RunOnBoth) -> None:
-    """Server-assigned ids count up, skipping those that the client chose."""
+    """Server-assigned IDs count up, skipping those that the client chose."""
 
     async def scenario(side: Side) -> list[int]:
         stream = await side.watch(0)
@@ -97,7 +97,7 @@ def test_assigned_ids_skip_ids_in_use(run_on_both: RunOnBoth) -> None:
 
 
 def test_compacted_watcher_id_can_be_reused(run_on_both: RunOnBoth) -> None:
-    """The id of a watcher canceled by compaction is reusable; etcd rejects it."""
+    """The ID of a watcher canceled by compaction is reusable, unlike in etcd."""
 
     async def scenario(side: Side) -> bool:
         for _ in range(3):
@@ -114,7 +114,7 @@ def test_compacted_watcher_id_can_be_reused(run_on_both: RunOnBoth) -> None:
 
 
 def test_progress_waits_for_a_future_watcher(run_on_both: RunOnBoth) -> None:
-    """Progress is reported once every watcher has begun; 3.4.23 did not wait."""
+    """Progress is reported once every watcher has started; 3.4.23 did not wait."""
 
     async def scenario(side: Side) -> tuple[bool, int]:
         revision = await put(side, b"a")

@@ -1,8 +1,8 @@
 """Kill the first open of a directory at many source lines, and reopen it each time.
 
 This forks, so it runs as a separate program: ``python -m tests.directory.kills BACKEND
-STRIDE WORKDIR`` kills at every STRIDE-th line. It prints the number of kills, or the
-first one that recovery failed on.
+STRIDE WORKDIR`` tries a kill every STRIDE lines. It prints the number of kills, or the
+first kill point from which recovery failed.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def put_once(path: Path, **settings: Any) -> int:
 
 
 def open_and_die(path: Path, backend: str, at: int) -> str:
-    """Open in a child, kill it at the ``at``-th line, and return that line or ""."""
+    """Open in a child, kill it after ``at`` lines, and return where, or ""."""
     reader, writer = os.pipe()
     child = os.fork()
     if not child:

@@ -45,7 +45,7 @@ def test_copy_of_an_open_directory_is_rejected(tmp_path: Path) -> None:
 
 
 def test_killed_store_is_not_mistaken_for_a_copy(tmp_path: Path) -> None:
-    """It opens after a move or chown; a copy opens once the marker is removed."""
+    """A killed store opens after mv or chown; a copy needs its marker removed."""
     run_command(sys.executable, "-c", CRASH, tmp_path / "data", status=-signal.SIGKILL)
     shutil.copytree(tmp_path / "data", tmp_path / "copy")
     (tmp_path / "data").rename(tmp_path / "moved")

@@ -38,7 +38,7 @@ def try_open(shell: VirtualShell, path: Path, **options: Any) -> StorageError | 
 
 
 class FullDisk:
-    """Injects ENOSPC into system calls, starting at the ``at``-th."""
+    """Injects ENOSPC into system calls, starting with call number ``at``."""
 
     def __init__(self, patch: pytest.MonkeyPatch, at: int, *, once: bool) -> None:
         self.count = 0

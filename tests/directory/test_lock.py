@@ -41,7 +41,7 @@ def test_second_owner_is_rejected(tmp_path: Path) -> None:
     DirectoryLock(tmp_path / "lock").release()
 
 
-def test_one_of_many_threads_gets_the_lock(tmp_path: Path) -> None:
+def test_only_one_thread_gets_the_lock(tmp_path: Path) -> None:
     """When threads race, exactly one wins and the others get LockedError."""
     barrier = threading.Barrier(8)
 
@@ -57,7 +57,7 @@ def test_one_of_many_threads_gets_the_lock(tmp_path: Path) -> None:
 
 
 def test_children_do_not_inherit_the_lock(tmp_path: Path) -> None:
-    """A worker that was forked while the lock was held outlives its parent."""
+    """The lock is released when its owner dies, even if a forked child lives on."""
     file = tmp_path / "lock"
     command = [sys.executable, "-c", OWNER, str(file)]
     pipe = subprocess.PIPE

@@ -44,14 +44,14 @@ def _home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         ("a b%20c", "a b%20c"),
     ],
 )
-def test_every_kind_of_path(tmp_path: Path, given: AnyPath, expected: str) -> None:
+def test_accepted_path_forms(tmp_path: Path, given: AnyPath, expected: str) -> None:
     """str, bytes and Path are accepted, and a tilde expands to the home directory."""
     assert absolute_path(given) == tmp_path / expected
 
 
 @pytest.mark.parametrize("given", ["", b"", "a\0b"])
 def test_invalid_paths_are_rejected(given: AnyPath) -> None:
-    """An empty variable does not mean the working directory."""
+    """An empty path is rejected rather than treated as the working directory."""
     with pytest.raises(UsageError, match="not a path"):
         absolute_path(given)
 
@@ -71,7 +71,7 @@ def test_deleted_working_directory(
 
 
 def test_path_settings_are_declared_as_paths() -> None:
-    """Exactly the settings named like a file or directory have Format.PATH."""
+    """A setting has Format.PATH if and only if its name suggests a path."""
     suffixes = ("-dir", "-file", "-cert", "-key", "-cacert")
     named = [name for name in SETTINGS if name.endswith(suffixes)]
     assert named == PATHS
@@ -110,7 +110,7 @@ class Options(msgspec.Struct):
 
 
 def test_plugin_options(tmp_path: Path) -> None:
-    """A plugin gets an absolute path for an option of that type."""
+    """Plugin options of type ``Path`` are made absolute."""
     options = convert_options(Options, {"directory": OptionText("cold")}, "a plugin")
     assert options == Options(tmp_path / "cold")
     with pytest.raises(ConfigError, match="directory"):

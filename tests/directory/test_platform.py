@@ -73,7 +73,7 @@ def test_file_system_without_fallocate(
 
 
 def test_windows(tmp_path: Path) -> None:
-    """open() fails with a one-line error and creates nothing; the client imports."""
+    """open() fails cleanly and creates no files; the client is still importable."""
     (tmp_path / "old").mkdir()
     lines = run_command(sys.executable, "-c", WINDOWS, tmp_path).splitlines()
     assert len(lines) == 2

@@ -1,4 +1,4 @@
-"""Clients and watchers that load a cluster during faults and record a history.
+"""Clients and watchers that generate load during faults and record a history.
 
 Invariants:
 
@@ -173,7 +173,7 @@ class Client:
 
 
 class Watcher:
-    """Watches all keys, switching members now and then."""
+    """Watches all keys, periodically switching to another member."""
 
     def __init__(self, load: Load, number: int) -> None:
         self._load = load

@@ -1,4 +1,4 @@
-"""Faults. Each coroutine injects one, lets the load run, and then heals it."""
+"""Each coroutine here injects a fault, lets the load run, and then heals it."""
 
 from __future__ import annotations
 
@@ -89,10 +89,10 @@ class Nemesis:
     async def partition_follower(self) -> None:
         await self._isolate(await self.follower(), inbound=True, outbound=True)
 
-    async def one_way_out(self) -> None:
+    async def block_leader_outbound(self) -> None:
         await self._isolate(await self.leader(), inbound=False, outbound=True)
 
-    async def one_way_in(self) -> None:
+    async def block_leader_inbound(self) -> None:
         await self._isolate(await self.leader(), inbound=True, outbound=False)
 
     async def _isolate(
@@ -172,9 +172,9 @@ PROCESS_FAULTS: tuple[Fault, ...] = (
 )
 NETWORK_FAULTS: tuple[Fault, ...] = (
     Nemesis.partition_leader,
-    Nemesis.one_way_out,
+    Nemesis.block_leader_outbound,
     Nemesis.partition_follower,
-    Nemesis.one_way_in,
+    Nemesis.block_leader_inbound,
     Nemesis.packet_loss,
 )
 

@@ -29,7 +29,7 @@ from tests.faults.nemesis import (
 )
 from tests.faults.verify import verify_history
 from tests.support.cluster import Cluster
-from tests.support.namespaces import NO_NAMESPACES, Network, namespaces_work
+from tests.support.namespaces import NO_NAMESPACES, Network, namespaces_supported
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow, pytest.mark.timeout(900)]
 
@@ -43,7 +43,7 @@ SEED = int(os.environ.get("REVSTORE_FAULT_SEED", "1"))
 @pytest.fixture
 def network() -> Iterator[Network]:
     """A network whose links can be cut."""
-    if not namespaces_work():
+    if not namespaces_supported():
         pytest.skip(NO_NAMESPACES)
     with Network() as network:
         yield network
@@ -101,7 +101,7 @@ def test_slow_disk(tmp_path: Path, long_run: bool) -> None:
 
 
 def test_full_disk(tmp_path: Path, long_run: bool) -> None:
-    """A member with a full disk stops without data loss, and recovers given space."""
+    """A member with a full disk stops safely, and recovers once space is freed."""
     with ExitStack() as mounts, Cluster(tmp_path, BACKENDS) as cluster:
         for member in cluster.members.values():
             if not mount_tmpfs(member.data_dir, 160):

@@ -17,7 +17,7 @@ from tests.support.process import wait_for
 pytestmark = [pytest.mark.etcd, pytest.mark.slow, pytest.mark.timeout(300)]
 
 EXPECTED_READ_ERRORS = re.compile("leader|connect|stopped|lost|closed|learner|server")
-"""Caused by a leader change or a departing member. Writes may also time out."""
+"""Read errors caused by a leader change or member removal. Writes may also time out."""
 
 
 def replace(cluster: Cluster, old: MemberProcess, name: str) -> MemberProcess:
@@ -60,7 +60,7 @@ async def roll(cluster: Cluster) -> Load:
 
 
 def test_every_member_is_replaced_under_load(tmp_path: Path) -> None:
-    """From LMDB to RocksDB; only leader changes and removals cause client errors."""
+    """While moving to RocksDB, only leader changes and removals cause errors."""
     with Cluster(tmp_path, ("lmdb", "lmdb", "lmdb")) as cluster:
         cluster.start()
         load = asyncio.run(roll(cluster))

@@ -64,7 +64,7 @@ def test_reads_outside_the_history_are_rejected(store: Store) -> None:
 
 
 def test_compact_revision_is_validated(store: Store) -> None:
-    """It must advance, and may be anything from 0 to the current revision."""
+    """The compact revision must increase, and lie between 0 and the current one."""
     for _ in range(3):
         put(store, b"a")
     assert outcome(store.compact, -1) == errors.COMPACTED
@@ -214,7 +214,7 @@ def test_abandoned_reader_does_not_block_compaction(store: Store) -> None:
 
 
 def test_scan_seeks_past_many_versions(store: Store) -> None:
-    """Old revisions read correctly when one of the keys has thousands of versions."""
+    """Historical reads are correct when one of the keys has thousands of versions."""
     put_keys(store, b"a", b"z")
     for number in range(2500):
         put(store, b"m", value=b"%d" % number)

@@ -41,7 +41,7 @@ COMPACTED = {
     6: {7: 1358159769, 8: 4215831843},
     7: {8: 1675033805},
 }
-"""The same, keyed first by compact revision."""
+"""Hashes after compaction, keyed by compact revision and then by revision."""
 
 
 def write_history(store: Store) -> None:

@@ -1,4 +1,4 @@
-"""Row and row key encodings."""
+"""Tests for the encoding of rows and their keys."""
 
 from __future__ import annotations
 

@@ -81,7 +81,7 @@ def test_range_step_is_bounded_in_bytes(store: Store) -> None:
 
 
 def test_cached_counts(backend: Backend, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Counts are correct in any order and after every flush, and need few scans."""
+    """Cached counts avoid rescans, and stay correct across queries and flushes."""
     monkeypatch.setattr(counts, "BLOCK_KEYS", 3)
     random, store = Random(1), Store(backend)
     keys = [b"%02d" % number for number in range(40)]
@@ -118,7 +118,7 @@ def test_overlay_sorts_its_keys() -> None:
 
 
 def test_flush_writes_each_key_once_in_order(store: Store) -> None:
-    """Backends write sorted keys fastest."""
+    """A flush sorts and deduplicates keys, since backends write those fastest."""
     random = Random(1)
     for _ in range(3000):
         put(store, b"%d" % random.randrange(2000))
@@ -273,7 +273,7 @@ def test_data_and_applied_index_are_atomic(backend: Backend) -> None:
 
 
 def test_reads_and_writes_continue_during_flush(store: Store) -> None:
-    """Frozen changes stay readable, and are merged with new writes."""
+    """Changes being flushed stay readable and are merged with new writes."""
     put(store, b"a", b"1")
     put(store, b"b", b"1")
     with flushing(store):

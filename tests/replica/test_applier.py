@@ -25,7 +25,7 @@ ALL_KEYS: dict[str, Any] = {"key": b"\0", "range_end": b"\0"}
 
 @pytest.fixture
 def shell(shell: VirtualShell, request: pytest.FixtureRequest) -> VirtualShell:
-    """Return a member that applies in steps, with many keys attached to one lease."""
+    """Return a member with incremental apply on and many keys under one lease."""
     shell.serve(backend=getattr(request, "param", "memory"))
     shell.replica.applier.use_steps()
     shell.propose(Tag.LEASE_GRANT, r.LeaseGrantRequest(ID=7, TTL=1000))
@@ -54,13 +54,13 @@ for _outer in range(40):
     _inner = NESTED.success.add().request_txn
     for _number in range(50):
         _inner.success.add().request_put.key = b"new%d.%d" % (_outer, _number)
-IN_STEPS = {
+MULTI_STEP_TXNS = {
     "compares": (r.TxnRequest(compare=[COMPARE] * 3, success=[PUT]), KEYS + 1),
     "puts": (NESTED, KEYS + 2000),
 }
 DELETE_TXN = r.TxnRequest(success=[r.RequestOp(request_delete_range=DELETE)])
 SORT_TXN = r.TxnRequest(success=[PUT, *[r.RequestOp(request_range=SORT)] * 3])
-POSTPONED = {
+DEFERRED_REQUESTS = {
     "delete": (Tag.DELETE_RANGE, DELETE, 0),
     "delete in a transaction": (Tag.TXN, DELETE_TXN, 0),
     "revoke": (Tag.LEASE_REVOKE, r.LeaseRevokeRequest(ID=7), 0),
@@ -77,10 +77,10 @@ def begin_nested(shell: VirtualShell) -> list[Any]:
     return results
 
 
-@pytest.mark.parametrize("name", POSTPONED)
-def test_put_overtakes_postponed_work(shell: VirtualShell, name: str) -> None:
+@pytest.mark.parametrize("name", DEFERRED_REQUESTS)
+def test_put_overtakes_deferred_work(shell: VirtualShell, name: str) -> None:
     """A put need not wait for an earlier long request's events or result."""
-    tag, request, remaining = POSTPONED[name]
+    tag, request, remaining = DEFERRED_REQUESTS[name]
     replica, store = shell.replica, shell.replica.store
     revision = store.revision
     results = begin(shell, tag, request)
@@ -124,13 +124,13 @@ def test_repeated_deletions_do_not_prevent_flushes(shell: VirtualShell) -> None:
 
 
 def test_deferred_results_are_limited(shell: VirtualShell) -> None:
-    """Further entries wait, so the usual proposal timeout and limit apply."""
+    """Entries beyond the limit wait, subject to the usual proposal backpressure."""
     for _ in range(2 * DEFERRED_MAX):
         begin(shell, Tag.TXN, SORT_TXN)
     assert len(shell.replica.applier.deferred) == DEFERRED_MAX
 
 
-def test_deferred_ranges_copy_few_changes(
+def test_deferred_ranges_use_bounded_memory(
     shell: VirtualShell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Memory does not grow with the product of a transaction's puts and ranges."""
@@ -167,10 +167,10 @@ def test_failed_deferred_result_is_a_timeout(shell: VirtualShell) -> None:
     shell.replica.store.reload()
 
 
-@pytest.mark.parametrize("name", IN_STEPS)
+@pytest.mark.parametrize("name", MULTI_STEP_TXNS)
 def test_reads_during_long_request(shell: VirtualShell, name: str) -> None:
     """Reads see the previous revision, and later proposals wait."""
-    request, remaining = IN_STEPS[name]
+    request, remaining = MULTI_STEP_TXNS[name]
     replica, store = shell.replica, shell.replica.store
     revision = store.revision
     results = begin(shell, Tag.TXN, request)

@@ -33,7 +33,7 @@ def put(shell: VirtualShell, size: int) -> list[Any]:
 
 
 def test_large_requests_are_retried(shell: VirtualShell) -> None:
-    """Ten requests are applied in order although only two fit at a time."""
+    """Ten requests are applied in order even though only two fit at a time."""
     results = [put(shell, 20_000) for _ in range(10)]
     assert shell.replica.queued_proposals > 5
     shell.advance(1.0)

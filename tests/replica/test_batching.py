@@ -81,7 +81,7 @@ def run_delay(
 
 
 @pytest.mark.parametrize("clients", [0, 1, 20])
-def test_delay_ends_without_new_proposals(clients: int) -> None:
+def test_delay_ends_when_proposals_stop(clients: int) -> None:
     """The delay ends after a few iterations without new proposals."""
     iteration_s = DELAY_MAX_S / 100
     batch, duration_s = run_delay(BatchDelay(), clients, iteration_s=iteration_s)

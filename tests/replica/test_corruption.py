@@ -51,7 +51,7 @@ def corrupt_puts(replica: Replica, *, drop: bool = False) -> None:
 
 
 def alarms_after(cluster: VirtualCluster, seconds: float = PERIOD_S + 1) -> list[int]:
-    """Advance the clock and return the ids that have a CORRUPT alarm everywhere."""
+    """Advance the clock and return the IDs that have a CORRUPT alarm everywhere."""
     cluster.advance(seconds)
     first, *others = (member.replica.alarms.members(r.CORRUPT) for member in cluster.up)
     assert others == [first] * len(others)
@@ -66,7 +66,7 @@ def startup_check(cluster: VirtualCluster, name: str) -> str:
 
 
 def test_no_false_alarms(cluster: VirtualCluster) -> None:
-    """Checks find nothing while keys are being written and compacted."""
+    """Checks raise no alarms while keys are being written and compacted."""
     for number in range(40):
         cluster["a"].write(b"k%d" % (number % 7))
         if number % 10 == 9:
@@ -76,7 +76,7 @@ def test_no_false_alarms(cluster: VirtualCluster) -> None:
 
 @pytest.mark.parametrize("name", ["a", "b"])
 def test_diverged_member(cluster: VirtualCluster, name: str) -> None:
-    """Even the leader can be outvoted. As in etcd, writes then fail but reads work."""
+    """Any diverged member, even the leader, is flagged. Only writes then fail."""
     corrupt_puts(cluster[name].replica)
     put(cluster)
     assert alarms_after(cluster, 0) == []
@@ -188,7 +188,7 @@ def test_startup_check_without_peers(cluster: VirtualCluster) -> None:
     assert startup_check(cluster, "c") == ""
 
 
-def test_hashing_in_steps(cluster: VirtualCluster) -> None:
+def test_hashing_is_incremental(cluster: VirtualCluster) -> None:
     """A large hash spans loop iterations, and is canceled if the member stops."""
     for number in range(300):
         cluster["a"].put(b"k%d" % number)
@@ -224,12 +224,15 @@ def test_bad_hash_requests(cluster: VirtualCluster) -> None:
     send(corruption.HashRequest(revision=2, applied=1))
     assert responses.pop() == errors.COMPACTED
     send(corruption.HashRequest(revision=2, applied=1, compaction=True))
-    assert responses.pop() == corruption.NO_COMPACTION
-    for _ in range(corruption.HASHES_MAX + 1):
+    assert responses.pop() == corruption.NO_COMPACTION_HASH
+    for _ in range(corruption.HASH_REQUESTS_MAX + 1):
         send(corruption.HashRequest(revision=9, applied=99))
     assert responses == [errors.TOO_MANY_REQUESTS]
     cluster.advance(8.0)
-    assert responses[1:] == [errors.TIMEOUT_WAIT_APPLIED_INDEX] * corruption.HASHES_MAX
+    assert (
+        responses[1:]
+        == [errors.TIMEOUT_WAIT_APPLIED_INDEX] * corruption.HASH_REQUESTS_MAX
+    )
 
 
 SAME, OTHER = HashReport(7, 4, 9), HashReport(8, 4, 9)
@@ -250,7 +253,7 @@ SAME, OTHER = HashReport(7, 4, 9), HashReport(8, 4, 9)
     ],
 )
 def test_majority_wins(peers: list[HashReport], size: int, corrupt: set[int]) -> None:
-    """The minority is corrupt. Hashes at another compact revision are ignored."""
+    """The minority is deemed corrupt; other compact revisions are not compared."""
     result = ComparisonResult(9, 1, SAME, dict(enumerate(peers, start=2)), size)
     assert result.corrupt_members() == corrupt
 

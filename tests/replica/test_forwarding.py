@@ -37,7 +37,7 @@ def test_leader_checks_quorum(cluster: VirtualCluster) -> None:
 
 
 def test_single_member_can_grow(make_cluster: MakeCluster) -> None:
-    """As in etcd, this works even though it costs the quorum until the peer starts."""
+    """As in etcd, a second member can be added despite the temporary quorum loss."""
     response = make_cluster(count=1)["a"].request(ADD, VOTER)
     assert len(r.MemberAddResponse.FromString(response).members) == 2
 

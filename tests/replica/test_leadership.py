@@ -1,4 +1,4 @@
-"""Timeout errors name their likely cause, and a lost leader is reported."""
+"""Timeout errors name their likely cause, and leader loss is reported."""
 
 from __future__ import annotations
 

@@ -28,7 +28,7 @@ class KeepAliveStream:
         self.stream.push(r.LeaseKeepAliveRequest(ID=lease_id).SerializeToString())
 
     def responses(self) -> list[tuple[int, int]]:
-        """Return (lease id, TTL) for every response so far."""
+        """Return (lease ID, TTL) for every response so far."""
         assert self.stream.error is None
         for message in iter(self.stream.take, None):
             self._responses.append(r.LeaseKeepAliveResponse.FromString(message))
@@ -61,7 +61,7 @@ def count_revocations(member: VirtualMember) -> int:
 
 
 def fail_over(cluster: VirtualCluster) -> VirtualMember:
-    """Pause the first leader and return its successor."""
+    """Pause the initial leader and return its successor."""
     cluster["a"].paused = True
     cluster.until(cluster.leaders)
     return cluster.leaders()[0]
@@ -100,7 +100,7 @@ def test_single_member(make_cluster: MakeCluster) -> None:
 
 
 def test_renewals_survive_failover(cluster: VirtualCluster) -> None:
-    """The new leader executes its own pending renewal, and the follower resends."""
+    """Pending renewals complete on both the new leader and its follower."""
     grant(cluster["b"])
     cluster["a"].paused = True
     clients = [KeepAliveStream(cluster[name]) for name in "bc"]
@@ -124,7 +124,7 @@ def test_deposed_leader_forwards_renewals(cluster: VirtualCluster) -> None:
 
 
 def test_renewal_without_leader(cluster: VirtualCluster) -> None:
-    """It fails with NO_LEADER, but not before the request timeout."""
+    """The renewal fails with NO_LEADER, but not before the request timeout."""
     grant(cluster["b"], ttl=50)
     cluster.partition("b")
     cluster.advance(5.0)
@@ -147,7 +147,7 @@ def test_lost_renewal_is_retried(cluster: VirtualCluster) -> None:
 
 
 def test_lagging_follower_can_renew(cluster: VirtualCluster) -> None:
-    """It forwards the renewal even before it has applied the grant (etcd #13932)."""
+    """A follower forwards a renewal even before applying the grant (etcd #13932)."""
     cluster.drop_raft_messages_to("b")
     grant(cluster["a"])
     assert not cluster["b"].replica.store.lease_exists(LEASE)
@@ -195,7 +195,7 @@ def test_stop_fails_forwarded_requests(cluster: VirtualCluster) -> None:
 
 
 def test_new_leader_extends_leases(cluster: VirtualCluster) -> None:
-    """It has no record of renewals, so every lease gets its full TTL again."""
+    """A new leader has no record of renewals, so it resets every lease's TTL."""
     grant(cluster["b"], ttl=5)
     cluster.advance(4.0)
     leader = fail_over(cluster)
@@ -227,7 +227,7 @@ def test_stale_leader_cannot_revoke(cluster: VirtualCluster, partitioned: bool) 
 
 
 def test_partitioned_leader_cannot_revoke(cluster: VirtualCluster) -> None:
-    """Without a quorum it proposes no revocations, since they might commit later."""
+    """A leader without a quorum proposes no revocations, which could commit later."""
     grant(cluster["b"], ttl=3)
     cluster.advance(1.0)
     cluster.partition("a")

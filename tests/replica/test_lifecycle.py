@@ -44,7 +44,7 @@ async def test_open_publishes_attributes(tmp_path: Path, consensus: str) -> None
 
 
 async def test_initial_corruption_check(tmp_path: Path) -> None:
-    """A failed check raises and unlocks the directory; a lone member passes it."""
+    """A failed check raises and releases the lock; a single member always passes."""
     settings = MemberSettings(data_dir=tmp_path, initial_corrupt_check=True)
     with (
         patch.object(Corruption, "check_at_start", lambda _, done: done("it differs")),

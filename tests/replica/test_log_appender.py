@@ -68,7 +68,7 @@ def test_single_request_syncs_on_loop() -> None:
 
 
 def test_other_batches_sync_on_thread() -> None:
-    """The loop syncs only if it is allowed to, is idle, and has exactly one entry."""
+    """Syncing on the loop must be enabled, and needs an idle log and one entry."""
     log = AppenderHarness()
     log.log_appender.may_sync_on_loop = False
     assert log.add() == "thread"

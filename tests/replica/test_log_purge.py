@@ -1,4 +1,4 @@
-"""The log is purged, which limits how much a restart replays."""
+"""The log is purged, which limits how much must be replayed on restart."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def first_index(replica: Replica) -> int:
 
 @pytest.mark.parametrize("backend", ["lmdb", "rocksdb"])
 def test_purge_by_size(backend: str, tmp_path: Path) -> None:
-    """Bytes count as well as entries, or large values would leave a huge log."""
+    """Size triggers a purge too, so that large values do not leave a huge log."""
     with revstore.open(
         tmp_path, backend=backend, wal_options=OPTIONS, snapshot_bytes=SEGMENT_BYTES
     ) as store:

@@ -15,7 +15,7 @@ from tests.replica.cluster import MakeCluster, VirtualCluster
 
 @pytest.fixture
 def cluster(make_cluster: MakeCluster) -> VirtualCluster:
-    """Return a cluster whose members have published their log ids."""
+    """Return a cluster whose members have published their log IDs."""
     cluster = make_cluster(backends={"c": "lmdb"})
     for member in cluster.up:
         announce(member.replica, lambda: None)
@@ -24,7 +24,7 @@ def cluster(make_cluster: MakeCluster) -> VirtualCluster:
 
 
 def test_wiped_member_cannot_vote(cluster: VirtualCluster) -> None:
-    """It cannot help elect a stale leader, and stops once it detects the loss."""
+    """A wiped member cannot help elect a stale leader, and stops once it finds out."""
     cluster["a"].write(b"x", b"0")
     cluster.partition("b")
     cluster["a"].write(b"x", b"1")
@@ -32,7 +32,7 @@ def test_wiped_member_cannot_vote(cluster: VirtualCluster) -> None:
         cluster[name].crash()
     shutil.rmtree(cluster["c"].path)
     cluster.heal()
-    cluster["c"].start(unix_time=2000.0)  # A later time gives a new log id.
+    cluster["c"].start(unix_time=2000.0)  # A later time gives a new log ID.
     cluster.advance(20)
     assert cluster.leaders() == []
     cluster["a"].start()
@@ -46,7 +46,7 @@ def test_wiped_member_cannot_vote(cluster: VirtualCluster) -> None:
 
 
 def test_detects_stale_copy(cluster: VirtualCluster, tmp_path: Path) -> None:
-    """The member stops at a commit index beyond its log, and will not restart."""
+    """A member that sees a commit index beyond its log stops and will not restart."""
     member = cluster["c"]
     member.close()
     shutil.copytree(member.path, tmp_path / "copy")
@@ -69,7 +69,7 @@ def test_detects_stale_copy(cluster: VirtualCluster, tmp_path: Path) -> None:
 
 
 def test_rejects_another_members_data(cluster: VirtualCluster) -> None:
-    """Two members with the same id could vote twice."""
+    """Copied data is rejected, since two members sharing an ID could vote twice."""
     for name in ("b", "c"):
         cluster[name].close()
     shutil.rmtree(cluster["b"].path)

@@ -66,7 +66,7 @@ def network() -> FakeNetwork:
 
 
 def test_round_trip(network: FakeNetwork) -> None:
-    """The handler gets the body and the caller's id."""
+    """The handler gets the body and the caller's ID."""
     results = network.call(body=b"\x00body\xff")
     assert results == []
     network.deliver()

@@ -120,7 +120,7 @@ def test_heartbeat_bytes() -> None:
 
 
 def test_encoded_entries_are_cached() -> None:
-    """Messages with the same entries share the encoded bytes. Others do not."""
+    """Encoded bytes are shared only between messages with the same entries."""
     encoder = MessageEncoder()
     entries = tuple(Entry(2, index, b"x" * 100) for index in range(5, 9))
 
@@ -138,7 +138,7 @@ def test_encoded_entries_are_cached() -> None:
 
 
 def test_forwarded_proposals_are_not_cached() -> None:
-    """Entries without an index are always encoded."""
+    """Entries without an index bypass the cache."""
     encoder = MessageEncoder()
     first, last = Entry(0, 0, b"first"), Entry(0, 0, b"last")
     for middle in (b"one", b"two"):

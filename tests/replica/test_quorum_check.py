@@ -1,4 +1,4 @@
-"""Membership changes that could lose the quorum are rejected, as in etcd."""
+"""Membership changes that could cause a loss of quorum are rejected, as in etcd."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ PROMOTE = MemberChangeKind.PROMOTE
 def test_quorum(
     kind: MemberChangeKind, voters: int, started: int, connected: int, error: object
 ) -> None:
-    """Member 1 requests the change, and the members with the highest ids are down."""
+    """Member 1 requests the change, and the members with the highest IDs are down."""
     change = MemberChange(kind, member_id={ADD: 0, REMOVE: 1, PROMOTE: 9}[kind])
     groups = [set(range(1, count + 1)) for count in (voters, started, connected)]
     assert quorum_error(change, *groups) == error

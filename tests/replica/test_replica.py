@@ -18,7 +18,7 @@ from revstore.types import ApplyResult
 from tests.replica.virtual import VirtualShell
 
 
-def test_results_wait_for_the_sync(shell: VirtualShell) -> None:
+def test_results_wait_for_log_sync(shell: VirtualShell) -> None:
     """Even a single member syncs its log before acknowledging (etcd #14370)."""
     shell.serve()
     results = shell.put(b"k", b"v")
@@ -42,7 +42,7 @@ def test_proposals_during_a_sync_are_appended_later(shell: VirtualShell) -> None
     assert revisions == [2, 3, 4]
 
 
-def test_reads_wait_for_the_replay(shell: VirtualShell) -> None:
+def test_reads_wait_for_log_replay(shell: VirtualShell) -> None:
     """After a crash, reads wait until the log is replayed."""
     shell.serve()
     shell.wait(shell.put(b"k", b"v"))
@@ -75,7 +75,7 @@ def test_acknowledged_writes_survive_a_crash(shell: VirtualShell, backend: str) 
 
 
 def test_ids_match_etcd(shell: VirtualShell) -> None:
-    """With default settings, the member and cluster ids are the same as etcd's."""
+    """With default settings, the member and cluster IDs are the same as etcd's."""
     replica = shell.open(shell.path)
     assert replica.member_id == 0x8E9E05C52164694D
     assert replica.cluster_id == 0xCDF818194E3A8C32
@@ -216,7 +216,7 @@ def test_proposals_time_out(shell: VirtualShell) -> None:
 def test_auto_compaction(
     shell: VirtualShell, mode: str, retention: int, expected: int
 ) -> None:
-    """History is compacted once it is older than the retention."""
+    """History is compacted once it falls outside the retention window."""
     shell.serve(
         auto_compaction_mode=mode, auto_compaction_retention=retention, heartbeat_s=10.0
     )

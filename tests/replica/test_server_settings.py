@@ -1,4 +1,4 @@
-"""Flags map to member, listener and TLS settings; insecure ones cause warnings."""
+"""Flags map to member, listener and TLS settings; insecure settings log warnings."""
 
 from __future__ import annotations
 

@@ -85,7 +85,7 @@ def test_token_check_without_leader(cluster: VirtualCluster) -> None:
 def test_stream_buffer_limit(
     cluster: VirtualCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """While a stream waits for its token, its buffer is limited."""
+    """A stream buffers a limited amount of data while its token is being checked."""
     monkeypatch.setattr(gate, "DEFERRED_BYTES_MAX", 2 * gate.MESSAGE_OVERHEAD_BYTES)
     cluster.drop_raft_messages_to("c")
     metadata = FUTURE_TOKEN
@@ -103,7 +103,7 @@ def test_stream_buffer_limit(
 
 
 def test_lagging_member_waits_for_auth_enable(make_cluster: MakeCluster) -> None:
-    """It must not propose a request anonymously just because auth looks disabled."""
+    """A lagging member must not drop credentials because auth still looks disabled."""
     cluster = make_cluster(bcrypt_cost=4)
     cluster.drop_raft_messages_to("c")
     enable_auth(cluster["a"])

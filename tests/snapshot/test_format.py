@@ -174,7 +174,7 @@ def encode_batches(batches: list[tuple[int, list[bytes], bytes]]) -> bytes:
 def test_invalid_batches_are_rejected(
     batches: list[tuple[int, list[bytes], bytes]], text: str
 ) -> None:
-    """A writer bug counts as corruption, even if the bytes arrived intact."""
+    """Malformed batches count as corruption, even if the bytes arrived intact."""
     with pytest.raises(CorruptionError, match=text):
         decode(encode_batches(batches))
 

@@ -82,7 +82,7 @@ def test_install_across_backends(tmp_path: Path, origin: str, target: str) -> No
 def test_crash_at_any_step(
     tmp_path: Path, source: Backend, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """However far the install got, recovery ends with exactly the snapshot."""
+    """Wherever the install crashes, recovery restores exactly the snapshot's data."""
     monkeypatch.setattr(install, "BATCH_BYTES", 10_000)
     monkeypatch.setattr("revstore.state.snapshot.format.BATCH_BYTES", 4_000)
     snapshot, expected = take_snapshot(source), content(source)
@@ -136,7 +136,7 @@ def test_leftover_snapshot_is_discarded(
 
 
 def test_corrupt_snapshot_fails_startup(tmp_path: Path, source: Backend) -> None:
-    """The backend may be half replaced, so the member has to be added again."""
+    """Startup fails, because the backend may have been only partly replaced."""
     inbox = make_inbox(tmp_path, flip_bit(take_snapshot(source)))
     before = content(source)
     with pytest.raises(CorruptionError, match="delete its data directory"):

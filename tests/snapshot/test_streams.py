@@ -86,13 +86,14 @@ async def assert_catches_up(leader: AsyncNode, joiner: AsyncNode) -> None:
     ("source", "target"), [("lmdb", "rocksdb"), ("rocksdb", "lmdb"), ("lmdb", "memory")]
 )
 async def test_joining_member_catches_up(pair: Pair, source: str, target: str) -> None:
-    """It works across backends, and replication continues, even after a restart."""
+    """Snapshots work across backends, and replication resumes, even after a restart."""
     leader = await pair.leader(source)
     joiner = await pair.open("joiner", target)
     assert isinstance(await put(leader, b"after"), ApplyResult)
     await assert_catches_up(leader, joiner)
     await joiner.close()
-    # The memory backend keeps the snapshot, to rebuild from it and the WAL.
+    # The memory backend keeps the snapshot so that it can rebuild its state from the
+    # snapshot and the WAL.
     assert len(pair.snapshot_files()) == (1 if target == "memory" else 0)
     await assert_catches_up(leader, await pair.open("joiner", target))
 

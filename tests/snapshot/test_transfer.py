@@ -97,7 +97,7 @@ def cluster(tmp_path: Path) -> Iterator[LaggingCluster]:
 
 
 def test_lagging_member_gets_a_snapshot(cluster: LaggingCluster) -> None:
-    """It ends up with the leader's data and resumes log replication."""
+    """The member ends up with the leader's data and resumes log replication."""
     cluster.start_install()
     cluster.catch_up()
     cluster.leader.write(b"after")
@@ -130,7 +130,7 @@ def test_reads_are_rejected_during_install(cluster: LaggingCluster) -> None:
 
 
 def test_range_that_spans_an_install_fails(cluster: LaggingCluster) -> None:
-    """Otherwise it would mix rows from the old and the new state."""
+    """A range fails rather than mixing rows from before and after the install."""
     store = cluster.lagging.replica.store
     chunks = store.range_chunks(RangeQuery(b"\x00", b"\x00"), rows=1)
     assert next(chunks).kvs
@@ -192,7 +192,7 @@ def test_close_during_install(cluster: LaggingCluster) -> None:
 
 
 def test_write_order(cluster: LaggingCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The order is inbox, log, backend, and the inbox is cleared last."""
+    """An install writes the inbox, log and backend in order, then clears the inbox."""
     incoming, replica, spy = cluster.accept(), cluster.lagging.replica, Mock()
     owners = {
         "commit": incoming.spool,
@@ -230,7 +230,7 @@ def test_failed_transfer_is_retried(cluster: LaggingCluster, fault: str) -> None
 
 
 def test_invalid_offers_are_rejected(cluster: LaggingCluster) -> None:
-    """The cluster id, sender, encoding, index and term are all checked."""
+    """The cluster ID, sender, encoding, index and term are all checked."""
     leader, lagging = cluster.leader.id, cluster.lagging
     good = msgspec.msgpack.decode(cluster.outgoing.offer, type=Offer)
 
@@ -253,7 +253,7 @@ def test_invalid_offers_are_rejected(cluster: LaggingCluster) -> None:
 
 
 def test_repeated_offer(cluster: LaggingCluster) -> None:
-    """It supersedes a transfer, but is rejected during and after the install."""
+    """A repeated offer restarts the transfer, unless the install has begun."""
     first, second = cluster.accept(), cluster.accept()
     assert (first.is_obsolete, second.is_obsolete) == (True, False)
     cluster.receiver.discard(first)
@@ -269,7 +269,7 @@ def test_repeated_offer(cluster: LaggingCluster) -> None:
 
 
 def test_inline_snapshot_is_ignored(cluster: LaggingCluster) -> None:
-    """A SNAP message without spooled data is a harmless bug in the sender."""
+    """A SNAP message whose data was never transferred is safely ignored."""
     replica = cluster.lagging.replica
     meta = SnapshotMeta(10_000, 1, cluster.leader.replica.consensus.status().conf_state)
     for data in (b"", b"1", b"whole"):
@@ -281,7 +281,7 @@ def test_inline_snapshot_is_ignored(cluster: LaggingCluster) -> None:
 
 
 def test_log_is_retained_for_the_receiver(cluster: LaggingCluster) -> None:
-    """Otherwise the receiver would need another snapshot right after this one."""
+    """The leader retains its log so that the receiver needs no second snapshot."""
     needed = cluster.outgoing.first_needed_index
     cluster.write_keys(40)
     # That entry itself is needed too, because the next append carries its term.
@@ -296,7 +296,7 @@ def test_log_is_retained_for_the_receiver(cluster: LaggingCluster) -> None:
 
 
 def test_deposed_leader_stops_sending(cluster: LaggingCluster) -> None:
-    """Its term is over, so the receiver would reject the snapshot."""
+    """A deposed leader abandons the transfer, which the receiver would reject."""
     assert cluster.sender.is_current(cluster.outgoing)
     cluster.leader.replica.transfer_leader(cluster["b"].id, lambda error: None)
     cluster.until(lambda: cluster["b"].replica.is_leader)

@@ -18,7 +18,7 @@ def _run(command: str) -> None:
     subprocess.run(command.split(), check=True, capture_output=True, timeout=30)
 
 
-def namespaces_work() -> bool:
+def namespaces_supported() -> bool:
     """Return whether this process can create network namespaces and bridges."""
     if os.geteuid() != 0 or shutil.which("ip") is None:
         return False

@@ -58,10 +58,10 @@ def tree(path: Path) -> ast.Module:
 
 
 def packages() -> list[Path]:
-    """The import packages in the source roots."""
+    """The importable packages in the source roots."""
     return sorted(
-        folder
+        directory
         for root in ROOTS
-        for folder in (REPOSITORY / root).iterdir()
-        if (folder / "__init__.py").exists()
+        for directory in (REPOSITORY / root).iterdir()
+        if (directory / "__init__.py").exists()
     )

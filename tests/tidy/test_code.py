@@ -61,7 +61,7 @@ def test_source_is_ascii() -> None:
 
 
 def test_modules_have_docstrings() -> None:
-    """Every module opens with a docstring."""
+    """Every module starts with a docstring."""
     undocumented = [
         relative(path) for path in python_files() if not ast.get_docstring(tree(path))
     ]
@@ -107,7 +107,7 @@ def test_platform_specific_calls_are_in_one_module() -> None:
     assert not offenders, offenders
 
 
-def test_type_ignores_give_their_reason() -> None:
+def test_type_ignores_are_explained() -> None:
     """Every ``type: ignore`` has an error code followed by a reason."""
     offenders = _grep(r"# type: ignore(?!\[[\w, -]+\]\s+#\s+\S)", source_files())
     assert not offenders, offenders

@@ -46,15 +46,15 @@ def test_every_package_is_typed() -> None:
     assert not missing
 
 
-def test_no_unexpected_top_level_folders() -> None:
-    """The top level contains only the known folders."""
-    folders = {
+def test_no_unexpected_top_level_directories() -> None:
+    """The top level contains only the known directories."""
+    directories = {
         relative(path).split("/")[0] for path in tracked() if "/" in relative(path)
     }
-    assert folders <= {*ROOTS, "tests", "docs", "examples", ".ci"}, folders
+    assert directories <= {*ROOTS, "tests", "docs", "examples", ".ci"}, directories
 
 
-def test_no_lock_file_and_no_registry() -> None:
+def test_no_lock_files_or_index_urls() -> None:
     """No lock file is tracked, and no requirements file names a package index."""
     locks = re.compile(
         r"(^|/)(uv\.lock|pylock[^/]*\.toml|poetry\.lock|package-lock\.json)$"
@@ -81,7 +81,7 @@ def test_no_absolute_checkout_paths() -> None:
     assert not offenders, offenders
 
 
-def test_pages_have_one_title_and_live_links() -> None:
+def test_pages_have_one_title_and_no_broken_links() -> None:
     """Each Markdown page has one H1 and no broken relative links."""
     problems = []
     for page in tracked():
@@ -99,7 +99,7 @@ def test_pages_have_one_title_and_live_links() -> None:
     assert not problems, problems
 
 
-def test_synchronous_forms_are_up_to_date() -> None:
+def test_generated_sync_modules_are_up_to_date() -> None:
     """Generated sync modules match what ``make fix`` produces from the asyncio code."""
     stale = [
         relative(make_sync.target_path(source))
@@ -120,7 +120,7 @@ def test_readme_commands_exist() -> None:
 
 
 def test_paths_in_the_documentation_exist() -> None:
-    """Every file and folder that a page names in backticks exists."""
+    """Every file and directory that a page names in backticks exists."""
     roots = "|".join((*ROOTS, "tests", "docs"))
     path = re.compile(rf"`((?:{roots})/[\w./-]+)(?:::\w+)?`")
     missing = [

@@ -1,7 +1,7 @@
 """Loads a database with etcd's schema into an empty backend.
 
 The caller must flush the resulting store. Every function raises CorruptionError if the
-database is damaged, and StorageError if I/O fails.
+database is corrupt, and StorageError if I/O fails.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def read_state(database: BoltFile) -> StoreState:
     """
     if schema.KEY not in database.buckets or schema.META not in database.buckets:
         raise CorruptionError(
-            "this is a bbolt database, but not from etcd v3: it has the buckets "
+            "this is a bbolt database, but not from etcd v3: its buckets are "
             f"{[name.decode(errors='replace') for name in database.buckets]}"
         )
     meta = dict(_rows(database, schema.META))
@@ -56,7 +56,7 @@ def read_state(database: BoltFile) -> StoreState:
         compact_revision=compacted,
         finished=finished,
         pending=((finished, compacted),) if compacted > finished else (),
-        # Some rows may already be deleted, so this hash is unknown.
+        # Some rows may already be gone, so the compaction hash cannot be computed.
         deleting=compacted > finished,
     )
 

@@ -16,7 +16,7 @@ from revstore.replica.snapshot_inbox import FileSpool
 DIGEST_BYTES = 32
 BLOCK_BYTES = 512
 """Database sizes are multiples of this, so a remainder indicates a checksum."""
-PIECE_BYTES = 1 << 20
+READ_BYTES = 1 << 20
 
 Progress = Callable[[int], None]
 """Called with the number of bytes processed since the last call."""
@@ -32,8 +32,8 @@ def open_snapshot(
     """Verify a backup file and open its database.
 
     Raises:
-        CorruptionError: it is truncated, damaged, or not a backup.
-        StorageError: it cannot be read.
+        CorruptionError: the file is truncated, corrupt, or not a backup.
+        StorageError: the file cannot be read.
     """
     try:
         size = path.stat().st_size
@@ -64,7 +64,7 @@ def _check_digest(path: Path, size: int, progress: Progress) -> None:
     try:
         with path.open("rb") as file:
             remaining = size
-            while remaining and (piece := file.read(min(remaining, PIECE_BYTES))):
+            while remaining and (piece := file.read(min(remaining, READ_BYTES))):
                 digest.update(piece)
                 remaining -= len(piece)
                 progress(len(piece))
@@ -84,7 +84,7 @@ def new_snapshot(path: AnyPath) -> FileSpool:
     Only the owner can read it, because it contains password hashes.
 
     Raises:
-        StorageError: it cannot be created.
+        StorageError: the file cannot be created.
     """
     path = absolute_path(path)
     try:

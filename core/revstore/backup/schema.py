@@ -5,13 +5,13 @@
     key               the revision history, as in ``mvcc.log``
     meta              consistent_index, term, finishedCompactRev, scheduledCompactRev,
                       confState (JSON), storageVersion
-    lease             id (8, big endian) -> leasepb.Lease
+    lease             ID (8, big endian) -> leasepb.Lease
     alarm             etcdserverpb.AlarmMember -> empty
     auth              authEnabled, authRevision
     authUsers         name -> authpb.User
     authRoles         name -> authpb.Role
-    members           id in hexadecimal -> JSON
-    members_removed   id in hexadecimal -> "removed"
+    members           ID in hexadecimal -> JSON
+    members_removed   ID in hexadecimal -> "removed"
     cluster           clusterVersion, downgrade (JSON)
 """
 
@@ -44,8 +44,8 @@ VERSION, DOWNGRADE = b"clusterVersion", b"downgrade"
 
 CONF_STATE_LISTS = ("voters", "learners", "voters_outgoing", "learners_next")
 SCHEMA_VERSION = "3.6.0"
-"""Value of ``storageVersion``: the oldest etcd that can open the file. etcd 3.7 has the
-same schema and updates the number itself."""
+"""Value of ``storageVersion``: the oldest etcd that can open the file. etcd 3.7 uses
+the same schema and bumps this version itself."""
 
 
 def export_buckets(view: StoreView) -> dict[bytes, Rows]:

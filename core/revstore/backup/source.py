@@ -1,11 +1,11 @@
-"""Backs up a running store to a file in etcd's format, from one read view.
+"""Backs up a running store in etcd's file format, using a single read view.
 
 Invariants:
 
 1. The backup is a point-in-time copy; writes, flushes and compactions continue.
 2. Only a few rows are held in memory and nothing is written locally, so a store
    whose disk is full can still be backed up.
-3. Steps may run on any thread, one at a time. They release the GIL after each list of
+3. Steps may run on any thread, one at a time. They release the GIL after each batch of
    rows; otherwise Python would switch threads only every 5 ms, delaying every event
    loop iteration.
 """
@@ -24,8 +24,8 @@ from revstore.interfaces.backend import Snapshot
 from revstore.state.mvcc.transfer import StoreView
 
 STEP_BYTES = 256 * 1024
-STEP_LISTS = 64
-"""Number of row lists per step while only their sizes are measured."""
+BATCHES_PER_STEP = 64
+"""Number of row batches processed per step during the sizing pass."""
 
 
 class Backup:
@@ -34,12 +34,12 @@ class Backup:
     def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot
         self.size_bytes = 0
-        """File size without the checksum; set before the first non-empty piece."""
+        """File size without the checksum; set before the first non-empty chunk."""
 
     def steps(self) -> Iterator[bytes]:
-        """Yield the file in pieces, each after a bounded amount of work.
+        """Yield the file in chunks, each after a bounded amount of work.
 
-        The first pieces are empty, while the file size is being computed. The last one
+        Empty chunks are yielded while the file size is being computed. The last chunk
         is the SHA-256 of everything before it.
 
         Raises:
@@ -48,7 +48,7 @@ class Backup:
         database = DatabaseWriter(export_buckets(StoreView(self._snapshot)))
         for count, _ in enumerate(database.measure()):
             sleep(0)
-            if count % STEP_LISTS == 0:
+            if count % BATCHES_PER_STEP == 0:
                 yield b""
         self.size_bytes = database.size_bytes
         digest = hashlib.sha256()

@@ -1,8 +1,8 @@
 """DNS SRV discovery (``--discovery-srv``).
 
-Each member has an SRV record ``_etcd-server-ssl._tcp.DOMAIN`` (https) or
-``_etcd-server._tcp.DOMAIN`` (http) with its host and peer port. This member finds
-itself by comparing addresses, since records hold host names.
+Each member has an SRV record, ``_etcd-server-ssl._tcp.DOMAIN`` (https) or
+``_etcd-server._tcp.DOMAIN`` (http), that gives its host and peer port. Records contain
+host names, so the local member's record is found by comparing resolved addresses.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ def discover(config: ServerConfig, resolver: Any = None) -> ServerConfig:
             f"discovery-srv: {domain} has no SRV records for "
             f"{' or '.join(_name(service, suffix, domain) for service in SERVICES)}"
         )
-    own = find_own_record(records, config.initial_advertise_peer_urls, resolve_host)
+    own = find_local_record(records, config.initial_advertise_peer_urls, resolve_host)
     if own is None:
         raise ConfigError(
             "discovery-srv: none of "
@@ -71,7 +71,7 @@ def discover(config: ServerConfig, resolver: Any = None) -> ServerConfig:
     )
 
 
-def find_own_record(
+def find_local_record(
     records: Iterable[Record], urls: Iterable[str], resolve: Resolve
 ) -> Record | None:
     """Return the record that matches one of this member's URLs, if any."""

@@ -58,7 +58,7 @@ async def _discover(config: ServerConfig) -> Members:
 async def _register_and_wait(config: ServerConfig) -> Members:
     prefix = f"/_etcd/registry/{config.discovery_token}"
     urls = config.initial_advertise_peer_urls
-    own_key = f"{prefix}/members/{member_id(urls, config.discovery_token):x}"
+    local_key = f"{prefix}/members/{member_id(urls, config.discovery_token):x}"
     user, _, password = config.discovery_user.partition(":")
     async with await connect(
         config.discovery_endpoints,
@@ -70,10 +70,10 @@ async def _register_and_wait(config: ServerConfig) -> Members:
     ) as client:
         size = await _read_size(client, f"{prefix}/_config/size")
         registered = await _read_members(client, f"{prefix}/members/", size)
-        if own_key not in registered and len(registered) == size:
+        if local_key not in registered and len(registered) == size:
             raise _cluster_full(config, size)
         put = await client.put(
-            own_key, format_value(Format.CLUSTER, {config.name: urls})
+            local_key, format_value(Format.CLUSTER, {config.name: urls})
         )
         async with client.watch(
             prefix=f"{prefix}/members/", start_revision=put.revision + 1
@@ -84,7 +84,7 @@ async def _register_and_wait(config: ServerConfig) -> Members:
                     break
                 LOG.info("waiting for members", found=len(registered), size=size)
                 await changes.next_event()
-    if own_key not in registered:
+    if local_key not in registered:
         raise _cluster_full(config, size)
     return _merge(registered)
 
@@ -118,7 +118,7 @@ def _merge(registered: Mapping[str, str]) -> Members:
         for name, urls in found.items():
             if name in members or taken & set(urls):
                 raise ConfigError(
-                    f"discovery-token: two members have the name {name} or the URLs "
+                    f"discovery-token: two members share the name {name} or the URLs "
                     f"{', '.join(urls)}; change one and use a new token"
                 )
         members |= found

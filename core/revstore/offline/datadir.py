@@ -3,8 +3,9 @@
 Invariants:
 
 1. A new directory is valid only after ``DataDir.complete``. An interrupted attempt is
-   cleaned up, either immediately or by the next attempt.
-2. As in a running member, the backend is synced before the log gets a snapshot marker.
+   cleaned up either immediately or by the next attempt.
+2. As in a running member, the backend is synced before the snapshot marker is written
+   to the log.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ class BuildResult(msgspec.Struct, frozen=True):
     """Number of log entries left to apply on the next startup."""
 
 
-def open_stopped(
+def open_stopped_member(
     path: Path, wal_dir: Path | None, plugins: PluginFactory, stack: ExitStack
 ) -> tuple[DataDir, Backend]:
     """Lock a stopped member's directory and open its backend; ``stack`` closes both."""
@@ -127,7 +128,8 @@ class MemberBuilder:
     ) -> None:
         """Create a log that starts after ``meta``.
 
-        No log entry contains the loaded state, so later members will get a snapshot.
+        No log entry contains the loaded state, so members that join later will need a
+        snapshot.
         """
         choice, ids = self.settings.wal, self.identity
         metadata = entries.encode_metadata(ids.member_id, ids.cluster_id, ids.log_id)

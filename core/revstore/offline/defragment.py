@@ -6,7 +6,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from revstore.errors import ConfigError
-from revstore.offline.datadir import open_stopped
+from revstore.offline.datadir import open_stopped_member
 from revstore.replica.startup.bootstrap import PluginFactory
 from revstore.replica.startup.datadir import manifest_backend
 from revstore.state.mvcc.options import StoreOptions
@@ -18,13 +18,13 @@ def defragment(path: Path, plugins: PluginFactory) -> tuple[int, int]:
 
     Raises:
         ConfigError: ``path`` is not a revstore data directory.
-        LockedError: a process has it open.
+        LockedError: another process has the directory open.
         StorageError: the files cannot be read, or there is no space for a copy.
     """
     if manifest_backend(path) is None:
         raise ConfigError(f"{path} is not a revstore data directory")
     with ExitStack() as stack:
-        _, backend = open_stopped(path, None, plugins, stack)
+        _, backend = open_stopped_member(path, None, plugins, stack)
         before = backend.stats().size_bytes
         store = Store(backend, StoreOptions(compaction_hashes=False))
         while store.compaction_pending():

@@ -1,4 +1,4 @@
-"""Copies an etcd or revstore member's data to a new directory, with any backend.
+"""Copies an etcd or revstore member's data to a new directory using any backend.
 
 The member keeps its IDs, its vote and its unapplied entries, so a stopped cluster can
 be migrated one member at a time.
@@ -65,8 +65,8 @@ def migrate(
 
     Raises:
         ConfigError: ``source`` is not a data directory, or the target already has data.
-        CorruptionError: the source is damaged, or an incomplete copy.
-        LockedError: a process has the source open.
+        CorruptionError: the source is corrupt or is an incomplete copy.
+        LockedError: another process has the source open.
         StorageError: the source cannot be read, or the target cannot be written.
     """
     with datadir.new_directory(settings) as directory, ExitStack() as stack:
@@ -100,7 +100,9 @@ def migrate(
 def _open_revstore(
     source: Path, wal_dir: Path | None, plugins: PluginFactory, stack: ExitStack
 ) -> tuple[Wal, Loader]:
-    directory, old_backend = datadir.open_stopped(source, wal_dir, plugins, stack)
+    directory, old_backend = datadir.open_stopped_member(
+        source, wal_dir, plugins, stack
+    )
     wal_plugin = read_manifest(source)["wal"]
     wal = plugins.make_wal(wal_plugin, directory.wal_path, b"", False, {})
     stack.callback(wal.close)

@@ -77,7 +77,7 @@ def restore(
 
     Raises:
         ConfigError: the directory already has data.
-        CorruptionError: the file is truncated, damaged, or not a backup.
+        CorruptionError: the file is truncated, corrupt, or not a backup.
         PluginError: the backend or its driver is missing.
         StorageError: the file cannot be read, or the directory cannot be written.
     """

@@ -7,7 +7,7 @@ Invariants:
    compact revisions are never compared.
 2. If a majority agrees, the CORRUPT alarm is raised for the other members. Otherwise it
    is raised for the whole cluster.
-3. The leader does a linearizable read first, so its own data is current.
+3. The leader does a linearizable read first, to make sure that its own data is current.
 4. Unresponsive members are skipped. Hashing never blocks the loop.
 """
 
@@ -34,13 +34,13 @@ from revstore.types import ApplyResult
 LOG = logs.get(__name__)
 
 HASH_KV = "HashKV"
-HASHES_MAX = 4
+HASH_REQUESTS_MAX = 4
 """Limit on concurrent hash requests from peers."""
 HASH_TIMEOUT_S = 3600.0
 """Hard limit on the wait for a peer's hash; ``_compare`` usually gives up sooner."""
 WHOLE_CLUSTER = 0
-"""The member id in a cluster-wide alarm."""
-NO_COMPACTION = ApiError(
+"""The member ID in a cluster-wide alarm."""
+NO_COMPACTION_HASH = ApiError(
     errors.Code.NOT_FOUND, "revstore: no compaction hash for that revision"
 )
 
@@ -75,19 +75,19 @@ class ComparisonResult(msgspec.Struct, frozen=True):
     """The hashes collected in one check."""
 
     revision: int
-    own_id: int
-    own_report: HashReport
+    local_id: int
+    local_report: HashReport
     other_reports: Mapping[int, HashReport]
-    """Reports from the peers that responded, by member id."""
+    """Reports from the peers that responded, by member ID."""
     cluster_size: int
 
     def groups(self) -> list[set[int]]:
         """Group the members by hash, with this member's group first."""
-        groups: dict[object, set[int]] = {self.own_report.hash: {self.own_id}}
+        groups: dict[object, set[int]] = {self.local_report.hash: {self.local_id}}
         for member, report in self.other_reports.items():
             if report.missing:
                 groups.setdefault("missing", set()).add(member)
-            elif report.compact_revision == self.own_report.compact_revision:
+            elif report.compact_revision == self.local_report.compact_revision:
                 groups.setdefault(report.hash, set()).add(member)
         return list(groups.values())
 
@@ -106,7 +106,7 @@ class ComparisonResult(msgspec.Struct, frozen=True):
         return set().union(*groups) - majority
 
     def members_ahead(self, revision: int, compact_revision: int) -> set[int]:
-        """Return the members with a newer revision or compaction than the leader."""
+        """Return the members whose revision or compact revision exceeds ours."""
         return {
             member
             for member, report in self.other_reports.items()
@@ -232,8 +232,8 @@ class Corruption:
             if result is None:
                 done("")
                 return
-            own_group, *others = result.groups()
-            if not others or result.is_majority(own_group):
+            local_group, *others = result.groups()
+            if not others or result.is_majority(local_group):
                 LOG.info("initial corruption checking passed", **result.log_fields())
                 done("")
                 return
@@ -251,16 +251,16 @@ class Corruption:
     ) -> None:
         replica = self._replica
         request = HashRequest(revision, replica.applied, compaction)
-        started_at, own_id = replica.clock.now(), replica.member_id
+        started_at, local_id = replica.clock.now(), replica.member_id
         members = [member.ID for member in replica.members()]
-        waiting = {own_id, *members}
+        waiting = {local_id, *members}
         reports: dict[int, HashReport] = {}
 
         def on_finished(member: int) -> None:
             waiting.remove(member)
             if not waiting and not replica.stopped:
-                own = reports.pop(own_id)
-                done(ComparisonResult(revision, own_id, own, reports, len(members)))
+                own = reports.pop(local_id)
+                done(ComparisonResult(revision, local_id, own, reports, len(members)))
 
         def on_response(peer: int, response: bytes | ApiError) -> None:
             try:
@@ -271,18 +271,18 @@ class Corruption:
                 LOG.warn("failed to get peer hash", member=f"{peer:x}", error=f"{exc}")
             on_finished(peer)
 
-        def on_own_report(report: HashReport | ApiError) -> None:
+        def on_local_report(report: HashReport | ApiError) -> None:
             if isinstance(report, ApiError):
                 if not replica.stopped:
                     LOG.warn("skipped corruption check", error=report.message)
                     done(None)
                 return
-            reports[own_id] = report
-            # Peers get twice as long as we took, but at least the request timeout.
+            reports[local_id] = report
+            # Give peers twice as long as we took, but no less than the request timeout.
             elapsed_s = replica.clock.now() - started_at
             timeout_s = max(replica.settings.request_timeout_s, 2 * elapsed_s)
             replica.shell.schedule(time_out, timeout_s - elapsed_s)
-            on_finished(own_id)
+            on_finished(local_id)
 
         def time_out() -> None:
             for call_id in call_ids:
@@ -292,9 +292,9 @@ class Corruption:
         call_ids = [
             call(peer, HASH_KV, body, HASH_TIMEOUT_S, partial(on_response, peer))
             for peer in members
-            if peer != own_id
+            if peer != local_id
         ]
-        self._hash(request, on_own_report)
+        self._hash(request, on_local_report)
 
     def _serve_hash(self, sender: int, body: bytes, respond: OnResponse) -> None:
         replica = self._replica
@@ -303,7 +303,7 @@ class Corruption:
         except msgspec.MsgspecError as exc:
             respond(errors.bad_request(f"{exc}"))
             return
-        if self._active_requests >= HASHES_MAX:
+        if self._active_requests >= HASH_REQUESTS_MAX:
             respond(errors.TOO_MANY_REQUESTS)
             return
         self._active_requests += 1
@@ -337,7 +337,7 @@ class Corruption:
             done(HashReport(0, store.compact_revision, store.revision, missing=True))
         elif request.compaction:
             hashes = {item.hash_revision: item for item in store.compaction_hashes()}
-            on_hash(hashes.get(request.revision, NO_COMPACTION))
+            on_hash(hashes.get(request.revision, NO_COMPACTION_HASH))
         else:
             try:
                 job = store.hash_kv_job(request.revision)

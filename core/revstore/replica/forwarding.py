@@ -75,7 +75,7 @@ class _Request:
     deadline: float
     on_response: OnResponse
     sent_to: int = 0
-    """The recipient's member id, or 0 if the request needs to be (re)sent."""
+    """The recipient's member ID, or 0 if the request needs to be (re)sent."""
     attempt: int = 0
     """Responses to earlier attempts are ignored."""
 

@@ -1,4 +1,4 @@
-"""Derives member, cluster and log ids. The first two match etcd's."""
+"""Derives member, cluster and log IDs. The first two match etcd's."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ from struct import pack
 def member_id(
     peer_urls: Sequence[str], token: str, unix_seconds: int | None = None
 ) -> int:
-    """Return a member's id. Pass ``unix_seconds`` for a member added at runtime."""
+    """Return a member's ID. Pass ``unix_seconds`` for a member added at runtime."""
     suffix = "" if unix_seconds is None else str(unix_seconds)
     return _hash("".join([*sorted(peer_urls), token, suffix]).encode())
 
 
 def log_id(member: int, unix_time: float) -> int:
-    """Return the id for a log created at ``unix_time``."""
+    """Return the ID for a log created at ``unix_time``."""
     return _hash(pack(">Qd", member, unix_time)) or 1
 
 
 def cluster_id(voter_ids: Iterable[int]) -> int:
-    """Return the cluster id for a set of initial voters."""
+    """Return the cluster ID for a set of initial voters."""
     return _hash(b"".join(pack(">Q", member) for member in sorted(voter_ids)))
 
 

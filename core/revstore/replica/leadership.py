@@ -1,4 +1,4 @@
-"""Tracks leader changes, detects leader loss, and explains timeouts."""
+"""Tracks leader changes, detects leader loss, and classifies timeouts."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Leadership:
         self._leader = leader
 
     def tick(self, now: float) -> None:
-        """Campaign if this is the only voter, and report a lost leader."""
+        """Campaign if this is the only voter, and report leader loss."""
         replica = self._replica
         if replica.leader:
             self._leaderless_since = None
@@ -63,7 +63,7 @@ class Leadership:
         return errors.TIMEOUT
 
     def _is_disconnected(self) -> bool:
-        """Return whether the quorum (on a follower, the leader) is unreachable."""
+        """Return whether we are cut off from the leader or, as leader, a quorum."""
         replica = self._replica
         is_reachable = replica.is_reachable
         if is_reachable is None or not replica.leader:

@@ -106,7 +106,7 @@ class Leases:
         self._reads.read(on_confirmed)
 
     def renew_now(self, lease_id: int) -> bytes | None:
-        """Renew a lease, or return None if that needs a confirmation or a write."""
+        """Renew a lease inline, or return None if a Raft round trip is needed."""
         lessor = self._replica.lessor
         if (
             lessor.is_primary
@@ -151,7 +151,7 @@ class Leases:
         self._reads.read(on_confirmed)
 
     def serve_forwarded(self, name: str, message: bytes, respond: OnResponse) -> None:
-        """Serve a request forwarded by a peer, which has checked permissions."""
+        """Serve a forwarded request. The peer has already checked permissions."""
         try:
             if not self._replica.is_leader:
                 raise errors.LEADER_CHANGED.fresh()

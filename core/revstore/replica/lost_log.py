@@ -1,6 +1,6 @@
-"""Uses log ids to detect members that have lost their log.
+"""Uses log IDs to detect members that have lost their log.
 
-Every log gets an id when it is created. A member publishes the id along with its name,
+Every log gets an ID when it is created. A member publishes the ID along with its name,
 and includes it in votes and vote requests (``ConsensusStart.log_id``). Any log other
 than the published one is missing entries that the member acknowledged. Ignoring its
 votes makes a restart on an empty disk harmless, even if no peer is reachable at first.
@@ -15,7 +15,7 @@ from revstore.state.apply.cluster import Cluster
 
 LOG = logs.get(__name__)
 
-CAMPAIGN = frozenset(
+VOTE_TYPES = frozenset(
     {
         MessageType.VOTE,
         MessageType.VOTE_RESP,
@@ -29,17 +29,17 @@ def has_lost_log(cluster: Cluster, message: Message) -> bool:
     """Return whether a vote or vote request must be ignored."""
     if _matches_published(cluster, message.sender, message.vote):
         return False
-    LOG.warn("ignored vote from a member with lost data", member=f"{message.sender:x}")
+    LOG.warn("ignored vote from member that lost its log", member=f"{message.sender:x}")
     return True
 
 
-def check_own_log(cluster: Cluster, member_id: int, log_id: int) -> None:
-    """Raise OutdatedError if this member has published a different log id."""
+def check_log_not_lost(cluster: Cluster, member_id: int, log_id: int) -> None:
+    """Raise OutdatedError if this member has published a different log ID."""
     if log_id and not _matches_published(cluster, member_id, log_id):
         raise OutdatedError(f"member {member_id:x} has lost its original log")
 
 
 def _matches_published(cluster: Cluster, member_id: int, log_id: int) -> bool:
     member = cluster.member(member_id)
-    # Members whose log predates log ids publish 0.
+    # Members whose log predates log IDs publish 0.
     return member is None or member.member_attributes.log_id in (0, log_id)

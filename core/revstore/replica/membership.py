@@ -4,8 +4,8 @@ Invariants:
 
 1. A change is validated before it is proposed, and again when it is applied, because
    another change may have been committed in between. An invalid change has no effect.
-2. With the strict check, a voter is added or removed only if the active members would
-   still form a quorum (etcd, "strict reconfiguration check").
+2. When strict checking is on, a voter is added or removed only if the active members
+   would still form a quorum (etcd, "strict reconfiguration check").
 3. An applied change is synced promptly, because a member that lost it would campaign
    under the old configuration. See ``removal`` for when a removed member stops.
 """
@@ -50,7 +50,7 @@ _LOG_MESSAGES = {
     ConfChangeType.REMOVE_NODE: "removed member",
     ConfChangeType.UPDATE_NODE: "updated member",
 }
-"""These match etcd's."""
+"""These messages match etcd's."""
 
 
 _CHANGE_TYPES = {
@@ -247,8 +247,8 @@ def quorum_error(
     member = request.member_id
     if request.kind == MemberChangeKind.ADD:
         if len(voters) == 1:
-            # Allowed, or a single-member cluster could never grow. It has no quorum
-            # until the second member starts.
+            # This must be allowed so that a single-member cluster can grow, even though
+            # it will have no quorum until the second member starts.
             return None
         # The new member counts as down until it has started.
         quorum = (len(voters) + 1) // 2 + 1

@@ -22,8 +22,8 @@ class Reads:
     """A member's pending linearizable reads."""
 
     def __init__(self, replica: ReplicaView, seed: int) -> None:
-        """``seed`` must be unique across restarts, or a late response from a previous
-        run could confirm a read."""
+        """``seed`` must be unique across restarts; otherwise, a late response from a
+        previous run could confirm a read."""
         self._replica = replica
         self.queue: list[OnFinished] = []
         """Reads waiting for the next ``confirm``."""
@@ -65,7 +65,7 @@ class Reads:
         self._unapplied.append((index, done))
 
     def wait_until(self, index: int, deadline: float, done: OnFinished) -> None:
-        """Like ``wait_applied``, for a peer's index that we may never reach."""
+        """Like ``wait_applied``, but with a deadline in case we never catch up."""
         self._index_waits.append((index, deadline, done))
         self._replica.shell.request_pump()
 

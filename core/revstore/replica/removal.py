@@ -17,8 +17,8 @@ from revstore.replica.view import ReplicaView
 LOG = logs.get(__name__)
 
 WAIT_TIMEOUTS = 5
-"""Election timeouts after which one rejection is enough. Voters that missed the removal
-campaign within two, and learn of it from the rejections."""
+"""Number of election timeouts after which one rejection is enough. A voter that missed
+the removal will campaign within two timeouts and learn of it from the responses."""
 
 
 class Removal:

@@ -10,10 +10,10 @@ Invariants:
    after it has been committed, and it is committed only once a quorum has synced it.
 2. Messages marked "after persist" are sent only when their batch is durable.
 3. Everything runs on the shell's loop. The one exception is the log's ``on_durable``
-   callback, which records a number and wakes the loop.
+   callback, which records a sequence number and wakes the loop.
 4. After a storage failure or an error during apply, the replica stops: the on-disk
-   state is unknown, or an entry is only partly applied. A restart applies that entry
-   completely.
+   state is unknown, or an entry is only partly applied. The entry is reapplied in full
+   after a restart.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from revstore.replica.forwarding import Forwarding
 from revstore.replica.leadership import Leadership
 from revstore.replica.leases import Leases
 from revstore.replica.log_appender import LogAppender
-from revstore.replica.lost_log import CAMPAIGN, has_lost_log
+from revstore.replica.lost_log import VOTE_TYPES, has_lost_log
 from revstore.replica.membership import Membership
 from revstore.replica.peers.calls import PeerCalls
 from revstore.replica.proposals import Proposer
@@ -73,7 +73,7 @@ class Replica(ReplicaView):
     ) -> None:
         super().__init__(settings, parts, shell, member_id, cluster_id, wall_now)
         self._unsent: deque[tuple[int, tuple[Message, ...]]] = deque()
-        """Messages to send when the batch with this sequence number is durable."""
+        """Messages held back until their batch is durable, by sequence number."""
         self._reported_sequence = 0
         self._deferred: list[Persist] = []
         """Batches to append once the in-progress snapshot install finishes."""
@@ -114,7 +114,7 @@ class Replica(ReplicaView):
         self.propose = self.proposer.propose
         self.can_read_now = self.reads.can_serve_now
         self.read = self.reads.read
-        self.has_space = self.space.has_room
+        self.has_space = self.space.has_space
         self.reject_over_quota = self.space.reject
         self.defragment = self.space.defragment
         self.forward_to_leader = self.forwarding.forward
@@ -146,7 +146,7 @@ class Replica(ReplicaView):
             if is_snapshot and not self.snapshots.is_expected(message):
                 LOG.warn("ignored an inline snapshot", sender=f"{message.sender:x}")
                 continue
-            if message.type in CAMPAIGN and has_lost_log(self.cluster, message):
+            if message.type in VOTE_TYPES and has_lost_log(self.cluster, message):
                 continue
             try:
                 self.consensus.step(message)
@@ -358,7 +358,7 @@ class Replica(ReplicaView):
         try:
             self._tick(self.clock.now())
         except Exception as exc:
-            # Otherwise the member would continue without heartbeats and timeouts.
+            # Stop rather than keep running without heartbeats or timeouts.
             self.fail(exc)
         self.pump()
 
@@ -392,7 +392,7 @@ class Replica(ReplicaView):
             self.on_membership_changed()
 
     def fail(self, error: Exception) -> None:
-        """Stop after a storage failure or a broken invariant (invariant 4)."""
+        """Stop after a storage failure or an invariant violation (invariant 4)."""
         if self.failure is None:
             self.failure = error
             LOG.error("stopped after a failure", error=f"{error}", exc_info=error)

@@ -62,7 +62,7 @@ class MemberSettings(msgspec.Struct, frozen=True, kw_only=True):
     snapshot_count: Positive = 10_000
     """Number of applied entries between snapshot markers in the log."""
     snapshot_bytes: Positive = 32 << 20
-    """Data bytes between snapshot markers; limits how much a restart replays."""
+    """Bytes of entry data between snapshot markers; bounds replay time on restart."""
     catchup_entries: Count = 5_000
     """Number of entries kept before a snapshot marker for lagging peers."""
     compaction_batch_limit: Positive = 250

@@ -12,9 +12,9 @@ Invariants:
 2. The backend is not read while it is being replaced (``Store.suspend``).
 3. There is at most one outgoing snapshot per peer, and one incoming snapshot. A new one
    supersedes the previous one, unless its term is older.
-4. Consensus gets exactly one report for each snapshot it requests.
-5. During a transfer and for a while afterwards, the log keeps everything from the
-   snapshot's last entry on, so that the receiver can catch up.
+4. The outcome of each requested snapshot is reported to consensus exactly once.
+5. During a transfer and for a while afterwards, the log retains everything from the
+   snapshot's last entry onward so that the receiver can catch up.
 """
 
 from __future__ import annotations
@@ -97,7 +97,9 @@ class OutgoingSnapshot:
         self._chunks = codec.pieces(reader, header)
 
     def read(self) -> bytes | None:
-        """Return the next chunk, or None at the end. May run on any one thread.
+        """Return the next chunk, or None at the end.
+
+        This may be called from any thread, but not concurrently.
 
         Raises: the same errors as ``write_snapshot``.
         """
@@ -188,7 +190,7 @@ def finish_install(backend: Backend, wal: Wal, inbox: Inbox) -> None:
         installation = Installation(backend, file)
     except CorruptionError as exc:
         raise CorruptionError(
-            f"the snapshot this member was installing is damaged: {exc}; "
+            f"the snapshot this member was installing is corrupt: {exc}; "
             "remove the member from the cluster, delete its data directory and add "
             "it again"
         ) from exc
@@ -238,7 +240,8 @@ class Snapshots:
     ) -> None:
         """Prepare the snapshot requested by a SNAP message.
 
-        ``on_ready`` is called only on success, and must lead to one ``finish_sending``.
+        ``on_ready`` is called only on success. The caller must then call
+        ``finish_sending`` exactly once.
         """
         replica = self._replica
         if previous := self._sending.get(message.to):

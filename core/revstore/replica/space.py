@@ -46,7 +46,7 @@ class Space:
         reuses = replica.backend.capabilities.reuses_space
         self._flushed_bytes = stats.size_in_use_bytes if reuses else stats.size_bytes
 
-    def has_room(self, size: int) -> bool:
+    def has_space(self, size: int) -> bool:
         """Return whether ``size`` more bytes fit within the quota."""
         quota = self._replica.settings.quota_bytes
         if quota <= 0:
@@ -57,7 +57,8 @@ class Space:
     def reject(self, fail: OnRejected) -> None:
         """Raise this member's NOSPACE alarm, then call ``fail`` with NO_SPACE.
 
-        As in etcd, a client that gets the error is thus guaranteed to see the alarm.
+        As in etcd, the alarm comes first so that a client that gets the error can see
+        it.
         """
         replica = self._replica
         raised = replica.alarms.members(rpc_pb2.NOSPACE)

@@ -53,7 +53,7 @@ class ReplicaView(ABC):
     on_leader_lost: Callable[[], None] | None = None
     """Called after three election timeouts without a known leader."""
     log_id = 0
-    """See ``lost_log``; 0 if the log has no id."""
+    """See ``lost_log``; 0 if the log has no ID."""
 
     def __init__(
         self,
@@ -78,12 +78,12 @@ class ReplicaView(ABC):
         self.clock = shell.clock
         self.read_scheduler = ReadScheduler(shell)
         self.wall_now = wall_now
-        """Returns the Unix time; used only to derive new member ids."""
+        """Returns the Unix time; used only to derive new member IDs."""
         self.member_id = member_id
         self.cluster_id = cluster_id
         self.role = Role.FOLLOWER
         self.leader = 0
-        """The leader's member id, or 0 if unknown."""
+        """The leader's member ID, or 0 if unknown."""
         self.is_learner = False
         self.is_only_member = False
         status = parts.consensus.status()
@@ -109,7 +109,7 @@ class ReplicaView(ABC):
 
     @abstractmethod
     def fail(self, error: Exception) -> None:
-        """Stop after a storage failure or a broken invariant."""
+        """Stop after a storage failure or an invariant violation."""
 
     @abstractmethod
     def stop(self) -> None:
@@ -135,11 +135,11 @@ class ReplicaView(ABC):
 
     @property
     def cluster_version(self) -> str:
-        """The agreed cluster version, or this member's until there is one."""
+        """The agreed cluster version, defaulting to this member's version."""
         return self.cluster.version or CLUSTER_VERSION
 
     def members(self) -> list[rpc_pb2.Member]:
-        """Return all members, ordered by id."""
+        """Return all members, ordered by ID."""
         return self.cluster.api_members()
 
     def header(self, revision: int = 0) -> bytes:

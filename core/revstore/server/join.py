@@ -5,8 +5,9 @@ Invariants:
 1. A member joining a running cluster gets its IDs from its peers because, as in etcd,
    the ID of a member added later cannot be derived from its URLs.
 2. A member with no data must not start if the cluster has seen it running, because it
-   has lost its votes and acknowledged entries. Members of a new cluster therefore ask
-   too. If no peer responds, the log ID keeps such a member harmless (``lost_log``).
+   has lost its votes and acknowledged entries. For that reason, members of a new
+   cluster also query their peers. If none responds, the log ID check prevents such a
+   member from doing any harm (``lost_log``).
 """
 
 from __future__ import annotations
@@ -53,10 +54,10 @@ async def request_membership(
     if is_joining:
         return _find_self(settings, responses)
     members = initial_members(settings)
-    own_ids = cluster_id(m.ID for m in members), initial_member_id(settings, members)
+    local_ids = cluster_id(m.ID for m in members), initial_member_id(settings, members)
     for response in responses:
         for member in response.members:
-            if own_ids == (response.header.cluster_id, member.ID):
+            if local_ids == (response.header.cluster_id, member.ID):
                 _check_never_started(member)
     return None
 
@@ -80,15 +81,17 @@ def _find_self(
     """Return this member's IDs (invariant 1)."""
     if not responses:
         raise ConfigError(
-            "no member of the cluster responded; start them, and check the URLs in "
+            "no cluster member responded; start the others and check the URLs in "
             "--initial-cluster (or use --initial-cluster-state new to form a cluster)"
         )
-    own_urls = set(settings.peer_urls)
+    local_urls = set(settings.peer_urls)
     problem = ""
     for response in responses:
-        member = next((m for m in response.members if own_urls & set(m.peerURLs)), None)
+        member = next(
+            (m for m in response.members if local_urls & set(m.peerURLs)), None
+        )
         if member is None:
-            urls = ",".join(sorted(own_urls))
+            urls = ",".join(sorted(local_urls))
             problem = problem or (
                 f"no cluster member has the peer URLs {urls}; add this one first: "
                 f"etcdctl member add {settings.name} --peer-urls={urls}"

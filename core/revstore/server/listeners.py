@@ -71,7 +71,7 @@ def make_listeners(loaded: LoadedConfig, plugins: PluginManager) -> list[Listene
             )
             if options.tls is not None and not transport.capabilities.tls:
                 raise ConfigError(
-                    f"the transport {name!r} has no TLS and would serve in plain text: "
+                    f"the transport {name!r} has no TLS and would serve in plaintext: "
                     "choose another transport, or remove cert-file and key-file"
                 )
             listener_options = msgspec.structs.replace(options, urls=urls)
@@ -91,7 +91,7 @@ def make_listeners(loaded: LoadedConfig, plugins: PluginManager) -> list[Listene
 
 
 def groups_calls(listeners: Sequence[Listener]) -> bool:
-    """Return whether all transports deliver concurrent calls together.
+    """Return whether all transports deliver concurrent calls in batches.
 
     Some, such as grpcio, deliver them one by one. In that case the log must not be
     synced on the event loop, because that would delay the next call.

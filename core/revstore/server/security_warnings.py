@@ -9,7 +9,7 @@ from pathlib import Path
 from revstore.config.flags import ServerConfig
 from revstore.replica.peers.peering import PeerSettings
 
-OTHER_USERS = stat.S_IRWXG | stat.S_IRWXO
+GROUP_OR_OTHER_ACCESS = stat.S_IRWXG | stat.S_IRWXO
 
 
 def security_warnings(
@@ -19,7 +19,7 @@ def security_warnings(
     for name in ("data-dir", "wal-dir"):
         path = config.get(name)
         mode = Path(path).stat().st_mode if path else 0
-        if mode & OTHER_USERS:
+        if mode & GROUP_OR_OTHER_ACCESS:
             # etcd's wording, because operators search logs for it.
             yield (
                 f'check file permission: {name}: directory "{path}" exist, but the '
@@ -32,7 +32,7 @@ def security_warnings(
     if any(not url.startswith(("https", "tcps")) for url in peers.urls):
         yield (
             "authentication is enabled, but listen-peer-urls has a URL without TLS: "
-            "anyone who can connect there can read and change all data; use https "
+            "anyone who can connect to it can read and change all data; use https "
             "with peer-cert-file, peer-key-file and peer-trusted-ca-file"
         )
     elif peers.tls is not None and not peers.tls.trusted_ca_file:

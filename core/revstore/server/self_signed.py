@@ -27,7 +27,7 @@ def self_signed_pair(
         if not (certificate.exists() and key.exists()):
             make_durable(directory)
             certificate_pem, key_pem = _generate(hosts, years)
-            # Write the certificate last, so that an incomplete pair is replaced.
+            # Write the certificate last, so that an incomplete pair is regenerated.
             _write_private(key, key_pem)
             _write_private(certificate, certificate_pem)
     except OSError as exc:

@@ -148,14 +148,14 @@ def run(loaded: LoadedConfig) -> int:
 
 
 def _tune_interpreter() -> None:
-    """Make Python collect garbage less often, and switch threads sooner.
+    """Make Python collect garbage less often, and switch threads more often.
 
     Requests do not create reference cycles. With the default threshold of 700 objects,
-    garbage collection accounts for 10% of a put.
+    garbage collection accounts for 10% of the time spent on a put.
 
-    A put needs the WAL thread. While the loop is busy, that thread waits for the GIL,
-    by default up to 5 ms at a time. With 0.5 ms, 1000 concurrent puts are 10% faster,
-    and a put during a sort of 100,000 keys takes 24 ms instead of 65 ms.
+    Every put goes through the WAL thread. While the loop is busy, that thread waits for
+    the GIL, by default up to 5 ms at a time. With 0.5 ms, 1000 concurrent puts are 10%
+    faster, and a put during a sort of 100,000 keys takes 24 ms instead of 65 ms.
     """
     gc.freeze()
     gc.set_threshold(GC_THRESHOLD, 20, 50)

@@ -2,16 +2,16 @@
 
 A file is a sequence of equal-sized pages; all numbers are little-endian::
 
-    page        id (8)  flags (2)  count (2)  overflow (4), then the content
+    page        ID (8)  flags (2)  count (2)  overflow (4), then the content
     leaf        count elements: flags (4)  position (4)  key size (4)  value size (4);
                 then keys and values
     branch      count elements: position (4)  key size (4)  page (8); then keys
     meta        pages 0 and 1; the valid one with the newer transaction is used
     bucket      the value of a leaf element with BUCKET set: root page (8)
-                sequence (8); with root page 0 its only page follows in the same value
+                sequence (8); if the root page is 0, its only page is stored inline
 
 ``position`` is relative to the element itself. ``overflow`` is the number of additional
-pages if the content does not fit into one.
+pages needed when the content does not fit in one page.
 """
 
 from __future__ import annotations

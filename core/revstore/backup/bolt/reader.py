@@ -21,9 +21,9 @@ from revstore.errors import CorruptionError, LockedError, StorageError
 from revstore.interfaces.backend import Pair
 
 _DEPTH_MAX = 64
-"""Maximum depth of a valid tree; a damaged one may have a cycle."""
+"""A depth limit, because a corrupt tree may contain a cycle."""
 _PAGE_SIZES = [1024 << shift for shift in range(15)]
-"""Possible positions of the second meta page, if the first one is damaged."""
+"""Possible positions of the second meta page, in case the first one is corrupt."""
 
 
 class BoltFile(Closing):
@@ -33,8 +33,8 @@ class BoltFile(Closing):
         """Open a file; pass ``size_bytes`` if other data follows the database.
 
         Raises:
-            CorruptionError: it is not a bbolt database, or it is truncated.
-            StorageError: it cannot be read.
+            CorruptionError: the file is truncated or is not a bbolt database.
+            StorageError: the file cannot be read.
         """
         self._path = path
         try:
@@ -66,7 +66,7 @@ class BoltFile(Closing):
             self._file = -1
 
     def lock(self) -> None:
-        """Lock out writers until closed. Raises LockedError if there is one."""
+        """Take a shared lock. Raises LockedError if a writer has the file open."""
         if not try_lock(self._file, shared=True):
             raise LockedError(f"{self._path} is in use by a running etcd; stop it")
 
@@ -81,17 +81,19 @@ class BoltFile(Closing):
         return list(self._buckets)
 
     def rows(self, bucket: bytes) -> Iterator[list[Pair]]:
-        """Yield a bucket's rows in sorted lists; a missing bucket yields nothing.
+        """Yield a bucket's rows in sorted batches; a missing bucket yields nothing.
 
         Raises:
-            CorruptionError: a page is damaged.
+            CorruptionError: a page is corrupt.
             StorageError: the file cannot be read.
         """
         value = self._buckets.get(bucket)
         if value is None:
             return
         if len(value) < BUCKET_HEADER.size:
-            raise self._damaged(self._meta.root, f"bucket {bucket!r} has no root")
+            raise self._corruption_error(
+                self._meta.root, f"bucket {bucket!r} has no root"
+            )
         root, _ = BUCKET_HEADER.unpack_from(value)
         if root:
             yield from self._walk(root, 0)
@@ -127,26 +129,30 @@ class BoltFile(Closing):
                 rows = self._leaf_rows(data, number, flags)
                 if rows:
                     if last is not None and rows[0][0] <= last:
-                        raise self._damaged(number, "its keys are out of order")
+                        raise self._corruption_error(
+                            number, "its keys are out of order"
+                        )
                     last = rows[-1][0]
                     yield rows
             elif kind == pages.BRANCH and level < _DEPTH_MAX:
                 children = self._child_pages(data, number)
                 stack += [(child, level + 1) for child in reversed(children)]
             else:
-                raise self._damaged(number, f"it is not a tree page (flags {kind})")
+                raise self._corruption_error(
+                    number, f"it is not a tree page (flags {kind})"
+                )
 
     def _page(self, number: int) -> bytes:
         size = self._meta.page_bytes
         if not 2 <= number < self._meta.pages:
-            raise self._damaged(number, "it is outside the file")
+            raise self._corruption_error(number, "it is outside the file")
         data = self._read(number * size, size)
         try:
             page_id, _, _, overflow = PAGE_HEADER.unpack_from(data)
         except struct.error as exc:
-            raise self._damaged(number, "it is truncated") from exc
+            raise self._corruption_error(number, "it is truncated") from exc
         if page_id != number or number + overflow >= self._meta.pages:
-            raise self._damaged(number, "its header is invalid")
+            raise self._corruption_error(number, "its header is invalid")
         if overflow:
             data += self._read((number + 1) * size, overflow * size)
         return data
@@ -158,7 +164,9 @@ class BoltFile(Closing):
             count = PAGE_HEADER.unpack_from(data)[2]
             numbers = unpack_from(f"<{4 * count}I", data, start)
         except struct.error as exc:
-            raise self._damaged(number, "its elements overflow the page") from exc
+            raise self._corruption_error(
+                number, "its elements overflow the page"
+            ) from exc
         fields = iter(numbers)
         for flags, position, key_bytes, value_bytes in zip(
             fields, fields, fields, fields, strict=True
@@ -166,12 +174,14 @@ class BoltFile(Closing):
             middle = start + position + key_bytes
             end = middle + value_bytes
             if end > len(data) or flags != expected_flags:
-                raise self._damaged(number, "a row has invalid bounds or flags")
+                raise self._corruption_error(
+                    number, "a row has invalid bounds or flags"
+                )
             rows.append((data[start + position : middle], data[middle:end]))
             start += ELEMENT_BYTES
         for previous, row in pairwise(rows):
             if previous[0] >= row[0]:
-                raise self._damaged(number, "its keys are out of order")
+                raise self._corruption_error(number, "its keys are out of order")
         return rows
 
     def _child_pages(self, data: bytes, number: int) -> list[int]:
@@ -182,7 +192,9 @@ class BoltFile(Closing):
                 for index in range(count)
             ]
         except struct.error as exc:
-            raise self._damaged(number, "its elements overflow the page") from exc
+            raise self._corruption_error(
+                number, "its elements overflow the page"
+            ) from exc
 
     def _read(self, offset: int, size: int) -> bytes:
         try:
@@ -190,5 +202,5 @@ class BoltFile(Closing):
         except OSError as exc:
             raise StorageError(f"{self._path} cannot be read: {exc}") from exc
 
-    def _damaged(self, number: int, reason: str) -> CorruptionError:
+    def _corruption_error(self, number: int, reason: str) -> CorruptionError:
         return CorruptionError(f"{self._path} is damaged at page {number}: {reason}")

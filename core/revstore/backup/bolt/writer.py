@@ -1,7 +1,7 @@
 """Writes a bbolt database from sorted rows to a stream.
 
 The meta pages come first but refer to the last page, so the layout must be known before
-anything is written. To avoid a temporary file we encode two passes over the rows:
+anything is written. To avoid a temporary file, we make two passes over the rows:
 ``measure`` computes the layout, and ``pieces`` writes the pages in order.
 
 Invariants:
@@ -27,7 +27,7 @@ _CAPACITY = PAGE_BYTES - bolt.PAGE_HEADER.size
 _FREELIST_PAGE = 2
 _FIRST_PAGE = 3
 _CARRY_OVER = 2
-"""Children that a full branch page leaves for the next one (invariant 3)."""
+"""Number of children carried over from a full branch page to the next (invariant 3)."""
 
 
 class _Pages:
@@ -69,7 +69,7 @@ class _Branches:
         self._sizes: list[int] = []
 
     def add(self, key: bytes, number: int, level: int = 0) -> None:
-        """Add a page to the level above it, with its first key."""
+        """Register a page and its first key with its parent level."""
         if level == len(self._levels):
             self._levels.append([])
             self._sizes.append(0)
@@ -114,7 +114,7 @@ class DatabaseWriter:
         return self._layout[1] * PAGE_BYTES
 
     def pieces(self) -> Iterator[bytes]:
-        """Yield the file in order: one piece, possibly empty, per batch of rows."""
+        """Yield the file in order: one chunk, possibly empty, per batch of rows."""
         assert self._layout is not None
         root, count = self._layout
         for number in (0, 1):

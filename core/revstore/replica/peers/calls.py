@@ -1,7 +1,8 @@
 """Remote procedure calls between members.
 
 Calls share the lossy transport that carries Raft messages, and are told apart by their
-leading zero byte. It is followed by the kind (1 byte), the call id (8 bytes) and:
+leading zero byte. After that come the kind (1 byte), the call ID (8 bytes), and a part
+that depends on the kind:
 
 - REQUEST: name length (1 byte), name (ASCII), body
 - RESPONSE: body
@@ -11,7 +12,7 @@ Integers are big-endian. Invariants:
 
 1. Every call gets exactly one result: a response, a remote error, or a local error such
    as ``NOT_SENT`` or TIMEOUT.
-2. Only the callee can respond, and only once. Call ids start at a random value, so a
+2. Only the callee can respond, and only once. Call IDs start at a random value, so a
    late response from before a restart matches nothing.
 3. Invalid payloads never raise. They get an error response, or are logged and dropped.
 """
@@ -41,7 +42,7 @@ NOT_SENT = ApiError(errors.Code.UNAVAILABLE, "revstore: the member cannot be rea
 """The transport rejected the request, so it was never delivered."""
 
 CallHandler = Callable[[int, bytes, OnResponse], None]
-"""Called with the caller's member id, the body and a response callback."""
+"""Called with the caller's member ID, the body and a response callback."""
 Send = Callable[[int, bytes], bool]
 """Hands a payload to the transport; returns False if it was rejected."""
 
@@ -84,7 +85,7 @@ class PeerCalls:
         self._final_error: ApiError | None = None
         self.send_request: Callable[[int, str, bytes, OnResponse], None] | None = None
         """Overrides ``send`` for peers that speak another protocol. Called with the
-        member id, call name, body and response callback."""
+        member ID, call name, body and response callback."""
 
     def __len__(self) -> int:
         return len(self._calls)
@@ -100,7 +101,7 @@ class PeerCalls:
     def call(
         self, member: int, name: str, body: bytes, timeout_s: float, done: OnResponse
     ) -> int:
-        """Call a peer and return the call id. ``done`` may be called inline."""
+        """Call a peer and return the call ID. ``done`` may be called inline."""
         self._last_id = call_id = (self._last_id + 1) & _ID_MASK
         if self._final_error is not None or len(self._calls) >= OUTGOING_CALLS_MAX:
             done(self._final_error or errors.TOO_MANY_REQUESTS)
@@ -188,7 +189,7 @@ class PeerCalls:
         try:
             handler(sender, body, respond)
         except Exception as exc:
-            # Respond anyway, or the caller would have to wait for its timeout.
+            # Respond anyway so that the caller does not have to wait for a timeout.
             LOG.exception("peer call failed", name=name)
             respond(ApiError(errors.Code.INTERNAL, f"revstore: {exc!r}"))
 

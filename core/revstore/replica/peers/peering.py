@@ -4,10 +4,10 @@ Invariants:
 
 1. There is a link to every member in the applied membership. A voter that is being
    removed stays connected until joint consensus ends.
-2. From then on it is rejected with ``REMOVED``, provided that the removal is durable
-   locally. See ``removal`` for when it stops.
-3. A new or lagging member may not know the leader's address and so could not reply.
-   Members therefore announce their peer URLs periodically (etcd: X-PeerURLs).
+2. After that, the removed member is rejected with ``REMOVED``, provided that the
+   removal is durable locally. See ``removal`` for when it shuts down.
+3. A new or lagging member may not know the leader's address and would be unable to
+   reply. Members therefore announce their peer URLs periodically (etcd: X-PeerURLs).
 """
 
 from __future__ import annotations
@@ -150,7 +150,7 @@ class Peering(PeerHandler):
         if self._known - peer_urls.keys():
             # The removed member may not know yet that its removal is committed.
             delay = self._replica.settings.election_timeout_s
-            self._replica.shell.schedule(self._forget_removed, delay)
+            self._replica.shell.schedule(self._disconnect_removed, delay)
         for member, urls in peer_urls.items():
             try:
                 self.peers.set_peer(member, urls)
@@ -174,10 +174,10 @@ class Peering(PeerHandler):
         peer_urls.pop(self._replica.member_id, None)
         return peer_urls
 
-    def _forget_removed(self) -> None:
+    def _disconnect_removed(self) -> None:
         if not self._replica.membership.removal.durable:
             delay = self._replica.settings.heartbeat_s
-            self._replica.shell.schedule(self._forget_removed, delay)
+            self._replica.shell.schedule(self._disconnect_removed, delay)
             return
         for member in sorted(self._known - self._peer_urls().keys()):
             self.peers.remove_peer(member)
@@ -201,13 +201,15 @@ class Peering(PeerHandler):
         """Send this member's peer URLs to another member (invariant 3)."""
         replica = self._replica
         self._introduce_at[member] = now + replica.settings.election_timeout_s
-        own_member = replica.cluster.member(replica.member_id) or membership_pb2.Member(
+        local_member = replica.cluster.member(
+            replica.member_id
+        ) or membership_pb2.Member(
             ID=replica.member_id,
             raft_attributes=membership_pb2.RaftAttributes(
                 peer_urls=replica.settings.peer_urls
             ),
         )
-        payload = INTRODUCTION + own_member.SerializeToString()
+        payload = INTRODUCTION + local_member.SerializeToString()
         self.peers.send(member, Lane.CONTROL, payload)
 
     def is_reachable(self, member: int) -> bool:

@@ -2,13 +2,14 @@
 
 Invariants:
 
-1. The log reaches the backend's applied index, or it has lost acknowledged entries.
-2. The log has every entry after that index, or it cannot be replayed. If either check
-   fails, the data is left untouched and the error explains what to do.
+1. The log must extend to the backend's applied index; otherwise, acknowledged entries
+   have been lost.
+2. The log must contain every entry after that index; otherwise, it cannot be replayed.
+   If either check fails, the data is left untouched and the error explains what to do.
 3. As in etcd, a new cluster's log starts with one entry per initial member, so the log
    alone defines the membership.
-4. A member rejects another member's data, and data known to be missing entries it
-   acknowledged.
+4. A member refuses to start with another member's data, or with data that is known to
+   be missing entries it acknowledged.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ from revstore.interfaces.wal import Wal
 from revstore.plugin.manager import PluginManager
 from revstore.proto import membership_pb2
 from revstore.replica import ids
-from revstore.replica.lost_log import check_own_log
+from revstore.replica.lost_log import check_log_not_lost
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings
 from revstore.replica.shell import Shell
@@ -78,7 +79,7 @@ class JoinInfo(NamedTuple):
 
 
 IDS_FROM_LOG = JoinInfo(0, 0)
-"""Placeholder for a member that has already joined and has its real ids in the log.
+"""Placeholder for a member that has already joined and has its real IDs in the log.
 Finding these zeros in the log means that its first startup was interrupted."""
 
 
@@ -131,12 +132,12 @@ def open_member(
     """Open a member's data and create its replica, which the shell must pump.
 
     A newly created data directory is removed on failure. If ``threaded`` is true, the
-    log gets its own thread. ``unix_time`` is used only to derive ids.
+    log gets its own thread. ``unix_time`` is used only to derive IDs.
 
     Raises:
         ConfigError: the settings do not match the directory.
         PluginError: a plugin cannot be used.
-        StorageError: the directory is locked, damaged or unreadable.
+        StorageError: the directory is locked, corrupt or unreadable.
     """
     directory = DataDir(
         settings.data_dir, settings.wal_dir, settings.backend.name, settings.wal.name
@@ -177,7 +178,7 @@ def open_replica(
     unix_time: float,
     joining: JoinInfo | None = None,
 ) -> Replica:
-    """Like ``open_member``, for storage that is simulated or already locked."""
+    """Like ``open_member``, but for storage that is simulated or already locked."""
     with ExitStack() as on_error:
         name, options = settings.backend.name, dict(settings.backend.options)
         backend = plugins.make_backend(name, storage.backend, tables.KEYSPACES, options)
@@ -215,22 +216,22 @@ def _initial_identity(
 ) -> tuple[Members, bytes]:
     """Return the initial members and the metadata to use if the log is new."""
     initial: Members = []
-    own_id, cluster_id = joining or IDS_FROM_LOG
+    local_id, cluster_id = joining or IDS_FROM_LOG
     if joining is None and settings.initial_cluster_state != "existing":
         initial = initial_members(settings)
-        own_id = initial_member_id(settings, initial)
+        local_id = initial_member_id(settings, initial)
         cluster_id = ids.cluster_id(member.ID for member in initial)
-    log_id = ids.log_id(own_id, unix_time)
-    return initial, entries.encode_metadata(own_id, cluster_id, log_id)
+    log_id = ids.log_id(local_id, unix_time)
+    return initial, entries.encode_metadata(local_id, cluster_id, log_id)
 
 
 def _recover(
     settings: MemberSettings, wal: Wal, store: Store, initial: Members, random: Random
 ) -> tuple[ConsensusStart, int]:
-    """Validate or bootstrap the log; return the consensus state and the cluster id."""
+    """Validate or bootstrap the log; return the consensus state and the cluster ID."""
     recovery = wal.recovery()
-    own_id, cluster_id = entries.decode_metadata(recovery.metadata)
-    if not own_id:
+    local_id, cluster_id = entries.decode_metadata(recovery.metadata)
+    if not local_id:
         raise ConfigError(
             f"data directory {settings.data_dir} was only partly created; "
             "remove it and start again"
@@ -241,16 +242,16 @@ def _recover(
         hard_state = append_changes(wal, changes, BOOTSTRAP_TERM, vote=0)
     _check_log_range(settings.data_dir, wal, store)
     log_id = entries.decode_log_id(recovery.metadata)
-    _check_owner(settings, own_id, initial, store)
+    _check_owner(settings, local_id, initial, store)
     if settings.force_new_cluster and wal.last_index():
-        hard_state = force_new_cluster(wal, store, own_id, settings.peer_urls)
+        hard_state = force_new_cluster(wal, store, local_id, settings.peer_urls)
         # No peers are left to rely on entries that we acknowledged and then lost.
         Cluster(store).set_outdated(False)
     if recovery.truncated_bytes:
         LOG.warn("discarded a torn write", bytes=recovery.truncated_bytes)
     election_ticks = round(settings.election_timeout_s / settings.heartbeat_s)
     start = ConsensusStart(
-        id=own_id,
+        id=local_id,
         hard_state=hard_state,
         conf_state=Cluster(store).conf_state() or ConfState(),
         applied=store.applied_index,
@@ -297,15 +298,15 @@ def _open_state(
 def initial_members(settings: MemberSettings) -> list[membership_pb2.Member]:
     """Return a new cluster's members. Raises: ConfigError."""
     cluster = dict(settings.initial_cluster) or {settings.name: settings.peer_urls}
-    own_urls = cluster.get(settings.name)
-    if own_urls is None:
+    local_urls = cluster.get(settings.name)
+    if local_urls is None:
         raise ConfigError(
             f"--initial-cluster does not contain this member {settings.name!r}; it "
             f"lists {', '.join(sorted(cluster))}"
         )
-    if sorted(own_urls) != sorted(settings.peer_urls):
+    if sorted(local_urls) != sorted(settings.peer_urls):
         raise ConfigError(
-            f"--initial-cluster has {settings.name}={','.join(own_urls)} but "
+            f"--initial-cluster has {settings.name}={','.join(local_urls)} but "
             f"--initial-advertise-peer-urls is {','.join(settings.peer_urls)}; "
             "they must match"
         )
@@ -321,25 +322,27 @@ def initial_members(settings: MemberSettings) -> list[membership_pb2.Member]:
 
 
 def initial_member_id(settings: MemberSettings, members: Members) -> int:
-    """Return the id of the initial member with the configured name."""
+    """Return the ID of the initial member with the configured name."""
     by_name = {member.member_attributes.name: member.ID for member in members}
     return by_name[settings.name]
 
 
 def _check_owner(
-    settings: MemberSettings, own_id: int, initial: Members, store: Store
+    settings: MemberSettings, local_id: int, initial: Members, store: Store
 ) -> None:
     """Check invariant 4. Raises: ConfigError, OutdatedError."""
     cluster = Cluster(store)
     if cluster.is_outdated() and not settings.force_new_cluster:
         raise OutdatedError(f"data directory {settings.data_dir} is outdated")
     urls = set(settings.peer_urls)
-    # As in etcd, --initial-cluster is ignored once there are members. The id of a
+    # As in etcd, --initial-cluster is ignored once there are members. The ID of a
     # member that joined later cannot be computed from its URLs.
     for member in cluster.members() or initial:
-        if own_id != member.ID and urls.intersection(member.raft_attributes.peer_urls):
+        if local_id != member.ID and urls.intersection(
+            member.raft_attributes.peer_urls
+        ):
             raise ConfigError(
-                f"data directory {settings.data_dir} belongs to member {own_id:x}, "
+                f"data directory {settings.data_dir} belongs to member {local_id:x}, "
                 f"but {', '.join(sorted(urls))} belongs to member {member.ID:x}; "
                 "start each member with its own directory"
             )
@@ -376,13 +379,13 @@ def is_announced(replica: Replica) -> bool:
 
 
 def announce(replica: Replica, done: Callable[[], None]) -> None:
-    """Publish this member's name, client URLs and log id if they have changed.
+    """Publish this member's name, client URLs and log ID if they have changed.
 
-    ``done`` is called once, whether that succeeds or not. A member that has lost its
-    data stops.
+    ``done`` is called exactly once, even on failure. If the member turns out to have
+    lost its data, it is stopped.
     """
     try:
-        check_own_log(replica.cluster, replica.member_id, replica.log_id)
+        check_log_not_lost(replica.cluster, replica.member_id, replica.log_id)
     except OutdatedError as exc:
         replica.fail(exc)
         done()

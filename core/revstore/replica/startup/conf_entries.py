@@ -31,7 +31,7 @@ def add_voter(member: membership_pb2.Member) -> ConfChange:
 def append_changes(
     wal: Wal, changes: Sequence[ConfChange], term: int, vote: int
 ) -> HardState:
-    """Append committed entries, and sync them so that a crash cannot repeat this."""
+    """Append committed entries and sync, so they are not re-added after a crash."""
     entries: list[Entry] = []
     for index, change in enumerate(changes, start=wal.last_index() + 1):
         kind, data = encode_conf_change(change)
@@ -43,21 +43,22 @@ def append_changes(
 
 
 def force_new_cluster(
-    wal: Wal, store: Store, own_id: int, peer_urls: Sequence[str]
+    wal: Wal, store: Store, local_id: int, peer_urls: Sequence[str]
 ) -> HardState:
     """Remove all other members, for disaster recovery (``--force-new-cluster``).
 
     Unlike etcd, this keeps entries that are not known to be committed, since they may
-    have been acknowledged. If they were not, either outcome is correct.
+    have been acknowledged. If they were not, it is equally correct to keep or drop
+    them.
     """
     state = wal.recovery().hard_state
     is_voter, joint = _latest_membership(wal, store)
     changes = [ConfChange(())] if joint else []
-    if not is_voter.get(own_id):
+    if not is_voter.get(local_id):
         urls = membership_pb2.RaftAttributes(peer_urls=sorted(peer_urls))
-        member = membership_pb2.Member(ID=own_id, raft_attributes=urls)
+        member = membership_pb2.Member(ID=local_id, raft_attributes=urls)
         changes.append(add_voter(member))
-    peers = sorted(is_voter.keys() - {own_id})
+    peers = sorted(is_voter.keys() - {local_id})
     removals = [ConfChangeSingle(ConfChangeType.REMOVE_NODE, peer) for peer in peers]
     changes += [ConfChange((removal,)) for removal in removals]
     LOG.warn(

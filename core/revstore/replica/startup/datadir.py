@@ -3,7 +3,7 @@
 ::
 
     <data-dir>/            0700
-        revstore.json      the manifest: format number, plugins, directory id
+        revstore.json      the manifest: format number, plugins, directory ID
         lock               locked by the process that has the directory open
         open               exists while the directory is open; see ``open_marker``
         member/wal/        the write-ahead log, unless ``wal-dir`` is set
@@ -13,8 +13,8 @@ The server and the embedded library share this layout. Invariants:
 
 1. The manifest exists only if the directory is complete; until then it is named
    ``revstore.json.new``. An interrupted or failed creation is rolled back.
-2. The log and backend directories record the data directory's id. This catches parts
-   copied from elsewhere, and a log disk that is not mounted.
+2. The log and backend directories record the data directory's ID. This detects
+   subdirectories copied from elsewhere, as well as an unmounted WAL disk.
 """
 
 from __future__ import annotations
@@ -58,11 +58,11 @@ class DataDir:
         """Open and lock the directory, or begin creating it; see ``complete``.
 
         Raises:
-            LockedError: it is already open.
-            FormatError: it was written in a newer format.
-            ConfigError: it belongs to another backend or log plugin, or its log is
-                missing.
-            StorageError: it cannot be created or read.
+            LockedError: the directory is already open.
+            FormatError: the directory uses a newer format.
+            ConfigError: the directory was created with a different backend or WAL
+                plugin, or its log is missing.
+            StorageError: the directory cannot be created or read.
         """
         # Resolve symbolic links now: they could change while the store is open.
         path = Path(os.path.realpath(path))
@@ -96,7 +96,7 @@ class DataDir:
             if actual != expected:
                 raise ConfigError(
                     f"data directory {self.path} was created with {kind} {actual!r}; "
-                    f"use that one, or another directory for {expected!r}"
+                    f"keep that setting, or use a new directory for {expected!r}"
                 )
         self._check_ids(manifest)
         for part in (self.backend_path, self.wal_path):
@@ -121,7 +121,7 @@ class DataDir:
         actual = _read_id(self.wal_path)
         if expected == actual:
             return
-        problem = "belongs to another data directory" if actual else "does not have it"
+        problem = "belongs to another data directory" if actual else "has no log"
         raise ConfigError(
             f"data directory {self.path} needs its write-ahead log, but "
             f"{self.wal_path} {problem}; mount the log's disk, or point wal-dir at the "
@@ -139,7 +139,7 @@ class DataDir:
         self._remove_unfinished()
         if (self.path / MEMBER).exists():
             raise ConfigError(
-                f"{self.path} has a {MEMBER!r} folder but no {MANIFEST}: it was not "
+                f"{self.path} has a {MEMBER!r} directory but no {MANIFEST}: it was not "
                 "created by revstore. If it belongs to etcd, stop etcd and convert "
                 f"it: revstore migrate {self.path} --data-dir NEW"
             )
@@ -188,7 +188,7 @@ class DataDir:
             return
         manifest = read_manifest(self.path, UNFINISHED)
         log = Path(manifest["wal_dir"])
-        # Another data directory may have claimed the log directory since.
+        # Another data directory may have claimed the log directory in the meantime.
         if _read_id(log) == manifest["id"]:
             _clear_directory(log)
         if (self.path / MEMBER).exists():
@@ -221,9 +221,9 @@ def read_manifest(path: Path, name: str = MANIFEST) -> dict[str, Any]:
         raise FormatError(f"{path / name} is damaged: {exc}") from exc
     if number > DATA_FORMAT:
         raise FormatError(
-            f"data directory {path} has format {number}, but this version reads up "
+            f"data directory {path} has format {number}, but this version supports up "
             f"to {DATA_FORMAT}; upgrade revstore (the data was written by "
-            f"{manifest.get('revstore', 'a newer one')})"
+            f"{manifest.get('revstore', 'a newer version')})"
         )
     return dict(manifest)
 
@@ -265,7 +265,7 @@ def _list_files(directory: Path) -> list[Path]:
 
 
 def _clear_directory(directory: Path) -> None:
-    """Remove all files. The id goes last, since it says who owns the others."""
+    """Remove all files. The ID file goes last because it records their owner."""
     for path in sorted(_list_files(directory), key=lambda path: path.name == ID_FILE):
         if path.is_dir() and not path.is_symlink():
             shutil.rmtree(path)

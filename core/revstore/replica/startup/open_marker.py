@@ -1,8 +1,8 @@
 """Detects a data directory that was copied while it was open.
 
 Such a copy may be missing writes, or fail later with an unrelated error. An open
-directory therefore holds a marker file that records its own inode and ctime. Both
-change in a copy, but neither does in a crash.
+directory therefore holds a marker file that records its own inode and ctime. Copying
+changes both, whereas a crash changes neither.
 """
 
 from __future__ import annotations

@@ -177,7 +177,7 @@ class EtcdCalls:
         if reply.status != 200:
             # Not a sign of corruption: etcd also fails if the member is lagging.
             text = reply.body.decode(errors="replace").strip()
-            raise ApiError(errors.Code.UNAVAILABLE, f"no hash: {text}")
+            raise ApiError(errors.Code.UNAVAILABLE, f"failed to get hash: {text}")
         response = msgspec.json.decode(reply.body, type=EtcdHashResponse)
         return corruption.encode_hash_report(
             corruption.HashReport(

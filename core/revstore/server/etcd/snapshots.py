@@ -1,8 +1,7 @@
 """Snapshots in etcd's format: a Raft message, followed by the database file.
 
 A received database is converted to revstore's format before it is installed
-(``replica.snapshots``). The conversion loads the rows into a temporary backend, which
-sorts them.
+(``replica.snapshots``). The rows are sorted by loading them into a temporary backend.
 """
 
 from __future__ import annotations
@@ -49,7 +48,8 @@ class EtcdSnapshotCodec(SnapshotCodec):
             if last:
                 yield last
             last = piece
-        # Omit the last piece, the backup checksum, which etcd does not send.
+        # The last chunk is the backup checksum; drop it, because etcd does not send
+        # one.
 
     def read_offer(self, offer: bytes) -> tuple[Message, SnapshotHeader]:
         message = decode_message(offer)
@@ -66,7 +66,8 @@ class EtcdSnapshotCodec(SnapshotCodec):
             revision=0,
             compact_revision=0,
         )
-        # Omit the data: the membership in etcd v2 format, which the database repeats.
+        # Drop the payload. It holds the membership in etcd v2 format, and the database
+        # contains the same information.
         return msgspec.structs.replace(message, snapshot=Snapshot(meta)), header
 
     def incoming(

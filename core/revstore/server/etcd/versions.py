@@ -23,8 +23,8 @@ from revstore.version import ETCD_API_VERSION
 LOG = logs.get(__name__)
 
 INTERVAL_S = 4.0
-OLDEST = (3, 0)
-"""The fallback if a member does not respond."""
+FALLBACK_VERSION = (3, 0)
+"""The version to assume if a member does not respond."""
 
 
 class Versions(msgspec.Struct):
@@ -37,9 +37,12 @@ async def monitor_version(replica: Replica, calls: EtcdCalls) -> None:
     """Keep the cluster version up to date whenever this member is the leader."""
     while not replica.stopped:
         if replica.is_leader:
-            current, lowest = replica.cluster.version, await _lowest(replica, calls)
+            current, lowest = (
+                replica.cluster.version,
+                await _lowest_version(replica, calls),
+            )
             if not current or (lowest is not None and lowest > _major_minor(current)):
-                version = "{}.{}.0".format(*(lowest or OLDEST))
+                version = "{}.{}.0".format(*(lowest or FALLBACK_VERSION))
                 LOG.info("updating cluster version", version=version, before=current)
                 request = membership_pb2.ClusterVersionSetRequest(ver=version)
                 replica.proposer.propose_as_leader(
@@ -49,7 +52,7 @@ async def monitor_version(replica: Replica, calls: EtcdCalls) -> None:
         await asyncio.sleep(INTERVAL_S if replica.cluster.version else INTERVAL_S / 10)
 
 
-async def _lowest(replica: Replica, calls: EtcdCalls) -> tuple[int, int] | None:
+async def _lowest_version(replica: Replica, calls: EtcdCalls) -> tuple[int, int] | None:
     """Return the lowest version, or None if any member fails to respond."""
     versions = [ETCD_API_VERSION]
     try:

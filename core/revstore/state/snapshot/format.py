@@ -44,7 +44,7 @@ class SnapshotHeader(msgspec.Struct, frozen=True, kw_only=True):
     """The writer's API version."""
     cluster_id: int
     member_id: int
-    """The writer's member id."""
+    """The writer's member ID."""
     index: int
     """Index of the last entry in the snapshot."""
     term: int

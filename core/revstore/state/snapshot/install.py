@@ -5,10 +5,10 @@ Invariants:
 1. Each step writes one bounded batch; nothing else may write to the backend in the
    meantime.
 2. META is deleted first and written last, so an interrupted install leaves no state
-   row, and if the snapshot's state row is there, everything is. This also holds after a
-   crash, because batches are persisted in order (B-07).
+   row, and the presence of the snapshot's state row implies a complete install. This
+   also holds after a crash, because batches are persisted in order (B-07).
 3. The last batch is durable by the time the install finishes.
-4. An interrupted installation restarts from scratch, whatever the backend
+4. An interrupted installation restarts from scratch, regardless of what the backend
    contains. The snapshot must therefore stay on disk until the install completes.
 """
 

@@ -37,7 +37,7 @@ class SnapshotReader:
         Raises:
             ConfigError: pyarrow is not installed.
             CorruptionError: the file is not a snapshot.
-            FormatError: it was written by a newer version.
+            FormatError: the file was written by a newer version.
         """
         self._arrow = pa = layout.arrow()
         try:

@@ -19,7 +19,7 @@ from revstore.types import ConfState
 from revstore.version import ETCD_API_VERSION
 
 SCAN_ROWS = 64
-"""Rows read at a time; about 100 MB if all values are of maximum size."""
+"""Number of rows read at a time; about 100 MB with maximum-size values."""
 
 
 def describe(reader: Reader, cluster_id: int, member_id: int) -> SnapshotHeader:
