@@ -4,7 +4,7 @@ Invariants:
 
 1. ``_tables`` is replaced as a whole and never modified, so a batch is atomic (B-01)
    and a read view is a single reference (B-05).
-2. A closed backend or read view has no tables; every method checks for them.
+2. A closed backend or read view has no tables, which every method checks first.
 """
 
 from __future__ import annotations
@@ -94,7 +94,7 @@ class MemorySnapshot(Snapshot):
             raise StorageError(self._reason)
         table = self._tables.get(keyspace)
         if table is None:
-            raise UsageError(f"keyspace {keyspace!r} was not declared at open")
+            raise UsageError(f"keyspace {keyspace!r} was not declared at open time")
         return table
 
 
@@ -113,7 +113,7 @@ class MemoryBackend(Backend):
         tables = self._open_tables()
         check_batch(batch, durability, tables, self.capabilities)
         changed = {
-            name: tables[name].changed(changes)
+            name: tables[name].with_changes(changes)
             for name, changes in batch.keyspaces.items()
         }
         self._tables = {**tables, **changed}
@@ -154,9 +154,9 @@ class MemoryBackend(Backend):
 
     def verify(self) -> list[str]:
         return [
-            f"keyspace {name}: {fault}"
+            f"keyspace {name}: {problem}"
             for name, table in self._open_tables().items()
-            for fault in table.faults()
+            for problem in table.verify()
         ]
 
     def close(self) -> None:

@@ -8,7 +8,7 @@ Invariants:
 
 1. A chunk that is part of a table is never modified.
 2. A chunk has at least one key and at most ``CHUNK_KEYS_MAX``.
-3. ``firsts[i]`` is the first key of ``chunks[i]``, and the list is sorted.
+3. ``first_keys[i]`` is the first key of ``chunks[i]``, and the list is sorted.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ CHUNK_KEYS_MAX = 512
 SPLIT_CHUNK_KEYS = 256
 """Number of keys in each part when a large chunk is split."""
 IN_PLACE_CHANGES_MAX = 32
-"""Maximum number of changes that are applied to a chunk one by one; more are merged."""
+"""A chunk with more changes than this is rebuilt instead of edited key by key."""
 
 Chunk = tuple[list[bytes], list[bytes]]
 
@@ -32,14 +32,18 @@ Chunk = tuple[list[bytes], list[bytes]]
 class Table:
     """One version of a keyspace."""
 
-    __slots__ = ("chunks", "firsts")
+    __slots__ = ("chunks", "first_keys")
 
-    def __init__(self, chunks: list[Chunk], firsts: list[bytes] | None = None) -> None:
+    def __init__(
+        self, chunks: list[Chunk], first_keys: list[bytes] | None = None
+    ) -> None:
         self.chunks = chunks
-        self.firsts = [keys[0] for keys, _ in chunks] if firsts is None else firsts
+        self.first_keys = (
+            [keys[0] for keys, _ in chunks] if first_keys is None else first_keys
+        )
 
     def get(self, key: bytes) -> bytes | None:
-        index = bisect_right(self.firsts, key) - 1
+        index = bisect_right(self.first_keys, key) - 1
         if index < 0:
             return None
         keys, values = self.chunks[index]
@@ -65,14 +69,16 @@ class Table:
     def count(self, lo: bytes, hi: bytes | None) -> int:
         """Return the number of keys with lo <= key < hi."""
         start, end = self._overlapping(lo, hi)
-        inside = self.chunks[start:end]
-        if not inside:
+        overlapping = self.chunks[start:end]
+        if not overlapping:
             return 0
-        total = sum(len(keys) for keys, _ in inside) - bisect_left(inside[0][0], lo)
-        last = inside[-1][0]
+        total = sum(len(keys) for keys, _ in overlapping) - bisect_left(
+            overlapping[0][0], lo
+        )
+        last = overlapping[-1][0]
         return total if hi is None else total - len(last) + bisect_left(last, hi)
 
-    def changed(self, changes: KeyspaceBatch) -> Table:
+    def with_changes(self, changes: KeyspaceBatch) -> Table:
         """Return a new version with range deletes, then deletes, then puts applied."""
         table = self
         for lo, hi in changes.delete_ranges:
@@ -85,8 +91,10 @@ class Table:
         """Return the bounds of the chunks that may hold keys in the range."""
         if hi is not None and lo >= hi:
             return 0, 0
-        start = max(bisect_right(self.firsts, lo) - 1, 0)
-        return start, len(self.chunks) if hi is None else bisect_left(self.firsts, hi)
+        start = max(bisect_right(self.first_keys, lo) - 1, 0)
+        return start, len(self.chunks) if hi is None else bisect_left(
+            self.first_keys, hi
+        )
 
     def _without_range(self, lo: bytes, hi: bytes | None) -> Table:
         start, end = self._overlapping(lo, hi)
@@ -106,37 +114,37 @@ class Table:
         if not old:
             return Table(_split([(key, updates[key]) for key in keys]))
         chunks: list[Chunk] = []
-        firsts: list[bytes] = []
+        first_keys: list[bytes] = []
         copied = 0
         left = 0
         while left < len(keys):
-            index = max(bisect_right(self.firsts, keys[left]) - 1, 0)
+            index = max(bisect_right(self.first_keys, keys[left]) - 1, 0)
             right = len(keys)
             if index + 1 < len(old):
-                right = bisect_left(keys, self.firsts[index + 1], left)
+                right = bisect_left(keys, self.first_keys[index + 1], left)
             pieces = _merge(old[index], keys[left:right], updates)
             chunks += old[copied:index]
-            firsts += self.firsts[copied:index]
+            first_keys += self.first_keys[copied:index]
             chunks += pieces
-            firsts += [piece[0][0] for piece in pieces]
+            first_keys += [piece[0][0] for piece in pieces]
             copied = index + 1
             left = right
-        return Table(chunks + old[copied:], firsts + self.firsts[copied:])
+        return Table(chunks + old[copied:], first_keys + self.first_keys[copied:])
 
-    def faults(self) -> list[str]:
+    def verify(self) -> list[str]:
         """Return a description of each violated invariant."""
-        faults = []
+        problems = []
         all_keys = list(chain.from_iterable(keys for keys, _ in self.chunks))
         if not all(map(lt, all_keys, all_keys[1:])):
-            faults.append("keys are out of order")
+            problems.append("keys are out of order")
         for index, (keys, values) in enumerate(self.chunks):
             if not 0 < len(keys) <= CHUNK_KEYS_MAX or len(keys) != len(values):
-                faults.append(
+                problems.append(
                     f"chunk {index} has {len(keys)} keys, {len(values)} values"
                 )
-            elif keys[0] != self.firsts[index]:
-                faults.append(f"chunk {index} is not listed under its first key")
-        return faults
+            elif keys[0] != self.first_keys[index]:
+                problems.append(f"chunk {index} is not listed under its first key")
+        return problems
 
 
 def _merge(

@@ -7,8 +7,8 @@ from pathlib import Path
 
 from revstore.plugin.manager import PluginManager
 from revstore_bench import tables
-from revstore_bench.contests import WorkloadBenchmark
-from revstore_bench.results import Result, get_metric, show
+from revstore_bench.comparisons import WorkloadBenchmark
+from revstore_bench.results import Result, format_metric, get_metric
 from revstore_bench.runner import run_all
 from revstore_bench.subjects import parse_subject, parse_subjects
 from revstore_bench.verdict import Verdict, find_winner
@@ -44,7 +44,7 @@ def recommend(
             problems = "; ".join(f"{r.subject}: {r.problem}" for r in results)
             raise RuntimeError(f"no backend could be measured: {problems}")
         winner, reason = decide(verdict, results)
-        table = tables.plain(tables.details(bench.contest, results))
+        table = tables.plain(tables.details(bench.comparison, results))
         return winner, f"    {reason}\n\n{table}"
 
     winner, evidence = choose(backends or _usable_backends())
@@ -81,7 +81,7 @@ def decide(verdict: Verdict, results: Sequence[Result]) -> tuple[str, str]:
         smallest, largest = (tied[end].median(metric) or 0.0 for end in (0, -1))
         if largest > TIE_BREAK_RATIO_MIN * smallest:
             name, title = tied[0].subject, get_metric(metric).title
-            reason = f"{name} has the lowest {title}: {show(metric, smallest)}"
+            reason = f"{name} has the lowest {title}: {format_metric(metric, smallest)}"
             return name, f"{verdict.text}; {reason}"
     # The subject listed first is the default, or the one with simpler settings.
     first = next(r.subject for r in results if r.subject in verdict.winners)

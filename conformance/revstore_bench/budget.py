@@ -1,7 +1,7 @@
 """``python -m revstore_bench.budget``: break down a request's CPU time by stage.
 
 A single server handles 1000 concurrent puts, then 1000 concurrent linearizable gets.
-Each load runs twice:
+Each workload runs twice:
 
 1. A coarse run measures the CPU time of event loop callbacks, socket writes and each
    group of threads. It instruments few calls, so its overhead is negligible.
@@ -53,7 +53,7 @@ def _breakdown(coarse: StageTimes, fine: StageTimes) -> dict[str, float]:
 
 
 def _run(mode: str, calls: int, flags: Sequence[str], root: Path) -> list[StageTimes]:
-    """Return the server's timings for the put load and the get load."""
+    """Return the server's timings for the put and get workloads."""
     server = [sys.executable, "-m", "revstore_bench.budget_server", mode]
     subject, times = Subject("revstore", "lmdb"), []
     with closing(Cluster(subject, root / mode, flags=flags, server=server)) as cluster:

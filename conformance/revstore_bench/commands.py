@@ -11,10 +11,10 @@ from msgspec.structs import replace
 
 from revstore_bench import growth, page, results, tables, targets, verdict, vs_etcd
 from revstore_bench.advise import recommend
-from revstore_bench.contests import WorkloadBenchmark
+from revstore_bench.comparisons import WorkloadBenchmark
 from revstore_bench.guide import render as render_guide
 from revstore_bench.record import record
-from revstore_bench.runner import Suite, run_all, show_contest
+from revstore_bench.runner import Suite, print_comparison, run_all
 from revstore_bench.subjects import EMBEDDED, LEVELS, parse_subjects
 from revstore_bench.tables import Target
 from revstore_bench.workload import (
@@ -87,7 +87,7 @@ def compare(
     if level != EMBEDDED and not workloads:
         selected = [workload for workload in selected if not workload.is_embedded_only]
     entries = [(WorkloadBenchmark(workload, level), subjects) for workload in selected]
-    run = run_all(entries, minutes, directory, show_contest)
+    run = run_all(entries, minutes, directory, print_comparison)
     click.echo("\n" + "\n".join(verdict.summary(run)))
     if "warning" in run.machine:
         click.echo(f"warning: {run.machine['warning']}", err=True)
@@ -164,10 +164,10 @@ def report(
         click.echo(f"wrote {path}")
     if pages:
         return
-    click.echo(tables.plain(tables.winner_table(run.contests())))
+    click.echo(tables.plain(tables.winner_table(run.comparisons())))
     click.echo("\n".join(verdict.summary(run)))
     if old:
-        click.echo("\n" + tables.plain(tables.changed_rows(old, run)))
+        click.echo("\n" + tables.plain(tables.changes_table(old, run)))
 
 
 @bench.command()
@@ -220,17 +220,17 @@ def _add_suite(name: str, suite: Suite, goals: Sequence[Target], summary: str) -
         out: Path,
         directory: Path | None,
     ) -> None:
-        entries = {entry[0].contest.name: entry for entry in suite(flags, small)}
+        entries = {entry[0].comparison.name: entry for entry in suite(flags, small)}
         if unknown := set(only) - set(entries):
             raise click.UsageError(f"unknown benchmark {min(unknown)!r}; see --list")
         if list_only:
             click.echo("\n".join(entries))
             return
         selected = [entries[name] for name in entries if not only or name in only]
-        run = run_all(selected, minutes, directory, show_contest)
+        run = run_all(selected, minutes, directory, print_comparison)
         for name, value in run.machine.items():
             click.echo(f"{name}: {value}")
-        click.echo("\n" + tables.plain(tables.target_table(run.contests(), goals)))
+        click.echo("\n" + tables.plain(tables.target_table(run.comparisons(), goals)))
         results.save(run, out)
         click.echo(f"All samples: {out}")
 

@@ -26,8 +26,8 @@ FRAME_BYTES = 16_384
 RECEIVE_BYTES = 1 << 20
 TIMEOUT_S = 60.0
 
-_HEAD = Struct(">HBBBI").pack
-_READ_HEAD = Struct(">IBI").unpack_from
+_pack_header = Struct(">HBBBI").pack
+_unpack_header = Struct(">IBI").unpack_from
 _WORD = Struct(">I")
 
 
@@ -37,7 +37,7 @@ class LoadError(RuntimeError):
 
 def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
     size = len(payload)
-    return _HEAD(size >> 8, size & 0xFF, kind, flags, stream) + payload
+    return _pack_header(size >> 8, size & 0xFF, kind, flags, stream) + payload
 
 
 class Connection:
@@ -129,9 +129,9 @@ class Connection:
         else:
             self._stream_windows.setdefault(stream, self._initial_window)
             self._queued_bodies.append((stream, body, flags))
-            self._unblock()
+            self._send_queued()
 
-    def _unblock(self) -> None:
+    def _send_queued(self) -> None:
         """Send as much queued data as flow control allows."""
         while self._queued_bodies:
             stream, body, flags = self._queued_bodies[0]
@@ -161,7 +161,7 @@ class Connection:
         calls = self._calls
         offset, end = 0, len(buffer)
         while end - offset >= 9:
-            word, flags, stream = _READ_HEAD(buffer, offset)
+            word, flags, stream = _unpack_header(buffer, offset)
             kind, size = word & 0xFF, word >> 8
             frame_end = offset + 9 + size
             if frame_end > end:
@@ -175,10 +175,14 @@ class Connection:
             elif kind == HEADERS:
                 self._header_blocks.append((stream, buffer[offset + 9 : frame_end]))
             else:
-                self._control(kind, flags, stream, buffer[offset + 9 : frame_end])
+                self._handle_control_frame(
+                    kind, flags, stream, buffer[offset + 9 : frame_end]
+                )
             if flags & END_STREAM and kind <= HEADERS:
                 if not calls.pop(stream, False):
-                    raise LoadError(f"a call or stream failed: {self._reason(stream)}")
+                    raise LoadError(
+                        f"a call or stream failed: {self._error_message(stream)}"
+                    )
                 self.finished.append(stream)
             offset = frame_end
         self._buffer = buffer[offset:]
@@ -205,14 +209,16 @@ class Connection:
                 self._partial_messages[stream] = data[offset:]
         return messages
 
-    def _control(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
+    def _handle_control_frame(
+        self, kind: int, flags: int, stream: int, payload: bytes
+    ) -> None:
         if kind == WINDOW:
             credit = _WORD.unpack(payload)[0] & 0x7FFFFFFF
             if not stream:
                 self._connection_window += credit
             elif stream in self._stream_windows:
                 self._stream_windows[stream] += credit
-            self._unblock()
+            self._send_queued()
         elif kind == SETTINGS and not flags & ACK:
             for offset in range(0, len(payload), 6):
                 if payload[offset : offset + 2] == b"\x00\x04":
@@ -222,7 +228,7 @@ class Connection:
                         self._stream_windows[other] += window - self._initial_window
                     self._initial_window = window
             self._out.append(frame(SETTINGS, ACK, 0, b""))
-            self._unblock()
+            self._send_queued()
         elif kind == PING and not flags & ACK:
             self._out.append(frame(PING, ACK, 0, payload))
         elif kind == GOAWAY:
@@ -230,7 +236,7 @@ class Connection:
         elif kind == RESET:
             raise LoadError("the server reset a stream")
 
-    def _reason(self, stream: int) -> str:
+    def _error_message(self, stream: int) -> str:
         """Return a call's error message. HPACK is stateful, so decode every block."""
         decoder, reason = Decoder(), "no reason given"
         for number, block in self._header_blocks:

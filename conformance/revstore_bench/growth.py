@@ -6,13 +6,13 @@ import time
 from contextlib import ExitStack, closing
 from pathlib import Path
 
+from revstore_bench.comparisons import Benchmark
 from revstore_bench.connection import Connection
-from revstore_bench.contests import Benchmark
 from revstore_bench.measure import Sample, Usage
 from revstore_bench.operations import Generator, Operation
 from revstore_bench.processes import anonymous_mb
 from revstore_bench.remote import Clients, make_request
-from revstore_bench.results import Contest
+from revstore_bench.results import Comparison
 from revstore_bench.runner import Entry
 from revstore_bench.subjects import ETCD, SERVER, Subject
 from revstore_bench.tables import Target
@@ -41,7 +41,7 @@ TARGETS = (
 
 
 def suite(flags: tuple[str, ...], small: bool) -> list[Entry]:
-    """Return one contest per backend. The ratio is largest store to smallest."""
+    """Return one comparison per backend. The ratio is largest store to smallest."""
     sizes = (200_000, 10_000) if small else (10_000_000, 10_000, 1_000_000)
     keys = {f"{size:,} keys": size for size in sizes}
     return [
@@ -57,7 +57,7 @@ class GrowthBenchmark(Benchmark):
     flags = (f"--quota-backend-bytes={8 << 30}",)
 
     def __init__(self, backend: str, keys: dict[str, int]) -> None:
-        super().__init__(Contest(backend, backend, SERVER, "memory_mb"))
+        super().__init__(Comparison(backend, backend, SERVER, "memory_mb"))
         self._keys = keys
         self._generators: dict[str, Generator] = {}
 

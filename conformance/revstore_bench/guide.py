@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from revstore_bench import tables
-from revstore_bench.results import Contests, Result, Run, show
+from revstore_bench.results import Comparisons, Result, Run, format_metric
 from revstore_bench.subjects import CLUSTER, DURABLE, EMBEDDED, SERVER
 from revstore_bench.verdict import (
     ANY_BACKEND,
@@ -25,7 +25,7 @@ TITLE = """\
 
 The fastest backend for each workload when the store is embedded in your program:
 """
-MORE = """\
+USAGE_NOTES = """\
 The lead is measured in throughput, or in time for single puts and crash recovery.
 To [benchmark](benchmarks.md) your own workload, run
 `revstore bench advise --workload mine.toml`.
@@ -79,18 +79,18 @@ shows all metrics.
 
 
 def render(run: Run) -> str:
-    embedded = run.contests(EMBEDDED)
-    parts = [TITLE, tables.markdown(_choices(embedded)), MORE]
+    embedded = run.comparisons(EMBEDDED)
+    parts = [TITLE, tables.markdown(_choices(embedded)), USAGE_NOTES]
     if "warning" in run.machine:
         parts.append(f"Note that {run.machine['warning']}.\n")
     parts += [SPACE, tables.markdown(_space(embedded))]
     memory = _compare(embedded, lambda name: name == IN_MEMORY)
     parts += [MEMORY, tables.markdown(memory) if memory[1:] else "None.\n"]
-    for contest, results in embedded:
-        if contest.name == SYNCED_WRITE:
+    for comparison, results in embedded:
+        if comparison.name == SYNCED_WRITE:
             parts += [SYNC, tables.markdown(_synced_write(results))]
     for level, introduction in SERVERS.items():
-        if at_level := run.contests(level):
+        if at_level := run.comparisons(level):
             parts += [introduction, tables.markdown(_servers(at_level))]
     parts.append(ALTERNATIVES)
     engines = _compare(embedded, is_reference)
@@ -100,46 +100,57 @@ def render(run: Run) -> str:
     return "\n".join([*parts, MACHINE, machine])
 
 
-def _choices(contests: Contests) -> Sequence[tables.Row]:
+def _choices(comparisons: Comparisons) -> Sequence[tables.Row]:
     """Return the best backend for each workload, grouped by backend."""
     rows: list[tables.Row] = [["your workload", "backend", "lead"]]
-    for name, verdicts in recommendations(contests).items():
-        use = name if name == ANY_BACKEND else f"**`{name}`**"
-        rows += [[verdict.contest.title, use, verdict.lead] for verdict in verdicts]
+    for name, verdicts in recommendations(comparisons).items():
+        label = name if name == ANY_BACKEND else f"**`{name}`**"
+        rows += [
+            [verdict.comparison.title, label, verdict.lead] for verdict in verdicts
+        ]
     return rows
 
 
-def _compare(contests: Contests, others: Callable[[str], bool]) -> Sequence[tables.Row]:
+def _compare(
+    comparisons: Comparisons, is_alternative: Callable[[str], bool]
+) -> Sequence[tables.Row]:
     """Return the workloads in which another subject beats the best backend."""
     rows: list[tables.Row] = [["workload", "fastest", "lead"]]
-    for contest, results in contests:
+    for comparison, results in comparisons:
         ours = best_result(candidates(results))
-        other = best_result([result for result in results if others(result.subject)])
+        other = best_result(
+            [result for result in results if is_alternative(result.subject)]
+        )
         ratio = lead_over(other, ours) if ours and other else None
         if other and ratio and ratio.differs and ratio.value > 1:
-            rows.append([contest.title, f"`{other.subject}`", f"{ratio.value:.2f} x"])
+            rows.append(
+                [comparison.title, f"`{other.subject}`", f"{ratio.value:.2f} x"]
+            )
     return rows
 
 
-def _space(contests: Contests) -> Sequence[tables.Row]:
+def _space(comparisons: Comparisons) -> Sequence[tables.Row]:
     rows: list[tables.Row] = [["workload"]]
-    for contest, results in contests:
-        if contest.name in SPACE_WORKLOADS:
+    for comparison, results in comparisons:
+        if comparison.name in SPACE_WORKLOADS:
             backends = candidates(results)
             rows[0] = ["workload", *(f"`{result.subject}`" for result in backends)]
             cells = [
-                "; ".join(show(name, r.median(name)) for name in ("disk_mb", "written"))
+                "; ".join(
+                    format_metric(name, r.median(name))
+                    for name in ("disk_mb", "written")
+                )
                 for r in backends
             ]
-            rows.append([contest.title, *cells])
+            rows.append([comparison.title, *cells])
     return rows
 
 
-def _servers(contests: Contests) -> Sequence[tables.Row]:
+def _servers(comparisons: Comparisons) -> Sequence[tables.Row]:
     """Return all results, and the ratio of the best backend to etcd."""
-    header, *rows = tables.winner_table(contests)
+    header, *rows = tables.winner_table(comparisons)
     table: list[tables.Row] = [[*header[:-1], "best backend / etcd"]]
-    for row, (_, results) in zip(rows, contests, strict=True):
+    for row, (_, results) in zip(rows, comparisons, strict=True):
         ours = best_result(candidates(results))
         etcd = best_result([r for r in results if is_reference(r.subject)])
         ratio = lead_over(ours, etcd) if ours and etcd else None
@@ -152,6 +163,8 @@ def _synced_write(results: Sequence[Result]) -> Sequence[tables.Row]:
     rows: list[tables.Row] = [["store", "a write survives", "median", "p99"]]
     for result in results:
         survives = "power loss" if result.durability == DURABLE else "a process crash"
-        times = [show(name, result.median(name)) for name in ("p50_us", "p99_us")]
+        times = [
+            format_metric(name, result.median(name)) for name in ("p50_us", "p99_us")
+        ]
         rows.append([f"`{result.subject}`", survives, *times])
     return rows

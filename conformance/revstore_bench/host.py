@@ -23,11 +23,11 @@ NOISE_MAX = 0.15
 
 
 def describe(directory: Path) -> dict[str, str]:
-    """Return the properties of this machine that help to interpret results."""
+    """Return the machine details needed to interpret the results."""
     # Noise: how much slower the 75th percentile of a fixed task is than its best time.
     times = sorted(timeit.repeat("sum(range(100_000))", number=1, repeat=60))
     noise = times[len(times) * 3 // 4] / times[0] - 1
-    facts = {
+    details = {
         "measured": time.strftime("%Y-%m-%d"),
         "processor": f"{os.cpu_count()} x {_processor()}",
         "memory": f"{psutil.virtual_memory().total / 1e9:.0f} GB",
@@ -39,13 +39,13 @@ def describe(directory: Path) -> dict[str, str]:
     }
     if shutil.which("etcd"):
         output = subprocess.check_output(["etcd", "--version"], text=True)
-        facts["etcd"] = output.splitlines()[0].rpartition(" ")[2]
+        details["etcd"] = output.splitlines()[0].rpartition(" ")[2]
     if noise > NOISE_MAX:
-        facts["warning"] = (
+        details["warning"] = (
             f"the speed of this machine varies by {noise:.0%}, so trust the ratios "
             "more than the rates"
         )
-    return facts
+    return details
 
 
 def sync_us(directory: Path, count: int = 50) -> float:

@@ -13,8 +13,8 @@ from typing import Any
 from google.protobuf.message import Message
 
 from revstore.proto import rpc_pb2
+from revstore_bench.comparisons import Benchmark
 from revstore_bench.connection import TIMEOUT_S, Connection, LoadError
-from revstore_bench.contests import Benchmark
 from revstore_bench.measure import Sample
 from revstore_bench.remote import (
     COMPACT,
@@ -26,7 +26,7 @@ from revstore_bench.remote import (
     grant_leases,
     put_op,
 )
-from revstore_bench.results import Contest
+from revstore_bench.results import Comparison
 from revstore_bench.subjects import SERVER, Subject
 
 MAINTENANCE = "/etcdserverpb.Maintenance/"
@@ -82,7 +82,7 @@ class InterferenceBenchmark(Benchmark):
 
     def __init__(self, keys: int) -> None:
         title = f"one put or get at a time, during expensive requests for {keys:,} keys"
-        super().__init__(Contest("interference", title, SERVER, "max_us"))
+        super().__init__(Comparison("interference", title, SERVER, "max_us"))
         self._keys = keys
 
     def sample(self, subject: Subject) -> Sample:

@@ -51,7 +51,7 @@ class Meter:
         return times
 
     def _calibrate(self) -> None:
-        """Measure what an empty section costs itself and its caller."""
+        """Measure the timing overhead charged to a section and to its caller."""
 
         def loop(function: Callable[[], None]) -> None:
             for _ in range(TRIALS):

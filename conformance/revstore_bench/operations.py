@@ -97,7 +97,7 @@ class Generator:
         return self._random.choices(range(keys), cum_weights=self._weights, k=count)
 
     def _range_start(self, number: int) -> bytes:
-        """Return the start of a range with enough keys after it."""
+        """Return a start key that is followed by enough keys to fill a range."""
         scale = max(0.0, 1 - self._workload.rows / (self._next - self._first))
         if self._workload.key_order == "time":
             return self.key(self._first + int((number - self._first) * scale))

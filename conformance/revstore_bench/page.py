@@ -7,9 +7,16 @@ from html import escape
 from importlib import resources
 from string import Template
 
-from revstore_bench.results import Contest, Result, Run, get_metric, show, subject_names
+from revstore_bench.results import (
+    Comparison,
+    Result,
+    Run,
+    format_metric,
+    get_metric,
+    subject_names,
+)
 from revstore_bench.subjects import CLUSTER, EMBEDDED, SERVER
-from revstore_bench.tables import Row, changed_rows, details
+from revstore_bench.tables import Row, changes_table, details
 from revstore_bench.verdict import (
     ANY_BACKEND,
     candidates,
@@ -31,24 +38,29 @@ LEVELS = {
 def render(run: Run, old: Run | None = None) -> str:
     """Render the page, starting with the changes since ``old`` if given."""
     names = sorted(subject_names(run.results), key=is_reference)
-    chosen = {r.subject for _, results in run.contests() for r in candidates(results)}
+    chosen = {
+        r.subject for _, results in run.comparisons() for r in candidates(results)
+    }
     colors = {
         name: COLORS[number % len(COLORS)] if name in chosen else GRAY
         for number, name in enumerate(names)
     }
     parts = []
     if old is not None:
-        parts += ["<h2>Changes since the baseline</h2>", _table(changed_rows(old, run))]
+        parts += [
+            "<h2>Changes since the baseline</h2>",
+            _table(changes_table(old, run)),
+        ]
     for level, heading in LEVELS.items():
-        if contests := run.contests(level):
+        if comparisons := run.comparisons(level):
             parts += [f"<h2>{heading}</h2>", _overview(run, level, colors)]
-            parts += [_contest_details(*entry, colors) for entry in contests]
+            parts += [_comparison_details(*entry, colors) for entry in comparisons]
     parts.append("<h2>How it was measured</h2>")
     parts.append(_table([["", "machine"], *run.machine.items()]))
     parts.append(
         "<p class=dim>All backends ran the same operations, in alternating rounds. A "
         "winner is named only if the difference is significant (98%). Acknowledged "
-        "writes survive a power failure, unless stated otherwise. Backends named raw- "
+        "writes survive a power failure, unless stated otherwise. The raw-* backends "
         "are engines without revstore, shown as an upper bound.</p>"
     )
     text = (resources.files(__package__) / "page.html").read_text()
@@ -58,11 +70,11 @@ def render(run: Run, old: Run | None = None) -> str:
 def _overview(run: Run, level: str, colors: dict[str, str]) -> str:
     """Render one card per backend, listing the workloads it wins."""
     cards = []
-    for name, verdicts in recommendations(run.contests(level)).items():
-        heading = "Use any: about equal" if name == ANY_BACKEND else f"Use {name}"
+    for name, verdicts in recommendations(run.comparisons(level)).items():
+        heading = "No clear winner" if name == ANY_BACKEND else f"Use {name}"
         items = "".join(
-            f"<li><span>{_keyword_first(v.contest.title)}</span>{v.lead}</li>"
-            for v in sorted(verdicts, key=lambda v: v.contest.title)
+            f"<li><span>{_bold_prefix(v.comparison.title)}</span>{v.lead}</li>"
+            for v in sorted(verdicts, key=lambda v: v.comparison.title)
         )
         cards.append(
             f"<section><h3 class=win style='background:{colors.get(name, '#777')}'>"
@@ -72,21 +84,21 @@ def _overview(run: Run, level: str, colors: dict[str, str]) -> str:
     note = f" Note that {escape(warning)}." if warning else ""
     return (
         f"<div class=cards>{''.join(cards)}</div><p class=dim>Longer bars are better; "
-        f"gray bars are for comparison only: raw- is an engine without revstore. "
+        f"gray bars are for comparison only; raw-* engines run without revstore. "
         "YCSB is the Yahoo! Cloud Serving Benchmark. "
-        f"Click a line for all metrics.{note}</p>"
+        f"Click a row to see all metrics.{note}</p>"
     )
 
 
-def _keyword_first(title: str) -> str:
+def _bold_prefix(title: str) -> str:
     keyword, colon, rest = escape(title).partition(":")
     return f"<b>{keyword}</b>{colon}{rest}"
 
 
-def _contest_details(
-    contest: Contest, results: Sequence[Result], colors: dict[str, str]
+def _comparison_details(
+    comparison: Comparison, results: Sequence[Result], colors: dict[str, str]
 ) -> str:
-    metric = contest.decided_by
+    metric = comparison.decided_by
     properties = get_metric(metric)
     measured = [result for result in results if result.median(metric)]
     medians = {result.subject: result.median(metric) or 0.0 for result in measured}
@@ -96,19 +108,23 @@ def _contest_details(
         width = 100 * (value / best if properties.higher_is_better else best / value)
         bars.append(
             f"<div class=bar>{escape(name)}<span><i style='width:{width:.0f}%;"
-            f"background:{colors[name]}'></i></span><b>{show(metric, value)}</b></div>"
+            f"background:{colors[name]}'></i></span>"
+            f"<b>{format_metric(metric, value)}</b></div>"
         )
     problems = "".join(
         f"<p class=dim>{escape(result.subject)}: {escape(result.problem)}</p>"
         for result in results
         if result.problem
     )
-    workload = f"<pre>{escape(contest.workload)}</pre>" if contest.workload else ""
+    workload = (
+        f"<pre>{escape(comparison.workload)}</pre>" if comparison.workload else ""
+    )
     return (
-        f"<details class=contest><summary><span class=title>{escape(contest.title)}"
+        "<details class=comparison><summary>"
+        f"<span class=title>{escape(comparison.title)}"
         f"</span>{_badge(results, colors)}<div class=bars>"
         f"<small>{properties.title}:</small>{''.join(bars)}</div></summary>"
-        f"{_table(details(contest, measured))}{problems}{workload}</details>"
+        f"{_table(details(comparison, measured))}{problems}{workload}</details>"
     )
 
 

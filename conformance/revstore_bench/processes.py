@@ -1,7 +1,7 @@
 """Runs measurements in child processes that take turns.
 
 A shared machine's speed changes from second to second; interleaving the processes every
-few milliseconds makes that affect them all equally. A process is suspended between
+few milliseconds spreads that noise evenly among them. A process is suspended between
 turns, so its background threads run only while it is being timed.
 """
 

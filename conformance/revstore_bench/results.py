@@ -42,7 +42,7 @@ def get_metric(name: str) -> Metric:
     return msgspec.structs.replace(metric, title=metric.title + during + event)
 
 
-class Contest(msgspec.Struct, frozen=True):
+class Comparison(msgspec.Struct, frozen=True):
     """Describes a benchmark that is run on several subjects."""
 
     name: str
@@ -55,19 +55,19 @@ class Contest(msgspec.Struct, frozen=True):
 
 
 class Result(msgspec.Struct):
-    """One subject's measurements in one contest."""
+    """One subject's measurements in one comparison."""
 
-    contest: Contest
+    comparison: Comparison = msgspec.field(name="contest")  # The name in saved files.
     subject: str
     durability: str = ""
     samples: list[dict[str, float]] = []
-    """One sample per round; all subjects have the same rounds."""
+    """One sample per round; all subjects run in the same rounds."""
     problem: str = ""
     """The error that cut the measurements short, if any."""
 
     @property
     def key(self) -> tuple[str, str, str]:
-        return self.contest.level, self.contest.name, self.subject
+        return self.comparison.level, self.comparison.name, self.subject
 
     def values(self, metric: str) -> list[float]:
         return [sample[metric] for sample in self.samples if metric in sample]
@@ -77,7 +77,7 @@ class Result(msgspec.Struct):
         return median(values) if values else None
 
 
-Contests = Sequence[tuple[Contest, Sequence[Result]]]
+Comparisons = Sequence[tuple[Comparison, Sequence[Result]]]
 
 
 class Run(msgspec.Struct):
@@ -86,13 +86,13 @@ class Run(msgspec.Struct):
     machine: dict[str, str]
     results: list[Result] = []
 
-    def contests(self, level: str | None = None) -> Contests:
-        """Group the results by contest, optionally for one level only."""
+    def comparisons(self, level: str | None = None) -> Comparisons:
+        """Group the results by comparison, optionally for one level only."""
         groups: dict[tuple[str, str], list[Result]] = {}
         for result in self.results:
-            if level in (None, result.contest.level):
+            if level in (None, result.comparison.level):
                 groups.setdefault(result.key[:2], []).append(result)
-        return [(results[0].contest, results) for results in groups.values()]
+        return [(results[0].comparison, results) for results in groups.values()]
 
 
 def save(run: Run, path: Path) -> None:
@@ -100,8 +100,8 @@ def save(run: Run, path: Path) -> None:
     arrow, parquet = _arrow()
     rows = [
         {
-            "contest": result.contest.name,
-            "level": result.contest.level,
+            "contest": result.comparison.name,
+            "level": result.comparison.level,
             "subject": result.subject,
             "durability": result.durability,
             "round": number,
@@ -126,14 +126,14 @@ def save(run: Run, path: Path) -> None:
 def load(paths: Iterable[Path]) -> Run:
     """Load one or more files as a single run.
 
-    If files share a contest, the last one wins: subjects are only comparable when they
-    were measured together.
+    If files share a comparison, the last one wins: subjects are only comparable when
+    they were measured together.
     """
     runs = [_load(path) for path in paths]
     results: list[Result] = []
     for run in runs:
-        contests = {result.key[:2] for result in run.results}
-        results = [r for r in results if r.key[:2] not in contests] + run.results
+        comparisons = {result.key[:2] for result in run.results}
+        results = [r for r in results if r.key[:2] not in comparisons] + run.results
     return Run(runs[0].machine, results)
 
 
@@ -161,7 +161,7 @@ def _arrow() -> tuple[Any, Any]:
     return pyarrow, pyarrow.parquet
 
 
-def show(metric: str, value: float | None) -> str:
+def format_metric(metric: str, value: float | None) -> str:
     """Format a value with three significant digits and its unit."""
     if value is None:
         return "-"

@@ -1,4 +1,4 @@
-"""Runs a series of contests within a time budget."""
+"""Runs a series of comparisons within a time budget."""
 
 from __future__ import annotations
 
@@ -12,24 +12,24 @@ from pathlib import Path
 import click
 
 from revstore_bench import host
-from revstore_bench.contests import Benchmark, run_contest
-from revstore_bench.results import Contest, Result, Run, show
+from revstore_bench.comparisons import Benchmark, run_comparison
+from revstore_bench.results import Comparison, Result, Run, format_metric
 from revstore_bench.subjects import Subject
 from revstore_bench.verdict import find_winner
 
 Entry = tuple[Benchmark, Sequence[Subject]]
 Suite = Callable[[tuple[str, ...], bool], list[Entry]]
 """Builds a list of benchmarks, given extra server flags and the ``--small`` option."""
-OnResult = Callable[[Contest, Sequence[Result]], None]
+OnResult = Callable[[Comparison, Sequence[Result]], None]
 
 
 def run_all(
     entries: Sequence[Entry],
     minutes: float,
     directory: Path | None = None,
-    on_result: OnResult = lambda contest, results: None,
+    on_result: OnResult = lambda comparison, results: None,
 ) -> Run:
-    """Run all contests; Ctrl-C stops the run but keeps the results so far.
+    """Run all comparisons; Ctrl-C stops the run but keeps the results so far.
 
     Temporary data is stored in ``directory`` and removed at the end.
     """
@@ -40,25 +40,29 @@ def run_all(
         run = Run(host.describe(Path(path)))
         try:
             for done, (bench, subjects) in enumerate(entries):
-                first, root = len(run.results), Path(path, bench.contest.name)
+                first, root = len(run.results), Path(path, bench.comparison.name)
                 seconds = (end - time.monotonic()) / (len(entries) - done)
                 try:
-                    run_contest(bench, subjects, root, seconds, run)
+                    run_comparison(bench, subjects, root, seconds, run)
                 finally:
-                    on_result(bench.contest, run.results[first:])
+                    on_result(bench.comparison, run.results[first:])
                 shutil.rmtree(root, ignore_errors=True)
         except KeyboardInterrupt:
             click.echo("\ninterrupted; showing partial results", err=True)
     return run
 
 
-def show_contest(contest: Contest, results: Sequence[Result]) -> None:
-    metric = contest.decided_by
+def print_comparison(comparison: Comparison, results: Sequence[Result]) -> None:
+    metric = comparison.decided_by
     cells = []
     for result in results:
-        value = show(metric, result.median(metric)) if result.values(metric) else ""
+        value = (
+            format_metric(metric, result.median(metric))
+            if result.values(metric)
+            else ""
+        )
         cells.append(f"{result.subject} {value or result.problem or 'no result'}")
-    click.echo(f"{contest.title}\n    {'   '.join(cells)}")
+    click.echo(f"{comparison.title}\n    {'   '.join(cells)}")
     verdict = find_winner(results)
     if verdict and len(results) > 1:
         click.echo(f"    {verdict.text}")

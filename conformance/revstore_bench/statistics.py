@@ -15,7 +15,7 @@ from statistics import median
 import msgspec
 
 FALSE_POSITIVE_RATE = 0.02
-"""Probability of reporting a difference between two equal subjects."""
+"""Probability of reporting a difference between two identical subjects."""
 RELATIVE_DIFFERENCE_MIN = 0.02
 """Smaller differences are ignored."""
 NORMAL_QUANTILE = 2.33

@@ -9,12 +9,12 @@ import msgspec
 
 from revstore_bench.results import (
     METRICS,
-    Contest,
-    Contests,
+    Comparison,
+    Comparisons,
     Result,
     Run,
+    format_metric,
     get_metric,
-    show,
     subject_names,
 )
 from revstore_bench.statistics import Ratio, paired_ratio, unpaired_ratio
@@ -38,20 +38,22 @@ def markdown(rows: Sequence[Row]) -> str:
     return "".join(f"| {' | '.join(row)} |\n" for row in rows)
 
 
-def winner_table(contests: Contests) -> list[Row]:
-    """Return one row per contest: the deciding metric and the verdict."""
-    names = subject_names([result for _, results in contests for result in results])
+def winner_table(comparisons: Comparisons) -> list[Row]:
+    """Return one row per comparison: the deciding metric and the verdict."""
+    names = subject_names([result for _, results in comparisons for result in results])
     rows: list[Row] = [["workload", *names, "verdict"]]
-    for contest, results in contests:
-        cells = _medians(results, contest.decided_by, names)
+    for comparison, results in comparisons:
+        cells = _medians(results, comparison.decided_by, names)
         verdict = find_winner(results)
-        rows.append([contest.title, *cells, verdict.text if verdict else "no results"])
+        rows.append(
+            [comparison.title, *cells, verdict.text if verdict else "no results"]
+        )
     return rows
 
 
 def _medians(results: Sequence[Result], metric: str, names: list[str]) -> list[str]:
     medians = {result.subject: result.median(metric) for result in results}
-    return [show(metric, medians.get(name)) for name in names]
+    return [format_metric(metric, medians.get(name)) for name in names]
 
 
 def metric_names(results: Sequence[Result]) -> list[str]:
@@ -61,15 +63,15 @@ def metric_names(results: Sequence[Result]) -> list[str]:
     return sorted(names, key=lambda name: (order.index(name.split()[0]), name))
 
 
-def details(contest: Contest, results: Sequence[Result]) -> list[Row]:
-    rows: list[Row] = [[contest.title, *[result.subject for result in results]]]
+def details(comparison: Comparison, results: Sequence[Result]) -> list[Row]:
+    rows: list[Row] = [[comparison.title, *[result.subject for result in results]]]
     for metric in metric_names(results):
-        medians = [show(metric, result.median(metric)) for result in results]
+        medians = [format_metric(metric, result.median(metric)) for result in results]
         rows.append([get_metric(metric).title, *medians])
     return rows
 
 
-def changed_rows(old: Run, new: Run) -> list[Row]:
+def changes_table(old: Run, new: Run) -> list[Row]:
     """Return a table of the metrics that changed significantly between two runs."""
     baseline = {result.key: result for result in old.results}
     table: list[Row] = [["workload", "backend", "metric", "before", "now", "change"]]
@@ -82,9 +84,14 @@ def changed_rows(old: Run, new: Run) -> list[Row]:
                 continue
             better = (ratio.value > 1) is get_metric(metric).higher_is_better
             change = f"{ratio.value:.2f} x, {'better' if better else 'worse'}"
-            values = [show(metric, item.median(metric)) for item in (previous, result)]
+            values = [
+                format_metric(metric, item.median(metric))
+                for item in (previous, result)
+            ]
             title = get_metric(metric).title
-            table.append([result.contest.title, result.subject, title, *values, change])
+            table.append(
+                [result.comparison.title, result.subject, title, *values, change]
+            )
     if not table[1:]:
         table.append(["no significant change", "", "", "", "", ""])
     return table
@@ -94,7 +101,7 @@ def calibration_report(run: Run) -> str:
     """Compare two identical subjects and a deliberately slower third."""
     rows: list[Row] = [["workload", "rounds", "second / first", "slower / first"]]
     false_positives: list[bool] = []
-    for contest, (first, second, slower) in run.contests():
+    for comparison, (first, second, slower) in run.comparisons():
         for metric in metric_names([first]):
             ratio = subject_ratio([second, first], metric)
             if ratio and ratio.high < inf:
@@ -103,7 +110,7 @@ def calibration_report(run: Run) -> str:
         cells = [
             f"{r.value:.2f}{' significant' * r.differs}" if r else "-" for r in ratios
         ]
-        rows.append([contest.name, str(len(first.samples)), *cells])
+        rows.append([comparison.name, str(len(first.samples)), *cells])
     return (
         f"Throughput:\n{plain(rows)}\nThe two identical stores differ in "
         f"{sum(false_positives)} of {len(false_positives)} metrics; up to 5% is normal."
@@ -113,7 +120,7 @@ def calibration_report(run: Run) -> str:
 class Target(msgspec.Struct, frozen=True):
     """A bound on one subject's metric, or on the ratio between two subjects."""
 
-    contest: str
+    comparison: str
     metric: str = "rate"
     at_least: float = 0.0
     at_most: float = float("inf")
@@ -123,7 +130,7 @@ class Target(msgspec.Struct, frozen=True):
     def text(self) -> str:
         sign, bound = (">=", self.at_least) if self.at_least else ("<=", self.at_most)
         if self.subject:
-            return f"{self.subject} {sign} {show(self.metric, bound)}"
+            return f"{self.subject} {sign} {format_metric(self.metric, bound)}"
         return f"{sign} {bound:g} x"
 
     def status(self, results: Sequence[Result]) -> str:
@@ -135,15 +142,15 @@ class Target(msgspec.Struct, frozen=True):
         return "yes" if self.at_least <= value <= self.at_most else "NO"
 
 
-def target_table(contests: Contests, targets: Sequence[Target]) -> list[Row]:
+def target_table(comparisons: Comparisons, targets: Sequence[Target]) -> list[Row]:
     """Return one row per metric, with the ratio of the first two subjects."""
-    names = subject_names([result for _, results in contests for result in results])
-    rows: list[Row] = [["load", *names, "ratio", "target", "met"]]
-    for contest, results in contests:
+    names = subject_names([result for _, results in comparisons for result in results])
+    rows: list[Row] = [["workload", *names, "ratio", "target", "met"]]
+    for comparison, results in comparisons:
         for metric in metric_names(results):
-            key, title = (contest.name, metric), contest.title
-            matching = [t for t in targets if (t.contest, t.metric) == key]
-            if metric != contest.decided_by:
+            key, title = (comparison.name, metric), comparison.title
+            matching = [t for t in targets if (t.comparison, t.metric) == key]
+            if metric != comparison.decided_by:
                 if not matching and not metric.startswith(KEY_METRICS):
                     continue
                 title += f": {get_metric(metric).title}"

@@ -6,9 +6,9 @@ import time
 from typing import Any
 
 from revstore.proto import rpc_pb2
-from revstore_bench.contests import Benchmark, WorkloadBenchmark
+from revstore_bench.comparisons import Benchmark, WorkloadBenchmark
 from revstore_bench.measure import Sample
-from revstore_bench.results import Contest
+from revstore_bench.results import Comparison
 from revstore_bench.runner import Entry
 from revstore_bench.servers import free_port, wait_for
 from revstore_bench.subjects import CLUSTER, EMBEDDED, SERVER, Subject
@@ -23,9 +23,9 @@ LMDB, ROCKSDB = Subject("lmdb", "lmdb"), Subject("rocksdb", "rocksdb")
 FILE = Subject("raw-file", "raw-file")
 
 
-def _both_backends(contest: str, metric: str, **bound: float) -> list[Target]:
+def _both_backends(comparison: str, metric: str, **bound: float) -> list[Target]:
     names = (LMDB.name, ROCKSDB.name)
-    return [Target(contest, metric, subject=name, **bound) for name in names]
+    return [Target(comparison, metric, subject=name, **bound) for name in names]
 
 
 TARGETS = (
@@ -49,7 +49,7 @@ def suite(flags: tuple[str, ...], small: bool) -> list[Entry]:
     entries: list[Entry] = []
     servers = [Subject("lmdb", "lmdb", extra_flags=flags)]
 
-    def load(name: str, title: str, **fields: Any) -> None:
+    def add_workload(name: str, title: str, **fields: Any) -> None:
         level = fields.pop("level", EMBEDDED)
         subjects = fields.pop("subjects", [LMDB, ROCKSDB])
         fields = {"keys": 100_000, "value_bytes": 100, **fields}
@@ -57,21 +57,29 @@ def suite(flags: tuple[str, ...], small: bool) -> list[Entry]:
         entries.append((WorkloadBenchmark(workload, level), subjects))
 
     puts = {"mix": {"insert": 1.0}, "batch": 100, "keys": 1000}
-    load("txn-puts", "puts in transactions of 100, in order", key_order="time", **puts)
-    load("txn-puts-random", "puts in transactions of 100, random keys", **puts)
+    add_workload(
+        "txn-puts", "puts in transactions of 100, in order", key_order="time", **puts
+    )
+    add_workload("txn-puts-random", "puts in transactions of 100, random keys", **puts)
     title, subjects = "one durable put at a time", [LMDB, FILE, ROCKSDB]
-    load("one-put", title, mix={"put": 1.0}, subjects=subjects, decided_by="p50_us")
-    load("get", "gets", mix={"get": 1.0})
-    load("range", "ranges of 10,000 keys", mix={"range": 1.0}, rows=10_000)
+    add_workload(
+        "one-put", title, mix={"put": 1.0}, subjects=subjects, decided_by="p50_us"
+    )
+    add_workload("get", "gets", mix={"get": 1.0})
+    add_workload("range", "ranges of 10,000 keys", mix={"range": 1.0}, rows=10_000)
     keys = 100_000 if small else 1_000_000
-    load("million", f"{keys:,} keys", mix={"get": 1.0}, keys=keys)
+    add_workload("million", f"{keys:,} keys", mix={"get": 1.0}, keys=keys)
     sizes = {"keys": keys // 10 if small else 2 * keys, "value_bytes": 1000}
-    load("large", "a 2 GB store", mix={"range": 50.0, "put": 50.0}, **sizes)
+    add_workload("large", "a 2 GB store", mix={"range": 50.0, "put": 50.0}, **sizes)
     cluster = {"level": CLUSTER, "subjects": servers, "clients": 1000}
-    load("cluster-puts", "three members: 1000 puts", mix={"put": 1.0}, **cluster)
-    load("cluster-gets", "three members: 1000 gets", mix={"get": 1.0}, **cluster)
+    add_workload(
+        "cluster-puts", "three members: 1000 puts", mix={"put": 1.0}, **cluster
+    )
+    add_workload(
+        "cluster-gets", "three members: 1000 gets", mix={"get": 1.0}, **cluster
+    )
     title = "failover: time from killing the leader to the first successful put"
-    failover = FailoverBenchmark(Contest("fail-over", title, CLUSTER, "seconds"))
+    failover = FailoverBenchmark(Comparison("fail-over", title, CLUSTER, "seconds"))
     catch_up = CatchUpBenchmark(50_000 if small else 400_000)
     return [*entries, (failover, servers), (catch_up, servers)]
 
@@ -100,7 +108,7 @@ class CatchUpBenchmark(Benchmark):
 
     def __init__(self, keys: int) -> None:
         title = f"a new member installs a snapshot of {keys:,} keys"
-        super().__init__(Contest("catch-up", title, SERVER))
+        super().__init__(Comparison("catch-up", title, SERVER))
         self.workload = Workload(mix={"get": 1}, keys=keys, value_bytes=64, clients=50)
 
     def sample(self, subject: Subject) -> Sample:

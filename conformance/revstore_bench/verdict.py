@@ -1,4 +1,4 @@
-"""Decides who won a contest, by how much, and whether the lead is significant."""
+"""Determines a comparison's winner, its lead, and whether that is significant."""
 
 from __future__ import annotations
 
@@ -8,13 +8,20 @@ from math import inf
 
 import msgspec
 
-from revstore_bench.results import METRICS, Contest, Contests, Result, Run, show
+from revstore_bench.results import (
+    METRICS,
+    Comparison,
+    Comparisons,
+    Result,
+    Run,
+    format_metric,
+)
 from revstore_bench.statistics import Ratio, paired_ratio
 from revstore_bench.subjects import DURABLE
 
 IN_MEMORY = "memory"
 ANY_BACKEND = "any"
-TIED = "No significant difference at the top"
+TIED = "Tied for first place"
 UNDECIDED = "Too few rounds to tell (increase --minutes)"
 BETTER = {
     "rate": "faster",
@@ -30,9 +37,9 @@ def is_reference(subject: str) -> bool:
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """The outcome of a contest within one durability class."""
+    """The outcome of a comparison within one durability class."""
 
-    contest: Contest
+    comparison: Comparison
     winners: list[str]
     """More than one if their differences are not significant."""
     ratio: Ratio | None
@@ -47,10 +54,10 @@ class Verdict(msgspec.Struct, frozen=True):
 
 def _rank(results: Sequence[Result]) -> list[Result]:
     """Sort the measured subjects in the safest durability class, best first."""
-    measured = [r for r in results if r.values(r.contest.decided_by)]
+    measured = [r for r in results if r.values(r.comparison.decided_by)]
 
     def score(result: Result) -> float:
-        value = result.median(metric := result.contest.decided_by) or 0.0
+        value = result.median(metric := result.comparison.decided_by) or 0.0
         return -value if METRICS[metric].higher_is_better else value
 
     return sorted(
@@ -63,17 +70,17 @@ def best_result(results: Sequence[Result]) -> Result | None:
 
 
 def find_winner(results: Sequence[Result]) -> Verdict | None:
-    """Return the verdict on one contest's results, or None if there are no samples."""
+    """Return a comparison's verdict, or None if there are no samples."""
     if not (measured := _rank(results)):
         return None
-    best, metric = measured[0], measured[0].contest.decided_by
+    best, metric = measured[0], measured[0].comparison.decided_by
     ratios = {r.subject: lead_over(best, r) for r in measured[1:]}
     losers = {name: ratio for name, ratio in ratios.items() if ratio and ratio.differs}
     winners = [result.subject for result in measured if result.subject not in losers]
     lead = next(iter(losers.values()), None)
     has_enough_rounds = all(ratio.high < inf for ratio in ratios.values() if ratio)
     if len(measured) == 1:
-        text = f"{best.subject}: {show(metric, best.median(metric))}"
+        text = f"{best.subject}: {format_metric(metric, best.median(metric))}"
     elif not has_enough_rounds:
         text = "too few rounds to tell them apart; increase --minutes"
     elif lead is None:
@@ -85,20 +92,20 @@ def find_winner(results: Sequence[Result]) -> Verdict | None:
             f"{best.subject} is {lead.value:.2f} times {BETTER.get(metric, 'better')}"
         )
         text += f" (98% confidence: {lead.low:.2f} to {lead.high:.2f})"
-    return Verdict(best.contest, winners, lead, text, has_enough_rounds)
+    return Verdict(best.comparison, winners, lead, text, has_enough_rounds)
 
 
 def candidates(results: Sequence[Result]) -> list[Result]:
-    """Return the backends worth recommending, without ``memory`` if two remain."""
+    """Return the candidate backends, excluding ``memory`` if there are two others."""
     backends = [result for result in results if not is_reference(result.subject)]
     on_disk = [result for result in backends if result.subject != IN_MEMORY]
     return on_disk if len(on_disk) > 1 else backends
 
 
-def recommendations(contests: Contests) -> dict[str, list[Verdict]]:
+def recommendations(comparisons: Comparisons) -> dict[str, list[Verdict]]:
     """Group workloads by winner, largest lead first; ties go to ``ANY_BACKEND``."""
     groups: dict[str, list[Verdict]] = {}
-    for _, results in contests:
+    for _, results in comparisons:
         verdict = find_winner(candidates(results))
         if verdict and verdict.has_enough_rounds:
             name = (
@@ -107,7 +114,7 @@ def recommendations(contests: Contests) -> dict[str, list[Verdict]]:
             groups.setdefault(name, []).append(verdict)
     for verdicts in groups.values():
         verdicts.sort(key=lambda v: -v.ratio.value if v.ratio else 0)
-    # List the occasional winners before the usual one.
+    # List the backends with the fewest wins first.
     return dict(sorted(groups.items(), key=lambda g: (g[0] == ANY_BACKEND, len(g[1]))))
 
 
@@ -115,22 +122,22 @@ def summary(run: Run) -> list[str]:
     """Summarize a run in one sentence per winner, ignoring reference subjects."""
     wins: dict[str, list[str]] = defaultdict(list)
     ties: dict[str, list[str]] = defaultdict(list)
-    for contest, results in run.contests():
+    for comparison, results in run.comparisons():
         choices = [result for result in results if not is_reference(result.subject)]
         for durability in dict.fromkeys(result.durability for result in choices):
             verdict = find_winner([r for r in choices if r.durability == durability])
             if verdict and len(verdict.winners) > 1:
                 label = TIED if verdict.has_enough_rounds else UNDECIDED
-                ties[label].append(contest.name)
+                ties[label].append(comparison.name)
             elif verdict and verdict.ratio:
-                wins[verdict.winners[0]].append(f"{contest.name} ({verdict.lead})")
+                wins[verdict.winners[0]].append(f"{comparison.name} ({verdict.lead})")
     lines = [f"{name} wins {', '.join(leads)}." for name, leads in wins.items()]
     return lines + [f"{label}: {', '.join(names)}." for label, names in ties.items()]
 
 
 def lead_over(best: Result, other: Result) -> Ratio | None:
     """Return how many times better ``best`` is, over the rounds both completed."""
-    metric = best.contest.decided_by
+    metric = best.comparison.decided_by
     ours, theirs = ([s.get(metric, 0) for s in r.samples] for r in (best, other))
     if METRICS[metric].higher_is_better:
         return paired_ratio(ours, theirs)

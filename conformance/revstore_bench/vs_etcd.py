@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any
 
 from revstore.proto import rpc_pb2
+from revstore_bench.comparisons import Benchmark, WorkloadBenchmark
 from revstore_bench.connection import Connection
-from revstore_bench.contests import Benchmark, WorkloadBenchmark
 from revstore_bench.interference import InterferenceBenchmark
 from revstore_bench.measure import Sample, Usage
 from revstore_bench.processes import MeasurementError, anonymous_mb
@@ -27,7 +27,7 @@ from revstore_bench.remote import (
     get_revision,
     grant_leases,
 )
-from revstore_bench.results import Contest
+from revstore_bench.results import Comparison
 from revstore_bench.runner import Entry
 from revstore_bench.servers import Cluster, disk_mb
 from revstore_bench.subjects import CLUSTER, ETCD, SERVER, Subject
@@ -88,22 +88,26 @@ def suite(flags: tuple[str, ...], small: bool) -> list[Entry]:
             H2loadBenchmark("h2load-gets", "1000 linearizable gets, one key", RANGE)
         )
 
-    def load(name: str, title: str, level: str, clients: int, **fields: Any) -> None:
+    def add_workload(
+        name: str, title: str, level: str, clients: int, **fields: Any
+    ) -> None:
         options = {key: fields.pop(key, False) for key in ("tls", "follower")}
         workload = Workload(name=name, title=title, clients=clients, **fields)
         benchmarks.append(WorkloadBenchmark(workload, level, **options))
 
     get, put = {"get": 1.0}, {"put": 1.0}
-    load("three-puts", "three members: 1000 puts", CLUSTER, 1000, mix=put)
-    load("three-gets", "three members: 1000 gets, leader", CLUSTER, 1000, mix=get)
+    add_workload("three-puts", "three members: 1000 puts", CLUSTER, 1000, mix=put)
+    add_workload(
+        "three-gets", "three members: 1000 gets, leader", CLUSTER, 1000, mix=get
+    )
     title = "three members: 1000 gets, follower"
-    load("three-gets-follower", title, CLUSTER, 1000, mix=get, follower=True)
+    add_workload("three-gets-follower", title, CLUSTER, 1000, mix=get, follower=True)
     sizes = {"rows": 10_000, "keys": 10_000, "value_bytes": 1024}
     for clients in (1, 8):
         title = f"ranges of 10,000 keys of 1 KB, {clients} at a time"
         name = f"ranges-{clients}"
-        load(name, title, SERVER, clients, mix={"range": 1.0}, **sizes)
-    load("tls", "1000 puts over TLS", SERVER, 1000, mix=put, tls=True)
+        add_workload(name, title, SERVER, clients, mix={"range": 1.0}, **sizes)
+    add_workload("tls", "1000 puts over TLS", SERVER, 1000, mix=put, tls=True)
     benchmarks.append(InterferenceBenchmark(10_000 if small else 100_000))
     benchmarks.append(SizeBenchmark(50_000 if small else 1_000_000))
     benchmarks.append(IdleBenchmark(1000 if small else 10_000))
@@ -118,7 +122,7 @@ class ToolBenchmark(Benchmark):
     program, label = "benchmark", "etcd's benchmark"
 
     def __init__(self, name: str, title: str, load: str, metric: str = "rate") -> None:
-        super().__init__(Contest(name, f"{self.label}: {title}", SERVER, metric))
+        super().__init__(Comparison(name, f"{self.label}: {title}", SERVER, metric))
         self._load, self._is_watch = load, load.startswith("watch")
         self._total, self._rates = INITIAL_CALLS, [0.0]
 
@@ -159,7 +163,7 @@ class ToolBenchmark(Benchmark):
         return f"--endpoints {endpoint} {self._load} {total} {self._total}".split()
 
     def _parse(self, output: str) -> Sample:
-        # Use the last summary: for watches, that is the one about events.
+        # Use the last summary: for watches, it reports event latency.
         rate, p50, p99 = (
             float(re.findall(rf"{label}\s+([\d.]+)", output)[-1])
             for label in ("Requests/sec:", " 50% in", " 99% in")
@@ -205,7 +209,7 @@ class SizeBenchmark(Benchmark):
 
     def __init__(self, keys: int) -> None:
         title = f"{keys:,} keys of 100 bytes, after a restart"
-        super().__init__(Contest("size", title, SERVER, "disk_mb"))
+        super().__init__(Comparison("size", title, SERVER, "disk_mb"))
         self.workload = Workload(
             mix={"get": 1}, keys=keys, value_bytes=100, clients=100
         )
@@ -222,11 +226,11 @@ class SizeBenchmark(Benchmark):
 
 
 class IdleBenchmark(Benchmark):
-    """The cost of idle clients, which hold quiet watches and keep leases alive."""
+    """The cost of idle clients, which hold watches open and keep leases alive."""
 
     def __init__(self, count: int) -> None:
         title = f"{count:,} idle watch streams, {count:,} leases kept alive"
-        super().__init__(Contest("idle", title, SERVER, "memory_mb"))
+        super().__init__(Comparison("idle", title, SERVER, "memory_mb"))
         self._count = count
 
     def set_up(self, subject: Subject, directory: Path) -> None:

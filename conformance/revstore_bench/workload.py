@@ -44,7 +44,7 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     """Number of watchers, each watching all keys."""
     leases: int = 0
     held_range: bool = False
-    """Keep a range over all keys open during the load."""
+    """Keep a scan over all keys open while the workload runs."""
     cold: bool = False
     """Start with an empty page cache."""
     crash: bool = False

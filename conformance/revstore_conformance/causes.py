@@ -1,4 +1,4 @@
-"""The usual cause of failing each clause. A check's docstring can override it."""
+"""The most common reason for violating each clause. A check can override it."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ CAUSES = {
     "B-17": "a connection or a lock that belongs to the thread that created it",
     "B-18": "a cursor, connection or thread that 'close' does not release",
     "B-19": "a lock that is not released when a call fails; use 'with lock:'",
-    "B-20": "a copy of files that are being written",
+    "B-20": "files copied while they are being written",
     "B-21": "a compaction that drops rows written in the meantime",
     "W-01": "hard state and entries written in two steps, or a deferred vote write",
     "W-02": "callbacks run from several threads, or once for each retry",
@@ -37,17 +37,17 @@ CAUSES = {
     "W-10": "metadata rewritten on every open",
     "W-11": "no lock file, or one that does not work within one process",
     "W-12": "all entries kept in a list",
-    "W-13": "append_here that skips the callback or the state",
+    "W-13": "append_here that skips the callback or the hard state",
     "W-14": "a thread that 'close' does not join",
-    "W-15": "a wait for a thread that does not exist with threaded=False",
-    "W-16": "a byte limit that returns no entry, or a type that is not stored",
+    "W-15": "waiting for a thread that does not exist with threaded=False",
+    "W-16": "a byte limit that returns no entry, or an entry type that is not stored",
     "C-01": "the vote is sent with 'messages', or is not part of the hard state",
     "C-02": "an acknowledgement in 'messages' instead of 'messages_after_persist'",
     "C-03": "one batch at a time: 'ready' waits for 'persisted'",
     "C-04": "the member's own disk counted before 'persisted', or entries from older "
-    "terms committed by counting",
+    "terms committed by counting replicas",
     "C-05": "a read confirmed without a round of heartbeats, or before the leader has "
-    "committed in its term",
+    "committed an entry in its term",
     "C-06": "the index of the last entry returned instead of the first",
     "C-07": "state changed before the proposal is rejected",
     "C-08": "dependence on set ordering or on a global random source",
@@ -78,7 +78,7 @@ CAUSES = {
     "P-03": "an unbounded queue, or one shared by all lanes",
     "P-04": "drops that are not reported",
     "P-05": "one connection for all lanes",
-    "P-06": "no back-off, or one that continues after the peer has connected",
+    "P-06": "no backoff, or backoff that is not reset when the peer connects",
     "P-07": "IDs checked on one side only",
     "P-08": "the reason is lost when the connection closes",
     "P-09": "chunks written without waiting for the reader",
@@ -88,5 +88,5 @@ CAUSES = {
     "P-13": "a parse error that stops the listener",
     "P-14": "a callback exception that kills the reader task",
     "P-15": "requests that require the peer handshake",
-    "P-16": "counters that a reconnect resets",
+    "P-16": "counters that are reset on reconnect",
 }

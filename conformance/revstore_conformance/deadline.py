@@ -24,7 +24,7 @@ T = TypeVar("T")
 TIMED_OUT = "within the time limit of"
 """Appears in every ``CallTimeoutError`` message."""
 BUSY_FACTOR = 3
-"""Timeouts stretch by this factor while a call uses the CPU or waits for the disk."""
+"""Timeout multiplier for a call that is using the CPU or waiting for the disk."""
 _SAMPLES = 20
 
 
@@ -94,7 +94,7 @@ def _stack(thread: threading.Thread) -> list[FrameType]:
 def _position(thread: threading.Thread) -> object:
     """Identify the call that the check is currently making.
 
-    Movement inside that call is ignored, since retrying forever is a hang too.
+    Activity inside that call is ignored, since retrying forever is a hang too.
     """
     stack = _stack(thread)
     callees = [id(frame) for frame in takewhile(lambda f: not in_suite(f), stack)]

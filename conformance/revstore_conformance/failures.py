@@ -36,7 +36,10 @@ def child_error(output: str) -> ClauseError:
 
 
 def expect_error(kind: type[Exception], call: Callable[[], object], what: str) -> str:
-    """Return the message ``call`` raises. Spares child processes importing pytest."""
+    """Assert that ``call`` raises ``kind``, and return the error message.
+
+    Child processes use this instead of ``pytest.raises`` to avoid importing pytest.
+    """
     __tracebackhide__ = True
     try:
         call()

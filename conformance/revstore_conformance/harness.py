@@ -92,7 +92,7 @@ def find(display_name: str, **settings: Any) -> Subject:
 
 
 class PluginUnderTest(Closing):
-    """Base class of the harnesses, one per plugin kind."""
+    """Base class for the harnesses; there is one for each plugin kind."""
 
     hang_clause: ClassVar[str]
     """The clause that a hanging call violates."""

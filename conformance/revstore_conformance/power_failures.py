@@ -15,9 +15,9 @@ from typing import TypeVar
 from revstore_conformance.checks import STEPS_TITLE
 from revstore_conformance.harness import ChildTask, PluginUnderTest
 from revstore_conformance.simulated_disk import (
+    CRASH_OUTCOMES,
     EVERYTHING,
-    ONLY_NAMES,
-    SURVIVALS,
+    METADATA_ONLY,
     write_contents,
 )
 from revstore_conformance.system_calls import (
@@ -57,7 +57,7 @@ class PowerFailures:
         self._cut({cuts[-1], *self._sample(cuts, CUTS_MAX)}, keep=None)
 
     def cut_after_failed_syncs(self) -> None:
-        """Fail a sync first. As on Linux, its data is lost but later syncs work."""
+        """Inject a sync error first. As on Linux, the data is lost but retries work."""
         syncs = syncs_after_output(self._calls)
         assert syncs, "the plugin never synced anything"
         for name, number in self._sample(syncs, FAILED_SYNCS_MAX):
@@ -67,22 +67,22 @@ class PowerFailures:
             self._cut({*cuts[:CUTS_AFTER_FAILED_SYNC], len(self._calls) - 1}, keep=0.0)
 
     def cut_after_restart(self, restart: ChildTask) -> None:
-        """Kill the child in each sync, and run ``restart`` on its unsynced files."""
+        """Kill the child at each sync, and run ``restart`` on its unsynced files."""
         for name, number in syncs_after_output(self._calls):
             self._record(fault=f"{name}:signal=KILL:when={number}")
             self._calls += self._trace(restart)
             self._cut({len(self._calls) - 1}, keep=0.0)
 
     def cut_everywhere(self) -> None:
-        """Try each of the ``SURVIVALS`` after every call, skipping duplicate states."""
+        """Try all ``CRASH_OUTCOMES`` after every call, skipping duplicate states."""
         seen = set[int]()
         for replay in self._replay():
-            for survival in SURVIVALS:
-                files = replay.files.after_cut(survival).contents(self._root)
+            for outcome in CRASH_OUTCOMES:
+                files = replay.files.after_cut(outcome).contents(self._root)
                 state = hash((bytes(replay.output), *sorted(files.items())))
                 if state not in seen:
                     seen.add(state)
-                    self._check(replay, files, survival.text)
+                    self._check(replay, files, outcome.text)
 
     def cut_between_files(self) -> None:
         """Whenever several files are dirty, lose one file's changes at a time.
@@ -95,7 +95,7 @@ class PowerFailures:
             if len(dirty) > 1 and dirty not in seen:
                 seen.add(dirty)
                 live = replay.files.after_cut(EVERYTHING).contents(self._root)
-                synced = replay.files.after_cut(ONLY_NAMES).contents(self._root)
+                synced = replay.files.after_cut(METADATA_ONLY).contents(self._root)
                 for name in dirty:
                     files = live | {name: synced[name]}
                     self._check(replay, files, f"everything but the end of {name}")

@@ -44,8 +44,8 @@ def file_size_limit(size_bytes: int) -> Iterator[None]:
 def is_busy(process: int | str = "self") -> bool:
     """Return True if a process or any descendant is running or waiting for the disk.
 
-    This tells a slow call on a loaded machine from a blocked one. The calling thread is
-    ignored. Always False outside Linux.
+    This distinguishes a slow call on a loaded machine from a blocked one. The calling
+    thread is ignored. Always False outside Linux.
     """
     this_thread = threading.get_native_id()
     for task in Path(f"/proc/{process}/task").glob("*"):

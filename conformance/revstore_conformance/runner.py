@@ -27,7 +27,7 @@ HEARTBEAT_TIMEOUT_S = 15.0
 """Generous, because a healthy call may hold the GIL for a while."""
 STARTUP_TIMEOUT_S = 120.0
 SLOW_MACHINE_FACTOR = 4
-"""The default time limit is stretched by this factor until a check fails."""
+"""The default time limit is multiplied by this factor until a check fails."""
 POLL_S = 0.5
 """Timeouts count polls rather than wall time, in case this process gets suspended."""
 

@@ -12,7 +12,7 @@ The disk keeps two versions of everything: the *live* one, which callers see, an
 3. As on Linux, a failed ``fdatasync`` drops the dirty sectors for good, and the next
    call succeeds.
 
-The ``before`` hook lets a test step in between any two operations::
+The ``before`` hook lets a test intervene between any two operations::
 
     files = SimulatedFiles()
     files.before = lambda operation: check(files.crashed(random))
@@ -48,7 +48,7 @@ class Operation(msgspec.Struct, frozen=True):
     size: int = 0
 
 
-class Survival(msgspec.Struct, frozen=True):
+class CrashOutcome(msgspec.Struct, frozen=True):
     """Unsynced changes that survive a power failure."""
 
     text: str
@@ -58,13 +58,13 @@ class Survival(msgspec.Struct, frozen=True):
     end: int | None = None
 
 
-EVERYTHING = Survival("everything")
-ONLY_NAMES = Survival("new names, but no unsynced data", end=0)
-SURVIVALS = (
-    Survival("no unsynced data or names", names=False, end=0),
-    ONLY_NAMES,
-    Survival("everything but the first unsynced sector of each file", first=1),
-    Survival("everything but the last unsynced sector of each file", end=-1),
+EVERYTHING = CrashOutcome("everything")
+METADATA_ONLY = CrashOutcome("new directory entries, but no unsynced data", end=0)
+CRASH_OUTCOMES = (
+    CrashOutcome("no unsynced data or directory entries", names=False, end=0),
+    METADATA_ONLY,
+    CrashOutcome("everything but the first unsynced sector of each file", first=1),
+    CrashOutcome("everything but the last unsynced sector of each file", end=-1),
     EVERYTHING,
 )
 """The outcomes that exhaustive power failure tests try."""
@@ -132,9 +132,9 @@ class _Inode:
             content.extend(bytes(missing))
         return _Inode(content)
 
-    def after_cut(self, survival: Survival) -> _Inode:
+    def after_cut(self, outcome: CrashOutcome) -> _Inode:
         content = bytearray(self.durable)
-        if kept := sorted(self.dirty)[survival.first : survival.end]:
+        if kept := sorted(self.dirty)[outcome.first : outcome.end]:
             _resize(content, len(self.live))
         for sector in kept:
             self._copy(sector, content)
@@ -166,9 +166,9 @@ class _Directory:
             {name: node.crashed(random, keep, in_order) for name, node in entries}
         )
 
-    def after_cut(self, survival: Survival) -> _Directory:
-        entries = sorted((self.live if survival.names else self.versions[0]).items())
-        return _Directory({name: node.after_cut(survival) for name, node in entries})
+    def after_cut(self, outcome: CrashOutcome) -> _Directory:
+        entries = sorted((self.live if outcome.names else self.versions[0]).items())
+        return _Directory({name: node.after_cut(outcome) for name, node in entries})
 
 
 _Node = _Inode | _Directory
@@ -214,7 +214,7 @@ class SimulatedFiles:
     def fail(
         self, kind: str, count: int = 1, code: int = errno.EIO, persistent: bool = False
     ) -> None:
-        """Make the ``count``-th next call fail, and keep failing if ``persistent``."""
+        """Fail the ``count``-th call from now, and all later ones if ``persistent``."""
         with self._mutex:
             self._faults.append(_Fault(kind, count, code, persistent))
 
@@ -244,11 +244,11 @@ class SimulatedFiles:
             after._root = self._root.crashed(random, keep, in_order)
         return after
 
-    def after_cut(self, survival: Survival) -> SimulatedFiles:
-        """Like ``crashed``, but ``survival`` determines what is kept."""
+    def after_cut(self, outcome: CrashOutcome) -> SimulatedFiles:
+        """Like ``crashed``, but ``outcome`` determines what is kept."""
         after = SimulatedFiles()
         with self._mutex:
-            after._root = self._root.after_cut(survival)
+            after._root = self._root.after_cut(outcome)
         return after
 
     def kill(self) -> None:

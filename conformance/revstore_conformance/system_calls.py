@@ -78,7 +78,7 @@ END_OF_PROCESS = Call("exit", "", 0)
 
 @cache
 def unavailable_reason() -> str:
-    """Return why calls cannot be recorded on this system; empty if they can."""
+    """Return the reason why strace cannot be used, or "" if it is available."""
     if STRACE is None:
         return "strace is not installed (Debian package strace)"
     process = subprocess.run([STRACE, "-o", "/dev/null", "true"], capture_output=True)

@@ -1,4 +1,4 @@
-"""Verdicts on checks, clauses and plugins.
+"""Verdicts for checks, clauses and plugins.
 
 A check is skipped only if the plugin declares that it lacks the capability. A check
 that cannot run for any other reason leaves the plugin INCOMPLETE.

@@ -1,8 +1,8 @@
 """The hooks through which a distribution adds plugins to revstore.
 
 A distribution declares an entry point in the ``revstore`` group, mapping the plugin's
-name to a module that implements the hooks. That module must leave importing the driver
-(lmdb, rocksdict, grpcio, ...) to the factory. This keeps listing plugins cheap, and
+name to a module that implements the hooks. That module must import its driver (lmdb,
+rocksdict, grpcio, ...) only inside the factory. This keeps listing plugins cheap, and
 lets revstore name the extra that installs a missing driver.
 
 Each hook is called once, after import, with a function that accepts a descriptor::
@@ -63,7 +63,7 @@ class _Descriptor(msgspec.Struct, frozen=True, kw_only=True):
     extra: str = ""
     """The package extra that installs the driver."""
     api_version: int = 0
-    """The contract version the plugin targets. Only built-ins may use 0, "current"."""
+    """The API version that the plugin targets. Only built-ins may use 0 (current)."""
 
 
 class BackendPlugin(_Descriptor, frozen=True, kw_only=True):

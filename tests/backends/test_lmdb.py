@@ -45,11 +45,11 @@ def store(tmp_path: Path) -> Iterator[LmdbBackend]:
 def test_file_holds_at_most_two_versions_of_a_page(store: LmdbBackend) -> None:
     """Each batch reuses the pages freed by the previous one.
 
-    Left alone, LMDB waits one more commit, and the file grows to three times the data.
+    By default, LMDB waits for one more commit, which triples the size of the file.
     """
     pairs = [(b"%05d" % number, bytes(100)) for number in range(9999)]
     for _ in range(6):
-        with store.snapshot():  # The MVCC store holds one during a flush.
+        with store.snapshot():  # The MVCC store holds a snapshot during a flush.
             write_pairs(store, "rows", pairs, Durability.ORDERED)
     stats = store.stats()
     assert stats.size_bytes < 2.2 * stats.size_in_use_bytes
@@ -104,7 +104,7 @@ def test_directory_lock_is_exclusive(store: LmdbBackend, tmp_path: Path) -> None
         open_lmdb(tmp_path)
 
 
-def test_lock_is_free_after_a_failed_open(tmp_path: Path) -> None:
+def test_lock_is_released_after_a_failed_open(tmp_path: Path) -> None:
     """A failed open releases the directory lock."""
     open_lmdb(tmp_path).close()
     (tmp_path / "data.mdb").write_bytes(b"no database" * 1000)
@@ -134,8 +134,8 @@ def test_other_lmdb_version_is_rejected(tmp_path: Path) -> None:
     open_lmdb(tmp_path, engine="1.0").close()
 
 
-def test_too_many_readers_is_a_clear_error(tmp_path: Path) -> None:
-    """MDB_READERS_FULL names the option to raise; closing a reader frees a slot."""
+def test_too_many_readers_gives_a_clear_error(tmp_path: Path) -> None:
+    """MDB_READERS_FULL says which limit to raise; closing a reader frees a slot."""
     backend = open_lmdb(tmp_path, readers_max=3)
     held = [backend.snapshot() for _ in range(3)]
     with pytest.raises(StorageError, match="readers_max"):
@@ -145,7 +145,7 @@ def test_too_many_readers_is_a_clear_error(tmp_path: Path) -> None:
     backend.close()
 
 
-def test_growth_keeps_old_and_new_readers(tmp_path: Path) -> None:
+def test_readers_survive_map_growth(tmp_path: Path) -> None:
     """set_mapsize invalidates read transactions, but our read views stay valid."""
     backend = open_lmdb(tmp_path, map_bytes=MIB)
     write_pairs(backend, "rows", [(b"a", b"old"), (b"k" * 900, b"long")])
@@ -260,7 +260,9 @@ def test_limited_address_space(tmp_path: Path) -> None:
     assert open_in_subprocess(tmp_path, limit, write) == "ok\n"
 
 
-def test_failure_poisons(store: LmdbBackend, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_sync_poisons_the_backend(
+    store: LmdbBackend, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A failed sync is not retried: the kernel may have dropped the pages."""
     sync = mock.Mock(side_effect=lmdb.DiskError("mdb_env_sync", 5))
     monkeypatch.setattr(store, "_env", mock.Mock(wraps=store._env, sync=sync))

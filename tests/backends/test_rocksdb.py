@@ -244,7 +244,7 @@ def test_unreadable_files(tmp_path: Path) -> None:
         make_backend(tmp_path, ROWS, None)
 
 
-def test_prefixes_are_kept(tmp_path: Path) -> None:
+def test_prefixes_are_stable(tmp_path: Path) -> None:
     """A keyspace keeps its prefix when reopened with the names in another order."""
     backend = RocksdbBackend(tmp_path, ("b", "a"), RocksdbOptions())
     write_pairs(backend, "a", [(b"k", b"in a")])

@@ -14,8 +14,8 @@ import pytest
 
 from revstore.cli.main import main
 from revstore_bench import vs_etcd
+from revstore_bench.comparisons import Benchmark, WorkloadBenchmark, run_comparison
 from revstore_bench.connection import Connection, LoadError
-from revstore_bench.contests import Benchmark, WorkloadBenchmark, run_contest
 from revstore_bench.interference import InterferenceBenchmark
 from revstore_bench.record import read_metrics
 from revstore_bench.remote import RANGE, Clients
@@ -34,7 +34,7 @@ TINY = 0.01
 def run(bench: Benchmark, directory: Path, *subjects: Subject) -> list[Result]:
     """Run at most one warm-up round, then two measured rounds."""
     bench.warmups, bench.rounds_max = min(1, bench.warmups), 2
-    run_contest(bench, subjects, directory, TINY, outcome := Run({}))
+    run_comparison(bench, subjects, directory, TINY, outcome := Run({}))
     return outcome.results
 
 
@@ -78,7 +78,7 @@ def test_unsupported_operations_are_reported(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_server_errors_and_metrics(tmp_path: Path) -> None:
-    """Errors fail the load rather than count as fast calls; metrics count RPCs."""
+    """RPCs show up in the metrics, and a server error aborts the run."""
     with closing(Cluster(LMDB, tmp_path)) as cluster:
         port = cluster.members[0].port
         assert read_metrics(f"http://127.0.0.1:{port}")["Put"] >= 1
@@ -101,7 +101,7 @@ def test_server_errors_and_metrics(tmp_path: Path) -> None:
     ],
     ids=["tls", "follower", "interference", "size", "idle"],
 )
-def test_loads_run_on_revstore_and_etcd(bench: Benchmark, tmp_path: Path) -> None:
+def test_benchmarks_run_on_revstore_and_etcd(bench: Benchmark, tmp_path: Path) -> None:
     """The benchmark succeeds on both servers, and no metric is negative."""
     results = run(bench, tmp_path, LMDB, Subject("etcd", "etcd"))
     assert [result.problem for result in results] == ["", ""]

@@ -10,9 +10,9 @@ import pytest
 from revstore.config.profiles import PROFILES
 from revstore_bench.advise import decide
 from revstore_bench.guide import render
-from revstore_bench.results import Contest, Result, Run, load, save
+from revstore_bench.results import Comparison, Result, Run, load, save
 from revstore_bench.subjects import parse_subject
-from revstore_bench.tables import calibration_report, changed_rows
+from revstore_bench.tables import calibration_report, changes_table
 from revstore_bench.verdict import candidates, find_winner, summary
 
 DOCS = Path(__file__).parents[2] / "docs"
@@ -21,10 +21,12 @@ NOISE = (0.98, 1.0, 1.01, 0.99, 1.0, 1.02, 1.0, 0.99)
 
 
 def results(name: str, **rates: float) -> list[Result]:
-    """Return slightly noisy results for one contest."""
-    contest = Contest(name, name.title())
+    """Return slightly noisy results for one comparison."""
+    comparison = Comparison(name, name.title())
     samples = {s: [{"rate": rate * n} for n in NOISE] for s, rate in rates.items()}
-    return [Result(contest, s.replace("_", "-"), "synced", samples[s]) for s in rates]
+    return [
+        Result(comparison, s.replace("_", "-"), "synced", samples[s]) for s in rates
+    ]
 
 
 def queue_run(**rates: float) -> Run:
@@ -39,7 +41,7 @@ def test_summary() -> None:
         del result.samples[4:]
     assert summary(run) == ["Too few rounds to tell (increase --minutes): queue."]
     (line,) = summary(queue_run(lmdb=1000, rocksdb=1000))
-    assert line == "No significant difference at the top: queue."
+    assert line == "Tied for first place: queue."
 
 
 def test_durability_classes_are_ranked_separately() -> None:
@@ -53,9 +55,9 @@ def test_durability_classes_are_ranked_separately() -> None:
 
 
 def test_changes_since_a_baseline() -> None:
-    """Only significant changes are listed, as better or worse."""
+    """Only significant changes are listed, each marked as better or worse."""
     old, new = queue_run(lmdb=1000, rocksdb=1000), queue_run(lmdb=500, rocksdb=1000)
-    _, *changed = changed_rows(old, new)
+    _, *changed = changes_table(old, new)
     assert [(row[1], row[-1]) for row in changed] == [("lmdb", "0.50 x, worse")]
 
 
@@ -87,10 +89,10 @@ def test_guide_recommends_a_backend_per_workload() -> None:
     page = render(Run({"processor": "one"}, [*reads, *writes]))
     assert "| Reads | **`lmdb`** | 2.00 x |" in page
     assert "| Writes | **`rocksdb`** | 2.00 x |" in page
-    in_memory, alone = page.index("fits in memory"), page.index("something else")
-    assert "| Reads | `memory` | 2.00 x |" in page[in_memory:alone]
-    assert "| Writes |" not in page[in_memory:alone]
-    assert "| Reads | `raw-lmdb` | 4.00 x |" in page[alone:]
+    in_memory, alternatives = page.index("fits in memory"), page.index("something else")
+    assert "| Reads | `memory` | 2.00 x |" in page[in_memory:alternatives]
+    assert "| Writes |" not in page[in_memory:alternatives]
+    assert "| Reads | `raw-lmdb` | 4.00 x |" in page[alternatives:]
 
 
 def test_published_guide_is_up_to_date() -> None:
@@ -101,7 +103,7 @@ def test_published_guide_is_up_to_date() -> None:
 def test_profiles_use_the_winning_backend() -> None:
     """Each profile's backend wins the workload listed in docs/profiles.md."""
     verdicts = {
-        c.name: find_winner(candidates(r)) for c, r in load(RUNS[:1]).contests()
+        c.name: find_winner(candidates(r)) for c, r in load(RUNS[:1]).comparisons()
     }
     for profile, workload in {
         "read-heavy": "ycsb-b",
@@ -123,11 +125,11 @@ def test_calibration_counts_false_positives() -> None:
     assert "differ in 1 of 2 metrics" in text
 
 
-def test_later_file_replaces_a_contest(tmp_path: Path) -> None:
+def test_later_file_replaces_a_comparison(tmp_path: Path) -> None:
     """Subjects from different runs are never compared."""
     first, second = tmp_path / "1.parquet", tmp_path / "2.parquet"
     machine = {"processor": "one"}
     save(Run(machine, results("a", lmdb=1.0) + results("b", lmdb=1.0)), first)
     save(Run(machine, results("b", rocksdb=1.0)), second)
-    found = [(r.contest.name, r.subject) for r in load([first, second]).results]
+    found = [(r.comparison.name, r.subject) for r in load([first, second]).results]
     assert found == [("a", "lmdb"), ("b", "rocksdb")]

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from revstore_bench.contests import ROUNDS
+from revstore_bench.comparisons import ROUNDS
 from revstore_bench.statistics import paired_ratio, unpaired_ratio
 
 SEED = 17
@@ -27,8 +27,10 @@ def test_detection_rate(factor: float, low: float, high: float) -> None:
     """False positives stay under 5%; a 10% slowdown is detected 90% of the time."""
     random = Random(SEED)
     ratios = [paired_ratio(*rounds(random, factor)) for _ in range(2000)]
-    share = sum(ratio is not None and ratio.differs for ratio in ratios) / len(ratios)
-    assert low <= share <= high, f"seed {SEED}"
+    fraction = sum(ratio is not None and ratio.differs for ratio in ratios) / len(
+        ratios
+    )
+    assert low <= fraction <= high, f"seed {SEED}"
 
 
 def test_few_rounds_are_not_significant() -> None:

@@ -23,7 +23,7 @@ BACKENDS = {
     "GapBetweenLogs": ("power_cut_between_files", "B-07"),
     "NeverSyncs": ("power_cut_sync", "B-06"),
     "NoOpSync": ("power_cut_ordered", "B-06"),
-    "RetriesSync": ("failed_sync_is_final", "B-11"),
+    "RetriesSync": ("failed_sync_is_fatal", "B-11"),
     "SplitBatch": ("power_cut_sync", "B-01"),
     "RangesLast": ("order_within_a_batch", "B-02"),
     "NoIsolation": ("snapshot_is_consistent", "B-05"),
@@ -41,7 +41,7 @@ BACKENDS = {
 LOGS = {
     "CommitsOnClose": ("w03_kill_loses_no_durable_data", "W-03"),
     "NeverSyncs": ("w03_power_failure_loses_no_durable_data", "W-03"),
-    "IgnoresSyncErrors": ("w08_failed_sync_is_final", "W-08"),
+    "IgnoresSyncErrors": ("w08_failed_sync_is_fatal", "W-08"),
     "LeaksThread": ("w14_closed_log_releases_resources", "W-14"),
     "SyncHangs": ("w04_append_replaces_later_entries", "W-15"),
     "VoteInMemory": ("w03_power_failure_loses_no_durable_data", "W-03"),
@@ -55,23 +55,23 @@ LOGS = {
 
 CONSENSUS = {
     "ForgetsVote": ("c01_vote_is_remembered", "C-01"),
-    "SendsBeforeSync": ("c02_acknowledged_is_durable", "C-02"),
-    "CountsItselfEarly": ("c04_committed_is_durable", "C-04"),
+    "SendsBeforeSync": ("c02_acknowledged_entries_are_durable", "C-02"),
+    "CommitsBeforeSync": ("c04_committed_entries_are_durable", "C-04"),
     "SkipsReadQuorum": ("c05_deposed_leader_confirms_no_reads", "C-05"),
     "Nondeterministic": ("c08_same_inputs_same_outputs", "C-08"),
 }
 
 TRANSPORTS = {
-    "RetriesCalls": ("h01_broken_call_is_not_unsent", "H-02"),
-    "ClaimsNotSent": ("h01_broken_call_is_not_unsent", "H-01"),
+    "RetriesCalls": ("h01_connection_lost_mid_call", "H-02"),
+    "ClaimsNotSent": ("h01_connection_lost_mid_call", "H-01"),
     "UnboundedQueue": ("t03_send_never_blocks", "T-03"),
     "LeaksExceptions": ("t05_exception_fails_one_call", "T-05"),
     "LeaksWatches": ("t02_nothing_after_cancel", "T-02"),
-    "IgnoresGracePeriod": ("t10_running_calls_finish", "T-10"),
-    "IgnoresSizeLimit": ("t12_long_requests_are_rejected", "T-12"),
+    "IgnoresGracePeriod": ("t10_in_flight_calls_finish", "T-10"),
+    "IgnoresSizeLimit": ("t12_oversized_requests_are_rejected", "T-12"),
     "SharesOneWindow": ("t13_unread_stream_does_not_block_calls", "T-13"),
     "DeliversTwice": ("p01_order_and_content", "P-01"),
-    "SharesOneLane": ("p05_bulk_does_not_delay", "P-05"),
+    "SharesOneLane": ("p05_bulk_does_not_block_other_lanes", "P-05"),
 }
 
 FAULTS = {
@@ -133,7 +133,7 @@ def test_options_reach_a_consensus_plugin(tmp_path: Path) -> None:
 def test_check_that_cannot_run_does_not_pass(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without strace, the verdict on power failures is "not run"."""
+    """Without strace, the power failure checks are reported as "not run"."""
     monkeypatch.setattr(system_calls, "unavailable_reason", lambda: "no strace")
     subject = find("lmdb")
     with subject.harness(tmp_path) as harness:
@@ -143,7 +143,7 @@ def test_check_that_cannot_run_does_not_pass(
 
 @pytest.mark.slow
 def test_failure_report() -> None:
-    """A failure in a worker process shows up, explained, in every report format."""
+    """A failure in a worker process is explained in every report format."""
     module = "tests.conformance.faulty.backends"
     subject = Subject(kind="backend", module=module, name="RangesLast")
     outcomes = Runner(subject, ["order_within_a_batch", "longest_key"]).run(jobs=1)

@@ -86,7 +86,7 @@ async def flaky_pair(
 
 
 def numbered_message(number: int, size: int) -> bytes:
-    """Return a message that starts with its number, which determines the rest."""
+    """Return a sequence number followed by a payload derived from it."""
     return NUMBER.pack(number) + make_payload(number, size)
 
 
@@ -122,7 +122,7 @@ def check_received(member: Member, lane: Lane) -> int:
 
 
 async def check_streams(cluster: Cluster, random: Random) -> None:
-    """Open streams while connections are cut; each one is complete or fails."""
+    """Open streams while connections are cut; each one either completes or fails."""
     async with flaky_pair(cluster, random) as (first, second, proxies):
         await cluster.reach(first, second)
         received: dict[int, list[bytes] | None] = {}
@@ -138,18 +138,18 @@ async def check_streams(cluster: Cluster, random: Random) -> None:
             sent = [
                 make_payload(chunk, random.randrange(20_000)) for chunk in range(CHUNKS)
             ]
-            writing = asyncio.ensure_future(write(first, number, sent))
-            while not writing.done():
+            write_task = asyncio.ensure_future(write(first, number, sent))
+            while not write_task.done():
                 readers += [
                     asyncio.ensure_future(read(stream, received))
                     for stream in second.streams[len(readers) :]
                 ]
                 await asyncio.sleep(0.001)
-            if writing.exception() is None:
+            if write_task.exception() is None:
                 completed.add(number)
                 assert received[number] == sent
             else:
-                assert isinstance(writing.exception(), TransportError)
+                assert isinstance(write_task.exception(), TransportError)
                 assert received.get(number) in (None, sent)
         assert STREAMS - 1 in completed
         await asyncio.wait_for(asyncio.gather(*readers), TIMEOUT_S)
@@ -177,7 +177,7 @@ async def read(stream: IncomingStream, received: dict[int, list[bytes] | None]) 
 @pytest.mark.parametrize("seed", [1, 2, 3])
 @pytest.mark.parametrize("transport", ["tcp", "grpc"])
 @pytest.mark.parametrize("check", [check_messages, check_streams])
-def test_cut_connections(
+def test_flaky_connections(
     transport: str, seed: int, check: Check, tmp_path: Path
 ) -> None:
     """Nothing arrives corrupted, duplicated, truncated or out of order."""

@@ -27,7 +27,11 @@ import pytest
 
 import revstore
 from revstore.replica.startup.open_marker import remove_marker
-from revstore_conformance.simulated_disk import EVERYTHING, ONLY_NAMES, write_contents
+from revstore_conformance.simulated_disk import (
+    EVERYTHING,
+    METADATA_ONLY,
+    write_contents,
+)
 from revstore_conformance.system_calls import (
     Replay,
     parse_trace,
@@ -92,7 +96,7 @@ class Recording:
     def check_gap(self, replay: Replay, workdir: Path) -> None:
         """If RocksDB has two logs, cut the power and drop the older one's tail."""
         everything = replay.files.after_cut(EVERYTHING).contents(self.root)
-        synced = replay.files.after_cut(ONLY_NAMES).contents(self.root)
+        synced = replay.files.after_cut(METADATA_ONLY).contents(self.root)
         logs = sorted(name for name in everything if fnmatch(name, "*/[0-9]*.log"))
         if len(logs) < 2 or everything[logs[-2]] == synced[logs[-2]]:
             return

@@ -1,4 +1,4 @@
-"""The plugin pages match the code, and their examples run."""
+"""The plugin docs match the code, and their examples run."""
 
 from __future__ import annotations
 

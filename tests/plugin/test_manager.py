@@ -113,7 +113,7 @@ def test_name_conflict_lists_both_distributions(site: Any) -> None:
 
 
 def test_environment_restricts_distributions(site: Any) -> None:
-    """REVSTORE_PLUGINS allows only the listed distributions, however spelled."""
+    """REVSTORE_PLUGINS allows only the listed distributions, with names normalized."""
     site.wal("twin", distribution="dist-one")
     site.wal("twin", distribution="dist-two")
     restricted = PluginManager({"REVSTORE_PLUGINS": "Dist_One, other"})

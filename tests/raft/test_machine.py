@@ -221,7 +221,7 @@ def test_forwarded_invalid_changes_become_empty_entries(
     entries = (Entry(0, 0, data, kind),)
     leader.step(Message(T.PROP, to=1, sender=2, entries=entries))
     cluster.settle()
-    last = leader.disk.seen.entries[-1]
+    last = leader.disk.live.entries[-1]
     assert (last.type, last.data) == (EntryType.NORMAL, b"")
 
 
@@ -349,7 +349,7 @@ def test_snapshots_are_taken_at_the_applied_index() -> None:
     leader.machine.tick()
     cluster.settle()
     assert cluster.members[3].state == leader.state
-    assert cluster.members[3].disk.seen.base.index == leader.flushed.index
+    assert cluster.members[3].disk.live.base.index == leader.flushed.index
 
 
 def test_forget_leader() -> None:

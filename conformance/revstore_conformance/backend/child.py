@@ -1,4 +1,4 @@
-"""Backend check steps that would harm the test process, and so run in a child."""
+"""Parts of the backend checks that must run in a child process."""
 
 from __future__ import annotations
 

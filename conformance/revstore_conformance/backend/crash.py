@@ -1,4 +1,4 @@
-"""Backend checks that kill the writer or cut the power.
+"""Backend checks that kill the writer or simulate a power failure.
 
 A kill loses only what is in the process's memory. A power failure may also lose
 anything that has not been synced.
@@ -65,7 +65,7 @@ def check_power_cut_between_files(harness: BackendHarness) -> None:
     _record(harness, child.write_batches, Durability.ORDERED, count).cut_between_files()
 
 
-def check_failed_sync_is_final(harness: BackendHarness) -> None:
+def check_failed_sync_is_fatal(harness: BackendHarness) -> None:
     """B-06, B-11: a write whose sync failed is never acknowledged, even after a retry.
 
     Usual cause: the error is ignored, or the sync is retried after the kernel has
@@ -77,7 +77,7 @@ def check_failed_sync_is_final(harness: BackendHarness) -> None:
 
 
 def _kill_while_writing(harness: BackendHarness, level: Durability) -> None:
-    _require(harness, level)
+    _require_durability(harness, level)
     random = Random(harness.seed)
     for _ in range(harness.scaled(ROUNDS)):
         path, after = harness.new_directory(), 1 + random.randint(1, ACKNOWLEDGED_MAX)
@@ -88,12 +88,12 @@ def _kill_while_writing(harness: BackendHarness, level: Durability) -> None:
 def _record(
     harness: BackendHarness, writer: Callable[..., None], level: Durability, count: int
 ) -> PowerFailures:
-    _require(harness, level)
+    _require_durability(harness, level)
     verify = partial(_verify, harness, level)
     return PowerFailures(harness, (writer, level, count), verify)
 
 
-def _require(harness: BackendHarness, level: Durability) -> None:
+def _require_durability(harness: BackendHarness, level: Durability) -> None:
     is_supported = harness.capabilities.durability_max >= level
     harness.require(is_supported, f"durability below {level.name}")
 

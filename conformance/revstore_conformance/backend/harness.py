@@ -14,7 +14,7 @@ from revstore_conformance.failures import expect_error
 from revstore_conformance.harness import Check, PluginUnderTest
 
 KEYSPACES = ("alpha", "beta", "gamma")
-"""Helpers that take no keyspace argument use the first."""
+"""Helpers that take no keyspace argument use the first keyspace."""
 MIB = 1024 * 1024
 
 Calls = dict[str, Callable[[], object]]
@@ -24,7 +24,7 @@ class BackendHarness(PluginUnderTest):
     hang_clause = "B-19"
 
     def open(self, directory: Path, keyspaces: tuple[str, ...] = KEYSPACES) -> Backend:
-        """Open a store. It is closed with the harness at the latest."""
+        """Open a store, which the harness closes if the check does not."""
         backend: Backend = self.instantiate(directory, keyspaces)
         self._cleanups.append(backend.close)
         return backend

@@ -1,4 +1,4 @@
-"""Backend checks with awkward keys: long, nearly identical, or empty.
+"""Backend checks with edge-case keys: long, nearly identical, or empty.
 
 Engines cap the key length (511 bytes in LMDB 0.9, 1978 in 1.0) or split long keys. The
 lengths used here straddle every known limit.
@@ -21,13 +21,13 @@ from revstore_conformance.backend.harness import (
 )
 
 LENGTHS = (0, 1, 2, 254, 255, 509, 510, 511, 512, 513, 1011, 1012, 1013, 1014)
-LENGTHS_LONG = (1515, 1978, 1979, 4096, 65_536, 100_000)
+LONG_LENGTHS = (1515, 1978, 1979, 4096, 65_536, 100_000)
 
 
-def hard_keys() -> list[bytes]:
+def edge_case_keys() -> list[bytes]:
     """Return sorted keys of all lengths that share long prefixes."""
     keys = set()
-    for length in LENGTHS + LENGTHS_LONG:
+    for length in LENGTHS + LONG_LENGTHS:
         for fill in (b"\x00", b"p", b"\xff"):
             stem = fill * length
             keys.add(stem)
@@ -39,12 +39,12 @@ def hard_keys() -> list[bytes]:
     return sorted(keys)
 
 
-def check_hard_keys_are_found_and_ordered(
+def check_edge_case_keys_are_found_and_ordered(
     backend: Backend, harness: BackendHarness
 ) -> None:
     """B-03, B-04: every key is found and every range is correct, for any key length."""
     rng = random.Random(harness.seed)
-    keys = hard_keys()
+    keys = edge_case_keys()
     shuffled = rng.sample(keys, len(keys))
     for start in range(0, len(shuffled), 7):
         pairs = [(key, b"v%d" % len(key)) for key in shuffled[start : start + 7]]
@@ -70,10 +70,10 @@ def check_hard_keys_are_found_and_ordered(
             assert rows == expected[::-1][: limit or None], (lo[:9], len(lo))
 
 
-def check_hard_keys_are_deleted(backend: Backend, harness: BackendHarness) -> None:
+def check_edge_case_keys_are_deleted(backend: Backend, harness: BackendHarness) -> None:
     """B-03: deletes and range deletes remove exactly the right keys."""
     rng = random.Random(harness.seed)
-    keys = hard_keys()
+    keys = edge_case_keys()
     write(backend, [(key, key[-9:]) for key in keys])
     live = set(keys)
     while live:

@@ -32,7 +32,7 @@ from revstore_conformance.backend.harness import (
 NAMES = ("alpha", "beta")
 STEMS = (b"", b"s" * 300, b"s" * 509, b"s" * 511, b"s" * 1012, b"\xff" * 600)
 VIEWS_MAX = 4
-SHRINKING_S = 30
+SHRINK_TIMEOUT_S = 30
 """Time limit for shrinking a failure."""
 
 Model = dict[str, dict[bytes, bytes]]
@@ -113,13 +113,13 @@ class BackendMachine(RuleBasedStateMachine):
             self.views.pop(0).snapshot.close()
         self.views.append(View(self.backend.snapshot(), self.model))
 
-    @rule(data=st.data(), name=names, wanted=st.lists(keys, max_size=5))
-    def read_view(self, data: st.DataObject, name: str, wanted: list[bytes]) -> None:
+    @rule(data=st.data(), name=names, lookups=st.lists(keys, max_size=5))
+    def read_view(self, data: st.DataObject, name: str, lookups: list[bytes]) -> None:
         if self.views:
             view = data.draw(st.sampled_from(self.views))
-            expected = [view.model[name].get(key) for key in wanted]
-            assert view.snapshot.get_many(name, wanted) == expected
-            assert [view.snapshot.get(name, key) for key in wanted] == expected
+            expected = [view.model[name].get(key) for key in lookups]
+            assert view.snapshot.get_many(name, lookups) == expected
+            assert [view.snapshot.get(name, key) for key in lookups] == expected
 
     @rule(
         data=st.data(),
@@ -207,7 +207,7 @@ def check_against_model(harness: BackendHarness) -> None:
             super().__init__(harness)
 
     # Hypothesis has no public setting for this, and its default is minutes.
-    engine.MAX_SHRINKING_SECONDS = harness.scaled(SHRINKING_S)
+    engine.MAX_SHRINKING_SECONDS = harness.scaled(SHRINK_TIMEOUT_S)
     options = settings(
         max_examples=harness.scaled(20),
         stateful_step_count=25,

@@ -70,7 +70,7 @@ def check_every_small_range(backend: Backend) -> None:
 
 
 def check_scan_chunks(backend: Backend) -> None:
-    """B-04: scans return chunks of 1 to ``chunk`` rows, and are independent."""
+    """B-04: scans return chunks of 1 to ``chunk`` rows, and can be interleaved."""
     rows = [(b"%06d" % number, b"%d" % number) for number in range(2500)]
     write(backend, rows)
     with backend.snapshot() as snapshot:

@@ -151,7 +151,7 @@ def check_failed_write_poisons(harness: BackendHarness) -> None:
 
 
 def check_puts_in_any_order(backend: Backend) -> None:
-    """B-12: every put is stored, whatever the order and the existing keys.
+    """B-12: every put is stored, regardless of key order or existing keys.
 
     LMDB's append mode silently drops a key that is out of order.
     """

@@ -108,7 +108,7 @@ def check_c01_own_vote_waits_for_disk(cluster: Cluster) -> None:
     raise AssertionError(f"no campaign within {TICKS_MAX} ticks")
 
 
-def check_c02_acknowledged_is_durable(cluster: Cluster) -> None:
+def check_c02_acknowledged_entries_are_durable(cluster: Cluster) -> None:
     """C-02: a follower acknowledges entries only after they are durable."""
     cluster.elect(1)
     leader, follower = cluster.members[1], cluster.members[2]
@@ -122,10 +122,10 @@ def check_c02_acknowledged_is_durable(cluster: Cluster) -> None:
         drain(follower)
         assert acked_index(follower) <= follower.disk.durable.last_index()
     durable_index = follower.disk.durable.last_index()
-    assert durable_index < follower.disk.seen.last_index()
+    assert durable_index < follower.disk.live.last_index()
     while follower.sync() or follower.work() is not None:
         assert acked_index(follower) <= follower.disk.durable.last_index()
-    assert acked_index(follower) == follower.disk.seen.last_index()
+    assert acked_index(follower) == follower.disk.live.last_index()
 
 
 def acked_index(member: Member) -> int:
@@ -152,7 +152,7 @@ def check_c03_batches_do_not_wait_for_disk(solo: Member) -> None:
     machine.persisted(sequences[2])
 
 
-def check_c04_committed_is_durable(solo: Member) -> None:
+def check_c04_committed_entries_are_durable(solo: Member) -> None:
     """C-04: a single member commits entries once, in order, when they are durable."""
     previous_index = solo.state.index
     for number in range(3):
@@ -166,7 +166,7 @@ def check_c04_committed_is_durable(solo: Member) -> None:
     assert drain(solo) == []
 
 
-def check_c04_committed_is_on_a_quorum(cluster: Cluster) -> None:
+def check_c04_commit_requires_a_quorum(cluster: Cluster) -> None:
     """C-04: a leader does not commit an entry that is only on its own disk."""
     leader = cluster.elect(1)
     previous_index = leader.state.index
@@ -195,7 +195,7 @@ def check_c04_replayed_after_restart(plugin: ConsensusPlugin) -> None:
 
 
 def check_c05_reads_wait_for_first_commit(solo: Member) -> None:
-    """C-05: a new leader confirms no reads until it has committed in its term."""
+    """C-05: a new leader confirms no reads until an entry from its term commits."""
     solo.machine.propose([b"a"])
     solo.settle()
     solo.crash()
@@ -233,7 +233,7 @@ def check_c05_deposed_leader_confirms_no_reads(cluster: Cluster) -> None:
     assert deposed.reads_dropped == 1
 
 
-def check_c05_followers_read(cluster: Cluster) -> None:
+def check_c05_follower_reads(cluster: Cluster) -> None:
     """C-05: a follower gets a read index that includes all committed entries."""
     leader = cluster.elect(1)
     leader.machine.propose([b"a"])
@@ -326,7 +326,7 @@ def transcript(plugin: ConsensusPlugin) -> list[Ready]:
     return output
 
 
-def check_c09_applied_is_checked(solo: Member) -> None:
+def check_c09_applied_index_is_validated(solo: Member) -> None:
     """C-09: ``applied`` rejects an index that decreases or was not committed."""
     applied = solo.state.index
     assert solo.machine.status().applied == applied

@@ -2,7 +2,7 @@
 
 Invariants:
 
-1. Nothing happens on its own. The test decides which member ticks, works, syncs or
+1. Nothing happens on its own. The test decides which member ticks, runs, syncs or
    crashes and what happens to each message, so the seed fully determines a run.
 2. Messages that depend on a batch are sent only once that batch is durable.
 3. A member's state is a hash chain over its applied entries. ``History`` records the
@@ -83,28 +83,28 @@ class Disk:
     """A log that loses unsynced batches in a crash. Implements ``LogReader``."""
 
     def __init__(self) -> None:
-        self.seen = Image()
+        self.live = Image()
         """The contents as readers see them, including unsynced batches."""
         self.durable = Image()
         self._unsynced: deque[Persist] = deque()
 
     def first_index(self) -> int:
-        return self.seen.base.index + 1
+        return self.live.base.index + 1
 
     def last_index(self) -> int:
-        return self.seen.last_index()
+        return self.live.last_index()
 
     def term(self, index: int) -> int | None:
-        return self.seen.term(index)
+        return self.live.term(index)
 
     def read(self, lo: int, hi: int, bytes_max: int = 0) -> list[Entry]:
         if not self.first_index() <= lo <= hi <= self.last_index() + 1:
             raise UsageError(f"[{lo}, {hi}) is not within the log")
         first = self.first_index()
-        return self.seen.entries[lo - first : hi - first]
+        return self.live.entries[lo - first : hi - first]
 
     def write(self, persist: Persist) -> None:
-        self.seen.write(persist)
+        self.live.write(persist)
         self._unsynced.append(persist)
 
     def sync_one(self) -> int | None:
@@ -117,15 +117,15 @@ class Disk:
 
     def crash(self) -> None:
         self._unsynced.clear()
-        self.seen = self.durable.copy()
+        self.live = self.durable.copy()
 
     def restart_after(self, meta: SnapshotMeta) -> None:
-        for image in (self.seen, self.durable):
+        for image in (self.live, self.durable):
             image.base, image.entries = meta, []
 
     def compact(self, meta: SnapshotMeta) -> None:
         """Drop entries up to ``meta``, which are applied and durable elsewhere."""
-        for image in (self.seen, self.durable):
+        for image in (self.live, self.durable):
             count = meta.index - image.base.index
             if count > 0:
                 image.entries = image.entries[count:]
@@ -158,16 +158,18 @@ class History:
         self.committed = 0
 
     def check_applied(self, member: int, state: State) -> None:
-        """Check state machine safety: all apply the same entries (paper, figure 3)."""
+        """Check state machine safety: all members apply the same entries."""
         known = self.states.setdefault(state.index, state)
         self.committed = max(self.committed, state.index)
         if known.digest != state.digest:
-            raise Violation(f"member {member} applied a different entry {state.index}")
+            raise Violation(
+                f"member {member} applied a different entry at {state.index}"
+            )
 
     def check_leader(self, member: int, term: int, image: Image) -> None:
-        """Check election safety and leader completeness (paper, figure 3)."""
+        """Check election safety and leader completeness (Raft paper, figure 3)."""
         if self.leaders.setdefault(term, member) != member:
-            raise Violation(f"{member} and {self.leaders[term]} lead term {term}")
+            raise Violation(f"{member} and {self.leaders[term]} both lead term {term}")
         newest = self.states.get(self.committed)
         if newest is None or newest.term >= term:
             return
@@ -203,10 +205,10 @@ class Member:
             # Put the initial membership in a snapshot so that later members get it.
             self.flushed = State(1, 1, b"", conf_state)
             image = Image(HardState(1, 0, 1), SnapshotMeta(1, 1, conf_state))
-            self.disk.seen, self.disk.durable = image, image.copy()
+            self.disk.live, self.disk.durable = image, image.copy()
         self._starts += 1
         self.state = self.flushed
-        if self.state.index > self.disk.seen.last_index():
+        if self.state.index > self.disk.live.last_index():
             # We crashed after installing a snapshot but before logging it.
             self.disk.restart_after(self.state.meta())
         self.role = Role.FOLLOWER
@@ -234,8 +236,8 @@ class Member:
         self.flushed = self.state
 
     def compact(self) -> None:
-        """Drop the log up to the durable state."""
-        if self.flushed.index > self.disk.seen.base.index:
+        """Discard the entries that the flushed state already includes."""
+        if self.flushed.index > self.disk.live.base.index:
             self.disk.compact(self.flushed.meta())
 
     def request_read(self, context: bytes) -> bool:
@@ -266,7 +268,7 @@ class Member:
             self.role = ready.role
             if ready.role is Role.LEADER:
                 term = self.machine.status().term
-                self.history.check_leader(self.id, term, self.disk.seen)
+                self.history.check_leader(self.id, term, self.disk.live)
         for entry in ready.committed:
             self._apply(entry)
         if ready.committed:
@@ -289,7 +291,7 @@ class Member:
             pass
 
     def _write(self, persist: Persist) -> None:
-        previous = self.disk.seen.hard_state
+        previous = self.disk.live.hard_state
         state = persist.hard_state or previous
         if state.term < previous.term:
             raise Violation(f"member {self.id} regressed from {previous} to {state}")
@@ -418,11 +420,11 @@ class Cluster:
         return max(up, key=lambda m: m.machine.status().term, default=None)
 
     def check_logs(self) -> None:
-        """Check log matching (paper, figure 3): logs agree up to any shared entry."""
+        """Check that logs agree up to any shared entry (Raft paper, figure 3)."""
         for a, b in combinations(self.members.values(), 2):
-            others = {entry.index: entry for entry in b.disk.seen.entries}
+            others = {entry.index: entry for entry in b.disk.live.entries}
             matched = False
-            for entry in reversed(a.disk.seen.entries):
+            for entry in reversed(a.disk.live.entries):
                 if (other := others.get(entry.index)) is not None:
                     matched = matched or entry.term == other.term
                     if matched and entry != other:

@@ -181,8 +181,8 @@ async def echo_when_connected(channel: Channel, message: bytes) -> bytes:
         try:
             return await channel.unary("/t.T/Echo", message)
         except ApiError as error:
-            late = asyncio.get_running_loop().time() > deadline
-            if late or error.code != Code.UNAVAILABLE:
+            timed_out = asyncio.get_running_loop().time() > deadline
+            if timed_out or error.code != Code.UNAVAILABLE:
                 raise
             await asyncio.sleep(0.01)
 
@@ -190,23 +190,23 @@ async def echo_when_connected(channel: Channel, message: bytes) -> bytes:
 async def check_h01_no_server(channel: Channel, proxy: Proxy) -> None:
     """H-01: if no server is listening, every call fails with NotSent."""
     await proxy.stop()
-    for work in (
+    for pending in (
         channel.connect(),
         channel.unary("/t.T/Echo", b"x"),
         channel.server_stream("/t.T/Responses", b"x"),
         channel.bidi_stream("/t.T/Stream"),
     ):
-        error = await expect_failure(work)
+        error = await expect_failure(pending)
         assert isinstance(error, NotSent), error
         assert error.code == Code.UNAVAILABLE
 
 
-async def check_h01_broken_call_is_not_unsent(
+async def check_h01_connection_lost_mid_call(
     channel: Channel, service: Service, proxy: Proxy
 ) -> None:
     """H-01, H-02: a delivered call is never retried or reported as NotSent."""
     call = asyncio.create_task(channel.unary("/t.T/Hold", b"once"))
-    await until(lambda: service.waiting, "the server has the call")
+    await until(lambda: service.waiting, "the call reaches the server")
     proxy.cut()
     error = await expect_failure(call)
     assert error.code == Code.UNAVAILABLE
@@ -215,7 +215,7 @@ async def check_h01_broken_call_is_not_unsent(
     assert service.seen.count(b"once") == 1
 
 
-async def check_h01_server_error_is_not_unsent(channel: Channel) -> None:
+async def check_h01_server_error_is_passed_through(channel: Channel) -> None:
     """H-01: the server's own UNAVAILABLE is returned unchanged, with its message."""
     error = await expect_failure(channel.unary("/t.T/Reject", b"no leader"))
     assert (error.code, error.message) == (Code.UNAVAILABLE, "no leader")
@@ -269,10 +269,10 @@ async def check_h04_messages_in_order(channel: Channel) -> None:
             await stream.send(message)
         await stream.half_close()
 
-    writing = asyncio.create_task(write())
+    write_task = asyncio.create_task(write())
     assert [await receive(stream) for _ in messages] == messages
     assert await receive(stream) is None
-    await writing
+    await write_task
 
 
 async def check_h04_responses_in_order(channel: Channel, service: Service) -> None:
@@ -303,7 +303,7 @@ async def check_h05_server_is_notified_of_cancellation(
 ) -> None:
     """H-05: the server is notified when a call or a stream is cancelled."""
     call = asyncio.create_task(channel.unary("/t.T/Hold", b"x"))
-    await until(lambda: service.waiting, "the server has the call")
+    await until(lambda: service.waiting, "the call reaches the server")
     call.cancel()
     await asyncio.wait([call])
     assert call.cancelled()
@@ -328,20 +328,20 @@ async def check_h06_closing(channel: Channel, service: Service) -> None:
     """H-06: ``close`` is idempotent, fails pending calls and rejects new ones."""
     call = asyncio.create_task(channel.unary("/t.T/Hold", b"x"))
     stream = await open_echo_stream(channel)
-    await until(lambda: service.waiting, "the server has the call")
-    reading = asyncio.create_task(stream.receive())
+    await until(lambda: service.waiting, "the call reaches the server")
+    read_task = asyncio.create_task(stream.receive())
     await asyncio.sleep(0)
     await channel.close()
     await channel.close()
-    for work in (call, reading):
-        await asyncio.wait([work], timeout=TIMEOUT_S)
-        assert work.done()
-        assert work.cancelled() or isinstance(work.exception(), ApiError)
+    for pending in (call, read_task):
+        await asyncio.wait([pending], timeout=TIMEOUT_S)
+        assert pending.done()
+        assert pending.cancelled() or isinstance(pending.exception(), ApiError)
     assert isinstance(await expect_failure(channel.unary("/t.T/Echo", b"x")), NotSent)
     assert isinstance(await expect_failure(channel.connect()), NotSent)
 
 
-async def check_metadata_is_carried(channel: Channel) -> None:
+async def check_metadata_is_forwarded(channel: Channel) -> None:
     """H-07: metadata names and values reach the service."""
     for value in ("true", "abc.1"):
         metadata = {"hasleader": value, "token": "t"}

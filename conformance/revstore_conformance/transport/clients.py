@@ -111,7 +111,7 @@ class Recorder(StreamHandler):
     """Handles a single stream, recording each callback and the thread it ran on."""
 
     def __init__(self, stream: Stream | None = None) -> None:
-        """Without a ``stream``, serve ``self.method`` to get one."""
+        """If ``stream`` is omitted, it is set when a client calls ``self.method``."""
         self.events: list[str] = []
         self.threads: set[int] = set()
         self.method = bidi("/t.S/In", self._attach)
@@ -194,7 +194,7 @@ async def check_t01_first_response_wins(harness: Harness) -> None:
         assert error == ApiError(9, "rejected")
 
 
-async def check_t01_response_may_come_later(harness: Harness) -> None:
+async def check_t01_deferred_responses(harness: Harness) -> None:
     """T-01: responses can be sent after the handler has returned, in any order."""
     waiting: dict[bytes, Call] = {}
 
@@ -220,7 +220,7 @@ async def check_t01_empty_reply(harness: Harness) -> None:
         assert await client.unary(ECHO.path, b"") == b""
 
 
-async def check_metadata_is_lower_case(harness: Harness) -> None:
+async def check_metadata_is_lowercase(harness: Harness) -> None:
     """T-08: handlers get the client's address, and metadata with lowercase names."""
     seen: list[tuple[Mapping[str, str], str]] = []
 
@@ -287,7 +287,7 @@ async def check_t03_send_never_blocks(harness: Harness) -> None:
         assert await receive(stream) is None
 
 
-async def check_t04_nothing_after_the_end(harness: Harness) -> None:
+async def check_t04_sends_after_close_are_ignored(harness: Harness) -> None:
     """T-04: messages after ``finish`` or ``fail`` are ignored; earlier ones arrive."""
     error = ApiError(11, "out of range")
 
@@ -353,7 +353,7 @@ async def check_t06_callbacks_on_the_loop(harness: Harness) -> None:
     assert recorder.threads == {threading.get_ident()}
 
 
-async def check_t07_no_status_before_the_deadline(harness: Harness) -> None:
+async def check_t07_no_early_timeout(harness: Harness) -> None:
     """T-07: a pending call never times out early, not even by a millisecond."""
     loop = asyncio.get_running_loop()
     delay_s = 0.1
@@ -378,7 +378,7 @@ async def check_t07_no_status_before_the_deadline(harness: Harness) -> None:
         await asyncio.gather(*map(timed_call, timeouts))
 
 
-async def check_drain_ends_streams(harness: Harness) -> None:
+async def check_drain_cancels_streams(harness: Harness) -> None:
     """T-10: draining cancels streams and rejects new calls."""
     recorder = Recorder()
     async with serve(harness, recorder.method) as (client, server):
@@ -388,22 +388,22 @@ async def check_drain_ends_streams(harness: Harness) -> None:
         await expect_failure(client.unary(ECHO.path, b""))
 
 
-async def check_t10_running_calls_finish(harness: Harness) -> None:
+async def check_t10_in_flight_calls_finish(harness: Harness) -> None:
     """T-10: calls in flight when draining starts still get their responses."""
     running: list[Call] = []
     slow = unary("/t.S/Slow", lambda call, message: running.append(call))
     async with serve(harness, slow) as (client, server):
         response = asyncio.create_task(client.unary("/t.S/Slow", b""))
         await until(lambda: running, "the call")
-        draining = asyncio.create_task(server.drain(TIMEOUT_S))
+        drain_task = asyncio.create_task(server.drain(TIMEOUT_S))
         for _ in range(100):  # Give the server time to start draining.
             await asyncio.sleep(0)
         running[0].reply(b"done")
         assert await with_timeout(response) == b"done"
-        await with_timeout(draining)
+        await with_timeout(drain_task)
 
 
-async def check_t12_long_requests_are_rejected(harness: Harness) -> None:
+async def check_t12_oversized_requests_are_rejected(harness: Harness) -> None:
     """T-12: a request over ``request_bytes_max`` fails with RESOURCE_EXHAUSTED."""
     options = structs.replace(harness.serve_options(), request_bytes_max=10_000)
     async with serve(harness, options=options) as (client, _):

@@ -41,12 +41,12 @@ async def transfer(
     writer: OutgoingStream, reader: IncomingStream, *chunks: bytes
 ) -> asyncio.Task[bytes]:
     """Send ``chunks``, check that they arrive, and return the pending ``finish``."""
-    reading = asyncio.create_task(read_all(reader))
+    read_task = asyncio.create_task(read_all(reader))
     for chunk in chunks:
         await with_timeout(writer.write(chunk))
-    finishing = asyncio.create_task(writer.finish())
-    assert await with_timeout(reading) == list(chunks)
-    return finishing
+    finish_task = asyncio.create_task(writer.finish())
+    assert await with_timeout(read_task) == list(chunks)
+    return finish_task
 
 
 async def error_message(work: Awaitable[object]) -> str:
@@ -69,17 +69,17 @@ async def fill(writer: OutgoingStream, written: list[int]) -> None:
         written.append(CHUNK)
 
 
-async def abort(writer: OutgoingStream, filling: asyncio.Task[None]) -> None:
-    filling.cancel()
-    await asyncio.wait([filling])
+async def abort(writer: OutgoingStream, fill_task: asyncio.Task[None]) -> None:
+    fill_task.cancel()
+    await asyncio.wait([fill_task])
     writer.abort()
 
 
-async def check_p05_bulk_does_not_delay(cluster: Cluster) -> None:
-    """P-05: an unread stream or a full lane does not delay heartbeats and entries."""
+async def check_p05_bulk_does_not_block_other_lanes(cluster: Cluster) -> None:
+    """P-05: an unread stream or a full lane does not delay heartbeats or entries."""
     writer, _ = await open_stream(cluster, stream_window_bytes=WINDOW)
     written: list[int] = []
-    filling = asyncio.create_task(fill(writer, written))
+    fill_task = asyncio.create_task(fill(writer, written))
     previous = -1
     while len(written) != previous:
         previous = len(written)
@@ -93,7 +93,7 @@ async def check_p05_bulk_does_not_delay(cluster: Cluster) -> None:
     await until(lambda: second.payloads(Lane.CONTROL), "the heartbeat")
     await until(lambda: second.payloads(Lane.LOG), "the entry")
     assert len(written) == previous, "the stream was read"
-    await abort(writer, filling)
+    await abort(writer, fill_task)
 
 
 async def check_p09_complete_and_in_order(cluster: Cluster) -> None:
@@ -104,10 +104,10 @@ async def check_p09_complete_and_in_order(cluster: Cluster) -> None:
     assert (reader.sender, reader.meta) == (1, b"snapshot 7")
     sizes = [0, 1, 1000, 65_536, 65_537, 1_000_000, 5, *[30_000] * 40]
     sent = [make_payload(number, size) for number, size in enumerate(sizes)]
-    finishing = await transfer(writer, reader, *sent)
-    assert not finishing.done(), "finish returned before the reader accepted"
+    finish_task = await transfer(writer, reader, *sent)
+    assert not finish_task.done(), "finish returned before the reader accepted"
     reader.accept(b"installed")
-    assert await with_timeout(finishing) == b"installed"
+    assert await with_timeout(finish_task) == b"installed"
     assert "finished already" in await error_message(writer.write(b"more"))
     reader.refuse("too late")
 
@@ -115,16 +115,16 @@ async def check_p09_complete_and_in_order(cluster: Cluster) -> None:
 async def check_p09_empty_stream(cluster: Cluster) -> None:
     """P-09: a stream can have no chunks."""
     writer, reader = await open_stream(cluster, b"")
-    finishing = await transfer(writer, reader)
+    finish_task = await transfer(writer, reader)
     reader.accept()
-    assert await with_timeout(finishing) == b""
+    assert await with_timeout(finish_task) == b""
 
 
 async def check_p09_writer_waits(cluster: Cluster) -> None:
-    """P-09: the writer is at most the limit plus two chunks ahead of the reader."""
+    """P-09: the writer is at most one window plus two chunks ahead of the reader."""
     writer, reader = await open_stream(cluster, stream_window_bytes=WINDOW)
     written: list[int] = []
-    filling = asyncio.create_task(fill(writer, written))
+    fill_task = asyncio.create_task(fill(writer, written))
     bound = WINDOW + 2 * CHUNK
     await until(lambda: sum(written) >= WINDOW, "a full window")
     await cluster.settle()
@@ -136,7 +136,7 @@ async def check_p09_writer_waits(cluster: Cluster) -> None:
         if read >= 20 * CHUNK:
             break
     await until(lambda: sum(written) >= 20 * CHUNK, "the writer")
-    await abort(writer, filling)
+    await abort(writer, fill_task)
 
 
 async def check_p09_early_accept(cluster: Cluster) -> None:
@@ -151,24 +151,24 @@ async def check_p09_early_accept(cluster: Cluster) -> None:
 async def check_p09_two_streams(cluster: Cluster) -> None:
     """P-09: an unread stream does not block other streams."""
     stuck, _ = await open_stream(cluster, stream_window_bytes=WINDOW)
-    filling = asyncio.create_task(fill(stuck, []))
+    fill_task = asyncio.create_task(fill(stuck, []))
     await cluster.settle()
     writer, reader = await open_stream(cluster)
     sent = [make_payload(number, 50_000) for number in range(20)]
-    finishing = await transfer(writer, reader, *sent)
+    finish_task = await transfer(writer, reader, *sent)
     reader.accept()
-    await with_timeout(finishing)
-    await abort(stuck, filling)
+    await with_timeout(finish_task)
+    await abort(stuck, fill_task)
 
 
 async def check_p10_aborted(cluster: Cluster) -> None:
     """P-10: if the writer aborts the stream, the reader gets an error."""
     writer, reader = await open_stream(cluster)
     await writer.write(b"part")
-    reading = asyncio.create_task(read_all(reader))
+    read_task = asyncio.create_task(read_all(reader))
     await cluster.settle()
     writer.abort()
-    assert "aborted" in await error_message(reading)
+    assert "aborted" in await error_message(read_task)
     await error_message(writer.write(b"more"))
     reader.accept(b"ignored")
 
@@ -176,10 +176,10 @@ async def check_p10_aborted(cluster: Cluster) -> None:
 async def check_p10_rejected(cluster: Cluster) -> None:
     """P-10: if the reader rejects the stream, the writer gets the reason."""
     writer, reader = await open_stream(cluster, stream_window_bytes=WINDOW)
-    filling = asyncio.create_task(fill(writer, []))
+    fill_task = asyncio.create_task(fill(writer, []))
     await cluster.settle()
     reader.refuse("the disk is full")
-    assert "the disk is full" in await error_message(filling)
+    assert "the disk is full" in await error_message(fill_task)
     await error_message(read_all(reader))
 
 
@@ -187,42 +187,42 @@ async def check_p10_rejected_at_the_end(cluster: Cluster) -> None:
     """P-10: if the reader rejects a complete stream, ``finish`` raises the reason."""
     writer, reader = await open_stream(cluster)
     await writer.write(b"x")
-    finishing = asyncio.create_task(writer.finish())
+    finish_task = asyncio.create_task(writer.finish())
     assert await with_timeout(read_all(reader)) == [b"x"]
     reader.refuse("bad contents")
-    assert "bad contents" in await error_message(finishing)
+    assert "bad contents" in await error_message(finish_task)
 
 
 async def check_p10_reader_stops(cluster: Cluster) -> None:
     """P-10: if the reading member stops, the writer gets an error."""
     writer, _ = await open_stream(cluster, stream_window_bytes=WINDOW)
-    filling = asyncio.create_task(fill(writer, []))
+    fill_task = asyncio.create_task(fill(writer, []))
     await cluster.settle()
     await cluster.members[1].peers.close()
-    assert "stream" in await error_message(filling)
+    assert "stream" in await error_message(fill_task)
 
 
 async def check_p10_writer_stops(cluster: Cluster) -> None:
     """P-10: if the writing member stops, the reader gets an error."""
     writer, reader = await open_stream(cluster)
     await writer.write(b"part")
-    reading = asyncio.create_task(read_all(reader))
+    read_task = asyncio.create_task(read_all(reader))
     await cluster.settle()
     first, second = cluster.members
     await first.peers.close()
-    assert "stream" in await error_message(reading)
+    assert "stream" in await error_message(read_task)
     restarted = await cluster.start(1)
     restarted.peers.set_peer(2, second.peers.addresses())
     writer, reader = await open_stream(cluster, sender=restarted)
     await writer.write(b"whole")
-    finishing = asyncio.create_task(writer.finish())
+    finish_task = asyncio.create_task(writer.finish())
     assert await with_timeout(read_all(reader)) == [b"whole"]
     reader.accept()
-    await with_timeout(finishing)
+    await with_timeout(finish_task)
 
 
 async def check_p10_unreachable_member(cluster: Cluster) -> None:
-    """P-10: opening a stream to an unknown or unreachable member fails at once."""
+    """P-10: opening a stream to an unknown or unreachable member fails promptly."""
     first = await cluster.start(1)
     assert "not known" in await error_message(first.peers.open_stream(9, b""))
     second = await cluster.start(2)
@@ -235,10 +235,10 @@ async def check_p10_unreachable_member(cluster: Cluster) -> None:
 async def check_p11_removal_fails_streams(cluster: Cluster) -> None:
     """P-11: removing a member fails its streams on both ends."""
     writer, reader = await open_stream(cluster, stream_window_bytes=WINDOW)
-    filling = asyncio.create_task(fill(writer, []))
+    fill_task = asyncio.create_task(fill(writer, []))
     await cluster.settle()
     cluster.members[1].peers.remove_peer(1)
-    await error_message(filling)
+    await error_message(fill_task)
     await error_message(read_all(reader))
 
 
@@ -247,6 +247,6 @@ async def check_p14_stream_handler_raises(cluster: Cluster) -> None:
     writer, _ = await open_stream(cluster, FAILING_PAYLOAD)
     assert "internal error" in await error_message(writer.finish())
     writer, reader = await open_stream(cluster)
-    finishing = await transfer(writer, reader)
+    finish_task = await transfer(writer, reader)
     reader.accept()
-    await with_timeout(finishing)
+    await with_timeout(finish_task)

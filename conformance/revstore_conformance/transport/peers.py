@@ -38,8 +38,8 @@ async def check_p01_order_and_content(cluster: Cluster) -> None:
     assert {sender for sender, _, _ in second.messages} == {1}
 
 
-async def check_p01_addressed(cluster: Cluster) -> None:
-    """P-01: a message is delivered only to its addressee."""
+async def check_p01_routing(cluster: Cluster) -> None:
+    """P-01: a message is delivered only to its intended recipient."""
     first = await cluster.start(1)
     others = [await cluster.start(member) for member in (2, 3)]
     cluster.introduce()
@@ -111,7 +111,7 @@ async def check_p04_broken_connection(cluster: Cluster) -> None:
 
 
 async def check_p06_reconnects(cluster: Cluster) -> None:
-    """P-06: a member that restarts at the same address is reached again."""
+    """P-06: a member that restarts at the same address becomes reachable again."""
     first, second = await cluster.connected_pair()
     urls = second.peers.addresses()
     await second.peers.close()
@@ -120,8 +120,8 @@ async def check_p06_reconnects(cluster: Cluster) -> None:
     await cluster.reach(first, restarted)
 
 
-async def check_p06_reconnects_at_once_when_called(cluster: Cluster) -> None:
-    """P-06: an incoming connection cuts the reconnect back-off short."""
+async def check_p06_incoming_connection_resets_backoff(cluster: Cluster) -> None:
+    """P-06: an incoming connection cuts the reconnect backoff short."""
     first = await cluster.start(1, retry_min_s=5000.0, retry_max_s=10_000.0)
     second = await cluster.start(2)
     urls = second.peers.addresses()
@@ -189,7 +189,7 @@ async def check_p08_admit(cluster: Cluster) -> None:
 
 
 async def check_p11_moved(cluster: Cluster) -> None:
-    """P-11: a member that moves is reached at its new address."""
+    """P-11: a member that moves is reachable at its new address."""
     first, second = await cluster.connected_pair()
     await second.peers.close()
     moved = await cluster.start(2)
@@ -211,10 +211,10 @@ async def check_p11_same_address(cluster: Cluster) -> None:
 async def check_p11_several_addresses(cluster: Cluster) -> None:
     """P-11: only one of a member's addresses needs to be reachable."""
     first = await cluster.start(1)
-    gone = await cluster.start(2)
-    await gone.peers.close()
+    stopped = await cluster.start(2)
+    await stopped.peers.close()
     second = await cluster.start(2)
-    first.peers.set_peer(2, [*gone.peers.addresses(), *second.peers.addresses()])
+    first.peers.set_peer(2, [*stopped.peers.addresses(), *second.peers.addresses()])
     await cluster.reach(first, second)
 
 
@@ -229,7 +229,7 @@ async def check_p11_removed(cluster: Cluster) -> None:
     assert "removed" in second.refused[0][1]
     first.messages.clear()
     second.messages.clear()
-    # Longer than the maximum back-off, so that reconnect attempts are covered.
+    # Longer than the maximum backoff, so that reconnect attempts are covered.
     for _ in range(3):
         second.peers.send(1, Lane.CONTROL, b"ignored")
         await cluster.settle()
@@ -266,7 +266,7 @@ async def check_p12_closed(cluster: Cluster) -> None:
     assert asyncio.all_tasks() <= tasks
 
 
-async def check_p12_address_is_free(cluster: Cluster) -> None:
+async def check_p12_address_is_released(cluster: Cluster) -> None:
     """P-12: the address can be used again after ``close``, but not before."""
     first = await cluster.start(1)
     urls = first.peers.addresses()
@@ -298,7 +298,7 @@ async def check_p13_over_the_limit(cluster: Cluster) -> None:
     await until(lambda: 2 in first.unreachable, "on_unreachable")
     await cluster.reach(first, second)
     await until(lambda: first.peers.send(2, Lane.LOG, bytes(100_000)), "lane")
-    await until(lambda: len(second.payloads(Lane.LOG)) == 1, "the lane again")
+    await until(lambda: len(second.payloads(Lane.LOG)) == 1, "the lane to recover")
     assert len(second.payloads(Lane.LOG)[0]) == 100_000
 
 
@@ -314,10 +314,10 @@ async def check_p14_exceptions(cluster: Cluster) -> None:
     assert second.threads == {cluster.thread}
 
 
-async def check_p15_question(cluster: Cluster) -> None:
+async def check_p15_non_member_request(cluster: Cluster) -> None:
     """P-15: a server that is not a member yet can send requests to members.
 
-    Oversized or undeliverable requests fail. A handler exception gives an empty reply.
+    Oversized or undeliverable requests fail. If the handler raises, the reply is empty.
     """
     first, second = await cluster.pair()
     url = second.peers.addresses()[0]

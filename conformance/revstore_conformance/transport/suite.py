@@ -33,7 +33,7 @@ ETCD_EXEMPT = {
     peer_streams.check_p09_complete_and_in_order,
     peer_streams.check_p09_writer_waits,
     peers.check_p13_garbage,  # Every HTTP request gets a response.
-    peers.check_p15_question,  # E-04: there is only one kind of request.
+    peers.check_p15_non_member_request,  # E-04: there is only one kind of request.
 }
 """Checks that etcd's peer protocol cannot pass; see ``interfaces.etcd_peers``."""
 

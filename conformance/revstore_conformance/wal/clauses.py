@@ -82,7 +82,7 @@ def check_w05_no_gaps(harness: LogDirectory) -> None:
 
 
 def check_w07_corruption_is_reported(harness: LogDirectory) -> None:
-    """W-07: corruption before the tail is reported and never truncated away."""
+    """W-07: corruption before the tail is reported and never silently truncated."""
     for seed in range(harness.scaled(10)):
         harness.reset()
         with closing(harness.open()) as wal:
@@ -137,7 +137,7 @@ def check_w09_purge_keeps_later_entries(harness: LogDirectory) -> None:
 
 
 def check_w09_marker_past_the_end(harness: LogDirectory) -> None:
-    """W-09: a snapshot marker past the last entry restarts the log."""
+    """W-09: a snapshot marker past the last entry resets the log."""
     wal = harness.open()
     wal.append(None, make_entries(1, 5))
     wal.save_snapshot(SnapshotMeta(100, 4))

@@ -80,7 +80,7 @@ def check_w06_recovered_data_is_durable(harness: WalHarness) -> None:
     failures.cut_after_restart((child.recover_and_exit,))
 
 
-def check_w08_failed_sync_is_final(harness: WalHarness) -> None:
+def check_w08_failed_sync_is_fatal(harness: WalHarness) -> None:
     """W-08, W-03: data whose sync failed is never reported as durable.
 
     Usual cause: the error is ignored, or the sync is retried after the kernel has
@@ -95,7 +95,7 @@ def check_w08_failed_sync_is_final(harness: WalHarness) -> None:
         raise
 
 
-def check_w08_full_disk_is_final(harness: WalHarness) -> None:
+def check_w08_full_disk_is_fatal(harness: WalHarness) -> None:
     """W-08: once a write fails on a full disk, the log rejects further calls."""
     path = harness.new_directory()
     harness.run_child((child.fill_disk,), path)
@@ -104,7 +104,7 @@ def check_w08_full_disk_is_final(harness: WalHarness) -> None:
 
 
 def check_w12_memory_is_bounded(harness: WalHarness) -> None:
-    """W-12: old entries take up less than a twentieth of their size in memory."""
+    """W-12: memory usage grows by less than 5% of the data appended."""
     for _ in range(3):  # Other threads may allocate too, so take the best attempt.
         baseline = _memory_usage(harness, 500)
         growth = _memory_usage(harness, 2000) - baseline

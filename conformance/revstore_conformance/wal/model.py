@@ -96,7 +96,7 @@ class ModeledWal:
     def save_snapshot(self, meta: SnapshotMeta) -> None:
         self.states.append(self.state.after_marker(meta))
         self.wal.save_snapshot(meta)
-        if self.state is not self.states[-2]:  # An outdated marker is ignored.
+        if self.state is not self.states[-2]:  # A stale marker is ignored.
             self.durable = len(self.states) - 1
 
     def purge_to(self, index: int) -> None:

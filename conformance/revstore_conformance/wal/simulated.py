@@ -130,7 +130,7 @@ def check_w06_torn_tail_is_truncated(harness: SimulatedHarness) -> None:
     assert truncated_bytes, "none of the crashes left a torn tail"
 
 
-def check_w08_failure_is_final(harness: SimulatedHarness) -> None:
+def check_w08_failure_is_fatal(harness: SimulatedHarness) -> None:
     """W-08: after a failed write or sync, every mutating call raises PoisonedError."""
     for operation, threaded in product(("pwrite", "fdatasync"), (False, True)):
         harness.reset()

@@ -1,4 +1,4 @@
-"""The backend contract: an ordered key-value engine below the MVCC store.
+"""The backend contract: the ordered key-value engine underneath the MVCC store.
 
 B-01  A write batch is atomic across keyspaces: a crash keeps all of it or none of it.
 B-02  Within each keyspace, a batch applies range deletes first, then deletes, then

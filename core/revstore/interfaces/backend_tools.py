@@ -49,7 +49,7 @@ def check_batch(
         )
     for name, changes in batch.keyspaces.items():
         if name not in keyspaces:
-            raise UsageError(f"keyspace {name!r} was not declared at open")
+            raise UsageError(f"keyspace {name!r} was not declared at open time")
         # Use a single pass: the rows are scattered, so cache misses dominate.
         for key, value in changes.puts:
             if len(key) > KEY_BYTES_MAX:

@@ -10,16 +10,16 @@ C-02  ``messages`` may be sent immediately. ``messages_after_persist`` must wait
       the same Ready's ``persist`` is durable.
 C-03  Batches are persisted in ``persist.sequence`` order, and the shell reports each
       one with ``persisted(sequence)``. It may call ``ready`` again in the meantime.
-C-04  ``committed`` entries are durable on a quorum, including this member if it was
-      counted. Each is returned once, in order, with no gaps.
+C-04  ``committed`` entries are durable on a quorum; this member counts toward it only
+      once its own copy is durable. Each is returned once, in order, with no gaps.
 C-05  A read state's index is at least as high as any index that was committed anywhere
       when ``read_index`` was called.
 C-06  ``propose`` returns the (term, index) that the entry will have if it commits, or
       None if the proposal was forwarded to the leader.
 C-07  A proposal that cannot be accepted raises ProposalDropped and has no effect.
 C-08  Given the same sequence of inputs and random source, the outputs are identical.
-C-09  ``applied(index)`` reports the state machine's progress. The plugin never returns
-      committed entries further ahead of it than its limits allow.
+C-09  ``applied(index)`` reports the state machine's progress. The plugin limits how far
+      the committed entries that it returns can run ahead of that index.
 C-10  Every call returns.
 """
 
@@ -145,7 +145,7 @@ class Persist(msgspec.Struct, frozen=True):
     entries: tuple[Entry, ...] = ()
     snapshot: Snapshot | None = None
     must_sync: bool = True
-    """False if only the commit index moved, which a crash may lose."""
+    """False if only the commit index changed, which is safe to lose in a crash."""
 
 
 class ReadState(msgspec.Struct, frozen=True, gc=False):
@@ -164,7 +164,7 @@ class Ready(msgspec.Struct, frozen=True):
     committed: tuple[Entry, ...] = ()
     read_states: tuple[ReadState, ...] = ()
     dropped_reads: tuple[bytes, ...] = ()
-    """Contexts of reads that will not be confirmed (leader changed); fail them."""
+    """Contexts of reads that the shell must fail because the leader has changed."""
     role: Role | None = None
     """Set if the role or leader has changed since the last Ready."""
     leader: int | None = None
@@ -272,7 +272,7 @@ class Consensus(ABC):
 
     @abstractmethod
     def propose_conf_change(self, change: ConfChange) -> tuple[int, int] | None:
-        """Propose a membership change; returns the same as ``propose``.
+        """Propose a membership change. The return value is the same as for ``propose``.
 
         Raises:
             ProposalDropped: see C-07; also raised while another change is pending.
@@ -298,8 +298,8 @@ class Consensus(ABC):
     def read_index_now(self) -> int | None:
         """Return a read index if no round trip is needed to confirm it, else None.
 
-        This member must have committed in its term, and either be the only voter or
-        hold a leader lease. The shell tries this first and falls back to
+        This member must have committed an entry in its term, and either be the only
+        voter or hold a leader lease. The shell tries this first and falls back to
         ``read_index``. Raises: nothing.
         """
         return None
@@ -330,7 +330,7 @@ class Consensus(ABC):
 
     @abstractmethod
     def ready(self) -> Ready:
-        """Return the pending work, each item only once. Raises: nothing."""
+        """Return the pending work. No item is returned twice. Raises: nothing."""
 
     @abstractmethod
     def persisted(self, sequence: int) -> None:

@@ -34,7 +34,7 @@ class EtcdPeers(Peers):
     async def request(
         self, member: int, method: str, path: str, body: bytes = b"", token: str = ""
     ) -> HttpReply:
-        """Send a plain HTTP request with no timeout. ``token`` is the client's.
+        """Send an HTTP request with no timeout, forwarding a client's auth ``token``.
 
         Raises:
             TransportError: the member is unknown, or none of its addresses responds.

@@ -8,15 +8,16 @@ P-01  Messages to one member on one lane arrive in the order they were sent. The
       lost, but are never corrupted, duplicated or delivered to the wrong member.
 P-02  ``send`` never blocks, and never raises because of a peer's state. It returns
       whether the message was queued.
-P-03  Each member's lanes are bounded in messages and bytes. Messages over the limit are
+P-03  Each lane to a member has a message limit and a byte limit. Excess messages are
       dropped, as are those for unknown or unreachable members, without affecting other
       lanes or members.
 P-04  ``on_unreachable`` follows every loss that the sender can detect, whether a drop
       or a broken connection. One call may cover several losses.
 P-05  Lanes are independent: a full or stalled lane or stream never delays another lane,
       such as ``CONTROL``.
-P-06  A broken or rejected connection is retried with capped, growing back-off, jittered
-      by the given random source. If the peer connects first, the retry is immediate.
+P-06  A broken or rejected connection is retried with capped exponential backoff, with
+      jitter from the given random source. If the peer connects first, the retry is
+      immediate.
 P-07  Both sides verify the cluster and member IDs before exchanging messages. On a
       mismatch, the rejecting side logs it and the other side gets ``on_refused``.
 P-08  ``admit`` is consulted for every connecting member. A rejected member gets the
@@ -113,7 +114,7 @@ class PeerOptions(msgspec.Struct, frozen=True):
     urls: Sequence[str]
     """URLs to listen on; port 0 picks a free port."""
     random: Random
-    """Source of back-off jitter, the only use of randomness."""
+    """Used only for backoff jitter."""
     advertised_urls: Sequence[str] = ()
     """URLs at which peers can reach this member; only etcd's protocol sends them."""
     tls: PeerTls | None = None
@@ -167,7 +168,7 @@ class OutgoingStream(ABC):
         """Complete the stream and return the reader's response (P-10).
 
         Raises:
-            TransportError: the stream broke or was rejected; includes the reason.
+            TransportError: the stream broke or was rejected; the message says why.
         """
 
     @abstractmethod
@@ -190,7 +191,7 @@ class IncomingStream(ABC):
 
     @abstractmethod
     def chunks(self) -> AsyncIterator[bytes]:
-        """Yield the chunks in order, stopping only if all have arrived (P-10).
+        """Yield the chunks in order, ending normally only if all arrived (P-10).
 
         Consuming a chunk frees up the sender's window (P-09).
 
@@ -267,7 +268,10 @@ class Peers(ABC):
 
     @abstractmethod
     def send(self, to: int, lane: Lane, payload: bytes) -> bool:
-        """Queue a message; False if it was dropped (P-02, P-03). Raises: nothing."""
+        """Queue a message, or drop it and return False (P-02, P-03).
+
+        Raises: nothing.
+        """
 
     @abstractmethod
     async def open_stream(self, to: int, meta: bytes) -> OutgoingStream:
@@ -320,4 +324,4 @@ def peer_transport(name: str, transport: Transport) -> PeerTransport:
     """Narrow to a ``PeerTransport``. Raises: UsageError if it is client-only."""
     if transport.capabilities.peers and isinstance(transport, PeerTransport):
         return transport
-    raise UsageError(f"the transport {name!r} does not connect members; choose another")
+    raise UsageError(f"the transport {name!r} does not support peer connections")

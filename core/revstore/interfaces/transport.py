@@ -128,7 +128,7 @@ class CallCounts:
         """Keyed by status code."""
 
     def fail(self, code: int) -> None:
-        """Count a failed call. Raises: nothing."""
+        """Record a failed call. Raises: nothing."""
         self.failed[code] = self.failed.get(code, 0) + 1
 
 
@@ -207,7 +207,7 @@ class HttpHandler(Protocol):
         ...
 
     def drain(self) -> None:
-        """Finish open-ended responses before shutdown. Raises: nothing."""
+        """Finish streaming responses before shutdown. Raises: nothing."""
         ...
 
 

@@ -3,9 +3,9 @@
 The log stores the consensus hard state and entries. The whole store's durability rests
 on it: anything it reports as durable must never be lost.
 
-The *tail* is everything written after the last sync that the log can prove. A power
+The *tail* is everything written after the last sync that the log has recorded. A power
 failure may keep any subset of the tail's sectors, so intact records may follow a torn
-one. A log proves a sync by recording the durable position in a later record. A corrupt
+one. A log records a sync by storing the durable position in a later record. A corrupt
 final record may be treated as torn unless it is known to have been synced.
 
 W-01  The hard state and entries in one ``append`` become durable atomically.

@@ -53,7 +53,7 @@ def diagnose(manager: PluginManager, report: PluginReport) -> str:
 def _smoke_test(manager: PluginManager, report: PluginReport, folder: Path) -> None:
     if report.kind == "backend":
         for _ in range(2):  # Open twice to verify that close() releases the lock.
-            _use_backend(manager, report.name, folder / "data")
+            _exercise_backend(manager, report.name, folder / "data")
     elif report.kind == "wal":
         for _ in range(2):
             wal = manager.make_wal(report.name, folder / "wal", b"doctor", False)
@@ -87,7 +87,7 @@ def check_signatures(instance: object, interface: type) -> None:
             )
 
 
-def _use_backend(manager: PluginManager, name: str, folder: Path) -> None:
+def _exercise_backend(manager: PluginManager, name: str, folder: Path) -> None:
     with closing(manager.make_backend(name, folder, [_KEYSPACE])) as backend:
         check_signatures(backend, Backend)
         batch = WriteBatch()

@@ -77,7 +77,7 @@ def check_descriptor(plugin: Plugin, where: str) -> None:
 
 
 def make_hook_manager(module: ModuleType) -> pluggy.PluginManager:
-    """Give the module its own manager, so that a faulty one cannot affect others."""
+    """Give the module its own manager, so that its errors cannot affect others."""
     manager = pluggy.PluginManager(GROUP)
     manager.add_hookspecs(hookspecs)
     manager.register(module)

@@ -49,7 +49,7 @@ Options = Mapping[str, Any] | None
 class PluginManager:
     """Finds, validates and instantiates plugins. Not thread-safe.
 
-    ``environ`` overrides where REVSTORE_PLUGINS and REVSTORE_TRACE_PLUGINS are read.
+    REVSTORE_PLUGINS and REVSTORE_TRACE_PLUGINS are read from ``environ``, if given.
 
     The ``make_`` methods raise:
         PluginError: ``find`` failed, the driver is missing, or the factory has a bug.

@@ -50,7 +50,7 @@ def _normalize(distribution: str) -> str:
 
 
 def installed_sources(environ: Mapping[str, str], group: str = GROUP) -> list[Source]:
-    """Return the entry points from revstore and whatever REVSTORE_PLUGINS allows."""
+    """Return revstore's entry points, plus those that REVSTORE_PLUGINS allows."""
     from importlib import metadata
 
     names = environ.get(RESTRICT_VARIABLE, "").split(",")

@@ -43,8 +43,8 @@ class SendsBeforeSync(DefaultRaft):
         return replace(out, messages=messages, messages_after_persist=())
 
 
-class CountsItselfEarly(DefaultRaft):
-    """Counts its own disk too early: a single member commits before the write."""
+class CommitsBeforeSync(DefaultRaft):
+    """Treats its entries as durable too early, so it commits before writing them."""
 
     def ready(self) -> Ready:
         out = super().ready()

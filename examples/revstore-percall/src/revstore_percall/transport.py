@@ -1,7 +1,7 @@
 """A transport that opens one TCP connection per call.
 
 Both sides send frames: the length (4 bytes), the type (1 byte) and the payload. A call
-starts with OPEN and ends when the server sends END; then the client closes the
+starts with OPEN and ends when the server sends END. The client then closes the
 connection. If the connection is closed earlier, the call is cancelled.
 """
 

@@ -26,7 +26,9 @@ from revstore.types import ConfState, Entry, HardState
 CAPABILITIES = ConsensusCapabilities(multi_member=False)
 COMMITTED_MAX = 10_000
 """Maximum number of committed entries in one Ready."""
-ONE_MEMBER = "this consensus plugin supports only one member; use 'raft' for more"
+SINGLE_MEMBER_ONLY = (
+    "this consensus plugin supports only one member; use 'raft' for more"
+)
 
 
 class SingleConsensus(Consensus):
@@ -36,14 +38,14 @@ class SingleConsensus(Consensus):
 
     def __init__(self, start: ConsensusStart) -> None:
         if {*start.conf_state.voters, *start.conf_state.learners} - {start.id}:
-            raise UsageError(ONE_MEMBER)
+            raise UsageError(SINGLE_MEMBER_ONLY)
         self._start = start
         self._conf_state = start.conf_state
         self._term = start.hard_state.term + 1
         self._commit = self._applied = self._delivered = start.applied
         self._last = max(start.log.last_index(), start.applied)
-        self._first_of_term = self._last + 1
-        self._new: list[Entry] = []
+        self._term_start = self._last + 1
+        self._pending: list[Entry] = []
         self._batches: dict[int, int] = {}
         """Last index in each unsynced batch, keyed by sequence number."""
         self._sequence = self._persisted = 0
@@ -68,42 +70,44 @@ class SingleConsensus(Consensus):
 
     def propose(self, data: Sequence[bytes]) -> tuple[int, int]:
         first = self._last + 1
-        self._new += [Entry(self._term, first + n, item) for n, item in enumerate(data)]
+        self._pending += [
+            Entry(self._term, first + n, item) for n, item in enumerate(data)
+        ]
         self._last += len(data)
         return self._term, first
 
     def propose_conf_change(self, change: ConfChange) -> tuple[int, int] | None:
-        raise UsageError(ONE_MEMBER)
+        raise UsageError(SINGLE_MEMBER_ONLY)
 
     def apply_conf_change(self, change: ConfChange) -> ConfState:
         if any(step.node_id != self._start.id for step in change.changes):
-            raise InvariantViolation(ONE_MEMBER)
+            raise InvariantViolation(SINGLE_MEMBER_ONLY)
         self._conf_state = ConfState(voters=(self._start.id,))
         return self._conf_state
 
     def transfer_leader(self, target: int) -> None:
-        raise UsageError(ONE_MEMBER)
+        raise UsageError(SINGLE_MEMBER_ONLY)
 
     def read_index(self, context: bytes) -> None:
         self._reads.append(context)
 
     def read_index_now(self) -> int | None:
         # The commit index is unknown until an entry from this term has committed.
-        return self._commit if self._commit >= self._first_of_term else None
+        return self._commit if self._commit >= self._term_start else None
 
     def has_ready(self) -> bool:
         has_reads = self._reads and self.read_index_now() is not None
         has_committed = self._delivered < self._commit
-        return bool(self._new or has_committed or has_reads or self._is_new_leader)
+        return bool(self._pending or has_committed or has_reads or self._is_new_leader)
 
     def ready(self) -> Ready:
         persist = None
-        if self._new:
+        if self._pending:
             state = HardState(self._term, self._start.id, self._commit)
             self._sequence += 1
-            persist = Persist(self._sequence, state, tuple(self._new))
+            persist = Persist(self._sequence, state, tuple(self._pending))
             self._batches[self._sequence] = self._last
-            self._new = []
+            self._pending = []
         committed: tuple[Entry, ...] = ()
         if self._delivered < self._commit:
             last = min(self._commit, self._delivered + COMMITTED_MAX)

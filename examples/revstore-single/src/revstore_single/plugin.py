@@ -10,7 +10,7 @@ from revstore_single.machine import CAPABILITIES, SingleConsensus
 
 
 def make(start: ConsensusStart, options: NoOptions) -> Consensus:
-    """Create the state machine. Raises: UsageError: there are other members."""
+    """Create the state machine. Raises: UsageError if there are other members."""
     return SingleConsensus(start)
 
 

@@ -54,7 +54,7 @@ class SqliteWal(Wal):
         self._lock = DirectoryLock(directory / "lock")
         self._mutex = threading.RLock()
         self._work = threading.Condition(self._mutex)
-        self._waiting: list[OnDurable] = []
+        self._callbacks: list[OnDurable] = []
         self._failure = ""
         self._closed = False
         self._thread: threading.Thread | None = None
@@ -134,11 +134,11 @@ class SqliteWal(Wal):
     def _fail(self, exc: sqlite3.Error) -> None:
         self._failure = str(exc)
         error = StorageError(f"{self.path}: {exc}")
-        self._notify_waiting(error)
+        self._run_callbacks(error)
         raise error from exc
 
-    def _notify_waiting(self, error: StorageError | None) -> None:
-        waiting, self._waiting = self._waiting, []
+    def _run_callbacks(self, error: StorageError | None) -> None:
+        waiting, self._callbacks = self._callbacks, []
         for on_durable in waiting:
             on_durable(error)
 
@@ -157,7 +157,7 @@ class SqliteWal(Wal):
             if not header.first <= start <= header.last + 1 or indexes != [*expected]:
                 raise InvariantViolation(f"{indexes} would leave a gap")
             if on_durable is not None:
-                self._waiting.append(on_durable)
+                self._callbacks.append(on_durable)
             last = start + len(entries) - 1 if entries else header.last
             state = hard_state or header.hard_state
             with self._change():
@@ -175,7 +175,7 @@ class SqliteWal(Wal):
                 self.commit()
             except sqlite3.Error as exc:
                 self._fail(exc)
-            self._notify_waiting(None)
+            self._run_callbacks(None)
 
     def commit(self) -> None:
         """Make the open transaction durable."""
@@ -186,7 +186,7 @@ class SqliteWal(Wal):
         # The callbacks have already received the error.
         with self._mutex, suppress(StorageError):
             while not self._closed:
-                if self._waiting:
+                if self._callbacks:
                     self.sync()
                 else:
                     self._work.wait()
@@ -196,10 +196,10 @@ class SqliteWal(Wal):
             header = self._header
             if meta.index >= header.snapshot.index:
                 term = self.term(meta.index) if meta.index >= header.first else None
-                restarts = meta.index > header.last or term not in (None, meta.term)
+                must_reset = meta.index > header.last or term not in (None, meta.term)
                 with self._change():
                     self._header = replace(header, snapshot=meta)
-                    if restarts:
+                    if must_reset:
                         self.db.execute("DELETE FROM rows WHERE k > x''")
                         self._header = replace(
                             self._header, first=meta.index + 1, last=meta.index

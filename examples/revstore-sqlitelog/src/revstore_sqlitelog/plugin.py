@@ -1,4 +1,4 @@
-"""Registers the ``sqlitelog`` log."""
+"""Registers the ``sqlitelog`` write-ahead log."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Benchmarks and contests. A contest runs one benchmark on several subjects."""
+"""Runs a comparison, which measures several subjects with the same benchmark."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from revstore_bench.processes import (
     run_in_process,
     run_in_turns,
 )
-from revstore_bench.results import Contest, Result, Run
+from revstore_bench.results import Comparison, Result, Run
 from revstore_bench.servers import Cluster, disk_mb
 from revstore_bench.subjects import EMBEDDED, LEVELS, Subject
 from revstore_bench.verdict import IN_MEMORY
@@ -40,7 +40,7 @@ PACED_FRACTION = 0.3
 
 
 class Benchmark(ABC):
-    """A benchmark. Each subject's servers stay up, but only one is loaded at a time."""
+    """A benchmark. All servers stay up, but only one subject is measured at a time."""
 
     warmups = 0
     sample_max_s, rounds_max = 10.0, ROUNDS
@@ -50,15 +50,15 @@ class Benchmark(ABC):
     workload: Workload | None = None
     """Describes the data to load before the first round."""
 
-    def __init__(self, contest: Contest) -> None:
-        self.contest = contest
+    def __init__(self, comparison: Comparison) -> None:
+        self.comparison = comparison
         self.clusters: dict[str, Cluster] = {}
         self.tasks: dict[str, Task] = {}
 
     def set_up(self, subject: Subject, directory: Path) -> None:
         """Start the subject's servers, if any, and load the initial data."""
         server: tuple[int, tuple[int, ...], str] = (0, (), "")
-        if members := LEVELS[self.contest.level]:
+        if members := LEVELS[self.comparison.level]:
             cluster = Cluster(subject, directory, members, self.tls, self.flags)
             self.clusters[subject.name] = cluster
             server = cluster.leader().port, cluster.pids, cluster.ca_file
@@ -67,7 +67,7 @@ class Benchmark(ABC):
             run_in_process(fill, self.tasks[subject.name])
 
     def start_round(self, subjects: Sequence[Subject], seconds: float) -> None:
-        """Prepare a round that loads each subject for about ``seconds``."""
+        """Prepare a round that measures each subject for about ``seconds``."""
         self.sample_s = seconds
 
     @abstractmethod
@@ -75,32 +75,32 @@ class Benchmark(ABC):
         """Return a subject's metrics for this round."""
 
     def tear_down(self, subject: Subject) -> Sample:
-        """Stop a subject and return its one-off metrics. Runs even if setup did not."""
+        """Stop a subject and return its final metrics. Called even if setup failed."""
         if cluster := self.clusters.pop(subject.name, None):
             cluster.close()
         return {}
 
 
-def run_contest(
+def run_comparison(
     bench: Benchmark, subjects: Sequence[Subject], root: Path, seconds: float, run: Run
 ) -> None:
     """Run for about ``seconds``, updating ``run`` as we go in case of Ctrl-C."""
-    results = {s.name: Result(bench.contest, s.name, s.durability) for s in subjects}
+    results = {s.name: Result(bench.comparison, s.name, s.durability) for s in subjects}
     run.results += results.values()
     deadline, overhead_s = time.monotonic() + seconds, 0.0
     try:
         for subject in subjects:
-            show_progress(f"{bench.contest.name}: loading data for {subject.name}")
+            show_progress(f"{bench.comparison.name}: loading data for {subject.name}")
             with _record_failure(results[subject.name]):
                 bench.set_up(subject, root / re.sub(r"\W", "-", subject.name))
         for number in range(-bench.warmups, bench.rounds_max):
             start, rounds_left = time.monotonic(), max(1, ROUNDS - number)
-            # Too few rounds give no verdict, so the planned ones may overrun.
+            # A verdict needs enough rounds, so planned rounds may exceed the budget.
             grace_s = seconds / 2 if rounds_left > 1 else 0
             active = [s for s in subjects if not results[s.name].problem]
             if not active or (number >= ROUNDS_MIN and start > deadline + grace_s):
                 break
-            show_progress(f"{bench.contest.name}: round {max(0, number) + 1}")
+            show_progress(f"{bench.comparison.name}: round {max(0, number) + 1}")
             available_s = (deadline - start) / rounds_left / len(active) - overhead_s
             sample_s = min(bench.sample_max_s, max(SAMPLE_MIN_S, available_s))
             active = active if number % 2 else active[::-1]  # Cancel out order effects.
@@ -145,12 +145,12 @@ class WorkloadBenchmark(Benchmark):
             raise UsageError(f"workload {workload.name} requires --as embedded")
         title, toml = workload.title or workload.name, to_toml(workload)
         super().__init__(
-            Contest(workload.name, title, level, workload.decided_by, toml)
+            Comparison(workload.name, title, level, workload.decided_by, toml)
         )
         self.workload, self.tls, self._use_follower = workload, tls, follower
         if level == EMBEDDED:
             # Speed varies by a few percent between processes, so prefer many short
-            # rounds. Bulk writes need longer ones to reach a realistic flush size.
+            # rounds. Bulk writes need longer rounds to reach a realistic flush size.
             self.sample_max_s, self.rounds_max = 2 if workload.batch > 1 else 0.5, 100
         elif workload.clients < 100:
             self.sample_max_s, self.rounds_max = 1, 100
@@ -176,7 +176,7 @@ class WorkloadBenchmark(Benchmark):
         for task in tasks:
             task.operations, task.repeat = operations[:count], repeat
             task.paced, task.rate = operations[count:], rate / 2
-        if self.contest.level == EMBEDDED:
+        if self.comparison.level == EMBEDDED:
             names = [subject.name for subject in subjects]
             self._children = dict(zip(names, run_in_turns(measure, tasks), strict=True))
 
