@@ -98,8 +98,8 @@ class Pickle:
 
     def __init__(self) -> NoReturn:
         raise UsageError(
-            "values are not pickled: unpickling can run arbitrary code, and renaming a "
-            "class would make old values unreadable; use revstore.codecs.Json or "
+            "pickle is not supported: unpickling can run arbitrary code, and renaming "
+            "a class makes old values unreadable; use revstore.codecs.Json or "
             "MsgPack with a dataclass or a msgspec.Struct"
         )
 
@@ -110,4 +110,4 @@ def check_codec(codec: object) -> None:
         raise UsageError(f"expected a codec instance, such as {codec.__name__}()")
     for name in ("encode", "decode"):
         if not callable(getattr(codec, name, None)):
-            raise UsageError(f"{codec!r} is not a codec: it has no method {name}")
+            raise UsageError(f"{codec!r} is not a codec: it has no {name}() method")

@@ -1,9 +1,9 @@
 """The exception hierarchy, followed by the etcd API errors.
 
 RevstoreError
-├── UsageError                 the caller must change the call
-│   └── CodecError             a value does not fit the store's codec
-├── ConfigError                the operator must change the configuration
+├── UsageError                 the API was used incorrectly
+│   └── CodecError             a value cannot be encoded or decoded
+├── ConfigError                the configuration is invalid
 ├── PluginError                a plugin is missing, duplicated or breaks its contract
 ├── ApiError                   an etcd API error: gRPC code and etcd's message
 │   ├── CompactedError         the revision was compacted
@@ -23,8 +23,8 @@ RevstoreError
 └── InvariantViolation         a bug in revstore; only caught at the top level
 
 Clients recognise API errors by their message, so the messages are part of the
-protocol. The codes are those of etcd 3.6; MEMBER_NOT_ENOUGH_STARTED and
-TOO_MANY_REQUESTS are UNKNOWN because etcd sends that.
+protocol. The codes match etcd 3.6; MEMBER_NOT_ENOUGH_STARTED and
+TOO_MANY_REQUESTS are UNKNOWN because that is what etcd returns.
 The constants are shared instances to compare with or to pass to ``Call.fail``. To raise
 one, use ``raise errors.X.fresh()``: a shared instance would chain tracebacks.
 """
@@ -40,7 +40,7 @@ class RevstoreError(Exception):
 
 
 class UsageError(RevstoreError):
-    """The call is invalid; retrying cannot help."""
+    """The call is invalid; retrying will not help."""
 
 
 class CodecError(UsageError):
@@ -52,7 +52,7 @@ class ConfigError(RevstoreError):
 
 
 class PluginError(RevstoreError):
-    """A plugin cannot be found, loaded or trusted; the message says what to do."""
+    """A plugin is missing, fails to load or violates its contract."""
 
 
 class ApiError(RevstoreError):
@@ -116,7 +116,7 @@ class JobLostError(RevstoreError):
 
     def __init__(self, key: bytes) -> None:
         super().__init__(
-            f"the claim on job {key!r} has expired, and another worker may have it; "
+            f"the claim on job {key!r} has expired, and another worker may own it; "
             "increase the queue's ttl_s if workers can pause for this long"
         )
         self.key = key

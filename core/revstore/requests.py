@@ -62,7 +62,7 @@ class Tag(IntEnum):
 
 
 class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """Result of ``Maintenance.Status``; unknown ids are 0, unknown strings empty."""
+    """Result of ``Maintenance.Status``; unknown values are 0 or empty."""
 
     version: str
     db_size: int

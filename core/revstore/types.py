@@ -49,8 +49,8 @@ class Entry(msgspec.Struct, frozen=True, gc=False):
 class HardState(msgspec.Struct, frozen=True, gc=False):
     """State that must survive a restart (raftpb.HardState).
 
-    Invariant: ``term`` and ``commit`` never decrease; ``vote`` changes only
-    from 0 within one term.
+    Invariant: ``term`` and ``commit`` never decrease; once ``vote`` is set, it cannot
+    change until the next term.
     """
 
     term: int = 0
@@ -59,7 +59,7 @@ class HardState(msgspec.Struct, frozen=True, gc=False):
 
 
 class ConfState(msgspec.Struct, frozen=True):
-    """The membership that consensus uses (raftpb.ConfState), ids ascending."""
+    """The cluster membership (raftpb.ConfState), with IDs in ascending order."""
 
     voters: tuple[int, ...] = ()
     learners: tuple[int, ...] = ()

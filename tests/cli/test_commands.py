@@ -41,7 +41,7 @@ def test_no_heavy_imports() -> None:
 
 @pytest.mark.parametrize("flag", ["--help", "-h"])
 def test_every_command_has_help(cli: Cli, flag: str) -> None:
-    """Every built-in command prints its usage; ``ctl`` ones list the shared flags."""
+    """Every command prints its usage; ``ctl`` subcommands also list shared flags."""
     context = click.Context(main.cli)
 
     def check(path: str, command: click.Command | None) -> None:

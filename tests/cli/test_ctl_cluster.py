@@ -43,7 +43,7 @@ def test_cluster_administration(tmp_path: Path, cli: Cli) -> None:
         old = leader_id(ctl)
         new = next(m.member_id for m in members if m.member_id != old)
         assert new in ctl.out(f"move-leader {new}")
-        wait_for(lambda: leader_id(ctl) == new, "the move")
+        wait_for(lambda: leader_id(ctl) == new, "the leadership transfer")
 
         by_id = {member.member_id: member for member in members}
         learner = _join(cluster, ctl)
@@ -58,7 +58,7 @@ def test_cluster_administration(tmp_path: Path, cli: Cli) -> None:
         assert code == 1
         assert out.count("unhealthy") == 1
         assert "removed; 3 remain" in survivor.out(f"member remove {old}")
-        wait_for(lambda: survivor.run("endpoint health --cluster")[0] == 0, "health")
+        wait_for(lambda: survivor.run("endpoint health --cluster")[0] == 0, "recovery")
         hashes = {each["hash"] for each in survivor.json("endpoint hashkv --cluster")}
         assert len(hashes) == 1
         assert survivor.out("get k") == "k\nv\n"

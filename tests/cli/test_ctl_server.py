@@ -127,7 +127,7 @@ def test_leases(ctl: Cli) -> None:
 
 
 def test_endpoints(ctl: Cli, url: str) -> None:
-    """Status, health and hash are shown for a live endpoint, errors for a dead one."""
+    """Live endpoints report status, health and hash; dead ones report an error."""
     table = ctl.out("endpoint status").splitlines()
     assert table[0].split()[:3] == ["ENDPOINT", "ID", "VERSION"]
     assert " leader " in table[1]

@@ -101,7 +101,7 @@ def test_outputs(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_close_restores_the_handlers(tmp_path: Path) -> None:
-    """After ``close`` the process logs as before."""
+    """``close`` restores the previous handlers and log level."""
     root = logging.getLogger()
     before = list(root.handlers), root.level
     logs.setup("info", "json", [str(tmp_path / "log")]).close()
@@ -145,7 +145,7 @@ def test_invalid_rotation_settings_are_rejected(text: str) -> None:
 
 def test_rotation_requires_one_file() -> None:
     """Standard output and error cannot be rotated."""
-    with pytest.raises(ConfigError, match="exactly one output, a file"):
+    with pytest.raises(ConfigError, match="to be a single file"):
         logs.setup("info", "json", ["stderr"], logs.Rotation())
 
 

@@ -17,11 +17,11 @@ class NoJitter(Random):
         return 0.5
 
 
-def make_balancer(*healths: Health, random: Random | None = None) -> Balancer:
+def make_balancer(*states: Health, random: Random | None = None) -> Balancer:
     """Return a balancer whose endpoints "a", "b", ... were probed at time 0."""
-    balancer = Balancer("abc"[: len(healths)], 0.0, random or NoJitter(1))
+    balancer = Balancer("abc"[: len(states)], 0.0, random or NoJitter(1))
     assert balancer.pick() is None, "picked an endpoint before its first probe"
-    for url, health in zip(balancer.begin_probes(0.0), healths, strict=True):
+    for url, health in zip(balancer.begin_probes(0.0), states, strict=True):
         balancer.finish_probe(url, health, 0.0)
     return balancer
 
@@ -31,7 +31,7 @@ def picks(balancer: Balancer, avoid: Collection[str] = ()) -> set[str | None]:
 
 
 def test_falls_back_to_degraded_endpoints() -> None:
-    """Degraded endpoints are used only if none is healthy, and down ones never are."""
+    """Degraded endpoints are a last resort; endpoints that are down are never used."""
     balancer = make_balancer(HEALTHY, DEGRADED, DOWN)
     for url in "ab":
         assert picks(balancer) == {url}
@@ -79,7 +79,7 @@ def test_timeout_triggers_probe() -> None:
 
 
 def test_replace_endpoints() -> None:
-    """Remaining endpoints keep their health; results for removed ones are ignored."""
+    """Remaining endpoints keep their health status; removed endpoints are ignored."""
     balancer = make_balancer(HEALTHY, HEALTHY, HEALTHY)
     balancer.replace(("b", "d"), 2.0)
     assert balancer.urls == ("b", "d")

@@ -59,7 +59,7 @@ async def test_unacknowledged_write(
 
 
 async def test_unsent_write_waits(cluster: FakeCluster, client: AsyncClient) -> None:
-    """A put waits while all members are down, and runs once when one comes back."""
+    """A put waits while all members are down, and is sent once a member recovers."""
     cluster.go_down()
     put = asyncio.create_task(client.put("k", "v"))
     await asyncio.sleep(2.0)

@@ -119,7 +119,7 @@ async def suspend_leader(members: list[MemberProcess]) -> None:
 
 
 async def test_suspended_leader(tmp_path: Path) -> None:
-    """Failed probes move the watch and lease, even though no connection breaks."""
+    """The watch and lease fail over when probes fail, even if no connection breaks."""
     with Cluster(tmp_path, ("memory", "memory", "memory")) as cluster:
         cluster.start()
         await suspend_leader(list(cluster.members.values()))

@@ -34,15 +34,15 @@ def client_threads() -> set[threading.Thread]:
     return {t for t in threading.enumerate() if t.name == "revstore-client"}
 
 
-def act_at_line(
+def inject_at_line(
     number: int,
-    act: Callable[[], object],
+    action: Callable[[], object],
     call: Callable[[], object],
     path: str = "/revstore/",
 ) -> bool:
-    """Run ``act`` like a signal handler, at a call's nth line in files under ``path``.
+    """Run ``action`` at the nth line that ``call`` executes, like a signal handler.
 
-    Returns False if the call finishes first.
+    Only files under ``path`` are counted. Returns False if the call finishes first.
     """
     lines = 0
 
@@ -56,7 +56,7 @@ def act_at_line(
             lines += 1
             if lines == number:
                 sys.settrace(None)
-                act()
+                action()
         return trace
 
     before = sys.gettrace()
@@ -85,15 +85,17 @@ CALLS: dict[str, Callable[[Client], object]] = {
 
 
 @pytest.mark.parametrize("name", CALLS)
-@pytest.mark.parametrize("act", ["interrupted", "handler"])
-def test_calls_can_be_interrupted_at_every_line(url: str, name: str, act: str) -> None:
+@pytest.mark.parametrize("action", ["interrupted", "handler"])
+def test_calls_can_be_interrupted_at_every_line(
+    url: str, name: str, action: str
+) -> None:
     """The client survives interrupts, and a signal handler can use it mid-call."""
     with revstore.client.connect_sync(url) as client:
         client.delete(prefix="")
         client.put("k", "1")
-        acts = {"interrupted": interrupt, "handler": lambda: client.put("h", "1")}
+        actions = {"interrupted": interrupt, "handler": lambda: client.put("h", "1")}
         for number in range(1, LINES_MAX):
-            if not act_at_line(number, acts[act], lambda: CALLS[name](client)):
+            if not inject_at_line(number, actions[action], lambda: CALLS[name](client)):
                 break
             assert client.get("k") is not None
         assert 3 < number < LINES_MAX - 1
@@ -111,16 +113,16 @@ def test_interrupted_event_loop(
     loop = asyncio.new_event_loop()
     client = loop.run_until_complete(revstore.client.connect(url, timeout_s=None))
     loop.run_until_complete(client.put("k", "0"))
-    for number in range(1, LOOP_LINES_MAX, 3):
+    for number in range(1, LOOP_LINES_MAX):
         task = loop.create_task(client.put("k", "1"))
         run_task = partial(loop.run_until_complete, task)
-        reached = act_at_line(number, interrupt, run_task, "/revstore")
+        reached = inject_at_line(number, interrupt, run_task, "/revstore")
         task.cancel()
         loop.run_until_complete(asyncio.gather(task, return_exceptions=True))
         assert loop.run_until_complete(client.get("k")) is not None
         if not reached:
             break
-    assert 100 < number < LOOP_LINES_MAX - 3
+    assert 100 < number < LOOP_LINES_MAX - 1
     loop.run_until_complete(client.close())
     loop.close()
 
@@ -135,9 +137,9 @@ def test_interrupted_connect_and_close(url: str) -> None:
         clients.append(revstore.client.connect_sync(url))
 
     for number in range(1, LINES_MAX):
-        reached = act_at_line(number, interrupt, connect)
+        reached = inject_at_line(number, interrupt, connect)
         for client in clients:
-            act_at_line(number, interrupt, client.close)
+            inject_at_line(number, interrupt, client.close)
             client.close()
         clients.clear()
         if not reached:
@@ -153,7 +155,7 @@ def test_reentrant_close(url: str) -> None:
     """A signal handler can close the client while the program is closing it."""
     for number in range(1, LINES_MAX):
         client = revstore.client.connect_sync(url)
-        if not act_at_line(number, client.close, client.close):
+        if not inject_at_line(number, client.close, client.close):
             break
     assert 5 < number < LINES_MAX - 1
 
@@ -164,28 +166,28 @@ def test_fork(url: str) -> None:
 
 
 def test_dropped_client_is_closed(url: str) -> None:
-    """Its thread exits, and a warning points to the line that opened it."""
+    """The client's thread exits, and a warning shows where the client was opened."""
     before = set(threading.enumerate())
     line = sys._getframe().f_lineno + 1
     client = revstore.client.connect_sync(url)
-    held = [client, client.watch("k"), client.lease(60, keep=True)]
+    references = [client, client.watch("k"), client.lease(60, keep=True)]
     del client
     (thread,) = set(threading.enumerate()) - before
     with pytest.warns(ResourceWarning, match=rf"test_lifecycle\.py:{line};"):
-        held.clear()
+        references.clear()
     thread.join(30.0)
     assert not thread.is_alive()
 
 
 async def test_dropped_asyncio_client_is_closed(cluster: FakeCluster) -> None:
-    """Its tasks finish even though a watch is still open."""
+    """The client's tasks finish even though a watch is still open."""
     client = await cluster.connect()
-    held = [client, client.watch("k")]
+    references = [client, client.watch("k")]
     del client
     tasks = asyncio.all_tasks()
     assert len(tasks) > 2
     with pytest.warns(ResourceWarning, match="unclosed client"):
-        held.clear()
+        references.clear()
     current = asyncio.current_task()
     await asyncio.gather(*(tasks - {current}), return_exceptions=True)
 

@@ -52,27 +52,27 @@ class FakeKeyspace:
     low=st.binary(min_size=1, max_size=2),
     high=st.one_of(st.just(b"\x00"), st.just(b""), st.binary(min_size=1, max_size=2)),
 )
-def test_pages_equal_a_single_request(
+def test_pagination_matches_single_request(
     keys: list[bytes], reverse: bool, limit: int, low: bytes, high: bytes
 ) -> None:
-    """The pages add up to the same keys as an unpaginated request."""
-    space = FakeKeyspace(keys)
+    """Together, the pages contain the same keys as an unpaginated request."""
+    keyspace = FakeKeyspace(keys)
     request = rpc_pb2.RangeRequest(key=low, range_end=high, limit=limit)
     if reverse:
         request.sort_order = DESCEND
-    expected = [pair.key for pair in space.respond(request).kvs]
-    assert space.read_pages(request) == expected
+    expected = [pair.key for pair in keyspace.respond(request).kvs]
+    assert keyspace.read_pages(request) == expected
 
 
 @pytest.mark.parametrize(
     ("page_bytes", "growth"), [(0, 2), (3 * TARGET_PAGE_BYTES, 0.5)]
 )
 def test_later_pages(page_bytes: int, growth: float) -> None:
-    """Later pages adapt their size, and stay at the first page's revision."""
+    """The page size adapts, and every page is read at the first page's revision."""
     value = bytes(page_bytes // FIRST_PAGE_ROWS)
-    space = FakeKeyspace([b"%04d" % number for number in range(500)], value)
-    space.read_pages(EVERYTHING)
-    first, second, *rest = space.requests
+    keyspace = FakeKeyspace([b"%04d" % number for number in range(500)], value)
+    keyspace.read_pages(EVERYTHING)
+    first, second, *rest = keyspace.requests
     assert (first.limit, first.revision) == (FIRST_PAGE_ROWS, 0)
     assert (second.limit, second.revision) == (FIRST_PAGE_ROWS * growth, 42)
     assert {request.revision for request in rest} == {42}

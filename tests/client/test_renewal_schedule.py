@@ -59,7 +59,7 @@ def test_disconnect() -> None:
 
 
 def test_overdue_response() -> None:
-    """A response is overdue while there is still time to try another member."""
+    """A response is considered overdue early enough to try another member."""
     schedule = lease_schedule()
     assert not schedule.is_response_overdue(8.0)
     schedule.take_due(3.0)

@@ -123,9 +123,9 @@ def test_health_after_call() -> None:
 def test_backoff() -> None:
     """With three endpoints, every second attempt is delayed, up to a maximum."""
     random = Random(3)
-    pauses = [backoff_s(attempt, 3, random) for attempt in range(1, 41)]
-    assert pauses[0::2] == [0.0] * 20
-    waits = pauses[1::2]
+    delays = [backoff_s(attempt, 3, random) for attempt in range(1, 41)]
+    assert delays[0::2] == [0.0] * 20
+    waits = delays[1::2]
     assert 0.02 < waits[0] < 0.03
     assert all(wait <= 1.1 for wait in waits)
     assert waits[-1] >= 0.9

@@ -61,7 +61,7 @@ def test_against_etcd(tmp_path: Path, transport: str) -> None:
 
 
 def test_large_responses_are_reassembled(client: Client) -> None:
-    """Revisions of several hundred kilobytes arrive intact, whether live or past."""
+    """Large revisions arrive intact, whether live or replayed from history."""
     value = b"x" * 30_000
     with client.watch(prefix="big/") as watcher:
         for number in range(0, 100, 20):

@@ -64,7 +64,7 @@ async def test_unsent_requests_are_discarded(cluster: FakeCluster) -> None:
 
 
 async def test_watches_share_stream(cluster: FakeCluster, client: AsyncClient) -> None:
-    """Ten watches use one stream, which closes when the last of them does."""
+    """Ten watches use one stream, which is closed along with the last watch."""
     server = WatchServer(cluster)
     watchers = [await client.watch("k").started() for _ in range(10)]
     assert len(cluster.streams()) == 1
@@ -94,7 +94,7 @@ async def test_slow_reader(
 
 
 async def test_unresponsive_member(cluster: FakeCluster, client: AsyncClient) -> None:
-    """Streams move away from a member that stops responding to probes."""
+    """Streams fail over when a member stops responding to probes."""
     server = WatchServer(cluster)
     async with client.watch("k") as watcher:
         hung = cluster.streams()[0].member
@@ -131,7 +131,7 @@ async def test_rejected_watch(cluster: FakeCluster, client: AsyncClient) -> None
 
 
 async def test_streams_renew_rejected_tokens(cluster: FakeCluster) -> None:
-    """The rejection can come in the stream's status or in one of its messages."""
+    """A token is renewed whether it is rejected in a stream status or in a message."""
     server = WatchServer(cluster)
     AuthServer(cluster)
 
@@ -174,7 +174,7 @@ async def test_watch_start_timeout(cluster: FakeCluster, client: AsyncClient) ->
 
 
 async def test_lease_renewal(cluster: FakeCluster, client: AsyncClient) -> None:
-    """A lease is renewed three times per TTL on one stream, which release closes."""
+    """A lease is renewed three times per TTL, and releasing it closes the stream."""
     leases = LeaseServer(cluster)
     lease = await client.lease(10, keep=True)
     await asyncio.sleep(60)

@@ -174,7 +174,7 @@ def test_compaction(fresh_pair: ServerPair) -> None:
 
 
 def test_watch(pair: ServerPair) -> None:
-    """``watch`` prints the same past and live events, including in interactive mode."""
+    """``watch`` prints the same historical and live events on both servers."""
     first = current_revision(pair) + 1
     for key, value in (("a", "1"), ("b", "2"), ("a", "3")):
         pair.ok("put", f"w/{key}", value)
@@ -341,7 +341,7 @@ def check_auth_deviations(pair: ServerPair, root: str, eve: str) -> None:
     assert pair.run_both("compaction", "2", root)[0].status == 0
     pair.fails("compaction", "99", root, error="is a future revision")
     pair.ok("endpoint", "hashkv", "-w", "json", root)
-    # Current patch releases require a user for both (the member list since 2026).
+    # Current patch releases require a user for both (since 2026 for "member list").
     pair.differs("endpoint", "status", ours=empty, theirs="3.4.23")
     pair.differs("member", "list", ours=empty, theirs="started")
     # 3.4.23 does not translate this error, so it has a different prefix.

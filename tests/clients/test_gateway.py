@@ -160,7 +160,7 @@ def test_invalid_base64(clients: list[GatewayClient], key: str) -> None:
 
 
 def test_watch_and_keepalive(clients: list[GatewayClient]) -> None:
-    """Streams respond with one line per message, and errors have their own line."""
+    """Streams send each message or error on its own line."""
     key = b64("watched")
     lines: list[list[Any]] = []
     for client in clients:

@@ -54,23 +54,23 @@ async def disarm_and_enable_auth(client: AsyncClient) -> None:
     await client.auth.enable()
 
 
-def check_pages(ours: str, theirs: str) -> None:
+def check_endpoints(ours: str, theirs: str) -> None:
     for path in PATHS:
         assert fetch(ours, "GET", path) == fetch(theirs, "GET", path), path
     assert fetch(ours, "HEAD", "/health") == fetch(theirs, "HEAD", "/health")
 
 
 async def test_probes_match_etcd(tmp_path: Path, transport: str) -> None:
-    """The pages match when healthy, with an alarm, with auth enabled, and with both."""
+    """The responses match with and without an active alarm and authentication."""
     flags = {"listen_metrics_urls": ANY_PORT} if transport == "grpcio" else {}
     with start_servers(tmp_path, transport=transport, **flags) as (ours, etcd):
         http_url = ours.url
         if flags:
             (line,) = re.findall(".*plain HTTP.*", ours.log_text)
             http_url = json.loads(line)["addresses"][0]
-        check_pages(http_url, etcd.url)
+        check_endpoints(http_url, etcd.url)
         for change in (raise_alarm, disarm_and_enable_auth, raise_alarm):
             for url in (ours.url, etcd.url):
                 async with connect(url, user="root", password="r") as client:
                     await change(client)
-            check_pages(http_url, etcd.url)
+            check_endpoints(http_url, etcd.url)

@@ -23,7 +23,7 @@ def page(name: str) -> str:
 
 
 def test_page_is_up_to_date() -> None:
-    """Run ``python -m revstore.config.document docs/configuration.md`` if not."""
+    """To fix, run ``python -m revstore.config.document docs/configuration.md``."""
     text = page("configuration.md")
     assert update_tables(text) == text
 

@@ -49,7 +49,7 @@ def test_short_format_round_trips(milliseconds: int) -> None:
     ],
 )
 def test_go_syntax(text: str, nanoseconds: int) -> None:
-    """Signs, fractions, several units and the bare zero are parsed as in Go."""
+    """Signs, fractions, multiple units and a bare zero are parsed as in Go."""
     assert parse_duration(text) == nanoseconds
 
 
@@ -57,7 +57,7 @@ def test_go_syntax(text: str, nanoseconds: int) -> None:
     "text", ["", "5", "s", "5 s", "1d", "1h30", "--1s", "1e3s", "\u0665s", "1.2.3s"]
 )
 def test_invalid_duration_error_has_example(text: str) -> None:
-    """Input that Go rejects is rejected, with a valid example."""
+    """Input that Go rejects raises an error that shows a valid example."""
     with pytest.raises(ValueError, match="for example 100ms, 5s or 1h30m"):
         parse_duration(text)
 

@@ -104,7 +104,7 @@ def test_rejects_values_etcd_rejects(name: str) -> None:
         return
     rejected = [value for value in VALUES if value not in FLAGS[name][1]]
     if name == "enable-log-rotation":
-        rejected = ["yes"]  # Like etcd, startup also requires a log file.
+        rejected = ["yes"]  # As in etcd, startup also requires a log file.
     assert [value for value in rejected if not problems(name, value)] == []
 
 
@@ -146,7 +146,7 @@ def test_defaults_match_etcd(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", sorted(unsupported.RENAMED))
-def test_old_spellings(name: str) -> None:
+def test_renamed_flags(name: str) -> None:
     """An old flag name still works, with a warning that gives the new name."""
     new = unsupported.RENAMED[name]
     default = FLAGS[new][0]
@@ -163,7 +163,7 @@ def test_old_feature_flags(name: str) -> None:
 
 @pytest.mark.parametrize("name", sorted(unsupported.REMOVED))
 def test_removed_flags(name: str) -> None:
-    """A removed flag is rejected with a reason; in the environment it only warns."""
+    """A removed flag is rejected with a reason; its variable only causes a warning."""
     assert problems(name, "x").startswith(f"flag --{name}: {name} does not exist: ")
     variable = f"ETCD_{name.upper().replace('-', '_')}"
     (warning,) = load_config({}, {variable: "true"}).warnings

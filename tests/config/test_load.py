@@ -20,7 +20,7 @@ from revstore.errors import ConfigError, UsageError
 from revstore.plugin import OptionText, PluginManager
 
 TLS = "--cert-file=a --key-file=b --listen-client-urls=https://127.0.0.1:1"
-HALF_TLS = "--listen-client-urls=https://127.0.0.1:1,http://127.0.0.1:2"
+MIXED_TLS = "--listen-client-urls=https://127.0.0.1:1,http://127.0.0.1:2"
 
 
 def load(
@@ -113,7 +113,7 @@ def test_command_line_errors(args: list[str], message: str) -> None:
 
 
 def test_source_precedence_and_origins(tmp_path: Path) -> None:
-    """default < profile < file < ETCD_ < REVSTORE_ < flag, each with its origin."""
+    """The precedence is default < profile < file < ETCD_ < REVSTORE_ < flag."""
     file = toml(
         tmp_path,
         '[server]\nprofile = "write-heavy"\nname = "f"\nmax-txn-ops = 1\n'
@@ -147,7 +147,7 @@ def test_defaults_are_valid() -> None:
     assert set(loaded.origins) == set(SETTINGS)
 
 
-def test_advertised_urls_follow_the_listeners() -> None:
+def test_advertised_urls_default_to_listen_urls() -> None:
     """advertise-client-urls defaults to the listen URLs."""
     loaded = load("--listen-client-urls=http://127.0.0.1:5")
     assert loaded.config.advertise_client_urls == ("http://127.0.0.1:5",)
@@ -202,7 +202,7 @@ def test_advertised_urls_follow_the_listeners() -> None:
         ("--cert-file=a", "must be set together"),
         (f"{TLS} --client-cert-auth", "needs trusted-ca-file"),
         (
-            f"{TLS} --client-cert-auth --trusted-ca-file=c {HALF_TLS}",
+            f"{TLS} --client-cert-auth --trusted-ca-file=c {MIXED_TLS}",
             "has a URL without TLS",
         ),
         ("--initial-cluster=b=http://10.0.0.1:2380", "but not this member"),
@@ -275,7 +275,7 @@ def test_all_problems_are_reported_together(tmp_path: Path) -> None:
 
 
 def test_native_toml_types(tmp_path: Path) -> None:
-    """TOML's own types may be used where a flag needs text."""
+    """Native TOML types are accepted where the equivalent flag takes a string."""
     file = toml(
         tmp_path,
         "[server]\n"
@@ -310,7 +310,7 @@ def test_unreadable_file_errors(
 
 
 def test_config_file_from_variable_and_flag(tmp_path: Path) -> None:
-    """--config and REVSTORE_CONFIG name the file."""
+    """--config and REVSTORE_CONFIG both select the configuration file."""
     file = toml(tmp_path, '[server]\nname = "x"\n')
     assert load(f"--config={file}").config.name == "x"
     assert load(environ={"REVSTORE_CONFIG": str(file)}).config.name == "x"
@@ -334,7 +334,7 @@ def test_unknown_variables_only_warn() -> None:
         ("revision", "1000", 1000),
     ],
 )
-def test_retention_follows_the_mode(mode: str, text: str, expected: float) -> None:
+def test_retention_depends_on_mode(mode: str, text: str, expected: float) -> None:
     """A bare number means hours or revisions."""
     flags = [f"--auto-compaction-retention={text}", f"--auto-compaction-mode={mode}"]
     assert load(*flags).config.auto_compaction_retention == expected
@@ -363,7 +363,7 @@ def test_risky_values_warn() -> None:
 
 
 def test_plugin_option_precedence(tmp_path: Path) -> None:
-    """File < variable < flag for plugin options too; text stays marked as text."""
+    """For plugin options too, flags override variables, which override the file."""
     file = toml(
         tmp_path, "[backend.lmdb]\na = 1\nb = 1\nc = 1\n[backend.rocksdb]\nz = 1\n"
     )
@@ -426,7 +426,7 @@ def test_profile_options_exist(name: str) -> None:
         manager.convert_options(kind, plugin, options)  # type: ignore[arg-type]
 
 
-def test_profile_options_reach_only_their_plugin() -> None:
+def test_profile_options_apply_only_to_their_plugin() -> None:
     """A profile option is silently ignored unless its plugin is in use."""
     assert load("--profile=embedded").plugin_options["backend"]
     other = load("--profile=embedded", "--backend=memory")
@@ -446,13 +446,13 @@ def test_debug_flag_sets_the_log_level() -> None:
 
 
 def test_default_rotation_matches_etcd() -> None:
-    """The default of log-rotation-config-json is a JSON object with etcd's keys."""
+    """The default for log-rotation-config-json is a JSON object with etcd's keys."""
     keys = json.loads(SETTINGS["log-rotation-config-json"].default)
     assert set(keys) == {"maxsize", "maxage", "maxbackups", "localtime", "compress"}
 
 
 def test_wildcard_advertised_address() -> None:
-    """An explicit wildcard address only warns; single-member containers use it."""
+    """An explicit wildcard address, common in containers, only causes a warning."""
     flags = ["--listen-client-urls=http://0.0.0.0:1"]
     flags.append("--advertise-client-urls=http://0.0.0.0:1")
     (warning,) = load(*flags).warnings

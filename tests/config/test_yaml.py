@@ -82,7 +82,7 @@ def test_etcd_sample_file(tmp_path: Path) -> None:
 
 
 def test_sections_durations_and_gates(tmp_path: Path) -> None:
-    """Certificates are in sections; durations are nanoseconds or strings."""
+    """TLS settings are read from sections; durations are nanoseconds or strings."""
     config = load(
         tmp_path,
         """
@@ -149,7 +149,7 @@ def test_invalid_files(tmp_path: Path, text: str, message: str) -> None:
 
 
 def test_format_is_detected_by_extension(tmp_path: Path) -> None:
-    """``revstore config check etcd.yaml`` reads etcd's file."""
+    """``revstore config check etcd.yaml`` parses the file in etcd's format."""
     file = tmp_path / "etcd.yaml"
     file.write_text("name: x\nnam: y\n")
     loaded = load_config({}, {}, file)

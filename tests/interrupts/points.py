@@ -28,7 +28,7 @@ class Tracer:
         self._event = "line" if lines else "opcode"
         self.location = ""
         """Location of the interrupt; empty if the call finished first."""
-        # One object for all frames: the interpreter does not keep it alive.
+        # Hold a reference to the bound method; the interpreter does not keep it alive.
         self._hook = self._trace
 
     def start(self) -> None:

@@ -1,6 +1,6 @@
 """Injects an exception at every point in every call to an embedded store.
 
-All points in a call share one store, like a notebook whose cells are interrupted
+The same store is reused for every interrupt, as in a notebook whose cells are stopped
 repeatedly. The store must keep working after each interrupt, and must contain every
 acknowledged write when reopened.
 """
@@ -26,7 +26,7 @@ from tests.library.stores import get_value
 
 BACKENDS = ("memory", "lmdb", "rocksdb")
 OPTIONS: dict[str, Any] = {"wal_options": {"unsafe_no_fsync": True}}
-"""Nothing here depends on the disk."""
+"""These tests do not depend on fsync."""
 
 pytestmark = [
     pytest.mark.filterwarnings("ignore::ResourceWarning"),

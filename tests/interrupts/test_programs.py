@@ -35,7 +35,7 @@ def test_dropped_store_is_closed(tmp_path: Path) -> None:
 
 
 def test_open_closes_store_in_unreachable_cycle(tmp_path: Path) -> None:
-    """Such a cycle arises when an exception's traceback references the store."""
+    """``open`` closes a store that only a cycle, such as a traceback, keeps alive."""
     gc.disable()
     try:
         cycle: list[object] = [revstore.open(tmp_path / "data")]
@@ -68,7 +68,7 @@ atexit.register(lambda: print(store.put("bye", "x").revision, store.sync()))
 
 
 def test_exit_handlers_can_write_and_open_stores_are_closed(tmp_path: Path) -> None:
-    """Nothing has to be replayed at the next start."""
+    """Stores are closed after the exit handlers run, so no log replay is needed."""
     assert run(AT_EXIT, tmp_path / "data") == "2 None\n"
     assert len(list((tmp_path / "data" / "member" / "wal").glob("*.wal"))) == 1
     with revstore.open(tmp_path / "data") as store:
@@ -102,7 +102,7 @@ while True:
 
 @pytest.mark.parametrize("action", ["close", "put"])
 def test_signal_handler_can_use_the_store(tmp_path: Path, action: str) -> None:
-    """This works even if the signal interrupts a store call on the same thread."""
+    """A handler can use the store even if it interrupts a call on the same thread."""
     run(HANDLER, tmp_path / "data", action)
     with revstore.open(tmp_path / "data") as store:
         assert (store.get("stopped") is not None) == (action == "put")
@@ -207,7 +207,7 @@ def test_failure_propagates_to_all_calls(
 
 
 def test_store_outlives_event_loops(tmp_path: Path) -> None:
-    """A second loop can use it, and a third can close it after a cancelled close."""
+    """Other loops can use the store, and can retry a cancelled ``close``."""
 
     async def open_store() -> revstore.aio.AsyncStore:
         store = await revstore.aio.open(tmp_path / "data", backend="memory")
@@ -231,7 +231,7 @@ def test_store_outlives_event_loops(tmp_path: Path) -> None:
 
 
 def test_store_cannot_wait_for_itself(tmp_path: Path) -> None:
-    """A destructor that runs on its thread gets an error, not a deadlock."""
+    """A destructor that runs on the store's thread gets an error, not a deadlock."""
     with revstore.open(tmp_path / "data", backend="memory") as store:
         with pytest.raises(UsageError, match="its own thread"):
             store.run(lambda _: store.put("a", "1"))

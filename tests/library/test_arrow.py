@@ -31,7 +31,7 @@ def test_schema_is_independent_of_values(revstore_store: revstore.Store) -> None
 
 
 def test_other_types_are_inferred(revstore_store: revstore.Store) -> None:
-    """Values without a common type raise an error that names the alternative."""
+    """Values without a common type raise an error that suggests a workaround."""
     store = revstore_store.with_codec(Json())
     store.put("a", {"n": 1})
     assert store.to_arrow()["value"].to_pylist() == [{"n": 1}]

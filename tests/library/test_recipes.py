@@ -31,7 +31,7 @@ async def test_counters(store: AsyncStore) -> None:
 
 
 async def test_locks(store: AsyncStore) -> None:
-    """A lock is exclusive, fences increase, and a former holder cannot write."""
+    """A lock is exclusive, fencing tokens increase, and former holders cannot write."""
     first, second = (make_recipe("Lock", store, "lock") for _ in range(2))
     check_not_held(first)
     async with first:
@@ -87,18 +87,18 @@ async def test_queues(store: AsyncStore) -> None:
     with pytest.raises(ZeroDivisionError):
         async with first:
             raise ZeroDivisionError
-    async with await queue.take() as repeat:
-        assert repeat.value == b"0"
+    async with await queue.take() as retried:
+        assert retried.value == b"0"
     for lease in await store.leases():
         await store.revoke(lease)
-    for use in (second.__aenter__, second.done):
+    for method in (second.__aenter__, second.done):
         with pytest.raises(JobLostError, match="ttl_s"):
-            await use()
+            await method()
     async with await queue.take() as job:
         await job.put_back()
-    for use in (job.done, job.put_back, job.__aenter__):
+    for method in (job.done, job.put_back, job.__aenter__):
         with pytest.raises(UsageError, match="already completed"):
-            await use()
+            await method()
     done_values = []
     async for job in queue.jobs(timeout_s=0.0):
         async with job:
@@ -179,7 +179,7 @@ async def test_interrupted_workers(store: AsyncStore) -> None:
 
 
 def test_unstarted_jobs_become_available() -> None:
-    """A job that is claimed but never started is requeued, even if its worker lives."""
+    """A claimed job that is never started is requeued, even if its worker is alive."""
     with revstore.open(":memory:") as store:
         queue = recipes.Queue(store, "jobs", ttl_s=1)
         queue.put("")

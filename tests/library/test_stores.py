@@ -45,9 +45,9 @@ async def next_events(watcher: Any, count: int) -> list[revstore.WatchEvent]:
 async def test_pairs_have_revisions_and_versions(store: AsyncStore) -> None:
     """Pairs carry revisions and versions, and writes can return the previous pair."""
     first = (await store.put("a", "1")).revision
-    repeat = await store.put(b"a", b"2", prev_kv=True)
-    assert repeat.revision == first + 1 == store.revision
-    assert get_value(repeat.prev) == b"1"
+    second = await store.put(b"a", b"2", prev_kv=True)
+    assert second.revision == first + 1 == store.revision
+    assert get_value(second.prev) == b"1"
     assert await store.get("a") == KeyValue(b"a", b"2", first, first + 1, 2)
     assert await store.get("a", revision=first) == KeyValue(b"a", b"1", first, first, 1)
     deleted = await store.delete("a", prev_kv=True)
@@ -118,7 +118,7 @@ async def test_ranges_are_consistent(store: AsyncStore) -> None:
     assert {pair.value for pair in rest} == {b"old"}
 
 
-async def test_ranges_have_options(store: AsyncStore) -> None:
+async def test_range_options(store: AsyncStore) -> None:
     """Ranges support a limit, reverse order and keys only, and can be closed early."""
     await store.put_many((f"{n:03}", str(n)) for n in range(100))
     rows = [pair async for pair in store.range(limit=3, reverse=True)]
@@ -210,8 +210,8 @@ async def test_codecs_convert_all_values(store: AsyncStore) -> None:
         result = await typed.txn([is_new], [Put("k", old), Get("k")])
         assert result.results[1].kvs[0].value == old
         assert (await typed.delete("k", prev_kv=True)).prev[0].value == old
-        past = [event.value async for event in typed.history("k", since=first)]
-        assert past == [old, new, old, None]
+        history = [event.value async for event in typed.history("k", since=first)]
+        assert history == [old, new, old, None]
         assert (await typed.to_arrow("k", since=first)).num_rows == 4
         for invalid in (typed.put("k", 7), typed.put_many({"k": 7})):
             with pytest.raises(errors.CodecError, match="cannot encode"):
@@ -221,11 +221,11 @@ async def test_codecs_convert_all_values(store: AsyncStore) -> None:
             await typed.get("k")
         await store.delete("k")
         await typed.sync()
-    with pytest.raises(UsageError, match="not pickled"):
+    with pytest.raises(UsageError, match="pickle is not supported"):
         Pickle()
     with pytest.raises(UsageError, match=r"Text\(\)"):
         store.with_codec(Text)  # type: ignore[arg-type]
-    with pytest.raises(UsageError, match="no method encode"):
+    with pytest.raises(UsageError, match=r"no encode\(\) method"):
         store.with_codec(7)  # type: ignore[arg-type]
 
 
@@ -269,16 +269,16 @@ async def test_compaction_discards_history(store: AsyncStore) -> None:
         await store.get("unrelated", revision=newest)
 
 
-async def test_history_has_all_events(store: AsyncStore) -> None:
+async def test_history_includes_all_events(store: AsyncStore) -> None:
     """Events come in order and include deletes, which have a null value in tables."""
     first = (await store.put("a", "1")).revision
     await store.put("b", "x")
     await store.delete("a")
     await store.put("a", "2")
     await store.put("b", "y")
-    past = [event async for event in store.history("a", since=first)]
-    assert [e.type for e in past] == [EventType.PUT, EventType.DELETE, EventType.PUT]
-    assert [e.value for e in past] == [b"1", None, b"2"]
+    history = [event async for event in store.history("a", since=first)]
+    assert [e.type for e in history] == [EventType.PUT, EventType.DELETE, EventType.PUT]
+    assert [e.value for e in history] == [b"1", None, b"2"]
     later = [event.revision async for event in store.history(since=first + 3)]
     assert later == [first + 3, first + 4]
     table = await store.to_arrow("a", since=first)
@@ -286,7 +286,7 @@ async def test_history_has_all_events(store: AsyncStore) -> None:
     assert table.column("type").to_pylist() == ["put", "delete", "put"]
 
 
-async def test_watches_deliver_past_and_new_events(store: AsyncStore) -> None:
+async def test_watches_deliver_historical_and_live_events(store: AsyncStore) -> None:
     """Each event is delivered once, with the previous pair on request."""
     first = (await store.put("a", "1")).revision
     async with store.watch(prefix="", start_revision=first, prev_kv=True) as watcher:
@@ -499,7 +499,7 @@ def test_open_rejects_urls(url: str) -> None:
 
 
 @pytest.mark.parametrize("key", [b"", b"user/1", b"\x00:\xff%41 \n", "\u00e9".encode()])
-def test_positions_convert_to_text(key: bytes) -> None:
+def test_positions_round_trip_as_text(key: bytes) -> None:
     """Positions with any key can be converted to text and back."""
     position = revstore.Position(17, key)
     assert revstore.Position.parse(str(position)) == position

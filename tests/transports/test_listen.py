@@ -114,6 +114,6 @@ def test_reserve_with_low_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     assert descriptors.ceiling() == 128
     monkeypatch.setattr(descriptors, "_limit", lambda: 1024)
     assert descriptors.ceiling() == 704
-    assert descriptors.ceiling(descriptors.RESERVED_FROM_MEMBERS) == 864
+    assert descriptors.ceiling(descriptors.RESERVED_FROM_PEERS) == 864
     monkeypatch.setattr(descriptors, "_limit", lambda: 0)
     assert descriptors.ceiling() == sys.maxsize

@@ -11,7 +11,7 @@ from typing import Any
 
 import grpc
 
-from revstore.common.extras import x509_package
+from revstore.common.extras import import_x509
 from revstore.errors import ConfigError
 from revstore.interfaces.transport import TlsOptions
 from revstore_net.certificates import Certificate
@@ -38,7 +38,7 @@ def server_credentials(options: TlsOptions) -> grpc.ServerCredentials:
     server_context(options)
     ca = None
     if options.trusted_ca_file:
-        x509_package("a client certificate with the grpcio transport")
+        import_x509("a client certificate with the grpcio transport")
         ca = read_pem("trusted CA file", options.trusted_ca_file)
     files = CertificateFiles(options.cert_file, options.key_file)
 
@@ -71,7 +71,7 @@ def client_certificate(context: Any) -> Certificate:
 @lru_cache(maxsize=1000)  # Parsing a certificate takes longer than a whole call.
 def _parse_certificate(pem: bytes) -> Certificate:
     """Convert a certificate to the ``ssl`` module's format, or {} if malformed."""
-    x509: Any = x509_package("a certificate")
+    x509: Any = import_x509("a certificate")
     try:
         certificate = x509.load_pem_x509_certificate(pem)
         common = certificate.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)

@@ -16,7 +16,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 
-from revstore.common.extras import x509_package
+from revstore.common.extras import import_x509
 from revstore.errors import ConfigError
 from revstore.interfaces.peers import PeerTls
 from revstore.interfaces.transport import TlsOptions
@@ -104,7 +104,7 @@ def file_stamp(path: str) -> tuple[int, int, int]:
 
 @lru_cache(maxsize=8)
 def _parse_crl(path: str, _stamp: object) -> Any:
-    x509 = x509_package("a revocation list")
+    x509 = import_x509("a revocation list")
     data = Path(path).read_bytes()
     if b"-----BEGIN" in data:
         return x509.load_pem_x509_crl(data)

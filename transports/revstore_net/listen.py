@@ -83,7 +83,7 @@ class Listener:
         self._endpoint = endpoint
         self._reserved = descriptors.RESERVED
         if endpoint == "peer":
-            self._reserved = descriptors.RESERVED_FROM_MEMBERS
+            self._reserved = descriptors.RESERVED_FROM_PEERS
         self._ceiling = 0
         self._rejected = 0
         """Connections rejected since the last log message."""

@@ -133,7 +133,7 @@ async def _run(
         for member in members:
             await member.start(plugins.make_transport("tcp", {}), flags)
             stack.push_async_callback(member.stop)
-        stack.callback(click.echo, "stopping ...")
+        stack.callback(click.echo, "stopping...")
         return await _monitor(members, stop)
 
 

@@ -30,8 +30,8 @@ _RESTORE_HELP = """\
 Usage: revstore restore FILE --data-dir DIRECTORY [SERVE FLAGS]
 
   Create a data directory from a revstore or etcd snapshot. The member starts a new
-  cluster. For several members, run this on each with the same FILE and
-  --initial-cluster, and its own --name and --initial-advertise-peer-urls.
+  cluster. To restore a multi-member cluster, run this on every member with the same
+  FILE and --initial-cluster, but a unique --name and --initial-advertise-peer-urls.
 
   Accepts all 'revstore serve' flags. Start the member with the same flags.
 
@@ -59,8 +59,8 @@ Options:
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 def restore(arguments: tuple[str, ...]) -> None:
     """Create a data directory from a snapshot."""
-    own_flags = ("skip-hash-check", "bump-revision=", "mark-compacted")
-    path, options, settings = _parse(arguments, own_flags, "FILE", _RESTORE_HELP)
+    command_flags = ("skip-hash-check", "bump-revision=", "mark-compacted")
+    path, options, settings = _parse(arguments, command_flags, "FILE", _RESTORE_HELP)
     bump = _parse_bump_revision(options)
     passes = 1 if "skip-hash-check" in options else 2
     with _progress(path, "Restoring", passes) as progress:
@@ -79,8 +79,10 @@ def restore(arguments: tuple[str, ...]) -> None:
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 def migrate(arguments: tuple[str, ...]) -> None:
     """Convert a data directory from etcd or another backend."""
-    own_flags = ("from-wal-dir=",)
-    path, options, settings = _parse(arguments, own_flags, "DIRECTORY", _MIGRATE_HELP)
+    command_flags = ("from-wal-dir=",)
+    path, options, settings = _parse(
+        arguments, command_flags, "DIRECTORY", _MIGRATE_HELP
+    )
     wal_dir = options.get("from-wal-dir")
     with _progress(path / "member" / "snap" / "db", "Migrating", 1) as progress:
         result = migrate_directory(
@@ -94,11 +96,11 @@ def migrate(arguments: tuple[str, ...]) -> None:
 
 
 def _parse(
-    arguments: Sequence[str], own_flags: Sequence[str], metavar: str, help_text: str
+    arguments: Sequence[str], command_flags: Sequence[str], metavar: str, help_text: str
 ) -> tuple[Path, dict[str, str], MemberSettings]:
     """Return the path argument, the command's own options and the member settings.
 
-    As in getopt, a trailing "=" in ``own_flags`` marks a flag that takes a value.
+    As in getopt, a trailing "=" in ``command_flags`` marks a flag that takes a value.
     """
     paths, options, serve_flags = [], {}, []
     remaining = iter(arguments)
@@ -106,11 +108,11 @@ def _parse(
         name, equals, value = argument.lstrip("-").partition("=")
         if not argument.startswith("-"):
             paths.append(argument)
-        elif f"{name}=" in own_flags:
+        elif f"{name}=" in command_flags:
             options[name] = value if equals else next(remaining, "")
             if not options[name]:
                 raise UsageError(f"--{name} needs a value: --{name}=VALUE")
-        elif name not in own_flags:
+        elif name not in command_flags:
             serve_flags.append(argument)
             if not equals and name != "h" and not is_switch(name):
                 serve_flags += itertools.islice(remaining, 1)

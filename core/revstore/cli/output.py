@@ -36,7 +36,7 @@ def warn(*warnings: str) -> None:
 
 
 def error(text: str) -> None:
-    """Print an error; each line is one problem."""
+    """Print each line of ``text`` as a separate error."""
     for problem in text.splitlines() or [""]:
         click.echo(f"error: {problem}", err=True)
 

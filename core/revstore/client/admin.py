@@ -51,8 +51,8 @@ class _AdminService:
 class Cluster(_AdminService):
     """Membership calls, available as ``client.cluster``.
 
-    Changes raise ``ApiError`` if the member does not exist, a URL is invalid or already
-    in use, or the cluster is not healthy enough. After ``OutcomeUnknown``, check
+    Membership changes raise ``ApiError`` if the member does not exist, a URL is invalid
+    or already in use, or too few members are healthy. After ``OutcomeUnknown``, check
     ``members`` before retrying.
     """
 
@@ -176,7 +176,7 @@ class Maintenance(_AdminService):
         finally:
             await stream.cancel()
         if digest.digest() != tail:
-            raise CorruptionError("snapshot checksum mismatch; save it again")
+            raise CorruptionError("snapshot checksum mismatch; retry the download")
         yield tail
 
     async def backup(self, path: AnyPath, endpoint: str = "") -> int:
@@ -222,7 +222,7 @@ class AuthAdmin(_AdminService):
         return AuthStatus(response.enabled, response.authRevision)
 
     async def add_user(self, name: str, password: str | None) -> None:
-        """Add a user; without a password, it can only authenticate by certificate."""
+        """Add a user. A user with no password must authenticate by certificate."""
         options = {"no_password": True} if password is None else None
         await self._auth("UserAdd", name=name, password=password, options=options)
 

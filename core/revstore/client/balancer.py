@@ -3,7 +3,7 @@
 Invariants:
 
 1. Calls go round-robin to the healthy endpoints, falling back to the degraded ones.
-2. A failed call can only lower an endpoint's health; only a probe can raise it. Every
+2. A failed call can downgrade an endpoint, but only a probe can restore it. Every
    endpoint always has a probe scheduled or in flight.
 3. Endpoints that are down are probed with exponential back-off and jitter, so that
    clients don't all reconnect at once.
@@ -49,7 +49,7 @@ class Balancer:
         self.replace(urls, now)
 
     def replace(self, urls: Sequence[str], now: float) -> None:
-        """Replace the endpoints, preserving the health of any that remain."""
+        """Replace the endpoints, preserving the health status of any that remain."""
         known = self._endpoints
         self._endpoints = {url: known.get(url) or _Endpoint(now) for url in urls}
         self.urls = tuple(self._endpoints)
@@ -77,7 +77,10 @@ class Balancer:
         return usable[self._picks % len(usable)]
 
     def record_failure(self, url: str, health: Health, now: float) -> None:
-        """Lower an endpoint's health after a failed call; HEALTHY triggers a probe."""
+        """Downgrade an endpoint after a failed call.
+
+        If ``health`` is HEALTHY, the endpoint stays in use but is probed immediately.
+        """
         endpoint = self._endpoints.get(url)
         if endpoint is None or endpoint.health is Health.DOWN:
             return

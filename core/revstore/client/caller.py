@@ -29,7 +29,7 @@ class CallOptions(msgspec.Struct, frozen=True):
     timeout_s: float | None = 10.0
     """Timeout for a call, including retries; None disables it."""
     require_leader: bool = False
-    """Members without a leader reject the call instead of waiting for one."""
+    """If true, a leaderless member rejects the call instead of waiting for a leader."""
     serializable: bool = False
     """Read from one member without a quorum; the result may be stale."""
 
@@ -151,7 +151,7 @@ class Caller:
         return OpenStream(url, stream, token)
 
     async def recover_stream(self, url: str, error: ApiError, token: str) -> None:
-        """Prepare to reopen a failed stream, or raise ApiError if that can't help."""
+        """Prepare to reopen a failed stream; re-raise the error if it is permanent."""
         if url:
             self.pool.report(url, error)
         action = self._decide_retry(RetryPolicy.STREAM, error)
@@ -167,12 +167,12 @@ class Caller:
             raise Unavailable(f"authentication timed out; {failures}")
 
     async def back_off(self, attempts: int, deadline: float | None = None) -> bool:
-        """Sleep before the next attempt, or return False if there is no time for it."""
-        pause = backoff_s(attempts, len(self.pool.urls), self._random)
-        if deadline is not None and self.clock() + pause >= deadline:
+        """Sleep before the next attempt; return False if the deadline is too near."""
+        delay = backoff_s(attempts, len(self.pool.urls), self._random)
+        if deadline is not None and self.clock() + delay >= deadline:
             return False
-        if pause:
-            await asyncio.sleep(pause)
+        if delay:
+            await asyncio.sleep(delay)
         return True
 
     def deadline(self, timeout_s: float | None) -> float | None:

@@ -11,7 +11,7 @@ from revstore.client.admin import Maintenance
 from revstore.client.caller import Caller, CallOptions
 from revstore.client.lease import LeaseRenewer
 from revstore.client.watch import StreamFeed, WatchStream
-from revstore.common.closing import program_line, warn_unclosed
+from revstore.common.closing import caller_location, warn_unclosed
 from revstore.common.paths import AnyPath
 from revstore.errors import ApiError
 from revstore.library.aio.connection import AsyncConnection, AsyncFeed, AsyncRenewal
@@ -32,7 +32,7 @@ class ResourceOwner:
     """
 
     resources: ClientResources
-    opened_at: str = field(default_factory=program_line)
+    opened_at: str = field(default_factory=caller_location)
 
     def __del__(self) -> None:
         # The attribute is missing if __init__ was interrupted.

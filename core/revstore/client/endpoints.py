@@ -44,10 +44,10 @@ def parse_endpoints(
 
 
 def preferred_urls(
-    members: Iterable[Member], like: Iterable[str] = ()
+    members: Iterable[Member], current: Iterable[str] = ()
 ) -> tuple[str, ...]:
-    """Return the members' client URLs, preferring the schemes used in ``like``."""
-    schemes = tuple(f"{url.partition('://')[0]}://" for url in like)
+    """Return the members' client URLs, preferring the schemes used in ``current``."""
+    schemes = tuple(f"{url.partition('://')[0]}://" for url in current)
     urls: list[str] = []
     for member in members:
         preferred = [url for url in member.client_urls if url.startswith(schemes)]

@@ -28,22 +28,22 @@ class LeaseRenewal(AsyncRenewal):
 
     def __init__(self, renewer: LeaseRenewer, lease_id: int) -> None:
         self._stop = partial(renewer.release, lease_id)
-        self._loss = ""
+        self._loss_reason = ""
         self._lost = asyncio.Event()
 
     @property
     def loss(self) -> str:
-        return self._loss
+        return self._loss_reason
 
-    def mark_lost(self, loss: str) -> None:
-        self._loss = loss
+    def mark_lost(self, reason: str) -> None:
+        self._loss_reason = reason
         self._lost.set()
 
     async def wait(self, timeout_s: float | None) -> str:
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 await self._lost.wait()
-        return self._loss
+        return self._loss_reason
 
     def stop(self) -> None:
         self._stop()
@@ -67,11 +67,11 @@ class LeaseRenewer(ReconnectingStream):
             self._wake.set()
         return self._leases[lease_id]
 
-    def release(self, lease_id: int, loss: str = "") -> None:
+    def release(self, lease_id: int, reason: str = "") -> None:
         """Stop renewing a lease, and report it as lost if a reason is given."""
         lease = self._leases.pop(lease_id, None)
-        if lease is not None and loss:
-            lease.mark_lost(loss)
+        if lease is not None and reason:
+            lease.mark_lost(reason)
         self._schedule.remove(lease_id)
         self._wake.set()
 

@@ -21,7 +21,7 @@ from functools import partial
 from typing import Any, Generic, ParamSpec, TypeVar
 
 from revstore.client.pool import CLOSED, FORKED, cancel_all
-from revstore.common.closing import program_line, warn_unclosed
+from revstore.common.closing import caller_location, warn_unclosed
 from revstore.common.fork import guard_forks, make_immortal
 from revstore.errors import ClosedError, Unavailable, UsageError
 
@@ -50,7 +50,7 @@ class _Call(Generic[Result]):
         self.error: BaseException | None = None
 
     def start(self, calls: set[_Call[Any]]) -> None:
-        """Start on the loop, unless the caller was interrupted."""
+        """Start the coroutine on the loop, unless the caller was interrupted."""
         if not self._abandoned:
             calls.add(self)
             self.task = asyncio.get_running_loop().create_task(self._run(calls))
@@ -103,8 +103,8 @@ class _LoopState:
             # would leave them open.
             for call in self.calls:
                 call.abandon()
-            opening = [call.task for call in self.calls if call.task]
-            await asyncio.gather(*opening, return_exceptions=True)
+            pending = [call.task for call in self.calls if call.task]
+            await asyncio.gather(*pending, return_exceptions=True)
         if self.cleanup is not None:
             await self.cleanup()
         await cancel_all(asyncio.all_tasks() - {asyncio.current_task()})
@@ -134,7 +134,7 @@ class LoopThread:
     def __init__(self, description: str) -> None:
         self._forked = False
         self._description = description
-        self._opened_at = program_line()
+        self._opened_at = caller_location()
         self._state = state = _LoopState()
         guard_forks(self)
         self._thread = threading.Thread(

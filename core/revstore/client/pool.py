@@ -82,7 +82,7 @@ class Pool:
                 raise Unavailable(self.describe_failures())
 
     def describe_failures(self) -> str:
-        """Describe in one line why each endpoint is down."""
+        """Return a one-line summary of why each endpoint is down."""
         parts = []
         for url in self.urls:
             failure = self._failures.get(url, "no response yet")

@@ -42,7 +42,7 @@ class RetryAction(StrEnum):
 
 
 class OutcomeUnknown(ApiError):  # noqa: N818 - reads better than OutcomeUnknownError
-    """A write was sent but not acknowledged: it may be applied, now or later.
+    """A write was sent but not acknowledged: it may or may not take effect.
 
     ``code`` and ``message`` describe the failure. Read the keys back before retrying.
     """
@@ -80,7 +80,10 @@ def final_error(policy: RetryPolicy, error: ApiError) -> ApiError:
 
 
 def health_after_call(error: ApiError) -> Health | None:
-    """Return the health that an error implies, if any; HEALTHY calls for a probe."""
+    """Return the endpoint health implied by an error, or None if it implies nothing.
+
+    HEALTHY means that the endpoint is still usable but should be probed.
+    """
     if isinstance(error, NotSent):
         return Health.DOWN
     if _is_degraded(error):
@@ -112,7 +115,7 @@ def _is_degraded(error: ApiError) -> bool:
 
 
 def backoff_s(attempts: int, endpoint_count: int, random: Random) -> float:
-    """Return the back-off delay, which applies only after each quorum of attempts."""
+    """Return the retry delay. We back off each time a majority has been tried."""
     quorum = endpoint_count // 2 + 1
     rounds, remainder = divmod(attempts, quorum)
     if remainder:

@@ -20,7 +20,7 @@ from revstore.proto import rpc_pb2
 
 
 class WatchStream(ReconnectingStream):
-    """The stream shared by all watches with the same options; open while any exist."""
+    """The stream shared by watches with the same options. It is closed when unused."""
 
     def __init__(self, caller: Caller, options: CallOptions) -> None:
         super().__init__(WATCH, caller, options)
@@ -123,7 +123,7 @@ class StreamFeed(AsyncFeed):
             self._stream.remove_soon(self._watch)
 
     async def _wait(self, ready: Callable[[], object], timeout_s: float | None) -> bool:
-        """Wait until ``ready`` or closed; return False on timeout."""
+        """Wait until ``ready()`` is true or the feed closes; False means a timeout."""
         try:
             async with asyncio.timeout(timeout_s):
                 while not ready() and not self._closed and self._watch.error is None:

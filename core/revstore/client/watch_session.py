@@ -24,11 +24,11 @@ from revstore.library.watch_cursor import WatchItem
 from revstore.proto import kv_pb2, rpc_pb2
 
 NO_WATCH_ID = -1
-"""The watch id in rejected creations and in stream-wide progress notifications."""
+"""The watch ID used when a create request is rejected, and for stream-wide progress."""
 QUEUE_EVENTS_MAX = 10_000
 QUEUE_BYTES_MAX = 16 << 20
-"""Limits on a slow reader's queue. Beyond them, the watch is cancelled on the server,
-and recreated once the queue is half empty."""
+"""Limits on a slow reader's queue. If either is exceeded, the watch is cancelled on
+the server and recreated once the queue is half empty."""
 EVENT_OVERHEAD_BYTES = 200
 
 
@@ -94,7 +94,7 @@ class WatchSession:
         watch.wake_reader()
 
     def acknowledge(self, watch: ClientWatch, total: int) -> None:
-        """Discard the items the reader has consumed, given its running total."""
+        """Discard consumed items; ``total`` is how many the reader has read so far."""
         while watch.acknowledged < total:
             watch.acknowledged += 1
             watch.update_queue_size(watch.items.popleft(), -1)

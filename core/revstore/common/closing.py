@@ -59,7 +59,7 @@ class AsyncOpening(Generic[S]):
         await self._opened.close()
 
 
-def program_line() -> str:
+def caller_location() -> str:
     """Return the ``file:line`` where the application called into revstore."""
     frame = sys._getframe(1)
     while frame.f_back is not None:

@@ -8,7 +8,7 @@ from typing import Any
 from revstore.errors import ConfigError
 
 
-def x509_package(purpose: str) -> Any:
+def import_x509(purpose: str) -> Any:
     """Import ``cryptography.x509``; raise ConfigError if it is not installed."""
     try:
         return importlib.import_module("cryptography.x509")

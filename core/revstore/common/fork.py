@@ -23,7 +23,7 @@ class Forkable(Protocol):
 _forkables: weakref.WeakSet[Forkable] = weakref.WeakSet()
 
 no_fork = threading.RLock()
-"""Blocks forks while a newly opened descriptor is not yet recorded by its owner."""
+"""Held to block forks between opening a descriptor and storing it."""
 
 
 def guard_forks(target: Forkable) -> None:

@@ -155,26 +155,26 @@ def _to_json(value: dict[str, Any]) -> str:
 
 def setup(
     level: str = "info",
-    form: str = "json",
+    log_format: str = "json",
     outputs: Sequence[str] = ("default",),
     rotation: Rotation | None = None,
 ) -> ExitStack:
     """Configure process-wide logging until the returned stack is closed.
 
     Raises:
-        ConfigError: an unknown level or format, a file that cannot be opened, or
-            rotation without exactly one file.
+        ConfigError: the level or format is unknown, a file cannot be opened, or
+            rotation is enabled and the output is not a single file.
     """
     if level not in LEVELS:
         raise ConfigError(f"log-level: {level!r} is not one of {', '.join(LEVELS)}")
-    if form not in ("json", "console"):
-        raise ConfigError(f"log-format: {form!r} is neither json nor console")
+    if log_format not in ("json", "console"):
+        raise ConfigError(f"log-format: {log_format!r} is neither json nor console")
     files = [output for output in outputs if output not in _STREAMS]
     if rotation is not None and (len(files) != 1 or len(outputs) != 1):
         raise ConfigError(
-            "enable-log-rotation needs exactly one output, a file: log-outputs=PATH"
+            "enable-log-rotation requires log-outputs to be a single file"
         )
-    formatter = JsonFormatter() if form == "json" else ConsoleFormatter()
+    formatter = JsonFormatter() if log_format == "json" else ConsoleFormatter()
     # systemd forwards stderr to the journal.
     outputs = ["stderr" if o in ("default", "systemd/journal") else o for o in outputs]
     root = logging.getLogger()

@@ -25,8 +25,8 @@ def check_platform() -> None:
     """Raise ConfigError if this system lacks the file locks a data directory needs."""
     if fcntl is None:
         raise ConfigError(
-            "data directories are not supported on this system: revstore stores data "
-            "on Linux and macOS; on Windows use WSL, or connect to a server with "
+            "data directories are not supported on this system: revstore requires "
+            "Linux or macOS; on Windows use WSL, or connect to a server with "
             "revstore.client"
         )
 

@@ -40,8 +40,8 @@ def finish(steps: Steps[T]) -> T:
     while True:
         try:
             next(steps)
-        except StopIteration as end:
-            result: T = end.value
+        except StopIteration as stop:
+            result: T = stop.value
             return result
 
 

@@ -50,7 +50,7 @@ class ConfigBuilder:
         return self.origins[name] != DEFAULT_ORIGIN
 
     def reject(self, name: str, reason: str, *related: str) -> None:
-        """Report an invalid setting, blaming a ``related`` one if it was never set."""
+        """Report an invalid setting; if it is unset, cite a ``related`` setting."""
         culprit = next(filter(self.is_set, (name, *related)), name)
         self.problems.append(f"{self.origins[culprit]}: {name} {reason}")
 

@@ -134,7 +134,7 @@ class ServerConfig:
     )
 
     initial_cluster: Mapping[str, tuple[str, ...]] = _cluster(
-        {}, "Initial members; empty means only this one.", Format.CLUSTER
+        {}, "Initial members; defaults to this member alone.", Format.CLUSTER
     )
     discovery_srv: str = _cluster(
         "", "Domain for DNS SRV discovery; replaces initial-cluster."
@@ -159,7 +159,7 @@ class ServerConfig:
     discovery_cert: str = _cluster.path("Certificate for the discovery cluster (PEM).")
     discovery_key: str = _cluster.path("Private key for discovery-cert (PEM).")
     discovery_cacert: str = _cluster.path(
-        "CA bundle that verifies the discovery cluster."
+        "CA bundle used to verify the discovery cluster."
     )
     discovery_user: str = _cluster("", "USER[:PASSWORD] for the discovery cluster.")
     discovery_password: str = _cluster("", "Password for discovery-user.")
@@ -192,7 +192,7 @@ class ServerConfig:
         True, "Enable Raft pre-vote, which avoids needless elections."
     )
     snapshot_count: int = _cluster(
-        10_000, "Applied entries between snapshots.", low=1, zero=True
+        10_000, "Number of applied entries between snapshots.", low=1, zero=True
     )
     snapshot_catchup_entries: int = _cluster(
         5000,
@@ -201,7 +201,7 @@ class ServerConfig:
         zero=True,
     )
     strict_reconfig_check: bool = _cluster(
-        True, "Reject membership changes that would lose quorum."
+        True, "Reject membership changes that would cause quorum loss."
     )
     max_learners: int = _cluster(1, "Maximum number of learners.", low=1, zero=True)
 
@@ -247,7 +247,7 @@ class ServerConfig:
     cors: tuple[str, ...] = _clients(("*",), "Allowed CORS origins.")
     enable_grpc_gateway: bool = _clients(True, "Enable the JSON gateway at /v3/.")
     grpc_reflection: bool = _clients(
-        False, "Enable gRPC server reflection, for grpcurl and others."
+        False, "Enable gRPC server reflection, for tools such as grpcurl."
     )
     watch_progress_notify_interval: float = _clients(
         600.0, "Interval between watch progress notifications.", low=0.1, zero=True
@@ -291,7 +291,7 @@ class ServerConfig:
     cert_file: str = _security.path("Server certificate for clients (PEM).")
     key_file: str = _security.path("Private key for cert-file (PEM).")
     trusted_ca_file: str = _security.path(
-        "CA bundle that verifies client certificates (PEM)."
+        "CA bundle used to verify client certificates (PEM)."
     )
     client_cert_auth: bool = _security(
         False, "Require client certificates; the common name is the user."
@@ -315,7 +315,7 @@ class ServerConfig:
         "Private key for peer-client-cert-file (PEM)."
     )
     peer_trusted_ca_file: str = _security.path(
-        "CA bundle that verifies peer certificates (PEM)."
+        "CA bundle used to verify peer certificates (PEM)."
     )
     peer_client_cert_auth: bool = _security(False, "Require peer certificates.")
     peer_cert_allowed_cn: tuple[str, ...] = _security(
@@ -337,7 +337,7 @@ class ServerConfig:
         "authentication.",
     )
     self_signed_cert_validity: int = _security(
-        1, "Validity of self-signed certificates in years.", low=1, zero=True
+        1, "Validity period of self-signed certificates in years.", low=1, zero=True
     )
     cipher_suites: tuple[str, ...] = _security(
         (), "TLS 1.2 cipher suites, named as in etcd; empty means the defaults."
@@ -375,7 +375,7 @@ class ServerConfig:
     )
     log_rotation_config_json: str = _logs(
         '{"maxsize":100,"maxage":0,"maxbackups":0,"localtime":false,"compress":false}',
-        "Log rotation: maxsize in MB, maxbackups in files.",
+        "Log rotation: maxsize (in MB) and maxbackups (files to keep).",
     )
     metrics: str = _logs(
         "basic", "extensive adds RPC latency histograms; any other value means basic."

@@ -105,7 +105,8 @@ def _add_overrides(
     def applies(name: str, spelling: str) -> bool:
         if name in COMMAND_FLAGS:
             return False
-        # Given a file, etcd ignores its flags and variables. Manifests may rely on it.
+        # etcd ignores flags and environment variables when it is given a configuration
+        # file, and existing manifests may rely on that.
         revstore_only = name in SETTINGS and SETTINGS[name].group == PLUGIN_GROUP
         if has_etcd_file and not revstore_only:
             ignored.append(spelling)

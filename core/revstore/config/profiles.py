@@ -46,7 +46,7 @@ PROFILES: dict[str, Profile] = {
         },
     ),
     "embedded": Profile(
-        "Inside an application: small, one member, quiet.",
+        "Embedded in an application: one member, small footprint, less logging.",
         {
             "backend": "lmdb",
             "consensus": "solo",

@@ -1,7 +1,7 @@
 """etcd flags that have no effect in revstore.
 
 Every etcd flag is either listed here or defined in ``flags``. Harmless values are
-ignored silently and others with a warning. A value is rejected if ignoring it would
+ignored silently; others produce a warning. A value is rejected if ignoring it would
 weaken security or create a different cluster.
 """
 
@@ -37,7 +37,7 @@ FLAGS: dict[str, IgnoredFlag] = {
     "backend-bbolt-freelist-type": IgnoredFlag("revstore does not use bbolt", ("",)),
     "memory-mlock": _switch("the storage engine manages its own memory"),
     "bootstrap-defrag-threshold-megabytes": IgnoredFlag(
-        "defragmentation works while the server runs", ("0",)
+        "defragmentation is done online", ("0",)
     ),
     "enable-pprof": _switch("pprof is a Go profiler"),
     "logger": IgnoredFlag("there is only one logger; see log-format", ("zap",)),
@@ -49,7 +49,9 @@ FLAGS: dict[str, IgnoredFlag] = {
     "v2-deprecation": IgnoredFlag("the v2 store is not supported", ("", "write-only")),
     "raft-read-timeout": IgnoredFlag(_PEER_PINGS, ("5s",)),
     "raft-write-timeout": IgnoredFlag(_PEER_PINGS, ("5s",)),
-    "downgrade-check-time": IgnoredFlag("downgrades need no monitoring", ("5s",)),
+    "downgrade-check-time": IgnoredFlag(
+        "downgrades do not need to be monitored", ("5s",)
+    ),
     "initial-election-tick-advance": _switch(
         "a member always waits for a full election timeout", "true"
     ),
@@ -92,7 +94,7 @@ RENAMED: dict[str, str] = {
         "watch-progress-notify-interval",
     )
 }
-"""Old names, accepted with a warning that contains the new name."""
+"""Deprecated names, which are accepted with a warning that gives the new name."""
 
 GATED: dict[str, str] = {
     "experimental-compact-hash-check-enabled": "CompactHashCheck",

@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from revstore.common.closing import program_line
+from revstore.common.closing import caller_location
 from revstore.common.paths import AnyPath, absolute_path
 from revstore.embedded.shell import EmbeddedShell
 from revstore.errors import UsageError
@@ -55,7 +55,7 @@ def make_shell(
     if temporary:
         directory = tempfile.mkdtemp(prefix="revstore-")
         settings = msgspec.structs.replace(settings, data_dir=directory)
-    shell = EmbeddedShell(settings, plugins, program_line(), deadline)
+    shell = EmbeddedShell(settings, plugins, caller_location(), deadline)
     shell.temporary = temporary
     return shell
 

@@ -24,7 +24,7 @@ _ADVICE: Mapping[ApiError, tuple[type[ApiError], str]] = {
 
 
 def typed_error(error: ApiError, limits: object = None) -> ApiError:
-    """Convert an error to its specific type, quoting the setting from ``limits``."""
+    """Convert an error to its specific type, adding the current limit if known."""
     if error not in _ADVICE or error.advice or type(error) is not ApiError:
         return error.fresh()
     error_type, advice = _ADVICE[error]

@@ -1,4 +1,4 @@
-"""Validates numbers, timeouts and key selections; raises UsageError for bad ones."""
+"""Validates numbers, timeouts and key selections. Bad values raise UsageError."""
 
 from __future__ import annotations
 

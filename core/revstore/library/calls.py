@@ -92,7 +92,7 @@ def paginate(request: rpc_pb2.RangeRequest) -> Iterator[Call[Sequence[KeyValue]]
             page_rows = min(page_rows * 2, PAGE_ROWS_MAX)
 
 
-def newest_revision(span: Span) -> Call[int]:
+def latest_revision(span: Span) -> Call[int]:
     """Read the current revision; requires only permission to read the span."""
     request = rpc_pb2.RangeRequest(key=span[0], range_end=span[1], count_only=True)
     return Call(methods.RANGE, request, lambda response: int(response.header.revision))
@@ -182,7 +182,7 @@ def hash_kv(revision: int) -> Call[HashResult]:
 def watch(
     span: Span, start_revision: int = 0, after: Position | None = None
 ) -> rpc_pb2.WatchCreateRequest:
-    """Build a watch request. Raises UsageError for a bad start or an empty range."""
+    """Build a watch request. Raises UsageError if the start or the range is invalid."""
     if after is not None:
         if not isinstance(after, Position):
             raise UsageError(

@@ -16,7 +16,7 @@ CORE = Path(__file__).parents[1]
 HEADER = "# Generated from {source} by revstore.library.make_sync; do not edit.\n"
 
 REPLACEMENTS = {
-    # An AsyncOpening is awaited or entered; synchronous functions return the result.
+    # Synchronous functions return the store directly instead of an AsyncOpening.
     r"\bAsyncOpening\[(.*)\]:": r"\1:",
     r"\bAsyncOpening\((.*)\)$": r"\1",
     r"\basync (def|for|with)\b": r"\1",

@@ -26,7 +26,7 @@ class RetryPolicy(StrEnum):
     NON_REPEATABLE = "non-repeatable"
     """For writes proposed by the receiving member; some errors prove they never ran."""
     FORWARDED = "forwarded"
-    """For writes that may be forwarded to the leader, where errors prove nothing."""
+    """For writes forwarded to the leader, which may have run despite an error."""
     STREAM = "stream"
     """For streams, which resume where they left off."""
 

@@ -38,7 +38,7 @@ class Rows(Closing, Iterator[T]):
         rows = [repr(row) for row in self._head[:REPR_ROWS]]
         if len(self._head) > REPR_ROWS:
             rows.append("...")
-        return f"<Rows [{', '.join(rows)}]; iterate once, or list() them>"
+        return f"<Rows [{', '.join(rows)}]; single-use iterator>"
 
     def close(self) -> None:
         """Stop reading. Idempotent."""
@@ -69,7 +69,7 @@ class AsyncRows(AsyncClosing, AsyncIterator[T]):
         return await anext(self._rows)
 
     def __repr__(self) -> str:
-        return '<AsyncRows; iterate once with "async for">'
+        return '<AsyncRows; single-use iterator for "async for">'
 
     async def close(self) -> None:
         """Stop reading. Idempotent."""

@@ -135,7 +135,7 @@ def fill_request(
     request: rpc_pb2.TxnRequest, txn: Txn[Any], converter: Converter[Any]
 ) -> None:
     """Encode a transaction into ``request``. Raises: UsageError, CodecError."""
-    # Fill messages in place, because protobuf copies any passed as arguments.
+    # Fill messages in place, because protobuf constructors copy their arguments.
     for compare in txn.compare:
         operand, field = compare.operand, compare.field
         operand = (

@@ -64,7 +64,7 @@ class KeyValue(msgspec.Struct, Generic[V], frozen=True, gc=False):
     version: int
     """Number of puts since the key was created; 0 only in a delete event."""
     lease: int = 0
-    """Id of the lease that the key is attached to; 0 if there is none."""
+    """ID of the lease that the key is attached to; 0 if there is none."""
 
 
 def make_pair(pair: kv_pb2.KeyValue) -> KeyValue:

@@ -159,7 +159,7 @@ class AsyncElection(AsyncLock):
         return await self._acquire(value, deadline_after(timeout_s))
 
     async def leader(self) -> KeyValue | None:
-        """Return the leader's key and value; its ``create_revision`` is the fence."""
+        """Return the leader's pair; its ``create_revision`` is the fencing token."""
         rows = self._store.range(prefix=self._prefix)
         candidates = [pair async for pair in rows]
         return min(candidates, key=lambda pair: pair.create_revision, default=None)

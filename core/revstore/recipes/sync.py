@@ -156,7 +156,7 @@ class Election(Lock):
         return self._acquire(value, deadline_after(timeout_s))
 
     def leader(self) -> KeyValue | None:
-        """Return the leader's key and value; its ``create_revision`` is the fence."""
+        """Return the leader's pair; its ``create_revision`` is the fencing token."""
         rows = self._store.range(prefix=self._prefix)
         candidates = list(rows)
         return min(candidates, key=lambda pair: pair.create_revision, default=None)

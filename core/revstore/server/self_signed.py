@@ -9,7 +9,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 
-from revstore.common.extras import x509_package
+from revstore.common.extras import import_x509
 from revstore.common.platform import make_durable
 from revstore.errors import ConfigError
 
@@ -36,7 +36,7 @@ def self_signed_pair(
 
 
 def _generate(hosts: Iterable[str], years: int) -> tuple[bytes, bytes]:
-    x509 = x509_package("auto-tls")
+    x509 = import_x509("auto-tls")
     from cryptography.hazmat.primitives import hashes, serialization
     from cryptography.hazmat.primitives.asymmetric import ec
 

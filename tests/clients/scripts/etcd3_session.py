@@ -79,7 +79,7 @@ def leases(client: Any) -> None:
     client.put("l/b", "1", lease=777)
     record("lease keys", sorted(lease.keys))
     record("refresh", [response.TTL for response in lease.refresh()])
-    record("lease of key", client.get("l/a")[1].lease_id)
+    record("attached lease", client.get("l/a")[1].lease_id)
     lease.revoke()
     record("revoked", [client.get("l/a")[0], client.get("l/b")[0]])
     record("gone", client.get_lease_info(777).TTL)

@@ -1,4 +1,4 @@
-"""Patroni's cluster state operations, using its class for etcd's JSON API."""
+"""A session with Patroni's DCS client for etcd's JSON API."""
 
 from __future__ import annotations
 

@@ -27,7 +27,7 @@ _COMMANDS: dict[str, tuple[str, str]] = {
     "member": ("ctl.member:member", "Manage cluster members."),
     "move-leader": ("ctl.member:move_leader", "Transfer leadership to another member."),
     "alarm": ("ctl.maintenance:alarm", "List and disarm alarms."),
-    "defrag": ("ctl.maintenance:defrag", "Release free disk space."),
+    "defrag": ("ctl.maintenance:defrag", "Reclaim unused disk space."),
     "snapshot": ("ctl.maintenance:snapshot", "Save a snapshot of a member."),
     "auth": ("ctl.auth:auth", "Enable or disable authentication."),
     "user": ("ctl.auth:user", "Manage users."),
@@ -75,7 +75,7 @@ def _option(names: str, text: str, **settings: Any) -> click.Option:
             setattr(ctx.ensure_object(Flags), field, value)
 
     return click.Option(
-        [*names.split(), f"flag_{field}"],  # Keeps --key apart from the KEY argument.
+        [*names.split(), f"flag_{field}"],  # Avoids a clash between --key and KEY.
         help=text,
         envvar=[f"{prefix}_{field.upper()}" for prefix in ("REVSTORECTL", "ETCDCTL")],
         callback=store,
@@ -90,7 +90,7 @@ CONNECTION_OPTIONS = (
         "--user", "User; prompts for a password if needed.", metavar="NAME[:PASSWORD]"
     ),
     _option("--password", "Password for --user."),
-    _option("--cacert", "CA bundle that verifies the server (PEM).", metavar="FILE"),
+    _option("--cacert", "CA bundle to verify the server (PEM).", metavar="FILE"),
     _option("--cert", "Client certificate (PEM).", metavar="FILE"),
     _option("--key", "Private key for --cert (PEM).", metavar="FILE"),
     _option("--server-name", "Host name to expect in the server's certificate."),

@@ -117,7 +117,7 @@ async def health(session: Session, cluster: bool) -> int:
         try:
             await session.client.call_endpoint(url, RANGE, request, options)
         except ApiError as error:
-            # As in etcdctl, a denial counts as healthy because it also needs a quorum.
+            # As in etcdctl, "permission denied" is healthy: it also needs a quorum.
             if error != errors.PERMISSION_DENIED:
                 raise
         took_s = round(time.monotonic() - started_at, 6)
@@ -194,7 +194,7 @@ def _print_alarms(session: Session, alarms: tuple[Alarm, ...]) -> None:
 @click.option("--data-dir", metavar="PATH", help="Defragment a stopped member's data.")
 @click.make_pass_decorator(Flags, ensure=True)
 def defrag(flags: Flags, cluster: bool, data_dir: str | None) -> int:
-    """Release free disk space, one member at a time."""
+    """Reclaim unused disk space, one member at a time."""
     if data_dir is None:
         return execute(lambda session: _defrag_online(session, cluster))
     if cluster:
@@ -232,7 +232,7 @@ def snapshot() -> None:
 @command(snapshot, "save", unbounded=True)
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
 async def save(session: Session, file: Path) -> None:
-    """Save a member's snapshot to FILE, which appears once verified and synced."""
+    """Download a member's snapshot, verify it, and atomically save it to FILE."""
     if len(session.client.endpoints) > 1:
         raise UsageError(
             "a snapshot is taken from one member: use one endpoint, for example "

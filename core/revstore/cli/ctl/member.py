@@ -80,7 +80,7 @@ async def add(
 @command(member, "remove")
 @id_argument("member_id")
 async def remove(session: Session, member_id: int) -> None:
-    """Remove a member. Its ID can never join again."""
+    """Remove a member. Its ID can never be reused."""
     members = await session.client.cluster.remove(member_id)
     document = {"removed": f"{member_id:x}", "members": [f"{m.id:x}" for m in members]}
     session.print(document, f"member {member_id:x} removed; {len(members)} remain")

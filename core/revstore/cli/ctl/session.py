@@ -21,7 +21,7 @@ from revstore.errors import ApiError, RevstoreError, Unavailable, UsageError
 from revstore.interfaces.channel import ChannelTls
 
 CALLS_PER_COMMAND_MAX = 4
-"""--command-timeout applies per call; a whole command gets this many times as long."""
+"""--command-timeout applies per call; a whole command may take this multiple of it."""
 
 _SEE_HEALTH = "see 'revstore ctl endpoint health --cluster'"
 HINTS = {

@@ -1,4 +1,4 @@
-"""Leases: keys that are deleted when their owner stops renewing them."""
+"""Leases, which delete their attached keys when they are no longer renewed."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ class AsyncLease:
 
     @property
     def lost(self) -> bool:
-        """True if background renewal has found the lease to be lost."""
+        """True if background renewal has detected that the lease was lost."""
         return bool(self.loss)
 
     async def wait_lost(self, timeout_s: float | None = None) -> str:

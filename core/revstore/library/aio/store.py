@@ -39,7 +39,7 @@ from revstore.library.values import (
 from revstore.proto import rpc_pb2
 
 PROGRESS_RETRY_S = 0.05
-"""Interval between progress requests; etcd ignores them while a watch reads history."""
+"""Interval between progress requests; etcd ignores them until a watch catches up."""
 
 
 class AsyncView(Generic[V]):
@@ -126,7 +126,7 @@ class AsyncView(Generic[V]):
         end: Key | None = None,
         since: int = 0,
     ) -> AsyncRows[WatchEvent[V]]:
-        """Iterate over past events for the selected keys, oldest first.
+        """Iterate over historical events for the selected keys, oldest first.
 
         Starts at revision ``since``, which defaults to the oldest one available.
         """
@@ -136,20 +136,20 @@ class AsyncView(Generic[V]):
     async def _events(
         self, span: Span, since: int
     ) -> AsyncIterator[Sequence[WatchEvent[V]]]:
-        newest = await self._connection.call(calls.newest_revision(span))
-        newest = min(self._revision or newest, newest)
+        latest = await self._connection.call(calls.latest_revision(span))
+        latest = min(self._revision or latest, latest)
         first = since or 1
-        while first <= newest:
+        while first <= latest:
             request = calls.watch(span, first)
             watcher = AsyncWatcher(self._connection, request, None, self._converter)
             try:
                 async with watcher:
-                    while watcher.revision < newest:
+                    while watcher.revision < latest:
                         watcher.request_progress()
                         batch = await watcher.next_batch(PROGRESS_RETRY_S)
                         if batch is not None and batch.events:
                             since = first
-                            yield [e for e in batch.events if e.revision <= newest]
+                            yield [e for e in batch.events if e.revision <= latest]
                 return
             except WatchCanceled as canceled:
                 if not canceled.compact_revision:
@@ -231,7 +231,7 @@ class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
         """Set several keys in one transaction, given a dict or (key, value) tuples.
 
         Raises:
-            ApiError: a key occurs twice.
+            ApiError: the same key appears more than once.
             LimitError: there are too many pairs, or they are too large.
         """
         tuples: list[Any] = list(pairs.items() if isinstance(pairs, Mapping) else pairs)
@@ -262,7 +262,7 @@ class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
         With ``prev_kv`` the result includes the deleted pairs.
 
         Raises:
-            UsageError: no keys are selected.
+            UsageError: no key, prefix or range was given.
         """
         span = make_explicit_span(key, prefix, start, end)
         return await self._connection.call(calls.delete(span, prev_kv, self._converter))
@@ -298,9 +298,9 @@ class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
         if revision is not None:
             await call(calls.compact(revision, physical))
             return
-        newest = await call(calls.newest_revision((b"\0", b"")))
+        latest = await call(calls.latest_revision((b"\0", b"")))
         with suppress(errors.CompactedError):
-            await call(calls.compact(newest, physical))
+            await call(calls.compact(latest, physical))
 
     def at(self, revision: int) -> AsyncView[V]:
         """Return a read-only view of the store as it was at a revision."""
@@ -327,7 +327,8 @@ class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
         ``start_revision``, or after an event you have already processed
         (``after=event.position``). ``puts=False`` and ``deletes=False`` filter events,
         ``prev_kv`` adds the previous pair, and ``progress`` requests periodic progress
-        notifications. The watcher raises WatchCanceled if its start was compacted.
+        notifications. The watcher raises WatchCanceled if the start revision has been
+        compacted.
         """
         request = calls.watch(make_span(key, prefix, start, end), start_revision, after)
         request.prev_kv, request.progress_notify = prev_kv, progress

@@ -18,7 +18,7 @@ class AsyncWatcher(Generic[V]):
     """Iterator over events, returned by ``store.watch``; a context manager.
 
     Each event is delivered once, in order, even if connections or members fail. Use it
-    from one thread or task at a time; ``close`` can be called from another.
+    from one thread or task at a time; ``close`` can be called from any of them.
     """
 
     def __init__(

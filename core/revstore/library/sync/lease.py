@@ -1,5 +1,5 @@
 # Generated from revstore/library/aio/lease.py by revstore.library.make_sync; do not edit.
-"""Leases: keys that are deleted when their owner stops renewing them."""
+"""Leases, which delete their attached keys when they are no longer renewed."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ class Lease:
 
     @property
     def lost(self) -> bool:
-        """True if background renewal has found the lease to be lost."""
+        """True if background renewal has detected that the lease was lost."""
         return bool(self.loss)
 
     def wait_lost(self, timeout_s: float | None = None) -> str:

@@ -40,7 +40,7 @@ from revstore.library.values import (
 from revstore.proto import rpc_pb2
 
 PROGRESS_RETRY_S = 0.05
-"""Interval between progress requests; etcd ignores them while a watch reads history."""
+"""Interval between progress requests; etcd ignores them until a watch catches up."""
 
 
 class View(Generic[V]):
@@ -127,7 +127,7 @@ class View(Generic[V]):
         end: Key | None = None,
         since: int = 0,
     ) -> Rows[WatchEvent[V]]:
-        """Iterate over past events for the selected keys, oldest first.
+        """Iterate over historical events for the selected keys, oldest first.
 
         Starts at revision ``since``, which defaults to the oldest one available.
         """
@@ -135,20 +135,20 @@ class View(Generic[V]):
         return Rows(self._events(span, to_number(since, "since")))
 
     def _events(self, span: Span, since: int) -> Iterator[Sequence[WatchEvent[V]]]:
-        newest = self._connection.call(calls.newest_revision(span))
-        newest = min(self._revision or newest, newest)
+        latest = self._connection.call(calls.latest_revision(span))
+        latest = min(self._revision or latest, latest)
         first = since or 1
-        while first <= newest:
+        while first <= latest:
             request = calls.watch(span, first)
             watcher = Watcher(self._connection, request, None, self._converter)
             try:
                 with watcher:
-                    while watcher.revision < newest:
+                    while watcher.revision < latest:
                         watcher.request_progress()
                         batch = watcher.next_batch(PROGRESS_RETRY_S)
                         if batch is not None and batch.events:
                             since = first
-                            yield [e for e in batch.events if e.revision <= newest]
+                            yield [e for e in batch.events if e.revision <= latest]
                 return
             except WatchCanceled as canceled:
                 if not canceled.compact_revision:
@@ -230,7 +230,7 @@ class BaseStore(View[V], Closing, Generic[V, W]):
         """Set several keys in one transaction, given a dict or (key, value) tuples.
 
         Raises:
-            ApiError: a key occurs twice.
+            ApiError: the same key appears more than once.
             LimitError: there are too many pairs, or they are too large.
         """
         tuples: list[Any] = list(pairs.items() if isinstance(pairs, Mapping) else pairs)
@@ -261,7 +261,7 @@ class BaseStore(View[V], Closing, Generic[V, W]):
         With ``prev_kv`` the result includes the deleted pairs.
 
         Raises:
-            UsageError: no keys are selected.
+            UsageError: no key, prefix or range was given.
         """
         span = make_explicit_span(key, prefix, start, end)
         return self._connection.call(calls.delete(span, prev_kv, self._converter))
@@ -295,9 +295,9 @@ class BaseStore(View[V], Closing, Generic[V, W]):
         if revision is not None:
             call(calls.compact(revision, physical))
             return
-        newest = call(calls.newest_revision((b"\0", b"")))
+        latest = call(calls.latest_revision((b"\0", b"")))
         with suppress(errors.CompactedError):
-            call(calls.compact(newest, physical))
+            call(calls.compact(latest, physical))
 
     def at(self, revision: int) -> View[V]:
         """Return a read-only view of the store as it was at a revision."""
@@ -324,7 +324,8 @@ class BaseStore(View[V], Closing, Generic[V, W]):
         ``start_revision``, or after an event you have already processed
         (``after=event.position``). ``puts=False`` and ``deletes=False`` filter events,
         ``prev_kv`` adds the previous pair, and ``progress`` requests periodic progress
-        notifications. The watcher raises WatchCanceled if its start was compacted.
+        notifications. The watcher raises WatchCanceled if the start revision has been
+        compacted.
         """
         request = calls.watch(make_span(key, prefix, start, end), start_revision, after)
         request.prev_kv, request.progress_notify = prev_kv, progress
