@@ -374,7 +374,10 @@ class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
         return await self._connection.call(calls.leases())
 
     async def hash_kv(self, revision: int = 0) -> HashResult:
-        """Return a checksum of the history (etcd's HashKV), for comparing stores."""
+        """Return a checksum of the history (etcd's HashKV), for comparing stores.
+
+        Raises CompactedError or FutureRevisionError if the revision is not available.
+        """
         return await self._connection.call(calls.hash_kv(revision))
 
     async def backup(self, path: AnyPath) -> int:

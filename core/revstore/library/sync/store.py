@@ -367,7 +367,10 @@ class BaseStore(View[V], Closing, Generic[V, W]):
         return self._connection.call(calls.leases())
 
     def hash_kv(self, revision: int = 0) -> HashResult:
-        """Return a checksum of the history (etcd's HashKV), for comparing stores."""
+        """Return a checksum of the history (etcd's HashKV), for comparing stores.
+
+        Raises CompactedError or FutureRevisionError if the revision is not available.
+        """
         return self._connection.call(calls.hash_kv(revision))
 
     def backup(self, path: AnyPath) -> int:
