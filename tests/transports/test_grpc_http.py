@@ -180,3 +180,17 @@ async def test_alpn(ca: Authority, offered: list[str]) -> None:
         assert selected == (offered[0] if offered else None)
         writer.write(get("/"))
         assert (await reader.read()).startswith(b"HTTP/1.1 200 ")
+
+
+@pytest.mark.usefixtures("virtual_time")
+async def test_unread_response_pauses_pipelined_requests() -> None:
+    """A client that pipelines requests but never reads cannot exhaust memory."""
+    http = HttpRoutes()
+    http.register("/", lambda call: call.text(200, "x" * 1_000_000))
+    link = GrpcServer({}, Limits(plain_http=True), http).make_link()
+    pipe = attach(link, b"GET / HTTP/1.1\r\n\r\n" * 10)
+    await asyncio.sleep(1.0)
+    assert len(pipe.writes) == 0
+    link.resume_writing()
+    await asyncio.sleep(1.0)
+    assert len(pipe.writes) == 1

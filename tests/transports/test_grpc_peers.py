@@ -37,6 +37,7 @@ from tests.transports.support import (
 )
 
 from revstore.errors import ApiError, Code, TransportError
+from revstore.interfaces.channel import NotSent
 from revstore.interfaces.peers import Lane
 from revstore_conformance.transport.clients import until
 from revstore_conformance.transport.members import (
@@ -46,6 +47,7 @@ from revstore_conformance.transport.members import (
     captured_logs,
     was_logged,
 )
+from revstore_grpc.client import ClientLink
 from revstore_grpc.peer_wire import (
     META_BYTES_MAX,
     PEER_FRAME_BYTES_MAX,
@@ -405,3 +407,20 @@ async def test_stream_ends_with_its_lane(cluster: Cluster) -> None:
                 await replacement.call.initial_metadata()
                 await caller.expect_status(Code.UNAVAILABLE, "newer connection")
                 await assert_read_fails(m2, "newer connection")
+
+
+async def test_connection_is_closed_if_lane_cannot_start(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Reconnecting to a peer that is not accepting calls does not leak sockets."""
+    links: list[ClientLink] = []
+
+    def reject(link: ClientLink, *_: object) -> int:
+        links.append(link)
+        raise NotSent("not accepting new calls")
+
+    monkeypatch.setattr(ClientLink, "start", reject)
+    m1, m2 = await cluster.start(1), await cluster.start(2)
+    m1.peers.set_peer(2, m2.peers.addresses())
+    await until(lambda: bool(links), "a connection")
+    assert links[0].closing

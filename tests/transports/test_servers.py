@@ -22,6 +22,7 @@ from tests.transports.support import (
     local_url,
     stable_length,
 )
+from tests.transports.virtual import VirtualServer
 
 from revstore.errors import ApiError, Code
 from revstore.interfaces.channel import Channel
@@ -252,3 +253,26 @@ async def test_stalled_stream_does_not_block_others(kind: str) -> None:
         for number in range(500):
             assert (await receive(stalled) or b"")[:4] == b"%04d" % number
         assert await receive(stalled) is None
+
+
+@grpc_and_tcp
+def test_interrupt_on_entry_to_flush(kind: str) -> None:
+    """A call is still sent if KeyboardInterrupt hits just as the client flushes."""
+
+    async def call() -> None:
+        link = await VirtualServer(kind).connect()
+
+        def interrupt_once() -> None:
+            del link.flush
+            raise KeyboardInterrupt
+
+        await link.call(ECHO, b"")
+        link.flush = interrupt_once
+        assert await asyncio.wait_for(link.call(ECHO, b"x"), TIMEOUT_S) == b"x"
+
+    with asyncio.Runner() as runner:
+        loop = runner.get_loop()
+        task = loop.create_task(call())
+        with pytest.raises(KeyboardInterrupt):
+            loop.run_until_complete(task)
+        loop.run_until_complete(task)

@@ -191,9 +191,10 @@ async def test_reserved_metadata_is_dropped(server: LocalServer) -> None:
     assert server.recorders[0].stream.metadata() == {"other": "1"}
 
 
-async def test_metadata_over_the_limit(server: LocalServer) -> None:
+@pytest.mark.parametrize("size", [40_000, 65_536])
+async def test_metadata_over_the_limit(server: LocalServer, size: int) -> None:
     """Oversized metadata fails on the client with a descriptive error."""
-    error = await expect_failure(server.channel().unary(ECHO, b"", {"a": "b" * 40_000}))
+    error = await expect_failure(server.channel().unary(ECHO, b"", {"a": "b" * size}))
     assert error.code == Code.RESOURCE_EXHAUSTED
     assert "metadata" in error.message
 

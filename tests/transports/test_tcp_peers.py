@@ -314,3 +314,12 @@ async def test_bad_options(cluster: Cluster) -> None:
     with pytest.raises(ConfigError, match="requires TLS"):
         m1.peers.set_peer(2, ["tcps://127.0.0.1:1"])
     assert m1.peers.send(2, Lane.CONTROL, b"x") is False
+
+
+async def test_size_limit_applies_to_single_records(cluster: Cluster) -> None:
+    """The message size limit is enforced even if the message fits in one record."""
+    m2 = await cluster.start(2, message_bytes_max=100)
+    async with raw_lane(m2) as fake:
+        fake.send(*(record(RecordType.MESSAGE, 0, bytes(size)) for size in (100, 101)))
+        assert "101 bytes" in await fake.expect_goaway()
+    assert m2.payloads(Lane.CONTROL) == [bytes(100)]

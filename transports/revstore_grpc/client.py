@@ -161,6 +161,17 @@ class ClientLink(Link, ChannelLink):
         self.connection.close()
         self.close()
 
+    def schedule_flush(self) -> None:
+        if not self.flush_scheduled:
+            self.loop.call_soon(self.flush)
+            self.loop.call_soon(self._retry_flush)
+            self.flush_scheduled = True
+
+    def _retry_flush(self) -> None:
+        """Recover from an interrupt that hit ``flush`` before its ``try`` block."""
+        if self.flush_scheduled:
+            self.flush()
+
     def on_connect(self) -> None:
         self.flush()
         super().on_connect()

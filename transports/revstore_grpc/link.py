@@ -68,11 +68,11 @@ class Link(BaseLink):
 
     def flush(self) -> None:
         """Write the queued output."""
-        self.flush_scheduled = False
-        if self.closing:
-            return
         connection = self.connection
         try:
+            self.flush_scheduled = False
+            if self.closing:
+                return
             while buffers := connection.output():
                 output = buffers[0] if len(buffers) == 1 else b"".join(buffers)
                 self.traffic.sent += len(output)

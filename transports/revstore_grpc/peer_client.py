@@ -59,7 +59,12 @@ _link_ids = count(time_ns())
 async def connect(lane: PeerLane, address: Address) -> OutboundLane:
     """Open a connection for a lane. Raises: OSError, TransportError, NotSent."""
     factory = partial(ClientLink, address, LIMITS)
-    return OutboundLane(lane, await lane.peer.owner.dialer.dial(address, factory))
+    link = await lane.peer.owner.dialer.dial(address, factory)
+    try:
+        return OutboundLane(lane, link)
+    except NotSent:
+        link.abort()
+        raise
 
 
 async def ask(url: str, query: bytes, tls: PeerTls | None, timeout_s: float) -> bytes:

@@ -2,7 +2,8 @@
 
 Invariants for HTTP/1.1:
 
-1. Requests are served one at a time. Pipelined requests are buffered, up to a limit.
+1. Requests are served one at a time, and only while the socket is writable. Pipelined
+   requests are buffered, up to a limit.
 2. A malformed request gets an error response and closes the connection. That includes
    any request that two parsers could interpret differently (RFC 9112, section 11.2).
 """
@@ -165,10 +166,14 @@ class Http1(_Responder):
         if self._closed:
             return
         self._buffer += data
-        if not self._busy:
+        if not self._busy and not self.paused:
             self._serve_next()
         elif len(self._buffer) > HTTP_HEAD_BYTES_MAX + self._body_bytes_max:
             self._close()
+
+    def on_writable(self) -> None:
+        super().on_writable()
+        self._loop.call_soon(self._serve_next)
 
     def drain(self) -> bool:
         """Close after the current response. Return False if there is none."""
@@ -183,7 +188,7 @@ class Http1(_Responder):
         self._cancel_request = None
 
     def _serve_next(self) -> None:
-        if self._busy or self._closed:
+        if self._busy or self.paused or self._closed:
             return
         try:
             request = self._parse_request()

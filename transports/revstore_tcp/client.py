@@ -11,6 +11,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
+import struct
 from collections.abc import Mapping
 from functools import partial
 
@@ -53,6 +54,9 @@ _MESSAGE = int(RecordType.MESSAGE)
 _BODY = int(Flag.BODY)
 _STREAM_MAX = 0xFFFF_FFFF
 _TIMEOUT_MS_MAX = 0xFFFF_FFFF
+_METADATA_TOO_LARGE = ApiError(
+    Code.RESOURCE_EXHAUSTED, f"revstore: call metadata exceeds {HEAD_BYTES_MAX} bytes"
+)
 
 
 class ClientLink(Link, ChannelLink):
@@ -83,10 +87,12 @@ class ClientLink(Link, ChannelLink):
         """Start a call and return its stream id. Raises: NotSent, ApiError."""
         if self.closing:
             raise NotSent(self.reason)
-        head = write_metadata(metadata) if metadata else b""
+        try:
+            head = write_metadata(metadata) if metadata else b""
+        except struct.error:  # A name or value overflows its 16-bit length field.
+            raise _METADATA_TOO_LARGE.fresh() from None
         if len(head) + len(path) > HEAD_BYTES_MAX:
-            text = f"revstore: call metadata exceeds {HEAD_BYTES_MAX} bytes"
-            raise ApiError(Code.RESOURCE_EXHAUSTED, text)
+            raise _METADATA_TOO_LARGE.fresh()
         timeout_ms = 0
         if timeout_s is not None:
             timeout_ms = min(max(int(timeout_s * 1000), 1), _TIMEOUT_MS_MAX)
@@ -168,6 +174,17 @@ class ClientLink(Link, ChannelLink):
             self.draining = True
             if code != GoAway.DRAIN:
                 self.abort()
+
+    def _schedule_flush(self) -> None:
+        if not self._flush_scheduled and not self._paused:
+            self.loop.call_soon(self.flush)
+            self.loop.call_soon(self._retry_flush)
+            self._flush_scheduled = True
+
+    def _retry_flush(self) -> None:
+        """Recover from an interrupt that hit ``flush`` before its ``try`` block."""
+        if self._flush_scheduled:
+            self.flush()
 
     def _complete(self, stream_id: int, result: bytes | ApiError) -> None:
         if future := self.unary.pop(stream_id, None):

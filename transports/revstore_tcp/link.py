@@ -86,9 +86,7 @@ class Link(BaseLink):
             return
         self._writer.add(encoded)
         if not self._corked and not self._flush_scheduled:
-            # Set the flag last, in case a signal handler raises in between.
-            self.loop.call_soon(self.flush)
-            self._flush_scheduled = True
+            self._schedule_flush()
 
     def activate(self, source: Source) -> None:
         """Add a source to the round-robin."""
@@ -123,11 +121,11 @@ class Link(BaseLink):
 
     def flush(self) -> None:
         """Write the queued output if the socket is writable."""
-        self._flush_scheduled = False
-        if self._paused or self.closing:
-            return
         sources, writer = self.sources, self._writer
         try:
+            self._flush_scheduled = False
+            if self._paused or self.closing:
+                return
             while sources and writer.size < WRITE_HIGH_WATER:
                 source = sources.popleft()
                 if (encoded := source()) is not None:
@@ -136,11 +134,11 @@ class Link(BaseLink):
             if data := writer.take():
                 self.transport.write(data)
             self.on_flush()
+            if sources:
+                self._schedule_flush()
         except INTERRUPTS:
             self.abort()
             raise
-        if sources:
-            self._schedule_flush()
 
     def go_away(self, code: GoAway, reason: str) -> None:
         """Send GOAWAY after the queued output, and close the connection."""
@@ -207,6 +205,7 @@ class Link(BaseLink):
 
     def _schedule_flush(self) -> None:
         if not self._flush_scheduled and not self._paused:
+            # Set the flag last, in case a signal handler raises in between.
             self.loop.call_soon(self.flush)
             self._flush_scheduled = True
 

@@ -152,12 +152,13 @@ class InboundLink(Link):
         reader = None
         if stream and (reader := self._readers.get(stream)) is None:
             return  # The stream has already ended.
+        size, limit = len(payload), self._owner.options.message_bytes_max
         if flags & _MORE and not self._assembler.in_progress(stream):
-            size, limit = total_length(payload), self._owner.options.message_bytes_max
-            if size > limit:
-                raise size_error("message", size, limit)
+            size = total_length(payload)
             if reader is not None:
                 reader.check_credit()
+        if size > limit:
+            raise size_error("message", size, limit)
         message = self._assembler.add(_MESSAGE, flags, stream, payload)
         if message is None:
             return
