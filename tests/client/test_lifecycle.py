@@ -6,6 +6,7 @@ import asyncio
 import gc
 import sys
 import threading
+import traceback
 from collections.abc import Callable
 from functools import partial
 from types import FrameType
@@ -49,8 +50,10 @@ def inject_at_line(
     def trace(frame: FrameType, event: str, argument: Any) -> Any:
         nonlocal lines
         # Python ignores exceptions in destructors.
-        code = frame.f_code
-        if path not in code.co_filename or code.co_name == "__del__":
+        callers = (caller.f_code.co_name for caller, _ in traceback.walk_stack(frame))
+        if path not in frame.f_code.co_filename or (
+            event == "call" and "__del__" in callers
+        ):
             return None
         if event == "line":
             lines += 1
