@@ -80,7 +80,7 @@ class MixedCluster(Cluster):
         return (READY if member.backend == ETCD else "ready to") in member.run_log_text
 
     def join(self, name: str, backend: str, *, voter: bool = True) -> MemberProcess:
-        """Add a member as a learner, start it, and make it a voter."""
+        """Add a member as a learner, start it, and optionally promote it."""
         member = MixedMember(name, self.path, backend, free_host())
         self.ctl("member", "add", name, f"--peer-urls={member.peer_url}", "--learner")
         self.members[name] = member
@@ -99,7 +99,7 @@ class MixedCluster(Cluster):
     def promote(
         self, learner: MemberProcess, through: MemberProcess | None = None
     ) -> None:
-        """See ``Cluster``; also works for etcd learners."""
+        """Promote a learner, which may be either an etcd or a revstore member."""
         member_id = self.hex_id(learner)
 
         def promoted() -> bool:
@@ -108,7 +108,7 @@ class MixedCluster(Cluster):
                 self.ctl("member", "promote", member_id, on=target)
             return "true" not in self.ctl("member", "list", on=target)
 
-        wait_for(promoted, f"the promotion of {learner.name}")
+        wait_for(promoted, f"{learner.name} to be promoted")
 
     def leave(self, member: MemberProcess) -> None:
         """Remove a member and stop its process."""

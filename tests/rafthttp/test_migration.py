@@ -30,7 +30,7 @@ async def replace(cluster: MixedCluster, load: Load, backend: str, names: str) -
 
 
 def test_migration_and_rollback(tmp_path: Path, long_run: bool) -> None:
-    """Three etcd members are replaced by revstore members under load, then back.
+    """A three-member etcd cluster migrates to revstore under load, then rolls back.
 
     The rollback replaces one member, or all three in a long run. Every read is
     linearizable, no watcher misses an event, and all members have the same HashKV.

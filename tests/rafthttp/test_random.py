@@ -36,8 +36,8 @@ def test_every_request_has_the_same_effect(tmp_path: Path, long_run: bool) -> No
         cluster.start()
         members = [cluster.members["a"], cluster.join("b", "lmdb")]
         with Api(members[0].address) as etcd, Api(members[1].address) as revstore:
-            for turn in range(ROUNDS):
-                cluster.make_leader(members[turn % 2])
+            for round_number in range(ROUNDS):
+                cluster.make_leader(members[round_number % 2])
                 done = 0
                 while done < (OPS_LONG if long_run else OPS) // ROUNDS:
                     for op in generator.next():
@@ -47,7 +47,9 @@ def test_every_request_has_the_same_effect(tmp_path: Path, long_run: bool) -> No
                 revision = etcd.put("last", "x")
                 wait_for(lambda at=revision: revstore.revision() >= at, f"seed {seed}")  # type: ignore[misc] # mypy cannot infer a lambda's default
                 state = dump_state(etcd)
-                assert state == dump_state(revstore), f"seed {seed}, turn {turn}"
+                assert state == dump_state(revstore), (
+                    f"seed {seed}, round {round_number}"
+                )
                 start = state["compacted"] + 1
                 assert etcd.events(start, revision) == revstore.events(start, revision)
 

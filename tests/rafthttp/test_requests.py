@@ -1,4 +1,4 @@
-"""Requests forwarded to the leader between etcd and revstore members."""
+"""Forwarding requests to the leader in a mixed etcd and revstore cluster."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.support.process import wait_for
 
 pytestmark = NEEDS_ETCD
 
-CHECKED = "finished peer corruption check"
+CHECK_FINISHED = "finished peer corruption check"
 
 
 def test_followers_forward_to_leader(tmp_path: Path) -> None:
@@ -29,7 +29,7 @@ def test_followers_forward_to_leader(tmp_path: Path) -> None:
             learner = cluster.join(f"x{leader.name}", "memory", voter=False)
             cluster.promote(learner, through=follower)
             cluster.leave(learner)
-            wait_for(lambda m=leader: CHECKED in m.log_text, CHECKED)  # type: ignore[misc] # mypy cannot infer a lambda's default
+            wait_for(lambda m=leader: CHECK_FINISHED in m.log_text, CHECK_FINISHED)  # type: ignore[misc] # mypy cannot infer a lambda's default
         assert cluster.ctl("alarm", "list") == ""
 
 

@@ -189,12 +189,12 @@ def test_backoff() -> None:
     """Delays double up to the limit, with up to 50% jitter, until they are reset."""
     backoff = Backoff(0.1, 1.0, Random(7))
     steps = [0.1, 0.2, 0.4, 0.8, 1.0, 1.0]
-    pauses = [backoff.next_s() for _ in steps]
+    pauses = [backoff.next_delay_s() for _ in steps]
     for pause, step in zip(pauses, steps, strict=True):
         assert step / 2 <= pause <= step
     assert len({pause / step for pause, step in zip(pauses, steps, strict=True)}) > 1
     backoff.reset()
-    assert backoff.next_s() <= 0.1
-    backoff.longest()
-    assert backoff.next_s() >= 0.5
-    assert [Backoff(0.1, 1.0, Random(7)).next_s()] == pauses[:1]
+    assert backoff.next_delay_s() <= 0.1
+    backoff.jump_to_max()
+    assert backoff.next_delay_s() >= 0.5
+    assert [Backoff(0.1, 1.0, Random(7)).next_delay_s()] == pauses[:1]

@@ -19,8 +19,8 @@ from revstore.interfaces.transport import TlsOptions
 class Authority:
     """A CA and the certificates it has signed, stored in one directory."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
         openssl = shutil.which("openssl")
         if openssl is None:
             pytest.skip("needs the openssl command to generate certificates")
@@ -29,7 +29,7 @@ class Authority:
 
     def path(self, name: str) -> str:
         """Return the path to a file in the directory."""
-        return str(self.folder / name)
+        return str(self.directory / name)
 
     def sign(self, name: str, subject: str, alt_names: str = "") -> None:
         """Create NAME.crt and NAME.key, signed by the CA."""
@@ -64,5 +64,8 @@ class Authority:
         command += " ec_paramgen_curve:P-256 -nodes -days 2"
         command += f" -subj /CN={subject} -keyout {name}.key -out {name}.crt"
         subprocess.run(
-            [*command.split(), *extra], cwd=self.folder, check=True, capture_output=True
+            [*command.split(), *extra],
+            cwd=self.directory,
+            check=True,
+            capture_output=True,
         )

@@ -26,7 +26,7 @@ def ca(tmp_path_factory: pytest.TempPathFactory) -> Authority:
     authority.sign("ann", "ann", "DNS:ann.example")
     authority.sign("two_cns", "root/CN=ann", "DNS:ann")
     authority.sign("member", "member", "IP:127.0.0.1,DNS:localhost")
-    authority.sign("remote", "stranger", "IP:192.0.2.1")
-    authority.sign("impostor", "stranger", "IP:127.0.0.1,DNS:member")
+    authority.sign("remote", "outsider", "IP:192.0.2.1")
+    authority.sign("impostor", "outsider", "IP:127.0.0.1,DNS:member")
     authority.sign("wildcard", "x", "DNS:*.cluster.example")
     return authority

@@ -33,7 +33,7 @@ from revstore_grpc.peer_wire import (
 
 FAKE = 2
 """Member id used by fake servers."""
-STRANGER = 9
+RAW_CALLER = 9
 """Member id used by raw callers."""
 WELCOME = write_welcome(DEFAULT_CLUSTER, FAKE)
 
@@ -43,12 +43,12 @@ async def assert_unaffected(cluster: Cluster) -> None:
     m1, m2 = cluster.members[:2]
     await cluster.reach(m1, m2)
     assert not m1.unreachable
-    assert {sender for sender, _, _ in m2.messages} <= {1, STRANGER}
+    assert {sender for sender, _, _ in m2.messages} <= {1, RAW_CALLER}
 
 
 def make_hello(**changes: Any) -> Metadata:
-    """Build the metadata for a call from STRANGER to member 2."""
-    hello = Hello(DEFAULT_CLUSTER, STRANGER, 2, Lane.LOG, 1)
+    """Build the metadata for a call from RAW_CALLER to member 2."""
+    hello = Hello(DEFAULT_CLUSTER, RAW_CALLER, 2, Lane.LOG, 1)
     return write_hello(msgspec.structs.replace(hello, **changes))
 
 

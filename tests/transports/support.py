@@ -45,7 +45,7 @@ TRANSPORTS: dict[str, Callable[[], Any]] = {
 
 ECHO, PARK, STREAM, SIZED = "/t.S/Echo", "/t.S/Park", "/t.S/Stream", "/t.S/Sized"
 
-every_server = pytest.mark.parametrize("kind", ["grpc", "grpcio", "tcp"])
+all_servers = pytest.mark.parametrize("kind", ["grpc", "grpcio", "tcp"])
 grpc_and_tcp = pytest.mark.parametrize("kind", ["grpc", "tcp"])
 
 Logs = list[logging.LogRecord]

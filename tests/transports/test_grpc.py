@@ -55,7 +55,9 @@ async def test_responses_are_coalesced() -> None:
     link.transport.write.assert_called_once()
 
 
-async def test_closed_streams_leave_no_cycle(request: pytest.FixtureRequest) -> None:
+async def test_closed_streams_leave_no_reference_cycle(
+    request: pytest.FixtureRequest,
+) -> None:
     """A handler is freed without the garbage collector, however its stream ends.
 
     Regression: nearly all handlers reference their stream, which formed a cycle.
@@ -150,7 +152,7 @@ async def test_ping_acks_are_batched() -> None:
 
 @virtual
 async def test_keepalive_timeout_is_reported() -> None:
-    """A channel closed by a keepalive timeout gives that as the reason."""
+    """A channel closed by a keepalive timeout reports the timeout as the reason."""
     limits = Limits(keepalive_interval_s=30.0, settings_timeout_s=100.0)
     link = ClientLink(ADDRESS, limits)
     attach(link, settings(()))

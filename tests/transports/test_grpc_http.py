@@ -49,7 +49,7 @@ async def test_unknown_paths() -> None:
         assert b"content-length: 0" not in response
 
 
-async def test_connections_without_plain_http() -> None:
+async def test_plain_http_disabled() -> None:
     """A server without routes closes HTTP/1.1 connections."""
     async with LocalServer("grpc") as server:
         assert await exchange(server.url, get("/")) == b""

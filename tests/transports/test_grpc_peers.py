@@ -18,7 +18,7 @@ import pytest
 from google_crc32c import value as crc32c
 from tests.transports.grpc_peers_support import (
     FAKE,
-    STRANGER,
+    RAW_CALLER,
     VALID_HELLO,
     assert_unaffected,
     fake_peer,
@@ -80,7 +80,7 @@ def cluster(logs: Logs) -> Iterator[Cluster]:
     assert_no_library_warnings(logs)
 
 
-async def test_garbage_on_the_port(cluster: Cluster) -> None:
+async def test_garbage_on_peer_port(cluster: Cluster) -> None:
     """P-13: invalid HTTP/2 closes only its own connection."""
     rng = random.Random(20261122)
     settings = b"\x00\x00\x00\x04\x00\x00\x00\x00\x00"
@@ -155,7 +155,7 @@ BAD_LANE_FRAMES = [
     (encode(Messages([b"x"])) + b"more", "invalid frame"),
     (encode(Part(1 << 40, b"x")), "over the limit"),
     (encode(Part(4, b"")), "does not belong"),
-    (encode(Part(4, b"12345")), "longer than announced"),
+    (encode(Part(4, b"12345")), "longer than its declared length"),
 ]
 
 
@@ -168,7 +168,7 @@ async def test_garbage_on_a_lane(cluster: Cluster, data: bytes, reason: str) -> 
             await caller.send(Messages([b"good"]), data)
             await caller.expect_status(Code.INVALID_ARGUMENT, reason)
     assert was_logged(lines, "connection ended", reason)
-    assert (STRANGER, Lane.LOG, b"good") in m2.messages
+    assert (RAW_CALLER, Lane.LOG, b"good") in m2.messages
     await assert_unaffected(cluster)
 
 
@@ -210,7 +210,7 @@ async def test_probe_flood(cluster: Cluster) -> None:
 
 
 async def test_reopened_lane_replaces_old_one(cluster: Cluster) -> None:
-    """P-01: reopening a lane closes its previous call and no other."""
+    """P-01: reopening a lane closes only that lane's previous call."""
     m2 = await cluster.start(2)
     async with (
         raw_call(m2) as older,
@@ -218,13 +218,13 @@ async def test_reopened_lane_replaces_old_one(cluster: Cluster) -> None:
     ):
         await older.send(Messages([b"old"]))
         await other.send(Messages([b"other"]))
-        await until(lambda: len(m2.messages) == 2, "both")
+        await until(lambda: len(m2.messages) == 2, "both messages")
         async with raw_call(m2) as newer:
             await newer.send(Messages([b"new"]))
             await older.expect_status(Code.UNAVAILABLE, "newer connection")
             await other.send(Messages([b"still"]))
             await newer.send(Messages([b"too"]))
-            await until(lambda: len(m2.messages) == 5, "the others")
+            await until(lambda: len(m2.messages) == 5, "the remaining messages")
     assert m2.payloads(Lane.LOG) == [b"old", b"new", b"too"]
 
 
@@ -265,7 +265,7 @@ async def test_probe_timeout(cluster: Cluster) -> None:
     m1 = await cluster.start(1, probe_interval_s=0.01, probe_timeout_s=0.02)
     async with fake_peer(m1, count):
         with captured_logs() as lines:
-            await cluster.logged(lines, "member cannot be reached", "no probe response")
+            await cluster.logged(lines, "member is unreachable", "no probe response")
             await until(lambda: len(calls) > 4, "more attempts")
         assert FAKE in m1.unreachable
         assert m1.peers.stats(FAKE).round_trip_s is None
@@ -293,7 +293,7 @@ async def test_invalid_welcome(
     async with fake_peer(m1, record, welcome):
         with captured_logs() as lines:
             m1.peers.send(FAKE, Lane.LOG, b"secret")
-            await cluster.logged(lines, "member cannot be reached", reason)
+            await cluster.logged(lines, "member is unreachable", reason)
     assert not frames
 
 
@@ -311,7 +311,7 @@ async def test_garbage_from_server(cluster: Cluster) -> None:
 
 
 async def test_stream_without_credit(cluster: Cluster) -> None:
-    """P-09: a writer that exceeds its credit is split off, so memory stays bounded."""
+    """P-09: a writer that exceeds its credit is cut off, so memory stays bounded."""
     m2 = await cluster.start(2, stream_window_bytes=100_000)
     with captured_logs() as lines:
         async with raw_stream(m2) as caller:
@@ -323,7 +323,7 @@ async def test_stream_without_credit(cluster: Cluster) -> None:
     await assert_read_fails(m2, "without credit")
 
 
-async def test_long_chunk_without_credit(cluster: Cluster) -> None:
+async def test_large_chunk_without_credit(cluster: Cluster) -> None:
     """P-09: credit for a fragmented chunk is checked at its first part."""
     m2 = await cluster.start(2, stream_window_bytes=1000)
     async with raw_stream(m2) as caller:

@@ -51,7 +51,7 @@ from revstore_net.peers.streams import PEER_STREAMS_MAX
 PAGE = (Path(__file__).parents[2] / "docs/design/grpc-peers.md").read_text()
 IDS = st.integers(0, 2**64 - 1)
 READERS = (read_lane, read_pong, read_chunk, read_response)
-EVERY_FRAME = (
+ALL_FRAMES = (
     Messages([b"", b"x"]),
     Part(5, b"x"),
     Ping(7),
@@ -100,7 +100,7 @@ def test_message_round_trip(sizes: list[int]) -> None:
     assert (len(outbox.messages), outbox.queued_bytes) == (0, 0)
 
 
-def test_short_messages_share_a_frame() -> None:
+def test_small_messages_share_a_frame() -> None:
     """Messages are batched up to the frame's size and count limits."""
     outbox = Outbox()
     for _ in range(BATCH_MESSAGES_MAX + 1):
@@ -133,7 +133,7 @@ def test_random_bytes(data: bytes, read: Any) -> None:
 
 @settings(max_examples=200)
 @given(
-    frame=st.sampled_from(EVERY_FRAME),
+    frame=st.sampled_from(ALL_FRAMES),
     offset=st.integers(0, 30),
     value=st.integers(0, 255),
     read=st.sampled_from(READERS),
@@ -155,7 +155,7 @@ def test_readers_reject_unexpected_frames() -> None:
         read_response: (Credit, Accepted, Rejected),
     }
     for read, kinds in allowed.items():
-        for frame in EVERY_FRAME:
+        for frame in ALL_FRAMES:
             if isinstance(frame, kinds):
                 assert read(encode(frame)) == frame
             else:
@@ -181,7 +181,7 @@ def rows(columns: int) -> list[list[str]]:
 
 def test_documented_frames() -> None:
     """The table lists every frame's tag and fields."""
-    frames: list[Any] = [type(frame) for frame in EVERY_FRAME]
+    frames: list[Any] = [type(frame) for frame in ALL_FRAMES]
     table = {row[1]: row for row in rows(5) if row[0].isdigit()}
     assert list(table) == [frame.__name__ for frame in frames]
     for frame in frames:

@@ -60,7 +60,7 @@ def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
 
 
 def accepted_by_etcd(
-    authority: Authority, folder: Path, flags: dict[str, str]
+    authority: Authority, directory: Path, flags: dict[str, str]
 ) -> Iterator[str]:
     """Yield the callers that etcd accepts on its peer port."""
     binary = tool("etcd")
@@ -78,7 +78,7 @@ def accepted_by_etcd(
         "initial_advertise_peer_urls": url,
         "initial_cluster": f"m={url}",
     }
-    with start_etcd(folder / "etcd", binary=binary, **files, **urls, **flags):
+    with start_etcd(directory / "etcd", binary=binary, **files, **urls, **flags):
         for name in CALLERS:
             context = authority.ssl_context()
             context.load_cert_chain(*authority.key_pair(name))
@@ -94,7 +94,7 @@ def accepted_by_etcd(
 
 
 @pytest.mark.parametrize("rule", RULES)
-async def test_same_peers_accepted_as_etcd(
+async def test_accepts_same_peers_as_etcd(
     authority: Authority, tmp_path: Path, rule: str
 ) -> None:
     """Under each rule, every transport accepts the same callers as etcd."""

@@ -38,7 +38,8 @@ class ListenerCloser(asyncio.Protocol):
 def test_connection_lost_fires_after_listener_closes(loop_factory: Any) -> None:
     """An established connection outlives its listener.
 
-    Regression: it was cancelled too, and servers waited seconds for it to close.
+    Regression: closing the listener cancelled the connection's accept task, which
+    delayed server shutdown by several seconds.
     """
 
     async def check() -> None:
@@ -109,7 +110,7 @@ def test_connections_cannot_use_reserved_descriptors(
 
 
 def test_reserve_with_low_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Storage reserves at most half of the limit; peers get more than clients."""
+    """At most half of the descriptors are reserved, and peers get a higher limit."""
     monkeypatch.setattr(descriptors, "_limit", lambda: 256)
     assert descriptors.ceiling() == 128
     monkeypatch.setattr(descriptors, "_limit", lambda: 1024)

@@ -79,7 +79,7 @@ async def test_stalled_watchers_are_disconnected(kind: str) -> None:
     assert 50 < sum(closed) < 100
 
 
-def test_reading_clients_are_kept() -> None:
+def test_active_readers_are_not_evicted() -> None:
     """Any read counts as progress, even if the backlog grows again."""
     now = 0.0
     backlog = Backlog(lambda: now, 1000)
@@ -95,7 +95,7 @@ def test_reading_clients_are_kept() -> None:
 
 
 def test_stream_limit_drops_to_floor_under_pressure() -> None:
-    """A stream may queue less when the total backlog is large."""
+    """The per-stream limit is lower when the total backlog is large."""
     backlog = Backlog(lambda: 0.0)
     assert backlog.is_writable(STREAM_QUEUE_BYTES_MAX - 1)
     assert not backlog.is_writable(STREAM_QUEUE_BYTES_MAX)
@@ -149,7 +149,7 @@ async def test_partial_requests_share_a_limit(kind: str) -> None:
     assert server.impl.partial_requests.total <= BACKLOG_BYTES
 
 
-def test_light_connections_are_never_paused() -> None:
+def test_lightly_loaded_connections_are_never_paused() -> None:
     """At the global limit, only connections above the floor are paused."""
     total = RequestTotal(REQUESTS_BYTES_MAX)
     light, heavy = InflightRequests(total), InflightRequests(total)

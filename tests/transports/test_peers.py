@@ -42,7 +42,7 @@ async def test_connect_timeout(cluster: Cluster) -> None:
         url = f"http://127.0.0.1:{listener.getsockname()[1]}"
         with captured_logs() as lines:
             m1.peers.set_peer(2, [url])
-            await cluster.logged(lines, "member cannot be reached", "timed out")
+            await cluster.logged(lines, "member is unreachable", "timed out")
         with pytest.raises(TransportError, match="did not respond"):
             await cluster.transport.ask(url, b"?", None, 0.05)
         await m1.peers.close()
@@ -54,7 +54,7 @@ async def test_rejection_uses_maximum_backoff(cluster: Cluster) -> None:
     m2 = await cluster.start(2)
     m2.rejection_reasons[1] = "not now"
     m1.peers.set_peer(2, m2.peers.addresses())
-    await until(lambda: len(m1.refused) == 2, "both lanes rejected")
+    await until(lambda: len(m1.refused) == 2, "both lanes to be rejected")
     await cluster.settle()
     assert m1.refused == [(2, "not now")] * 2
 
@@ -85,7 +85,7 @@ async def test_member_churn(cluster: Cluster) -> None:
         await first.peers.close()
         await second.peers.close()
         cluster.members.clear()
-    await until(lambda: asyncio.all_tasks() <= tasks, "no tasks")
+    await until(lambda: asyncio.all_tasks() <= tasks, "all tasks to finish")
 
 
 async def test_too_many_streams(cluster: Cluster) -> None:
@@ -102,7 +102,7 @@ async def test_too_many_streams(cluster: Cluster) -> None:
     with pytest.raises(TransportError, match="enough"):
         await asyncio.wait_for(writers[0].finish(), TIMEOUT_S)
     await m1.peers.open_stream(2, b"")
-    await until(lambda: len(m2.streams) == PEER_STREAMS_MAX + 1, "another one")
+    await until(lambda: len(m2.streams) == PEER_STREAMS_MAX + 1, "another stream")
     with pytest.raises(TransportError, match="too large"):
         await m1.peers.open_stream(2, bytes(META_BYTES_MAX + 1))
 

@@ -75,46 +75,46 @@ async def test_allowed_names(
     """Unlisted names are rejected in both directions, even from a valid address."""
     m1, m2 = await cluster.pair(tls=ca.peer_tls("member", **rules))
     await cluster.reach(m1, m2)
-    stranger = await cluster.start(3, tls=ca.peer_tls("impostor"))
+    outsider = await cluster.start(3, tls=ca.peer_tls("impostor"))
     with captured_logs() as lines:
-        stranger.peers.set_peer(1, m1.peers.addresses())
-        await cluster.until(lambda: bool(stranger.refused), "the rejection")
-        assert reason in stranger.refused[0][1]
+        outsider.peers.set_peer(1, m1.peers.addresses())
+        await cluster.until(lambda: bool(outsider.refused), "the rejection")
+        assert reason in outsider.refused[0][1]
         assert was_logged(lines, "rejected a member", reason)
-        m1.peers.set_peer(3, stranger.peers.addresses())
-        await cluster.logged(lines, "member cannot be reached", reason)
+        m1.peers.set_peer(3, outsider.peers.addresses())
+        await cluster.logged(lines, "member is unreachable", reason)
     await cluster.reach(m1, m2)
-    assert not stranger.messages
+    assert not outsider.messages
 
 
 async def test_certificate_for_another_address(cluster: Cluster, ca: Authority) -> None:
     """A certificate must match the member's address, unless SAN checks are off."""
     m1 = await cluster.start(1, tls=ca.peer_tls("member"))
-    stranger = await cluster.start(2, tls=ca.peer_tls("remote"))
+    outsider = await cluster.start(2, tls=ca.peer_tls("remote"))
     with captured_logs() as lines:
-        stranger.peers.set_peer(1, m1.peers.addresses())
-        await cluster.until(lambda: bool(stranger.refused), "the rejection")
-        assert "not valid for the caller's address" in stranger.refused[0][1]
-        m1.peers.set_peer(2, stranger.peers.addresses())
-        await cluster.logged(lines, "member cannot be reached", "IP address mismatch")
+        outsider.peers.set_peer(1, m1.peers.addresses())
+        await cluster.until(lambda: bool(outsider.refused), "the rejection")
+        assert "not valid for the caller's address" in outsider.refused[0][1]
+        m1.peers.set_peer(2, outsider.peers.addresses())
+        await cluster.logged(lines, "member is unreachable", "IP address mismatch")
     assert not m1.messages
-    assert not stranger.messages
+    assert not outsider.messages
     lenient = ca.peer_tls("member", skip_client_san_verification=True)
     lenient_member = await cluster.start(3, tls=lenient)
-    stranger.peers.set_peer(3, lenient_member.peers.addresses())
-    await cluster.reach(stranger, lenient_member)
+    outsider.peers.set_peer(3, lenient_member.peers.addresses())
+    await cluster.reach(outsider, lenient_member)
 
 
 async def test_untrusted_caller(
     cluster: Cluster, ca: Authority, other_ca: Authority
 ) -> None:
-    """A caller from an untrusted CA is rejected and logged; others are unaffected."""
+    """An untrusted caller is rejected and logged; other members are unaffected."""
     m1, m2 = await connected_pair(cluster, tls=ca.peer_tls("member"))
     tls = other_ca.peer_tls("member", trusted_ca_file=ca.path("ca.crt"))
-    stranger = await cluster.start(3, tls=tls)
+    outsider = await cluster.start(3, tls=tls)
     with captured_logs() as lines:
-        stranger.peers.set_peer(1, m1.peers.addresses())
-        await cluster.logged(lines, "member cannot be reached", "")
+        outsider.peers.set_peer(1, m1.peers.addresses())
+        await cluster.logged(lines, "member is unreachable", "")
         await cluster.logged(lines, REJECTED, "CERTIFICATE_VERIFY_FAILED")
     await cluster.reach(m1, m2)
     assert not m1.messages
@@ -124,14 +124,14 @@ async def test_untrusted_caller(
 async def test_untrusted_server(
     cluster: Cluster, ca: Authority, other_ca: Authority
 ) -> None:
-    """A peer from an untrusted CA is sent nothing, with or without an allow list."""
-    stranger = await cluster.start(2, tls=other_ca.peer_tls("member"))
+    """Nothing is sent to an untrusted peer, with or without an allow list."""
+    outsider = await cluster.start(2, tls=other_ca.peer_tls("member"))
     for allowed in ((), ("member",)):
         m1 = await cluster.start(1, tls=ca.peer_tls("member", allowed_cns=allowed))
         with captured_logs() as lines:
-            m1.peers.set_peer(2, stranger.peers.addresses())
-            await cluster.logged(lines, "member cannot be reached", "CERTIFICATE")
-    assert not stranger.messages
+            m1.peers.set_peer(2, outsider.peers.addresses())
+            await cluster.logged(lines, "member is unreachable", "CERTIFICATE")
+    assert not outsider.messages
 
 
 async def test_plaintext_caller(cluster: Cluster, ca: Authority) -> None:

@@ -15,8 +15,8 @@ from tests.transports.support import (
     STREAM,
     LocalServer,
     Recorder,
+    all_servers,
     assert_echoes,
-    every_server,
     grpc_and_tcp,
     listen_error,
     local_url,
@@ -40,8 +40,8 @@ def connect(server: LocalServer, url: str = "") -> Channel:
     return server.channel("tcp" if server.kind == "tcp" else "grpcio", url)
 
 
-@every_server
-async def test_addresses_have_the_real_port(kind: str) -> None:
+@all_servers
+async def test_addresses_report_bound_port(kind: str) -> None:
     """Port 0 picks a free port, and every URL is served, including etcd-style ones."""
     urls = [local_url(kind), "http://localhost:0"]
     async with LocalServer(kind, urls=urls) as server:
@@ -51,7 +51,7 @@ async def test_addresses_have_the_real_port(kind: str) -> None:
             await assert_echoes(connect(server, actual))
 
 
-@every_server
+@all_servers
 async def test_unix_socket(kind: str, tmp_path: Path) -> None:
     """A Unix socket that is in use is rejected; a stale one is replaced."""
     urls = [f"unix://{tmp_path}/socket"]
@@ -71,9 +71,9 @@ async def test_unix_socket_in_missing_directory(kind: str) -> None:
     assert f"{url!r}: No such file" in await listen_error(kind, urls=[url])
 
 
-@every_server
+@all_servers
 async def test_port_in_use(kind: str) -> None:
-    """A port in use is never shared; the error includes the address."""
+    """Listening on a port that is in use fails, and the error includes the URL."""
     async with LocalServer(kind) as server:
         assert server.url in await listen_error(kind, urls=[server.url])
 
@@ -86,16 +86,16 @@ async def test_port_in_use(kind: str) -> None:
         ("{}://127.0.0.1", "no port"),
         ("{}://:2379", "no host"),
         ("{}://127.0.0.1:99999", "Port"),
-        ("{}://127.0.0.1:2379/path", "just a host and port"),
+        ("{}://127.0.0.1:2379/path", "only a host and port"),
         ("unix://", "no path"),
         ("{}://no..name:2379", "label"),
-        ("{}://no-such-host.invalid:2379", "no address"),
+        ("{}://no-such-host.invalid:2379", "cannot resolve"),
         ("{}://192.0.2.1:0", "cannot listen on"),
         ("{}s://127.0.0.1:0", "certificate"),
         ("https://127.0.0.1:0", "certificate"),
     ],
 )
-@every_server
+@all_servers
 async def test_bad_urls(kind: str, url: str, reason: str) -> None:
     """The error for an invalid listen URL includes the URL and the reason."""
     url = url.format(urlsplit(local_url(kind)).scheme)
@@ -104,13 +104,13 @@ async def test_bad_urls(kind: str, url: str, reason: str) -> None:
     assert url in message
 
 
-@every_server
+@all_servers
 async def test_no_urls(kind: str) -> None:
     """A server needs at least one URL."""
     assert "at least one" in await listen_error(kind, urls=[])
 
 
-@every_server
+@all_servers
 async def test_drain_fails_open_streams(kind: str) -> None:
     """Draining fails open streams with etcd's "server stopped" error."""
     async with LocalServer(kind) as server:
@@ -148,7 +148,7 @@ async def test_cancellation_reaches_server(kind: str) -> None:
 
 @grpc_and_tcp
 async def test_concurrency_limit_queues_calls(kind: str) -> None:
-    """The client queues calls over the server's concurrency limit, and loses none."""
+    """Calls over the server's concurrency limit are queued, and all complete."""
     async with LocalServer(kind, concurrent_streams_max=2) as server:
         client = server.channel()
         await assert_echoes(client)  # Make sure the client has learned the limit.
@@ -161,8 +161,8 @@ async def test_concurrency_limit_queues_calls(kind: str) -> None:
         assert sorted(await responses) == [b"%d" % i for i in range(7)]
 
 
-@every_server
-async def test_requests_over_the_limit(kind: str) -> None:
+@all_servers
+async def test_oversized_requests(kind: str) -> None:
     """A message at the limit is accepted; a larger one gets gRPC's standard error."""
     async with LocalServer(kind, request_bytes_max=1000) as server:
         client = connect(server)
@@ -177,8 +177,8 @@ async def test_requests_over_the_limit(kind: str) -> None:
 
 
 @pytest.mark.parametrize("size", [11, 1_000_000])
-@every_server
-async def test_stream_messages_over_the_limit(kind: str, size: int) -> None:
+@all_servers
+async def test_oversized_stream_messages(kind: str, size: int) -> None:
     """An oversized message ends its stream and cancels the handler."""
 
     async with LocalServer(kind, request_bytes_max=10) as server:
@@ -192,17 +192,17 @@ async def test_stream_messages_over_the_limit(kind: str, size: int) -> None:
     assert server.recorders[0].events == ["message 10", "cancel"]
 
 
-@every_server
+@all_servers
 async def test_unread_responses_pause_reading(kind: str) -> None:
     """A client that only sends is throttled when its queue fills; nothing is lost."""
     seen: list[int] = []
 
-    class Amplify(Recorder):
+    class Amplifier(Recorder):
         def on_message(self, message: bytes) -> None:
             seen.append(len(message))
             self.stream.send(bytes(200_000))
 
-    async with LocalServer(kind, bidi("/t.S/Amplify", Amplify)) as server:
+    async with LocalServer(kind, bidi("/t.S/Amplify", Amplifier)) as server:
         client = connect(server)
         stream = await client.bidi_stream("/t.S/Amplify")
 
@@ -219,7 +219,7 @@ async def test_unread_responses_pause_reading(kind: str) -> None:
         assert len(seen) == 200
 
 
-@every_server
+@all_servers
 async def test_stalled_stream_does_not_block_others(kind: str) -> None:
     """Other calls on the connection proceed, and the stalled stream loses nothing."""
     sent: list[int] = []

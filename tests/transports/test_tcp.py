@@ -176,7 +176,7 @@ def test_garbage_does_not_affect_others(inputs: list[bytes]) -> None:
 
 
 async def test_call_without_message() -> None:
-    """A unary or server-streaming call without a message fails individually."""
+    """A call that is missing its request fails without closing the connection."""
     method = server_stream("/t.S/Out", Recorder)
     async with LocalServer("tcp", method) as server, raw(server.url) as client:
         for stream, path in enumerate((ECHO, method.path), 1):
@@ -192,7 +192,7 @@ async def test_reserved_metadata_is_dropped(server: LocalServer) -> None:
 
 
 @pytest.mark.parametrize("size", [40_000, 65_536])
-async def test_metadata_over_the_limit(server: LocalServer, size: int) -> None:
+async def test_oversized_metadata(server: LocalServer, size: int) -> None:
     """Oversized metadata fails on the client with a descriptive error."""
     error = await expect_failure(server.channel().unary(ECHO, b"", {"a": "b" * size}))
     assert error.code == Code.RESOURCE_EXHAUSTED

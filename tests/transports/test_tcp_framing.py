@@ -64,7 +64,7 @@ RECORDS = st.lists(
 )
 
 
-def framed(records: Batch) -> bytes:
+def encode_frames(records: Batch) -> bytes:
     """Encode records into frames."""
     writer = FrameWriter()
     for kind, stream, payload in records:
@@ -81,7 +81,7 @@ def read(reader: FrameReader, data: bytes) -> list[Record]:
 @given(st.lists(RECORDS, max_size=4), st.data())
 def test_random_splits(batches: list[Batch], data: st.DataObject) -> None:
     """The same records are decoded however the input is split."""
-    encoded = MAGIC + b"".join(framed(batch) for batch in batches)
+    encoded = MAGIC + b"".join(encode_frames(batch) for batch in batches)
     expected = [
         (kind, 0, stream, payload)
         for batch in batches
@@ -100,7 +100,7 @@ def test_random_splits(batches: list[Batch], data: st.DataObject) -> None:
 def test_split_at_every_position() -> None:
     """A split never loses a record or yields an incomplete one."""
     encoded = MAGIC + b"".join(
-        framed([(RecordType.MESSAGE, number, bytes([number]) * number)])
+        encode_frames([(RecordType.MESSAGE, number, bytes([number]) * number)])
         for number in range(6)
     )
     expected = read(FrameReader(greeting=True), encoded)
@@ -114,7 +114,7 @@ def test_split_at_every_position() -> None:
 
 def test_byte_by_byte() -> None:
     """Feeding one byte at a time yields the same records."""
-    encoded = framed([(RecordType.OPEN, 1, b"abc"), (RecordType.PING, 0, b"")])
+    encoded = encode_frames([(RecordType.OPEN, 1, b"abc"), (RecordType.PING, 0, b"")])
     reader = FrameReader()
     decoded = [item for byte in encoded for item in read(reader, bytes([byte]))]
     assert decoded == read(FrameReader(), encoded)
@@ -123,12 +123,12 @@ def test_byte_by_byte() -> None:
 @settings(max_examples=150)
 @given(st.data())
 def test_bit_flip_is_detected(data: st.DataObject) -> None:
-    """A flipped bit loses the frame or the connection, but never alters a record."""
+    """A flipped bit may stall or fail the reader, but never yields a bad record."""
     batches: list[Batch] = [
         [(RecordType.MESSAGE, 1, b"first"), (RecordType.MESSAGE, 2, b"second")],
         [(RecordType.END, 1, b"third")],
     ]
-    encoded = b"".join(framed(batch) for batch in batches)
+    encoded = b"".join(encode_frames(batch) for batch in batches)
     expected = read(FrameReader(), encoded)
     position = data.draw(st.integers(0, len(encoded) * 8 - 1))
     broken = bytearray(encoded)
@@ -152,7 +152,7 @@ def test_garbage_fails_reader_permanently(data: bytes) -> None:
         read(reader, data)
     if reader.failed:
         with pytest.raises(ProtocolError, match="already failed"):
-            reader.feed(framed([(RecordType.PING, 0, b"")]))
+            reader.feed(encode_frames([(RecordType.PING, 0, b"")]))
 
 
 @settings(max_examples=100)
@@ -167,9 +167,9 @@ def test_garbage_inside_valid_frame(body: bytes) -> None:
 
 
 @pytest.mark.parametrize("length", [0, FRAME_BODY_MAX + 1, 0xFFFF_FFFF])
-def test_frames_over_the_limit(length: int) -> None:
+def test_invalid_frame_length(length: int) -> None:
     """An empty or oversized frame is rejected before its body is buffered."""
-    with pytest.raises(ProtocolError, match="over the limit"):
+    with pytest.raises(ProtocolError, match="invalid frame length"):
         FrameReader().feed(FRAME.pack(length, 0))
 
 
@@ -218,7 +218,7 @@ SIZES = st.sampled_from(
 
 @settings(max_examples=30)
 @given(st.lists(SIZES, min_size=1, max_size=4), st.randoms(use_true_random=False))
-def test_long_payloads_are_reassembled(sizes: list[int], random: Random) -> None:
+def test_large_payloads_are_reassembled(sizes: list[int], random: Random) -> None:
     """A payload of any length is reassembled, even when interleaved with others."""
     pending = {
         stream: list(split(RecordType.MESSAGE, stream, bytes([stream]) * size))
@@ -241,7 +241,7 @@ def test_long_payloads_are_reassembled(sizes: list[int], random: Random) -> None
     ("parts", "reason"),
     [
         ([(4, 1, b"")], "no length"),
-        ([(4, 1, b"\0\0\0\5ab"), (5, 0, b"cde")], "another type"),
+        ([(4, 1, b"\0\0\0\5ab"), (5, 0, b"cde")], "different types"),
         ([(4, 1, b"\0\0\0\5ab"), (4, 1, b"")], "empty"),
         ([(4, 1, b"\0\0\0\5ab"), (4, 0, b"cdef")], "longer"),
         ([(4, 1, b"\0\0\0\5ab"), (4, 0, b"cd")], "shorter"),
@@ -257,7 +257,7 @@ def test_mismatched_parts(parts: list[tuple[int, int, bytes]], reason: str) -> N
         assembler.add(kind, flags, 7, payload)
 
 
-def test_announced_length_is_counted() -> None:
+def test_declared_length_is_counted() -> None:
     """The full length is counted at the first part, so limits apply up front."""
     assembler = Assembler()
     (first, *_) = split(RecordType.MESSAGE, 3, bytes(500_000))
@@ -342,7 +342,7 @@ def test_truncated_payloads(reader: Callable[[bytes], object], payload: bytes) -
 def test_oversized_header() -> None:
     """A path and metadata that together exceed the limit are rejected."""
     payload = write_open(b"p", b"m" * HEAD_BYTES_MAX, 0, b"")
-    with pytest.raises(ProtocolError, match="over the limit"):
+    with pytest.raises(ProtocolError, match="too large"):
         read_open(payload)
 
 

@@ -161,7 +161,7 @@ async def test_probes_measure_the_round_trip(cluster: Cluster) -> None:
 
 @pytest.mark.parametrize("welcome", [Welcome(0xBAD, 2), Welcome(CLUSTER, 3)])
 async def test_invalid_welcome(cluster: Cluster, welcome: Welcome) -> None:
-    """A peer whose WELCOME has the wrong cluster or member id is sent nothing."""
+    """Nothing is sent to a peer whose WELCOME has the wrong cluster or member id."""
     async with FakeMember(cluster) as fake:
         fake.welcome = welcome
         with captured_logs() as lines:
@@ -219,7 +219,7 @@ async def test_invalid_hello(
     assert was_logged(lines, "rejected a member", reason)
 
 
-HOSTILE = [
+VIOLATIONS = [
     (Lane.LOG, open_record(1)),
     (Lane.BULK, record(RecordType.OPEN, 1, b"")),
     (Lane.BULK, open_record(0)),
@@ -228,7 +228,7 @@ HOSTILE = [
 ]
 
 
-@pytest.mark.parametrize(("lane", "data"), HOSTILE)
+@pytest.mark.parametrize(("lane", "data"), VIOLATIONS)
 async def test_protocol_violations(cluster: Cluster, lane: Lane, data: bytes) -> None:
     """A protocol violation closes only the offending member's connection."""
     m2 = await cluster.start(2)

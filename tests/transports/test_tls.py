@@ -15,8 +15,8 @@ import pytest
 from tests.transports.certificates import Authority
 from tests.transports.support import (
     LocalServer,
+    all_servers,
     assert_echoes,
-    every_server,
     grpc_and_tcp,
     listen_error,
     local_url,
@@ -45,7 +45,7 @@ async def authenticate(
         return (await server.channel(tls=client).unary("/t.S/Who", b"")).decode()
 
 
-@every_server
+@all_servers
 async def test_common_name_is_the_user(ca: Authority, kind: str) -> None:
     """The last common name is the user, as in etcd. Anonymous clients are rejected."""
     assert await authenticate(kind, ca, ca.client_tls("ann")) == "ann"
@@ -54,7 +54,7 @@ async def test_common_name_is_the_user(ca: Authority, kind: str) -> None:
     assert (await expect_failure(anonymous)).code == Code.UNAVAILABLE
 
 
-@every_server
+@all_servers
 async def test_allowed_host_names(ca: Authority, kind: str) -> None:
     """A certificate must match an allowed host name; its common name is ignored."""
     log_in = partial(authenticate, kind, ca, ca.client_tls("ann"))
@@ -87,8 +87,8 @@ def make_crl(ca: Authority, name: str, encoding: str) -> bytes:
     x509 = pytest.importorskip("cryptography.x509", reason="no cryptography")
     formats = importlib.import_module("cryptography.hazmat.primitives.serialization")
     hashes = importlib.import_module("cryptography.hazmat.primitives.hashes")
-    cert = x509.load_pem_x509_certificate((ca.folder / f"{name}.crt").read_bytes())
-    key = formats.load_pem_private_key((ca.folder / "ca.key").read_bytes(), None)
+    cert = x509.load_pem_x509_certificate((ca.directory / f"{name}.crt").read_bytes())
+    key = formats.load_pem_private_key((ca.directory / "ca.key").read_bytes(), None)
     now = datetime(2024, 1, 1, tzinfo=UTC)
     entry = x509.RevokedCertificateBuilder(cert.serial_number, now).build()
     builder = x509.CertificateRevocationListBuilder(cert.issuer, now, now)
@@ -96,7 +96,7 @@ def make_crl(ca: Authority, name: str, encoding: str) -> bytes:
     return bytes(crl.public_bytes(getattr(formats.Encoding, encoding)))
 
 
-@every_server
+@all_servers
 @pytest.mark.parametrize("encoding", ["PEM", "DER"])
 async def test_crl(ca: Authority, tmp_path: Path, kind: str, encoding: str) -> None:
     """A revoked certificate is rejected; others from the same CA are accepted."""
@@ -106,7 +106,7 @@ async def test_crl(ca: Authority, tmp_path: Path, kind: str, encoding: str) -> N
     await expect_failure(log_in(ca.client_tls("two_cns")))
 
 
-@every_server
+@all_servers
 async def test_bad_certificates(ca: Authority, kind: str) -> None:
     """Unusable files are reported before the listener opens."""
     for tls, reason in (
@@ -164,7 +164,7 @@ def rotate(ca: Authority, path: str) -> None:
     os.replace(shutil.copy(ca.path("member" + Path(path).suffix), f"{path}.new"), path)
 
 
-@every_server
+@all_servers
 async def test_rotation(ca: Authority, files: tuple[str, str], kind: str) -> None:
     """A new certificate is served as soon as both of its files have been replaced."""
     async with LocalServer(kind, tls=TlsOptions(*files)) as server:
@@ -190,7 +190,7 @@ def test_peers_reload_certificates(
         peer_contexts(PeerTls(*files))
     for _ in range(3):
         connect()
-    assert caplog.text.count("stays in use") == 2
+    assert caplog.text.count("keeping the current one") == 2
     for path in files:
         rotate(ca, path)
     connect()

@@ -5,7 +5,7 @@ raftpb.Messages. In the "msgappv2" stream (rafthttp/msgappv2_codec.go), each mes
 starts with a type byte:
 
     0  link heartbeat, with no payload
-    1  entries that continue the previous message: a count, the length-prefixed
+    1  entries that follow the previous message: a count, the length-prefixed
        raftpb.Entry values, and the commit index
     2  a length-prefixed raftpb.Message
 
@@ -28,7 +28,7 @@ from revstore_net.errors import ProtocolError, size_error
 
 T = TypeVar("T")
 _Parser = Generator[int | bytes, bytes, T]
-"""Yields a complete message or a byte count, and is then sent that many bytes."""
+"""Yields either a complete message or the number of bytes it needs to be sent next."""
 
 UINT64 = Struct(">Q")
 HEARTBEAT, ENTRIES, MESSAGE = range(3)

@@ -1,6 +1,6 @@
 """Lanes over etcd's peer protocol.
 
-Here it is the receiver that connects: it sends a GET request, and the sender streams
+In this protocol the receiver connects: it sends a GET request, and the sender streams
 messages in a never-ending response (rafthttp/stream.go). Until that request arrives,
 each message is sent as a POST instead (rafthttp/pipeline.go). A lagging member relies
 on this, since it cannot connect to a leader it does not know about yet.
@@ -112,7 +112,9 @@ class StreamLane(BaseLane):
                 error = await self._read_from(address.url)
             self._report_failure(error)
             self._retry_waiter = self._loop.create_future()
-            await asyncio.wait([self._retry_waiter], timeout=self._backoff.next_s())
+            await asyncio.wait(
+                [self._retry_waiter], timeout=self._backoff.next_delay_s()
+            )
 
     async def _read_from(self, url: str) -> Exception:
         """Deliver the peer's messages until the stream fails, and return the error."""
@@ -146,7 +148,7 @@ class StreamLane(BaseLane):
     async def _on_error_response(self, response: ClientResponse) -> Exception:
         status, text = response.status, await response.text()
         reason = identity.rejection_reason(status, text, response.headers, self.options)
-        self._backoff.longest()
+        self._backoff.jump_to_max()
         if status in (403, 410, 412):
             self._owner.report_rejected(self.peer.member, reason)
         return TransportError(f"HTTP status {status}: {reason}")
@@ -193,7 +195,7 @@ class PipelineLane(BaseLane):
             if await self._post(self._pending.popleft()):
                 self._backoff.reset()
             else:
-                self._paused_until = self._loop.time() + self._backoff.next_s()
+                self._paused_until = self._loop.time() + self._backoff.next_delay_s()
                 self.peer.dropped_messages += 1 + len(self._pending)
                 self._pending.clear()
                 self.peer.record_failure()

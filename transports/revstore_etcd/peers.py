@@ -71,7 +71,7 @@ class RaftHttpPeers(BasePeers, EtcdPeers):
         await self._server.close()
 
     def peer(self, member: int) -> Peer | None:
-        """Return a known member, or None."""
+        """Return the peer with this id, or None if it is unknown."""
         return self._peers.get(member)
 
     async def request(
@@ -88,7 +88,7 @@ class RaftHttpPeers(BasePeers, EtcdPeers):
         headers = request_headers(self.options, member)
         if token:
             headers["Authorization"] = token
-        error: Exception = TransportError("no address")
+        error: Exception = TransportError("the member has no addresses")
         for address in peer.addresses:
             try:
                 async with self.session.request(

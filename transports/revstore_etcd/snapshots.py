@@ -98,7 +98,7 @@ class SnapshotDownload(IncomingStream):
                 raise size_error("message", size, bytes_max)
             self._meta = await self._content.readexactly(size)
         except asyncio.IncompleteReadError as exc:
-            raise TransportError("the request's message is truncated") from exc
+            raise TransportError("the snapshot's Raft message is truncated") from exc
 
     @property
     def sender(self) -> int:

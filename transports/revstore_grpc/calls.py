@@ -4,7 +4,7 @@ Invariants:
 
 1. Everything runs on the connection's event loop (T-06), so there are no locks.
 2. A unary call that completes immediately needs no table entry or timer.
-3. A stream's input is paused while its output is done the limit, so a client that sends
+3. A stream's input is paused while its output is over the limit, so a client that sends
    requests without reading the responses cannot exhaust memory.
 4. That limit drops when the server's total backlog is high, so many stalled streams can
    neither exhaust memory nor starve the rest.

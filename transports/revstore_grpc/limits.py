@@ -1,4 +1,4 @@
-"""Transport limits. See ``revstore_http2.limits`` for the protocol's own."""
+"""Transport limits. See ``revstore_http2.limits`` for HTTP/2-level limits."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ STREAM_QUEUE_BYTES_RESUME = STREAM_QUEUE_BYTES_FLOOR // 2
 """Low-water mark at which a blocked stream becomes writable again."""
 
 UNREAD_MESSAGE_BYTES_MAX = 256
-"""Largest message a paused stream buffers outside the connection's memory limits."""
+"""A paused stream may buffer messages up to this size without accounting for them."""
 
 UNFINISHED_BYTES_MAX = 16 * 1024 * 1024
 """Extra flow-control window shared by a connection's large requests."""

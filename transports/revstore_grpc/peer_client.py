@@ -1,4 +1,4 @@
-"""SendQueue gRPC calls to peers.
+"""Outgoing gRPC calls to peers.
 
 A lane is one long-lived call on a dedicated connection. Each stream is a separate call
 on the bulk lane's connection.

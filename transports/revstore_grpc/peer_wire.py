@@ -217,7 +217,7 @@ class Inbox:
             raise ProtocolError("a part does not belong to the current message")
         parts += part.data
         if len(parts) > self._total:
-            raise ProtocolError("a message is longer than announced")
+            raise ProtocolError("a message is longer than its declared length")
         if len(parts) < self._total:
             return []
         message = bytes(parts)

@@ -29,7 +29,7 @@ def revstore_register_transport(register: Callable[[TransportPlugin], None]) -> 
     register(
         TransportPlugin(
             name="grpc",
-            summary="gRPC on the built-in HTTP/2 stack; fast and needs no grpcio.",
+            summary="Fast gRPC on the built-in HTTP/2 stack, without grpcio.",
             capabilities=CAPABILITIES,
             factory=make,
         )

@@ -40,13 +40,13 @@ _READY = grpc.ChannelConnectivity.READY
 _FAILED = grpc.ChannelConnectivity.TRANSIENT_FAILURE
 
 
-_BROKEN = "Internal error from Core"
+_CONNECTION_LOST_DETAILS = "Internal error from Core"
 """The INTERNAL error that grpcio raises locally if a connection breaks mid-call."""
 
 
 def _api_error(error: grpc.aio.AioRpcError) -> ApiError:
     details = error.details() or ""
-    if details == _BROKEN:
+    if details == _CONNECTION_LOST_DETAILS:
         return ApiError(Code.UNAVAILABLE, f"connection lost: {details}")
     return ApiError(error.code().value[0], details)
 

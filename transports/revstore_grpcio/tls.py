@@ -1,7 +1,7 @@
 """TLS credentials and client certificates for the grpcio server.
 
 Certificates can be rotated without a restart: each handshake uses the current files.
-If they are invalid, the old certificate stays in use.
+If they are invalid, the server keeps using the old certificate.
 """
 
 from __future__ import annotations

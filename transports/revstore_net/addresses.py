@@ -56,7 +56,7 @@ def parse_url(
     if scheme not in schemes:
         raise ConfigError(f"{what} {url!r} has an unsupported scheme; {hint}")
     if parts.path not in ("", "/") or parts.query or parts.username:
-        raise ConfigError(f"{what} {url!r} must be just a host and port; {hint}")
+        raise ConfigError(f"{what} {url!r} must contain only a host and port; {hint}")
     if not host:
         raise ConfigError(f"{what} {url!r} has no host; {hint}")
     if port is None:
@@ -74,7 +74,7 @@ parse_listen_url = partial(parse_http_url, what="listen URL")
 
 
 def numeric_host(address: Address) -> str:
-    """Resolve the host to a single IP address, since two would need two ports.
+    """Resolve the host to a single IP address, so that each URL binds one socket.
 
     Raises:
         ConfigError: the name cannot be resolved.
@@ -83,7 +83,7 @@ def numeric_host(address: Address) -> str:
         infos = socket.getaddrinfo(address.host, None, type=socket.SOCK_STREAM)
     except OSError as error:
         raise ConfigError(
-            f"URL {address.url!r}: no address for {address.host!r}"
+            f"URL {address.url!r}: cannot resolve {address.host!r}"
         ) from error
     hosts = [str(entry[4][0]) for entry in infos]
     return next((host for host in hosts if ":" not in host), hosts[0])

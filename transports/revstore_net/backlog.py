@@ -35,10 +35,10 @@ STALL_S = 5.0
 
 TOO_SLOW = ApiError(
     Code.RESOURCE_EXHAUSTED,
-    f"revstore: the response is too large while {BACKLOG_BYTES_MAX // 1024**2} MiB "
+    f"revstore: cannot send a large response while {BACKLOG_BYTES_MAX // 1024**2} MiB "
     "of responses are queued for slow clients; request less data or retry later",
 )
-"""The call may have run, so use a code on which etcd clients never retry writes."""
+"""The call may have run, so this code must not make etcd clients retry a write."""
 
 
 _log = logs.get(__name__)

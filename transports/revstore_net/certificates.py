@@ -60,13 +60,13 @@ def certificate_error(rules: TlsOptions | PeerTls, certificate: Certificate) -> 
     serial = int(str(certificate.get("serialNumber", "0")), 16)
     if crl.get_revoked_certificate_by_serial_number(serial) is None:
         return ""
-    return f"its serial number {serial:x} is revoked"
+    return f"its serial number {serial:x} has been revoked"
 
 
 def allow_list_error(
     certificate: Certificate, names: Sequence[str], hosts: Sequence[str]
 ) -> str:
-    """Check the allowed common names and host names. An empty list allows all."""
+    """Check the common name and host name allow lists. Empty lists are ignored."""
     if names and common_name(certificate) not in names:
         return "its common name is not allowed"
     if hosts and not any(valid_for(certificate, host) for host in hosts):
@@ -75,7 +75,7 @@ def allow_list_error(
 
 
 def address_error(certificate: Certificate, hosts: Iterable[str]) -> str:
-    """Check that the SANs match one of ``hosts``. As in etcd, having none is fine."""
+    """Check that the SANs, if there are any, match one of ``hosts``, as etcd does."""
     if not certificate.get("subjectAltName"):
         return ""
     if any(valid_for(certificate, host) for host in hosts):

@@ -191,7 +191,7 @@ class Listener:
             task.add_done_callback(self._on_established)
 
     def _reject(self, sock: socket.socket) -> None:
-        """Close a connection, because the remaining file descriptors are reserved."""
+        """Close a new connection because the remaining file descriptors are reserved."""
         peer = _peer_name(sock)
         sock.close()
         self._rejected += 1
@@ -211,7 +211,7 @@ class Listener:
     async def _establish(
         self, sock: socket.socket, context: ssl.SSLContext | None
     ) -> None:
-        peer = _peer_name(sock)  # A closed socket has no name.
+        peer = _peer_name(sock)  # getpeername fails once the socket is closed.
         try:
             await self._loop.connect_accepted_socket(
                 self._factory,

@@ -82,7 +82,7 @@ class ServerStream(Stream):
     def __init__(self) -> None:
         self.handler = NULL_HANDLER
         self.done = False
-        """Once set, the handler receives nothing but at most one ``on_cancel``."""
+        """Once this is set, the only callback that can still run is ``on_cancel``."""
         self._cancelled = False
 
     def reply(self, message: bytes) -> None:

@@ -65,7 +65,7 @@ class CertificateFiles:
             _load_pair(scratch, self.cert_file, self.key_file)
         except ConfigError as exc:
             _log.error(
-                "cannot reload the certificate; the current one stays in use",
+                "cannot reload the certificate; keeping the current one",
                 error=f"{exc}",
             )
             return False
@@ -98,12 +98,12 @@ class FileContext(ssl.SSLContext):
     verifier: Verifier | None = None
     _files: CertificateFiles | None = None
 
-    def use(self, cert_file: str, key_file: str) -> None:
+    def load_and_watch(self, cert_file: str, key_file: str) -> None:
         """Load a certificate and watch its files for changes."""
         self._files = CertificateFiles(cert_file, key_file)
         _load_pair(self, cert_file, key_file)
 
-    def limit(self, limits: TlsLimits) -> None:
+    def apply_limits(self, limits: TlsLimits) -> None:
         """Restrict the TLS versions and cipher suites."""
         self.minimum_version = VERSIONS[limits.min_version or "TLS1.2"]
         self.maximum_version = VERSIONS[limits.max_version]
@@ -147,7 +147,7 @@ def client_context(tls: ChannelTls, alpn: Sequence[str] = ()) -> FileContext:
     else:
         context.load_default_certs()
     if tls.cert_file:
-        context.use(tls.cert_file, tls.key_file)
+        context.load_and_watch(tls.cert_file, tls.key_file)
     if tls.insecure_skip_verify:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
@@ -166,7 +166,7 @@ def peer_contexts(
         insecure_skip_verify=options.self_signed,
     )
     client = client_context(client_tls, alpn)
-    client.limit(options.limits)
+    client.apply_limits(options.limits)
     return server, client
 
 
@@ -186,8 +186,8 @@ def _server_context(
     context = FileContext(ssl.PROTOCOL_TLS_SERVER)
     if alpn:
         context.set_alpn_protocols(alpn)
-    context.limit(options.limits)
-    context.use(options.cert_file, options.key_file)
+    context.apply_limits(options.limits)
+    context.load_and_watch(options.cert_file, options.key_file)
     if options.trusted_ca_file:
         _load_ca(context, options.trusted_ca_file)
         context.verify_mode = ssl.CERT_REQUIRED

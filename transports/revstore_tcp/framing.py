@@ -159,7 +159,7 @@ class FrameReader:
         while end - offset >= _HEAD_BYTES:
             length, crc = _unpack_frame(data, offset)
             if length > FRAME_BODY_MAX or not length:
-                raise ProtocolError(f"a frame of {length} bytes is over the limit")
+                raise ProtocolError(f"invalid frame length {length}")
             start = offset + _HEAD_BYTES
             if end - start < length:
                 needed = _HEAD_BYTES + length
@@ -237,7 +237,7 @@ class Assembler:
     def __init__(self) -> None:
         self._partial: dict[int, _PartialPayload] = {}
         self.reserved_bytes = 0
-        """Announced total length of all incomplete payloads."""
+        """Total declared length of all incomplete payloads."""
 
     def in_progress(self, stream: int) -> bool:
         """Return True if the stream has an incomplete payload."""
@@ -254,17 +254,17 @@ class Assembler:
             self.reserved_bytes += partial.total
             payload = payload[TOTAL.size :]
         elif partial.kind != kind:
-            raise ProtocolError("a split record was interrupted by another type")
+            raise ProtocolError("the parts of a split record have different types")
         if not payload and flags & _MORE:
             raise ProtocolError("a split record has an empty part")
         partial.parts.append(payload)
         partial.received += len(payload)
         if partial.received > partial.total:
-            raise ProtocolError("a split record is longer than announced")
+            raise ProtocolError("a split record is longer than its declared length")
         if flags & _MORE:
             return None
         if partial.received != partial.total:
-            raise ProtocolError("a split record is shorter than announced")
+            raise ProtocolError("a split record is shorter than its declared length")
         self.drop(stream)
         return b"".join(partial.parts)
 
@@ -276,8 +276,8 @@ class Assembler:
 
 
 def total_length(payload: bytes) -> int:
-    """Return the total length announced in a split payload's first part."""
+    """Return the total length declared in a split payload's first part."""
     if len(payload) < TOTAL.size:
-        raise ProtocolError("the first part of a record has no length")
+        raise ProtocolError("the first part of a record has no length prefix")
     total: int = TOTAL.unpack_from(payload)[0]
     return total

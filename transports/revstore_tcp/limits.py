@@ -30,7 +30,7 @@ PARTIAL_REQUESTS_MAX = 16
 
 
 PING_STRIKES_MAX = 2
-"""Number of early pings that are tolerated before the connection is closed."""
+"""How many overly frequent pings are tolerated before the connection is closed."""
 
 if FRAME_BODY_TARGET + RECORD_PAYLOAD_MAX + 10 > FRAME_BODY_MAX:
     raise AssertionError("a frame can exceed the reader's size limit")

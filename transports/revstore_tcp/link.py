@@ -42,7 +42,7 @@ from revstore_tcp.messages import GoAway, write_credit, write_status
 _SCHEMES = {"tcp": False, "tcps": True, **HTTP_SCHEMES}  # etcd's flags use http(s).
 
 Source = Callable[[], bytes | None]
-"""Returns the next record to send, or None to leave the round-robin."""
+"""Returns the next record to send, or None to drop out of the rotation."""
 
 
 def parse_tcp_url(url: str) -> Address:
@@ -89,7 +89,7 @@ class Link(BaseLink):
             self._schedule_flush()
 
     def activate(self, source: Source) -> None:
-        """Add a source to the round-robin."""
+        """Add a source to the round-robin queue."""
         self.sources.append(source)
         if not self._corked:
             self._schedule_flush()
@@ -111,7 +111,7 @@ class Link(BaseLink):
 
     @property
     def has_room(self) -> bool:
-        """True if records can bypass the round-robin."""
+        """True if records can bypass the round-robin queue."""
         return not self._paused and self._writer.size < WRITE_HIGH_WATER
 
     def output_bytes(self) -> int:
@@ -152,7 +152,7 @@ class Link(BaseLink):
             self.go_away(code, reason)
 
     def enable_tcp_keepalive(self) -> None:
-        """Have the kernel detect a remote host that disappears."""
+        """Let the kernel detect when the remote host has gone away."""
         sock = self.transport.get_extra_info("socket")
         if sock is not None and sock.family != socket.AF_UNIX:
             with contextlib.suppress(OSError):

@@ -55,7 +55,7 @@ class GoAway(IntEnum):
 
 
 class Hello(msgspec.Struct, frozen=True):
-    """The client's side of the handshake: its identity and purpose."""
+    """The client's side of the handshake: its identity and role."""
 
     role: Role
     lane: int = 0
@@ -157,7 +157,7 @@ def read_open(payload: bytes) -> OpenHeader:
     middle = OPEN_HEAD_BYTES + path_length
     end = middle + metadata_length
     if path_length + metadata_length > HEAD_BYTES_MAX:
-        raise ProtocolError("the call's path and metadata are over the limit")
+        raise ProtocolError("the call's path and metadata are too large")
     if end > len(payload):
         raise ProtocolError("OPEN is truncated")
     path = payload[OPEN_HEAD_BYTES:middle]

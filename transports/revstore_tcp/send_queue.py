@@ -4,8 +4,8 @@ Invariants:
 
 1. A message may start whenever the credit is positive, and is then charged in full.
    The credit can therefore go negative, which allows messages of any size.
-2. A stream with no credit leaves the connection's round-robin, so it never delays other
-   streams.
+2. A stream with no credit is removed from the connection's round-robin queue, so it
+   never delays other streams.
 3. The final record follows the last message, and nothing follows the final record.
 """
 

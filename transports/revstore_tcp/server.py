@@ -55,7 +55,7 @@ _MORE = int(Flag.MORE)
 _BODY = int(Flag.BODY)
 
 _NO_MESSAGE = ApiError(Code.INTERNAL, "revstore: the call has no message")
-_TOO_MANY_PARTS = ApiError(
+_TOO_MANY_PARTIAL_REQUESTS = ApiError(
     Code.RESOURCE_EXHAUSTED, "revstore: too many large requests on one connection"
 )
 
@@ -219,13 +219,13 @@ class ServerLink(Link):
         return self._start_call(flags, stream, head, payload[head.message_offset :])
 
     def _size_error(self, size: int, reserve: int) -> ApiError | None:
-        """Check a message that needs ``reserve`` bytes of reassembly buffer."""
+        """Check the message size, and that ``reserve`` bytes fit in the reassembler."""
         limit = self._options.request_bytes_max
         if size > limit:
             return message_too_large(size, limit)
         budget = PARTIAL_REQUESTS_MAX * (limit + RECORD_PAYLOAD_MAX)
         if self._assembler.reserved_bytes + reserve > budget:
-            return _TOO_MANY_PARTS
+            return _TOO_MANY_PARTIAL_REQUESTS
         return None
 
     def _start_call(

@@ -20,14 +20,14 @@ class Backoff:
         self._random = random
         self._step_s = min_s
 
-    def next_s(self) -> float:
+    def next_delay_s(self) -> float:
         """Return the delay before the next attempt."""
         step = self._step_s
         self._step_s = min(step * 2, self._max_s)
         return step * (0.5 + self._random.random() / 2)
 
-    def longest(self) -> None:
-        """Jump to the maximum delay, because the peer rejected us."""
+    def jump_to_max(self) -> None:
+        """Skip ahead to the maximum delay. Used when a peer rejects us."""
         self._step_s = self._max_s
 
     def reset(self) -> None:

@@ -1,4 +1,4 @@
-"""SendQueue connections to peers."""
+"""Outgoing connections to peers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""SendQueue lanes: queuing, reconnecting and probing."""
+"""Outgoing lanes: queuing, reconnecting and probing."""
 
 from __future__ import annotations
 
@@ -114,7 +114,7 @@ class BaseLane(ABC):
         if not self._failure_logged:
             self._failure_logged = True
             _log.warn(
-                "member cannot be reached",
+                "member is unreachable",
                 member=f"{self.peer.member:x}",
                 lane=self.kind.name,
                 urls=[address.url for address in self.peer.addresses],
@@ -148,7 +148,7 @@ class LaneConnection(ABC, Generic[WriterT]):
 
     @abstractmethod
     def _close_socket(self) -> Awaitable[None]:
-        """Start closing the socket, and return an awaitable for its completion."""
+        """Start closing the socket. The result can be awaited until it has closed."""
 
     def check_identity(self, cluster_id: int, member_id: int) -> None:
         """Raise ProtocolError unless we reached the intended member (P-07)."""
@@ -251,7 +251,7 @@ class PeerLane(BaseLane):
 
     async def _run(self) -> None:
         """Connect to the first address that works, and back off once it fails."""
-        error: Exception = TransportError("no address")
+        error: Exception = TransportError("the member has no addresses")
         for address in self.peer.addresses:
             connection = None
             try:
@@ -296,9 +296,11 @@ class PeerLane(BaseLane):
         self._disconnect(str(error))
         self._report_failure(error)
         if isinstance(error, RejectedError):
-            self._backoff.longest()
+            self._backoff.jump_to_max()
             self.peer.owner.report_rejected(self.peer.member, str(error))
-        self._timer = self._loop.call_later(self._backoff.next_s(), self._become_idle)
+        self._timer = self._loop.call_later(
+            self._backoff.next_delay_s(), self._become_idle
+        )
 
     def _become_idle(self) -> None:
         self._state = LaneState.IDLE

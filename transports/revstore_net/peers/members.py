@@ -263,7 +263,7 @@ class BasePeers(Peers):
             return "internal error on the remote member; see its log"
 
     def on_contact(self, member: int) -> None:
-        """Retry the lanes to a member that has just contacted this one."""
+        """Reconnect immediately to a member that has just contacted us."""
         peer = self._peers.get(member)
         if peer is not None:
             for lane in peer.lanes:
