@@ -5,12 +5,12 @@ Invariants:
 1. Data is never written with ``sync=False``. LMDB would reuse pages that the last
    durable meta page still refers to, and a power failure could then destroy both
    versions of the tree. The environment is opened with ``metasync=False``: a commit
-   syncs the data pages, then writes the meta page. So the disk always contains a
+   syncs the data pages, then writes the meta page, so the disk always contains a
    complete, possibly older commit (ORDERED). SYNC adds a sync of the meta page.
 2. A write transaction begins and ends within one call, on one thread.
 3. A failed write is not retried; it poisons the backend (B-11). A full map is not a
    failure: nothing was written, so the map is enlarged and the batch is retried.
-4. No other process has the directory open (``DirectoryLock``). So while ``_growing`` is
+4. No other process has the directory open (``DirectoryLock``), so while ``_growing`` is
    held and no write is running, the data cannot change.
 """
 
@@ -64,7 +64,7 @@ from revstore_lmdb.snapshot import LmdbSnapshot
 from revstore_lmdb.writes import apply_changes
 
 COPY_PREFIX = "copy-"
-"""Prefix of directories with copies, made for old read views when the map grows."""
+"""Directory prefix for the copies that back old read views after the map grows."""
 MAP_BYTES_MIN = 1 << 20
 BUSY_POLL_S = 0.0002
 LARGE_BATCH_ROWS = 1000
@@ -100,8 +100,8 @@ class LmdbBackend(Backend):
             self._env = self._open_environment()
             try:
                 self._spaces = self._open_keyspaces()
-                # LMDB does not sync the directory. Without this, the file's name may be
-                # lost in a power failure.
+                # LMDB does not sync the directory, so a power failure could otherwise
+                # lose the new file's directory entry.
                 sync_path(directory)
             except BaseException:
                 self._env.close()
@@ -175,8 +175,8 @@ class LmdbBackend(Backend):
     def _release_pages(self) -> None:
         """Let the next batch reuse the pages that the last one replaced.
 
-        LMDB reuses pages in the second commit after the one that freed them. So without
-        a small commit between large ones, the file has three versions of each page.
+        LMDB only reuses a page two commits after it was freed. Without a small commit
+        between large ones, the file would hold three versions of each page.
         """
         layers = next(iter(self._spaces.values())).layers
         with suppress(lmdb.MapFullError), self._env.begin(write=True) as txn:
@@ -223,7 +223,7 @@ class LmdbBackend(Backend):
             try:
                 self._remap(attached)
             finally:
-                # Even after a failure, so that blocked readers continue or get
+                # Thaw even on failure, so that blocked readers either proceed or see
                 # LMDB's error.
                 for view in attached:
                     view.thaw()
@@ -277,7 +277,7 @@ class LmdbBackend(Backend):
     def _retain_until_closed(
         self, views: list[LmdbSnapshot], path: Path, env: lmdb.Environment
     ) -> None:
-        """Close ``env`` and remove its path when these read views are closed."""
+        """Close ``env`` and delete ``path`` once all of ``views`` are closed."""
         self._copies[path] = env
         waiting = len(views)
 
@@ -299,7 +299,7 @@ class LmdbBackend(Backend):
             shutil.rmtree(path, ignore_errors=True)
 
     def wait_for_growth(self) -> None:
-        """Wait until the map is not being enlarged."""
+        """Block while the map is being resized."""
         with self._growing:
             pass
 
@@ -322,7 +322,7 @@ class LmdbBackend(Backend):
             return snapshot
 
     def release(self, snapshot: LmdbSnapshot, reason: str) -> None:
-        """End a read view; waits for a read or a growth in progress."""
+        """Close a read view, waiting for any read or resize in progress."""
         with self._growing:
             self._snapshots.discard(snapshot)
             _freeze_all([snapshot])
@@ -369,7 +369,7 @@ class LmdbBackend(Backend):
         """See ``Backend.checkpoint``; the copy is compacted."""
         self._check_usable()
         if path.exists():
-            raise UsageError(f"{path} exists; give the checkpoint a new path")
+            raise UsageError(f"{path} already exists; choose a different path")
         partial = path.with_name(path.name + ".partial")
         shutil.rmtree(partial, ignore_errors=True)
         try:
@@ -385,7 +385,7 @@ class LmdbBackend(Backend):
             raise StorageError(f"the checkpoint to {path} failed: {exc}") from exc
 
     def compact(self) -> Generator[None, None, None]:
-        """See ``Backend.compact``; replaces the file by a copy without free pages."""
+        """See ``Backend.compact``; rewrites the file without its free pages."""
         self._check_usable()
         if self._rewrite is not None:
             raise StorageError(f"{self._directory} is already being defragmented")
@@ -413,7 +413,7 @@ class LmdbBackend(Backend):
         return env, open_databases(env, self._names)
 
     def _switch_to(self, rewrite: Rewrite) -> None:
-        """Replace the data file by the copy; open read views keep using the old one."""
+        """Swap in the new data file; open read views keep using the old one."""
         with self._writing, self._growing:
             rewrite.replace(self._directory)
             # The old file is now unlinked, so nothing more may be written to it.
@@ -437,7 +437,7 @@ class LmdbBackend(Backend):
                 with self._env.begin() as txn:
                     return find_problems(self._directory, txn, self._spaces)
             except (lmdb.Error, OSError) as exc:
-                raise StorageError(f"the check could not run: {exc}") from exc
+                raise StorageError(f"verification could not run: {exc}") from exc
 
     def close(self) -> None:
         """See ``Backend.close``."""
@@ -457,7 +457,7 @@ class LmdbBackend(Backend):
                 if not self._poison:
                     self._env.sync(True)
             except lmdb.Error as exc:
-                raise StorageError(f"the last sync failed: {exc}") from exc
+                raise StorageError(f"the final sync failed: {exc}") from exc
             finally:
                 self._env.close()
                 self._lock.release()
@@ -482,7 +482,7 @@ class LmdbBackend(Backend):
 
 
 def _check_address_space(size: int) -> None:
-    """Raises: OSError: the address space has no room for a map of this size."""
+    """Raise OSError if a map of this size does not fit in the address space."""
     flags = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS | getattr(mmap, "MAP_NORESERVE", 0)
     try:
         mmap.mmap(-1, size, flags=flags, prot=0).close()

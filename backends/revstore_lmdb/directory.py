@@ -1,10 +1,10 @@
-"""Files in the data directory besides LMDB's: a lock and the format.
+"""The lock file and format file that we keep alongside LMDB's own files.
 
-LMDB itself allows several processes. A store has one owner (B-10), which holds the lock
-of ``LOCK_FILE``.
+LMDB allows access from multiple processes, but a store has a single owner (B-10), which
+holds a lock on ``LOCK_FILE``.
 
-The format is a line of text. It is needed because the two versions of LMDB cannot read
-each other's files and would report them as damaged.
+The format file holds one line of text. It is needed because the two LMDB versions
+cannot read each other's files and would report them as corrupt.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ PROBE_BYTES = 1 << 20
 
 
 def check_format(directory: Path, engine: str) -> None:
-    """Check the stored format, or store it in a new directory.
+    """Validate the format file, or create it if the directory is new.
 
     Raises:
         FormatError: the layout or the LMDB version differs.
-        CorruptionError: there is data without a format.
+        CorruptionError: the data file exists but the format file does not.
         OSError: an I/O error.
     """
     try:
@@ -41,25 +41,25 @@ def check_format(directory: Path, engine: str) -> None:
     except FileNotFoundError:
         if (directory / DATA_FILE).exists():
             raise CorruptionError(
-                f"{directory} has {DATA_FILE} but no file {FORMAT_FILE!r}; "
+                f"{directory} has {DATA_FILE} but no {FORMAT_FILE!r} file; "
                 "it is not a complete revstore store"
             ) from None
         write_format(directory, engine)
         return
     if stored[:3] != ["revstore-lmdb", "layout", str(LAYOUT)]:
         raise FormatError(
-            f"{directory} has the format {' '.join(stored)!r}, this version reads "
+            f"{directory} has format {' '.join(stored)!r}, but this version reads "
             f"layout {LAYOUT}; use a newer revstore"
         )
     if stored[3:] != ["engine", engine]:
         raise FormatError(
-            f"{directory} has the format {' '.join(stored)!r}; set the option engine "
+            f"{directory} has format {' '.join(stored)!r}; set the engine option "
             "to match"
         )
 
 
 def write_format(directory: Path, engine: str) -> None:
-    """Store the format, atomically and durably. Raises: OSError."""
+    """Write the format file atomically and durably."""
     partial = directory / (FORMAT_FILE + ".partial")
     partial.write_text(f"revstore-lmdb layout {LAYOUT} engine {engine}\n", "ascii")
     sync_path(partial)
@@ -68,11 +68,7 @@ def write_format(directory: Path, engine: str) -> None:
 
 
 def check_free_space(directory: Path, needed_bytes: int) -> None:
-    """Check that the disk has room for a copy of the data.
-
-    Raises:
-        StorageError: it does not.
-    """
+    """Raise StorageError unless the disk has room for a copy of the data."""
     free = shutil.disk_usage(directory).free
     if free < needed_bytes:
         raise StorageError(

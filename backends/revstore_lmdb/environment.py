@@ -13,11 +13,11 @@ from revstore_lmdb.layers import Keyspace
 from revstore_lmdb.plugin import LmdbOptions
 
 ENGINES = {"0.9": 0, "1.0": 1}
-"""The driver's number for each version of LMDB."""
+"""Maps LMDB versions to py-lmdb's ``lib_version``."""
 
 
 def open_databases(env: lmdb.Environment, names: Sequence[str]) -> dict[str, Keyspace]:
-    """Open the databases of the keyspaces; missing ones are created."""
+    """Open each keyspace's databases, creating them if necessary."""
     with env.begin(write=True) as txn:
         spaces = {
             name: Keyspace(
@@ -33,7 +33,6 @@ def open_databases(env: lmdb.Environment, names: Sequence[str]) -> dict[str, Key
 def open_environment(
     directory: Path, map_bytes: int, options: LmdbOptions, names: Sequence[str]
 ) -> lmdb.Environment:
-    """Open an environment with the settings of the backend. Raises: lmdb.Error."""
     return lmdb.open(
         str(directory),
         map_size=map_bytes,
@@ -54,7 +53,7 @@ def is_out_of_memory(exc: lmdb.Error) -> bool:
 
 
 def open_error(directory: Path, exc: lmdb.Error) -> StorageError:
-    """Return the error for an environment that cannot be opened."""
+    """Translate an LMDB error raised while opening an environment."""
     if isinstance(exc, lmdb.VersionMismatchError):
         return FormatError(f"{directory} was written by another version of LMDB: {exc}")
     if isinstance(exc, lmdb.InvalidError | lmdb.CorruptedError):

@@ -1,24 +1,25 @@
-"""Keys of any length, although LMDB only supports keys of 1 to 511 bytes.
+"""Arbitrary-length keys on top of LMDB, which limits keys to 1-511 bytes.
 
-A keyspace is two LMDB databases. ``rows`` contains the keys of 1 to 510 bytes
-unchanged. A longer key is split: its first 510 bytes and a zero byte are the key of a
-*marker* row. Its value is the 8-byte id of a *layer*, which contains the remainder of
-the key. Layers are stored in the second database, ``layers``, prefixed with their id. A
-remainder of up to 502 bytes is a row ``id + remainder``; a longer one is split again.
+A keyspace consists of two LMDB databases. ``rows`` stores keys of 1 to 510 bytes
+unchanged. A longer key is split: its first 510 bytes plus a zero byte form the key of a
+*marker* row. Its value is the 8-byte ID of a *layer*, which contains the remainder of
+the key. Layers are stored in the second database, ``layers``, prefixed with their ID. A
+remainder of up to 502 bytes is stored under ``id + remainder``; a longer one is split
+again.
 
 Invariants:
 
-1. Exactly the rows with keys of 511 bytes are markers, so a marker cannot be mistaken
-   for a normal key.
-2. A marker sorts right after the key that equals its first 510 bytes, and before all
-   other keys. That is the position of the long keys that it stands for. So replacing
-   each marker by its layer gives all keys in order.
+1. A row is a marker if and only if its key is 511 bytes long, so a marker cannot be
+   mistaken for a normal key.
+2. A marker sorts right after the key that equals its first 510 bytes, and before any
+   larger key, which is exactly where the long keys it represents belong. Expanding each
+   marker into its layer therefore yields all keys in order.
 3. A remainder has at least one byte, and a layer with a marker is not empty. Deleting
    the last row of a layer also deletes its marker, up to the root.
-4. Ids ascend from 1 and are never reused. Id 0 is reserved for two rows: the next id,
-   and the value of the empty key, which LMDB does not support.
-5. A keyspace without long keys has no rows except for id 0, and reading it has no
-   overhead per row.
+4. IDs start at 1 and are never reused. ID 0 is reserved for two rows: the next ID, and
+   the value of the empty key, which LMDB does not support.
+5. A keyspace without long keys has no rows except for ID 0, and reading it has no
+   per-row overhead.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ if TYPE_CHECKING:
     from lmdb import Cursor, Transaction, _Database
 
 DIRECT_BYTES_MAX = 510
-"""Maximum length of a key that is stored as it is; one more byte makes a marker."""
+"""Longest key that is stored directly. Markers are one byte longer."""
 
 MARKER_BYTES = DIRECT_BYTES_MAX + 1
 ID_BYTES = 8
@@ -42,7 +43,7 @@ LAYER_KEY_BYTES_MAX = DIRECT_BYTES_MAX - ID_BYTES
 
 INITIAL_COUNT_ROWS = 16
 COUNT_ROWS_MAX = 4096
-"""Maximum number of keys read at a time for a count.
+"""Maximum number of keys to read at a time when counting.
 
 Blocks start small and double, so short ranges do not over-read by much.
 """
@@ -53,7 +54,7 @@ FIRST_LAYER = (1).to_bytes(ID_BYTES, "big")
 
 
 class Keyspace:
-    """The two databases of a keyspace in one environment."""
+    """A keyspace's pair of LMDB databases."""
 
     __slots__ = ("layers", "rows")
 
@@ -95,7 +96,7 @@ def put(txn: Transaction[bytes], space: Keyspace, key: bytes, value: bytes) -> N
 
 
 def delete(txn: Transaction[bytes], space: Keyspace, key: bytes) -> None:
-    """Delete a key of any length, and the layers that become empty (rule 3)."""
+    """Delete a key of any length, and the layers that become empty (invariant 3)."""
     if not key:
         txn.delete(EMPTY_KEY_ROW, db=space.layers)
         return
@@ -117,9 +118,9 @@ def _find(
     key: bytes,
     trail: list[tuple[_Database, bytes, bytes]],
 ) -> tuple[_Database, bytes] | None:
-    """Return the database and row of a key; None if a marker is missing.
+    """Return the database and row key for ``key``, or None if a marker is missing.
 
-    Appends the markers on the way to ``trail``, each with its layer.
+    Each marker visited is appended to ``trail``, along with its layer.
     """
     database, prefix, at = space.rows, b"", 0
     room = DIRECT_BYTES_MAX
@@ -144,7 +145,7 @@ def _new_layer(txn: Transaction[bytes], space: Keyspace) -> bytes:
 def seek_forward(
     cursor: Cursor[bytes], lo: bytes, prefix: bytes = b"", at: int = 0
 ) -> Iterator[Pair]:
-    """Yield the rows from ``prefix + lo[at:]`` on, including markers."""
+    """Yield rows starting at ``prefix + lo[at:]``, including markers."""
     found = cursor.set_range(row_bound(prefix, lo, at))
     return cursor.iternext(True, True) if found else iter(())
 
@@ -154,7 +155,7 @@ def seek_reverse(
 ) -> Iterator[Pair]:
     """Yield the rows before ``prefix + hi[at:]`` in reverse, including markers.
 
-    The first one is the marker that contains ``hi`` itself, if there is one.
+    If a marker covers ``hi`` itself, it is yielded first.
     """
     if hi is not None:
         bound = row_bound(prefix, hi, at)
@@ -172,7 +173,7 @@ def seek_reverse(
 
 
 def row_bound(prefix: bytes, bound: bytes, at: int = 0) -> bytes:
-    """Return the row of a key, or the marker that contains it."""
+    """Return the row key for ``bound``, or the marker that covers it."""
     room = DIRECT_BYTES_MAX - len(prefix)
     if len(bound) - at > room:
         return prefix + bound[at : at + room] + b"\0"
@@ -184,11 +185,11 @@ def count(
 ) -> tuple[int, bytes | None]:
     """Count keys with lo <= key < hi, where lo < hi; see ``Snapshot.count_some``.
 
-    Also returns the key to continue from.
+    Also returns the key to resume from.
     """
     total = int(not lo and txn.get(EMPTY_KEY_ROW, None, space.layers) is not None)
     layered = has_layers(txn, space)
-    # There is no key between the empty one and a zero byte.
+    # No key sorts between the empty key and a single zero byte.
     if lo <= b"\0" and hi is None and not layered:
         return total + txn.stat(space.rows)["entries"], None
     keys: Iterator[bytes]
@@ -210,7 +211,7 @@ def count(
 
 
 class _Level:
-    """A layer, or the root, during a traversal."""
+    """Traversal state for one layer, or for the root."""
 
     __slots__ = ("bound", "path_bytes", "prefix", "rows")
 
@@ -224,10 +225,8 @@ class _Level:
         self.rows = rows
         self.prefix = prefix
         self.bound = bound
-        """The complete bound if it continues in this level, otherwise None. Truncating
-        it for each level would take quadratic time. ``path_bytes`` tells which part to
-        skip.
-        """
+        """The full bound if it extends into this level, else None. Slicing it at every
+        level would take quadratic time, so we skip ``path_bytes`` instead."""
         self.path_bytes = path_bytes
         """Length of the key prefix stored in the levels above."""
 
@@ -247,10 +246,10 @@ def walk(
     *,
     reverse: bool,
 ) -> Iterator[Pair]:
-    """Yield the keys from ``bound`` on, or in reverse those below it.
+    """Yield pairs starting at ``bound`` or, in reverse, the pairs below it.
 
-    Uses an explicit stack and one shared buffer for the path: a key of 2 MiB has four
-    thousand layers.
+    Uses an explicit stack and a shared path buffer, because a 2 MiB key spans about
+    4,000 layers.
     """
     path = bytearray()
     stack = [_enter(txn, space.rows, b"", bound, 0, reverse=reverse)]

@@ -46,7 +46,7 @@ def make_backend(directory: Path, keyspaces: Sequence[str], options: Any) -> Bac
         PluginError: the driver is not installed.
         LockedError: the directory is open elsewhere.
         FormatError: the data was written by a newer revstore or another LMDB version.
-        CorruptionError: LMDB rejects its files.
+        CorruptionError: the database files are corrupt.
         StorageError: any other failure.
     """
     try:
@@ -55,7 +55,7 @@ def make_backend(directory: Path, keyspaces: Sequence[str], options: Any) -> Bac
         if exc.name != "lmdb":
             raise
         raise PluginError(
-            "the backend lmdb needs py-lmdb: pip install 'revstore[lmdb]'"
+            "the lmdb backend requires py-lmdb: pip install 'revstore[lmdb]'"
         ) from exc
     return LmdbBackend(directory, keyspaces, options or LmdbOptions())
 

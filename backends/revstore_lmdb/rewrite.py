@@ -1,9 +1,9 @@
 """Defragmentation: copies the data to a new file without free pages.
 
 LMDB never returns pages to the file system, and keys inserted in random order leave
-pages one third empty. So the rows are copied in order, in steps, from one read
-transaction. Batches written meanwhile are recorded in a file, and then applied to the
-copy in the same order.
+pages one-third empty. We therefore copy the rows incrementally, in key order, from a
+single read transaction. Batches written in the meantime are spooled to a file and then
+replayed on the copy in the same order.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ STEP_BYTES = 4 << 20
 APPLY_BYTES = 64 << 20
 """Approximate bytes of recorded batches applied per step."""
 ROW_COST = 100
-"""Cost of copying a row, in bytes, in addition to its size."""
+"""Fixed per-row overhead, in bytes, counted toward ``STEP_BYTES``."""
 BATCHES_FILE = "batches"
 ENGINE_LOCK_FILE = "lock.mdb"
 _LENGTH_BYTES = 8
@@ -37,7 +37,7 @@ Open = Callable[[Path], tuple[lmdb.Environment, Spaces]]
 
 
 class _Changes(msgspec.Struct, array_like=True):
-    """A ``KeyspaceBatch`` as it is recorded in the file."""
+    """The on-disk form of a ``KeyspaceBatch``."""
 
     keyspace: str
     delete_ranges: list[tuple[bytes, bytes | None]]
@@ -46,12 +46,12 @@ class _Changes(msgspec.Struct, array_like=True):
 
 
 class Rewrite:
-    """A copy, made by ``steps`` and deleted unless ``detach`` is called."""
+    """A copy in progress: built by ``steps``, and deleted unless detached."""
 
     def __init__(
         self, env: lmdb.Environment, spaces: Spaces, path: Path, open_copy: Open
     ) -> None:
-        """Start a copy of what ``env`` contains now. Raises: lmdb.Error, OSError."""
+        """Start copying the current contents of ``env``."""
         self._path = path
         self._spaces = spaces
         path.mkdir()
@@ -66,7 +66,7 @@ class Rewrite:
         if self._txn.stat()["entries"] != known:
             self.discard()
             raise StorageError(
-                "the store has keyspaces that were not named when it was opened"
+                "the store has keyspaces that were not declared when it was opened"
             )
 
     def record(self, batch: WriteBatch) -> None:
@@ -89,7 +89,7 @@ class Rewrite:
         self._txn.abort()
 
     def steps(self) -> Iterator[None]:
-        """Copy the data; at the end, the copy is complete and up to date.
+        """Copy the data. When the generator finishes, the copy is up to date.
 
         Raises:
             StorageError: ``cancel`` was called.
@@ -121,9 +121,9 @@ class Rewrite:
             self._check()
 
     def _apply_recorded(self) -> bool:
-        """Apply up to ``APPLY_BYTES`` of recorded batches; return True if none is left.
+        """Replay up to ``APPLY_BYTES`` of batches; return True once caught up.
 
-        This is far more than what is written between two steps, so the copy catches up.
+        The limit far exceeds what is written between steps, so this converges.
         """
         limit = self._applied_bytes + APPLY_BYTES
         while self._applied_bytes < min(limit, self._written_bytes):
@@ -146,24 +146,23 @@ class Rewrite:
                 apply_changes(txn, self._copy_spaces[part.keyspace], changes)
 
     def replace(self, directory: Path) -> None:
-        """Rename the copy to the data file, atomically.
+        """Atomically rename the copy over the data file.
 
         Raises:
             OSError: the data file is unchanged.
         """
         (self._path / DATA_FILE).rename(directory / DATA_FILE)
         with suppress(OSError):
-            # Other processes that read the data file must find the lock file that
-            # belongs to it.
+            # Other processes reading the data file need the matching lock file.
             (self._path / ENGINE_LOCK_FILE).rename(directory / ENGINE_LOCK_FILE)
 
     def detach(self) -> tuple[lmdb.Environment, Spaces]:
-        """Return the copy; the caller now owns it."""
+        """Transfer ownership of the copy to the caller."""
         self._detached = True
         return self._copy, self._copy_spaces
 
     def discard(self) -> None:
-        """Delete the copy unless it was taken."""
+        """Delete the copy unless it has been detached."""
         self._txn.abort()
         self._batches.close()
         if not self._detached:
@@ -172,7 +171,7 @@ class Rewrite:
 
 
 def _step_rows(rows: Iterator[Pair]) -> Iterator[Pair]:
-    """Yield as many rows as one step copies."""
+    """Yield one step's worth of rows."""
     room = STEP_BYTES
     for pair in rows:
         yield pair

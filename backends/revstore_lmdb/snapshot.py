@@ -1,4 +1,4 @@
-"""A read view of the LMDB backend: one read transaction.
+"""LMDB read views, each backed by a single read transaction.
 
 Invariants:
 
@@ -35,10 +35,10 @@ if TYPE_CHECKING:
 INITIAL_BLOCK_ROWS = 16
 """Rows in a scan's first block. Later blocks double, so short scans waste little."""
 BLOCK_BYTES_MAX = 4 * 1024 * 1024
-"""Approximate maximum size of a block in a scan with large values."""
+"""Approximate cap on a scan block's size, which matters for large values."""
 
 _READER_FILES = (__file__, layers.__file__)
-"""Files with code that calls LMDB for readers."""
+"""Source files that call into LMDB on behalf of readers."""
 
 _get_key = itemgetter(0)
 
@@ -57,13 +57,13 @@ class LmdbSnapshot(Snapshot):
         self.closed_reason = ""
         """Why the read view is closed; empty if it is still usable."""
         self.on_release: Callable[[], None] | None = None
-        """Called after the transaction has ended; removes a copy of the data."""
+        """Called once the transaction is closed, to delete the copy backing it."""
         self.busy = 0
-        """Reads in progress (rule 2); may be too high, see ``has_active_readers``."""
+        """Active reads (invariant 2). May overcount; see ``has_active_readers``."""
         self.bind(txn, spaces)
 
     def bind(self, txn: lmdb.Transaction[bytes], spaces: dict[str, Keyspace]) -> None:
-        """Use another transaction with the same data (rule 2)."""
+        """Switch to another transaction that sees the same data (invariant 2)."""
         self.txn = txn
         self._spaces = spaces
         self._rows = {name: space.rows for name, space in spaces.items()}
@@ -89,7 +89,8 @@ class LmdbSnapshot(Snapshot):
             return False
         current_thread = get_ident()
         for thread, top in sys._current_frames().items():
-            # Other threads are not inside LMDB; they may even be waiting for this one.
+            # A thread running other code is not inside LMDB, and may even be waiting
+            # for us.
             if thread == current_thread or top.f_code.co_filename not in _READER_FILES:
                 continue
             frame: FrameType | None = top
@@ -287,7 +288,7 @@ class LmdbSnapshot(Snapshot):
         space = self._spaces.get(keyspace)
         if space is None:
             raise UsageError(
-                f"keyspace {keyspace!r} was not named when the backend was opened"
+                f"keyspace {keyspace!r} was not declared when the backend was opened"
             )
         return space
 
@@ -315,7 +316,7 @@ class LmdbSnapshot(Snapshot):
 
 
 def _reject(*args: object) -> bytes | None:
-    """Replaces LMDB's ``get`` in a frozen read view."""
+    """Stand in for LMDB's ``get`` while a read view is frozen."""
     raise lmdb.Error("frozen")
 
 

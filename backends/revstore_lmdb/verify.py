@@ -1,4 +1,4 @@
-"""Consistency check of an LMDB store: LMDB's pages, then the layers of long keys."""
+"""Consistency checks for LMDB's pages and for the long-key layers."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from revstore_lmdb.layers import (
 def find_problems(
     directory: Path, txn: lmdb.Transaction[bytes], spaces: dict[str, Keyspace]
 ) -> list[str]:
-    """Return one line per fault; there must be no writes meanwhile.
+    """Return one line per problem found. The caller must block writes.
 
     Raises:
         lmdb.Error: a row could not be read.
@@ -62,5 +62,5 @@ def _layer_problems(txn: lmdb.Transaction[bytes], space: Keyspace) -> list[str]:
         for layer in sorted(stored - set(referenced))
     ]
     if stored and max(stored) >= txn.get(NEXT_ID_ROW, b"", space.layers):
-        problems.append("the next layer id was used before")
+        problems.append("the next layer ID is already in use")
     return problems

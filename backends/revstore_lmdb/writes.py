@@ -1,4 +1,4 @@
-"""Applies the changes of one keyspace to a write transaction.
+"""Applies a keyspace's changes to a write transaction.
 
 The order is defined by B-02. All puts are passed to LMDB in one call.
 """
@@ -17,7 +17,7 @@ from revstore_lmdb.layers import DIRECT_BYTES_MAX, Keyspace
 
 DELETE_ROWS_MAX = 1000
 DELETE_BYTES_MAX = 4 * 1024 * 1024
-"""Maximum number and total bytes of keys that a range delete collects at a time."""
+"""Limits on the keys that a range delete collects in one pass."""
 
 _get_key = itemgetter(0)
 
@@ -60,13 +60,13 @@ def _put_all(
             if part:
                 consumed += cursor.putmulti(part, append=append)[0]
     if consumed != len(puts):
-        raise lmdb.Error(f"only {consumed} of {len(puts)} rows were taken")
+        raise lmdb.Error(f"only {consumed} of {len(puts)} rows were written")
 
 
 def _put_special_keys(
     txn: lmdb.Transaction[bytes], space: Keyspace, puts: list[Pair]
 ) -> list[Pair]:
-    """Put the keys that LMDB does not support directly; return the others, sorted.
+    """Write the empty and long keys; return the remaining pairs, sorted.
 
     Sorted keys share pages. Each key is put once, because LMDB would keep the pages of
     a large value that is replaced by a smaller one in the same transaction.

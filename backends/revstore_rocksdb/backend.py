@@ -5,15 +5,16 @@ Invariants:
 1. All keyspaces share one column family. RocksDB guarantees an atomic batch with a
    single sequence number, and consistent read views, only within a column family (B-01,
    B-05).
-2. Prefix 0 is reserved for the format and the keyspace of each other prefix. The prefix
-   of a keyspace is never reused for another.
+2. Prefix 0 is reserved for the format version and the keyspace-to-prefix map. Prefixes
+   are never reused.
 3. Writes are synced by ``flush_wal`` after RocksDB's write call, and never stall inside
-   of it. Otherwise they would block all threads of the process.
-4. Batches are written, and iterators are pinned, while holding ``_gate``. So there is
-   no write between the two parts of a read view.
+   it. Otherwise they would block every thread in the process.
+4. Batches are written, and iterators are pinned, while holding ``_gate``, so no write
+   can land between a read view's snapshot and its iterator.
 5. Each batch is synced before the next one is written. RocksDB starts a new log file
-   when a memtable is full. If a power failure cut the old file between two records and
-   kept the new one, RocksDB would replay both without noticing the gap (B-06).
+   when a memtable is full. If a power failure truncated the old file at a record
+   boundary but kept the new one, RocksDB would replay both without noticing the gap
+   (B-06).
 """
 
 from __future__ import annotations
@@ -57,11 +58,10 @@ FORMAT_ROW = RESERVED_PREFIX + b"format"
 NAME_ROWS = RESERVED_PREFIX + b"name:"
 PREFIX_MAX = 0xFE
 POINT_DELETES_MAX = 100
-"""Maximum rows of a range that are deleted one by one. A range tombstone slows down all
-later reads near it.
-"""
+"""Ranges of up to this many rows are deleted row by row, because a range tombstone
+slows down all later reads near it."""
 COMPACT_BYTES = 128 << 20
-"""Approximate bytes merged by one step of a compaction."""
+"""Approximate bytes merged per compaction step."""
 STALL_WAIT_MIN_S = 0.0005
 STALL_WAIT_MAX_S = 0.05
 CLOSED = "the rocksdb backend is closed"
@@ -95,7 +95,7 @@ class RocksdbBackend(Backend):
         self._writes = 0
         """Number of batches written; protected by ``_gate``."""
         self._is_synced = True
-        """False if the last batch was not synced yet; protected by ``_writing``."""
+        """False until the last batch has been synced; protected by ``_writing``."""
         self._write_options = rocksdict.WriteOptions()
         self._write_options.no_slowdown = True
         self._db = open_database(directory, options)
@@ -111,7 +111,7 @@ class RocksdbBackend(Backend):
             stored = self._db.get(FORMAT_ROW)
             if stored not in (None, FORMAT):
                 raise FormatError(
-                    f"{self._directory} has rocksdb layout {stored!r}, this version "
+                    f"{self._directory} has rocksdb layout {stored!r}, but this version "
                     f"reads {FORMAT!r}; use a newer revstore"
                 )
             names = {
@@ -155,7 +155,7 @@ class RocksdbBackend(Backend):
                 self._sync("a write")
 
     def _try_write(self, batch: WriteBatch) -> bool:
-        """Write a batch; return False if RocksDB stalls and has written nothing."""
+        """Write a batch; return False if a write stall prevented it."""
         try:
             # A RocksDB batch can be used only once, even if the write is rejected.
             prepared = rocksdict.WriteBatch(raw_mode=True)
@@ -167,7 +167,7 @@ class RocksdbBackend(Backend):
             raise self._poisoned("a read before a write", exc) from exc
         try:
             with self._gate:
-                # Count it first: a failed write may have changed something, too.
+                # Increment first: even a failed write may have changed something.
                 self._writes += 1
                 self._db.write(prepared, self._write_options)
         except Exception as exc:
@@ -179,7 +179,7 @@ class RocksdbBackend(Backend):
     def _add(
         self, prepared: rocksdict.WriteBatch, prefix: bytes, changes: KeyspaceBatch
     ) -> None:
-        """Add the changes of a keyspace; RocksDB applies them in order (B-02)."""
+        """Add a keyspace's changes; RocksDB applies them in order (B-02)."""
         for lo, hi in changes.delete_ranges:
             if hi is None:
                 self._add_range(prepared, prefix + lo, bytes((prefix[0] + 1,)))
@@ -247,7 +247,7 @@ class RocksdbBackend(Backend):
 
     def _poisoned(self, what: str, cause: object) -> StorageError:
         self._poison = (
-            f"{what} to {self._directory} failed ({cause}); close and open the backend "
+            f"{what} to {self._directory} failed ({cause}); reopen the backend "
             "after fixing the cause"
         )
         return StorageError(self._poison)
@@ -269,10 +269,10 @@ class RocksdbBackend(Backend):
             return snapshot
 
     def get_newest(self, rows: list[Any], writes: int) -> list[bytes | None] | None:
-        """Return the newest values of rows, if ``writes`` batches were written so far.
+        """Multi-get the latest values, provided the write count is still ``writes``.
 
-        Returns None if there were more, or if RocksDB reports an error; reading each
-        row separately then gives the details.
+        Returns None if there have been further writes or RocksDB reports an error. The
+        caller then falls back to point reads, which report the error in detail.
         """
         with self._gate:
             if self._writes != writes or self._closed_reason or self._poison:
@@ -317,7 +317,7 @@ class RocksdbBackend(Backend):
         with self._writing:
             self._check_usable()
             if path.exists():
-                raise UsageError(f"{path} exists; give the checkpoint a new path")
+                raise UsageError(f"{path} already exists; choose a different path")
             try:
                 path.parent.mkdir(parents=True, exist_ok=True)
                 rocksdict.Checkpoint(self._db).create_checkpoint(str(path))
@@ -337,7 +337,7 @@ class RocksdbBackend(Backend):
             try:
                 self._db.compact_range(first, end, options)
             except Exception as exc:
-                raise storage_error("the compaction failed", exc) from exc
+                raise storage_error("compaction failed", exc) from exc
             first = end
             yield
 
@@ -349,7 +349,7 @@ class RocksdbBackend(Backend):
             self._db.flush()
             files: list[dict[str, Any]] = self._db.live_files()
         except Exception as exc:
-            raise storage_error("the compaction failed", exc) from exc
+            raise storage_error("compaction failed", exc) from exc
         last = max((file["level"] for file in files), default=0)
         bounds: list[bytes] = []
         size = 0
@@ -367,7 +367,7 @@ class RocksdbBackend(Backend):
         try:
             return _find_problems(self._db)
         except Exception as exc:
-            raise storage_error("the check could not run", exc) from exc
+            raise storage_error("verification could not run", exc) from exc
 
     def close(self) -> None:
         """See ``Backend.close``."""
@@ -383,7 +383,7 @@ class RocksdbBackend(Backend):
                     # Otherwise RocksDB has to replay its log when it is opened again.
                     self._db.flush()
             except Exception as exc:
-                raise storage_error("the last sync failed", exc) from exc
+                raise storage_error("the final sync failed", exc) from exc
             finally:
                 self._close_engine()
 
@@ -391,10 +391,9 @@ class RocksdbBackend(Backend):
         try:
             self._db.close()
         except Exception as exc:
-            # RocksDB repeats earlier background errors here, which were already
-            # reported.
+            # RocksDB re-raises background errors here that we have already reported.
             if not self._poison:
-                raise storage_error("the close failed", exc) from exc
+                raise storage_error("failed to close the database", exc) from exc
 
     def after_fork_in_child(self) -> None:
         """Reject further use in a forked child (B-13)."""

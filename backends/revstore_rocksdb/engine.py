@@ -5,12 +5,12 @@
 - ``Snapshot.items`` and ``Snapshot.iter`` read the latest data instead of the snapshot;
   only ``Snapshot[key]`` reads the snapshot. An iterator is pinned when it is created,
   so a consistent scan needs an iterator created together with the snapshot.
-- ``items()`` ends at a damaged block as if there were no more data. Only ``RdictIter``
+- ``items()`` stops at a corrupt block as if there were no more data. Only ``RdictIter``
   has a ``status``, which must be checked at the end of every iteration.
 - ``ReadOptions`` does not keep its upper bound alive, and setting the lower bound sets
   the upper one, so we set no bounds and compare keys ourselves.
-- ``write`` holds the GIL, even during a stall or a sync; ``flush_wal`` does not.
-  Writes are therefore never synced or allowed to stall.
+- ``write`` holds the GIL, even during a stall or a sync; ``flush_wal`` does not. Writes
+  are therefore never synced or allowed to stall.
 - A range delete whose end is before its start corrupts the open database.
 - The database stays locked while one of its iterators or snapshots exists, and none of
   these objects can be destroyed in a forked child.
@@ -47,13 +47,13 @@ def open_database(directory: Path, options: RocksdbOptions) -> rocksdict.Rdict:
 
     Raises:
         LockedError: it is open elsewhere.
-        CorruptionError: RocksDB rejects its files.
+        CorruptionError: the database files are corrupt.
         StorageError: any other failure.
     """
     try:
         engine = _engine_options(options)
-        # Name the column family. Otherwise an existing database ignores these options:
-        # it uses those stored in it, and a cache of 8 MB.
+        # Name the column family explicitly. Otherwise an existing database ignores
+        # these options and uses its stored ones, with an 8 MB cache.
         return rocksdict.Rdict(str(directory), engine, column_families={FAMILY: engine})
     except Exception as exc:
         text = str(exc)

@@ -36,9 +36,9 @@ class RocksdbOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     block_cache_bytes: int = 64 * 1024 * 1024
     """Cache for blocks, indexes and filters."""
     compression: Literal["none", "lz4", "zstd"] = "lz4"
-    """Compression of all levels except for the last."""
+    """Compression for all but the last level."""
     compression_last: Literal["none", "lz4", "zstd"] = "zstd"
-    """Compression of the last level, which has most of the data."""
+    """Compression for the last level, which holds most of the data."""
     bloom_bits: int = 10
     """Bits per key in Bloom filters; 0 disables them."""
     background_jobs: int = 2
@@ -46,7 +46,7 @@ class RocksdbOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     open_files_max: int = 256
     """Maximum number of open files."""
     stall_seconds_max: int = 120
-    """Maximum time that a write waits for a stall to end."""
+    """How long a write may wait for a stall to clear."""
 
 
 def make_backend(directory: Path, keyspaces: Sequence[str], options: Any) -> Backend:
@@ -55,8 +55,8 @@ def make_backend(directory: Path, keyspaces: Sequence[str], options: Any) -> Bac
     Raises:
         PluginError: the driver is not installed.
         LockedError: the directory is open elsewhere.
-        FormatError: the data was written by a newer revstore.
-        CorruptionError: RocksDB rejects its files.
+        FormatError: the data was written by a newer version.
+        CorruptionError: the database files are corrupt.
         StorageError: any other failure.
     """
     try:
@@ -65,7 +65,7 @@ def make_backend(directory: Path, keyspaces: Sequence[str], options: Any) -> Bac
         if exc.name != "rocksdict":
             raise
         raise PluginError(
-            "the backend rocksdb needs rocksdict: pip install 'revstore[rocksdb]'"
+            "the rocksdb backend requires rocksdict: pip install 'revstore[rocksdb]'"
         ) from exc
     return RocksdbBackend(directory, keyspaces, options or RocksdbOptions())
 

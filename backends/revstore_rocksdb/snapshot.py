@@ -1,13 +1,13 @@
-"""A read view of the RocksDB backend: a RocksDB snapshot and a pinned iterator.
+"""RocksDB read views, each backed by a snapshot and a pinned iterator.
 
 Invariants:
 
-1. Point reads use the snapshot, scans use an iterator created at the same time. Both
+1. Point reads use the snapshot; scans use an iterator created at the same time. Both
    see the same sequence number (see ``engine`` for the reason).
-2. All scans of a read view share that iterator. A scan that was interrupted by another
-   one seeks first. Scans keep no reference to the iterator between two lists, so that
+2. All scans on a read view share that iterator. A scan that was interrupted by another
+   one seeks first. Scans keep no reference to the iterator between blocks, so that
    closing the read view always releases the database.
-3. Until the next write, a read view equals the latest data, so it can use multi-get,
+3. Until the next write, a read view matches the latest data, so it can use multi-get,
    which RocksDB's snapshots lack.
 4. An exhausted iterator's status is checked, because corruption also ends it. It must
    not be moved afterwards: RocksDB would crash.
@@ -30,13 +30,13 @@ if TYPE_CHECKING:
 MULTI_GET_KEYS_MIN = 4
 """Minimum number of keys for which multi-get is faster."""
 BLOCK_BYTES_MAX = 4 * 1024 * 1024
-"""Maximum bytes of values in one list of a scan."""
+"""Maximum total value size per scan block."""
 STRIDE = 16
-"""Number of values read before the next key is checked."""
+"""Number of values to read between key checks."""
 
 
 class _Scan:
-    """Position of a scan, to continue after another scan has used the iterator."""
+    """A scan's position, for resuming after another scan moves the iterator."""
 
     __slots__ = ("at", "left", "stop")
 
@@ -64,7 +64,7 @@ class RocksdbSnapshot(Snapshot):
         self._cursor = cursor
         self._prefixes = prefixes
         self._writes = writes
-        """Number of batches written before this point in time."""
+        """The backend's write count when this view was opened."""
         self._cursor_user: _Scan | None = None
         self.closed_reason = ""
 
@@ -129,7 +129,7 @@ class RocksdbSnapshot(Snapshot):
     def _scan_values(
         self, scan: _Scan, chunk: int
     ) -> Iterator[tuple[bytes, list[bytes]]]:
-        # Many ranges end within the first list, where strides would read too far.
+        # Many ranges end within the first block, where striding would overshoot.
         read = self._read_values
         while scan.left:
             if self.closed_reason:
@@ -279,7 +279,7 @@ class RocksdbSnapshot(Snapshot):
         prefix = self._prefixes.get(keyspace)
         if prefix is None:
             raise UsageError(
-                f"keyspace {keyspace!r} was not named when the backend was opened"
+                f"keyspace {keyspace!r} was not declared when the backend was opened"
             )
         return prefix
 
@@ -288,7 +288,7 @@ class RocksdbSnapshot(Snapshot):
             return StorageError(self.closed_reason)
         if isinstance(exc, KeyError) and exc.args == (keyspace,):
             return UsageError(
-                f"keyspace {keyspace!r} was not named when the backend was opened"
+                f"keyspace {keyspace!r} was not declared when the backend was opened"
             )
         if isinstance(exc, TypeError | KeyError):
             return exc

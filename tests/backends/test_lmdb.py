@@ -114,7 +114,7 @@ def test_lock_is_released_after_a_failed_open(tmp_path: Path) -> None:
     (tmp_path / "data.mdb").unlink()
     open_lmdb(tmp_path).close()
     (tmp_path / "format").unlink()
-    with pytest.raises(CorruptionError, match="no file 'format'"):
+    with pytest.raises(CorruptionError, match="no 'format' file"):
         open_lmdb(tmp_path)
 
 
@@ -129,7 +129,7 @@ def test_newer_layout_is_rejected(tmp_path: Path) -> None:
 def test_other_lmdb_version_is_rejected(tmp_path: Path) -> None:
     """LMDB 0.9 and 1.0 use different formats; the error names the option to fix."""
     open_lmdb(tmp_path, engine="1.0").close()
-    with pytest.raises(FormatError, match="option engine"):
+    with pytest.raises(FormatError, match="engine option"):
         open_lmdb(tmp_path, engine="0.9")
     open_lmdb(tmp_path, engine="1.0").close()
 

@@ -1,1 +1,1 @@
-"""The embedded store: a member that runs on a thread of this process."""
+"""The embedded store: an in-process member running on its own thread."""

@@ -1,8 +1,8 @@
-"""The asyncio API of the embedded store.
+"""The embedded store's asyncio API.
 
-It is the same member as in a server, with the same guarantees and the same data
-directory. It is not bound to an event loop: a cancelled call, or a loop that ends, does
-not affect it.
+It runs the same member as a server, with the same guarantees and data directory layout.
+The store is not tied to an event loop, so cancelling a call or closing a loop does not
+affect it.
 """
 
 from __future__ import annotations
@@ -38,15 +38,15 @@ from revstore.state.mvcc.query import RangeQuery
 T = TypeVar("T")
 
 DECODE_BATCH_ROWS = 128
-"""Rows decoded at a time; small, so that the first pair is returned early."""
+"""Kept small so that the first pair is available quickly."""
 
 
 class AsyncMember(AsyncConnection):
     """The connection to the thread that runs the member.
 
     That thread holds no reference to this object. When the program drops the store
-    without closing it, the store closes itself, and a ResourceWarning names the line
-    that opened it.
+    without closing it, the store closes itself, and a ResourceWarning points to the
+    line that opened it.
     """
 
     def __init__(self, shell: EmbeddedShell) -> None:
@@ -56,7 +56,7 @@ class AsyncMember(AsyncConnection):
         shell.set_owner(self)
 
     async def open(self) -> None:
-        """Start the member. Raises: as ``open_store``."""
+        """Start the member. Raises the same errors as ``open_store``."""
         try:
             promise = LoopPromise(self.shell)
             self.shell.open(promise)
@@ -136,8 +136,8 @@ class AsyncMember(AsyncConnection):
     async def close(self) -> None:
         """Close the store and unlock its directory, from any event loop or thread.
 
-        After an interrupted call, closing continues in the background; the next call
-        waits for it.
+        If the call is interrupted, the store keeps closing in the background, and the
+        next call waits for it to finish.
         """
         self.shell.close_soon()
         promise = LoopPromise(self.shell)
@@ -150,15 +150,14 @@ class AsyncMember(AsyncConnection):
         return f"{self.shell.directory} revision={self.head.revision}"
 
     def __del__(self) -> None:
-        # Only for the warning: the store also closes without it (see
-        # ``EmbeddedShell.set_owner``).
+        # This only emits the warning; ``EmbeddedShell.set_owner`` handles closing.
         shell: EmbeddedShell | None = self.__dict__.get("shell")
         if shell is not None and shell.is_unclosed:
             warn_unclosed(f"store {shell.directory}", shell.opened_at, self)
 
 
 class AsyncMemberFeed(AsyncFeed):
-    """The events of one watch, fetched from the store's thread."""
+    """A watch's events, fetched from the store's thread."""
 
     def __init__(
         self, shell: EmbeddedShell, request: rpc_pb2.WatchCreateRequest
@@ -167,7 +166,7 @@ class AsyncMemberFeed(AsyncFeed):
         self._from_now = not request.start_revision
         self._feed = WatchFeed(request)
         self._feed.owner = shell.when_dropped(self, self._feed.close)
-        # Jobs run in order: writes from now on are seen without waiting for this one.
+        # No need to wait: jobs run in order, so the watch sees all later writes.
         shell.post(self._feed.open, LoopPromise(shell))
 
     async def started(self) -> None:
@@ -217,7 +216,7 @@ class AsyncMemberRenewal(AsyncRenewal):
 
 
 class AsyncEmbeddedStore(AsyncStore):
-    """A store in this process, returned by ``open``."""
+    """An in-process store, as returned by ``open``."""
 
     _connection: AsyncMember
 
@@ -226,7 +225,7 @@ class AsyncEmbeddedStore(AsyncStore):
         self._shell, self._head = member.shell, member.head
 
     async def get(self, key: Key, *, revision: int = 0) -> KeyValue | None:
-        # The hottest path of the library, so calls are inlined here.
+        # This is the library's hottest path, so helper calls are inlined.
         if revision:
             return await super().get(key, revision=revision)
         raw = key if type(key) is bytes and key else to_key(key)
@@ -237,14 +236,14 @@ class AsyncEmbeddedStore(AsyncStore):
 
     @property
     def compact_revision(self) -> int:
-        """The newest compacted revision; -1 before the first compaction."""
+        """The latest compacted revision, or -1 before the first compaction."""
         self._shell.check_open()
         return self._head.compact_revision
 
     async def run(self, work: Callable[[Replica], T]) -> T:
-        """Run a function with the replica on the store's thread, for tools.
+        """Call ``work(replica)`` on the store's thread. Intended for tools.
 
-        Everything else waits meanwhile. The function must not call the store.
+        This blocks all other requests. ``work`` must not call back into the store.
         """
         return await self._connection.run_job(jobs.inline(work))
 
@@ -268,21 +267,21 @@ def open_store(
 def open_store(
     path: AnyPath, *, codec: Codec[Any] | None = None, **options: Any
 ) -> AsyncOpening[Any]:
-    """Open the store in a directory, or create it; ":memory:" uses no directory.
+    """Open or create a store in a directory. Pass ":memory:" for a temporary store.
 
-    ``codec``: values of a type of your own, see ``revstore.codecs``.
-    ``backend``: "lmdb", "rocksdb" or "memory"; default: that of the existing directory,
-    otherwise "lmdb".
-    ``timeout_s``: how long to wait while another process has the directory open.
-    ``backend_options``, ``wal_options``, ``consensus``, ``plugins``: for those parts.
+    ``codec`` converts values to and from your own type; see ``revstore.codecs``.
+    ``backend`` is "lmdb", "rocksdb" or "memory". It defaults to whatever the directory
+    already uses, or "lmdb" for a new one. ``timeout_s`` is how long to wait if another
+    process has the directory open. ``backend_options``, ``wal_options``, ``consensus``
+    and ``plugins`` configure the corresponding components.
 
-    Further arguments are fields of ``MemberSettings``, such as ``max_txn_ops``.
+    Any other arguments are ``MemberSettings`` fields, such as ``max_txn_ops``.
 
     Raises:
-        UsageError, ConfigError: an argument is invalid or does not fit the directory.
+        UsageError, ConfigError: an argument is invalid or conflicts with the directory.
         PluginError: a plugin or its driver is missing.
         LockedError: the directory is open elsewhere.
-        StorageError: the data is damaged or unreadable.
+        StorageError: the data is corrupt or unreadable.
     """
     return AsyncOpening(_open(path, codec, options))
 

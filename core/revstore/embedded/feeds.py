@@ -1,7 +1,7 @@
-"""Streaming results: events of a watch, rows of a range, renewals of a lease.
+"""Streaming operations: watches, range reads and lease renewals.
 
-The store's thread owns their state, and callers post their methods as jobs. A feed that
-is dropped is closed on that thread, so an interrupted caller leaks nothing.
+Feed state is owned by the store's thread; callers post feed methods as jobs. An
+abandoned feed is closed on that thread, so an interrupted caller leaks nothing.
 """
 
 from __future__ import annotations
@@ -29,20 +29,20 @@ if TYPE_CHECKING:
     from revstore.embedded.shell import EmbeddedShell
 
 QUEUE_MAX = 1_000
-"""Responses queued for a slow reader; later events are read from the history again."""
+"""Responses to buffer for a slow reader. Beyond this, it catches up from history."""
 QUEUE_BYTES_MAX = 4 << 20
-"""The same limit in bytes: one response from the history can be up to 1 MB."""
+"""The buffer's size limit, since a single catch-up response can be up to 1 MB."""
 
 ROWS_PER_CHUNK = 1_000
 
 Response = tuple[int, bytes]
-"""Header revision of a response, and its other fields, serialized."""
+"""A response's header revision and serialized body."""
 Rows = tuple[list[bytes], bool]
-"""Rows, and True if there may be more."""
+"""A chunk of rows, and whether more may follow."""
 
 
 class WatchFeed:
-    """The responses of one watch.
+    """Buffers the responses for one watch.
 
     Responses are kept until the caller requests later ones, so an interrupted caller
     gets them again.
@@ -60,16 +60,15 @@ class WatchFeed:
         """The watcher; the watch ends when it is garbage collected."""
 
     def open(self, replica: Replica, promise: Promise) -> None:
-        """Start the watch."""
         stream = replica.hub.open_stream(self)
         stream.create(self._request)
         self._stream = stream
         promise.resolve(None)
 
     def read(self, taken: int, wait: bool, _replica: Replica, promise: Promise) -> None:
-        """Answer with the responses after the first ``taken``; wait if there are none.
+        """Resolve ``promise`` with the responses after the first ``taken``.
 
-        Without ``wait``, the answer is None in that case.
+        If there are none, wait for one, or resolve with None if ``wait`` is False.
         """
         was_full = self.full
         while self._acknowledged < taken:
@@ -90,7 +89,7 @@ class WatchFeed:
 
     @property
     def full(self) -> bool:
-        """True if no more responses should be sent; further ones are still queued."""
+        """True if the sender should pause. Further responses are still accepted."""
         return len(self._responses) >= QUEUE_MAX or self._bytes >= QUEUE_BYTES_MAX
 
     def send(self, header_revision: int, body: bytes) -> None:
@@ -104,12 +103,11 @@ class WatchFeed:
         return not self.full
 
     def request_progress(self) -> None:
-        """Request a progress notification."""
         if self._stream is not None:
             self._stream.progress()
 
     def close(self) -> None:
-        """End the watch; a waiting caller gets no responses."""
+        """Close the watch; a waiting caller gets an empty result."""
         if self._stream is not None:
             self._stream.close()
         if self._reader is not None:
@@ -117,7 +115,7 @@ class WatchFeed:
 
 
 def decode_responses(responses: Sequence[Response], from_now: bool) -> list[WatchItem]:
-    """Convert responses of a watch to the items that a watcher returns."""
+    """Convert watch responses to the items that a watcher yields."""
     items: list[WatchItem] = []
     for revision, body in responses:
         response = rpc_pb2.WatchResponse.FromString(body)
@@ -159,7 +157,7 @@ class RenewalFeed:
         self.close()
 
     def wait(self, _replica: Replica, promise: Promise) -> None:
-        """Answer when the lease is lost or released."""
+        """Resolve ``promise`` when the lease is lost or released."""
         self._waiting.append(promise)
         if self._stopped:
             self.close()
@@ -172,7 +170,7 @@ class RenewalFeed:
 
 
 class RangeFeed:
-    """The rows of a range, in chunks that all have the same revision."""
+    """Reads a range in chunks, all at the same revision."""
 
     def __init__(self, shell: EmbeddedShell, query: RangeQuery) -> None:
         self._shell = shell
@@ -181,7 +179,7 @@ class RangeFeed:
         self._rows = 0
 
     def read(self, replica: Replica, promise: Promise) -> None:
-        """Answer with the next chunk."""
+        """Resolve ``promise`` with the next chunk."""
         if self._chunks is None:
             chunks = replica.store.range_chunks(
                 self._query, ROWS_PER_CHUNK, count=False
@@ -197,10 +195,10 @@ class RangeFeed:
 
 
 class _Chunks:
-    """A range that is partly read.
+    """A partially read range.
 
     The generator pins its revision until it is closed, which must happen on the store's
-    thread. So the callback for a dropped feed keeps a reference to it.
+    thread. The feed's cleanup callback therefore holds a reference to it.
     """
 
     def __init__(self, generator: Generator[RangeResult]) -> None:
@@ -208,6 +206,5 @@ class _Chunks:
         self.owner: ref[object] | None = None
 
     def close(self) -> None:
-        """Stop reading."""
         self.owner = None
         self.generator.close()

@@ -1,14 +1,14 @@
-"""Small reads at the current revision, on the caller's thread and without a lock.
+"""Lock-free small reads at the current revision, served on the caller's thread.
 
-The store's thread may change the data during a read. Reads are consistent nevertheless:
+The store's thread may modify the data during a read. Reads stay consistent because:
 
-1. Layers are read from the newest to the oldest, and a row is written to the layer
-   below before it leaves a layer. So a read cannot miss it.
+1. Layers are read from newest to oldest, and a row is written to the layer below before
+   it leaves the one above, so a read cannot miss it.
 2. While a transaction is being applied, only some of its rows are visible.
-   ``Replica.sequence`` is odd during that time; the read is then passed to the store's
-   thread.
-3. Each thread has its own read view. None is borrowed or returned, so an exception
-   during a read needs no clean-up.
+   ``Replica.apply_sequence`` is odd during that time, and the read falls back to the
+   store's thread.
+3. Each thread has its own read view. Views are not pooled, so an exception during a
+   read needs no cleanup.
 """
 
 from __future__ import annotations
@@ -25,38 +25,37 @@ from revstore.state.mvcc.layers import MISSING
 from revstore.state.mvcc.query import RangeQuery, bounds
 from revstore.state.mvcc.tables import CURRENT
 
-FALLBACK: bytes = bytes(bytearray(b"\x00ask\x00"))
+FALLBACK: bytes = bytes(bytearray(b"\x00fallback\x00"))
 """Sentinel, compared by identity: only the store's thread can serve this read."""
 
 SNAPSHOTS_MAX = 64
 """Maximum number of threads with a read view."""
 ROWS_MAX = 100
-"""Maximum number of rows of a range that is read on the caller's thread."""
+"""Largest range, in rows, to read on the caller's thread."""
 RECORDS_MAX = 200
-"""Maximum number of unflushed keys to compare with the bounds of such a range."""
+"""Maximum number of unflushed keys to check against such a range."""
 
 
 class HeadReader:
-    """Reads of one store."""
+    """Serves reads on the caller's thread where possible."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._layers = replica.store.layers
         self._views: dict[int, tuple[Snapshot, Snapshot]] = {}
-        """By thread: the store's read view at that time, and the thread's own."""
+        """Maps thread ID to (the store's read view, the thread's equivalent view)."""
 
     @property
     def revision(self) -> int:
-        """The current revision."""
         return self._replica.store.revision
 
     @property
     def compact_revision(self) -> int:
-        """The newest compacted revision; -1 if there is none."""
+        """The latest compacted revision, or -1 if there is none."""
         return self._replica.store.compact_revision
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the live row of a key, None if there is none, or ``FALLBACK``."""
+        """Return a key's live row, None if it does not exist, or ``FALLBACK``."""
         replica, layers = self._replica, self._layers
         sequence = replica.apply_sequence
         row = layers.active.records.get(key, MISSING)
@@ -111,13 +110,13 @@ class HeadReader:
         return rows if layers.snapshot is newest else None
 
     def fetch(self, key: bytes) -> Job[bytes | None]:
-        """Return a job that reads a key and renews the calling thread's read view."""
+        """Return a job that reads a key and refreshes this thread's read view."""
         return self.with_fresh_view(
             lambda replica, promise: promise.resolve(replica.store.get(key))
         )
 
     def with_fresh_view(self, read: JobFunction) -> Job[Any]:
-        """Return a job that runs a read and renews the calling thread's read view."""
+        """Return a job that runs ``read`` and refreshes this thread's read view."""
         thread = get_ident()
 
         def begin(replica: Replica, promise: Promise) -> None:
@@ -133,7 +132,7 @@ class HeadReader:
         return Job(begin, identity)
 
     def refresh(self) -> None:
-        """Release outdated read views, so that the backend can reuse their space."""
+        """Release stale read views so that the backend can reclaim their space."""
         newest = self._layers.snapshot
         for thread, views in list(self._views.items()):
             if views[0] is not newest:

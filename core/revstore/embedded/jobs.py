@@ -1,4 +1,4 @@
-"""Jobs for the store's thread, and the decoding of their results."""
+"""Jobs that run on the store's thread, and their result decoders."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from revstore.types import ApplyResult
 T = TypeVar("T")
 
 JobFunction = Callable[[Replica, Promise], None]
-"""The part of a job that runs on the store's thread; it replies at once or later."""
+"""Runs on the store's thread and resolves the promise, immediately or later."""
 
 
 class Job(msgspec.Struct, Generic[T], frozen=True):
@@ -43,12 +43,11 @@ class Job(msgspec.Struct, Generic[T], frozen=True):
 
 
 def identity(outcome: Any) -> Any:
-    """Return the outcome unchanged."""
     return outcome
 
 
 def inline(work: Callable[[Replica], T]) -> Job[T]:
-    """Make a job that reads a cheap property of the member."""
+    """Return a job that calls ``work`` directly on the store's thread."""
     return Job(lambda replica, promise: promise.resolve(work(replica)), identity)
 
 
@@ -57,7 +56,7 @@ WRITES = {
     methods.DELETE.path: Tag.DELETE_RANGE,
     methods.TXN.path: Tag.TXN,
 }
-"""Methods whose requests are proposed directly, without the parsing of a server."""
+"""Methods that are proposed directly, bypassing server-side parsing."""
 
 
 class JobFactory:
@@ -67,7 +66,7 @@ class JobFactory:
         self._handlers: dict[str, UnaryFunction] = {}
 
     def job(self, call: Call[T]) -> Job[T]:
-        """Return the job for a call of etcd's API."""
+        """Return the job for an etcd API call."""
         method, request, decode = call.method, call.request, call.decode
         payload = request.SerializeToString()
         if method is methods.PUT and not cast(rpc_pb2.PutRequest, request).prev_kv:
@@ -85,7 +84,7 @@ class JobFactory:
         return Job(begin, _revision)
 
     def _serve(self, method: Method[Any], payload: bytes) -> JobFunction:
-        """Serve the request as a server does."""
+        """Route the request through the regular server handler."""
 
         def begin(replica: Replica, promise: Promise) -> None:
             if not self._handlers:
@@ -102,7 +101,7 @@ class JobFactory:
         *,
         plain: bool = False,
     ) -> JobFunction:
-        """Propose the request directly; ``plain`` outcomes are an ``ApplyResult``."""
+        """Propose the request directly. If ``plain``, resolve with the raw result."""
 
         def begin(replica: Replica, promise: Promise) -> None:
             if replica.auth.enabled or not replica.has_space(PUT_COST + len(payload)):
@@ -125,7 +124,7 @@ class JobFactory:
 def _revision(outcome: ApplyResult | bytes) -> int:
     if isinstance(outcome, ApplyResult):
         return outcome.revision
-    # The header is the same field in every response.
+    # The header has the same field number in every response type.
     return int(rpc_pb2.PutResponse.FromString(outcome).header.revision)
 
 
@@ -142,7 +141,7 @@ def renew(lease_id: int) -> Job[int]:
 
 
 def backup(path: AnyPath) -> Job[int]:
-    """Save a backup, in steps on the thread that also flushes."""
+    """Save a backup incrementally on the flush thread."""
     target = absolute_path(path)
 
     def begin(replica: Replica, promise: Promise) -> None:
@@ -168,7 +167,7 @@ def backup(path: AnyPath) -> Job[int]:
 
 
 def sync() -> Job[None]:
-    """Flush the log to the backend."""
+    """Flush all applied entries to the backend."""
 
     def begin(replica: Replica, promise: Promise) -> None:
         replica.flusher.when_flushed(promise.resolve)

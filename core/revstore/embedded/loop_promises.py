@@ -1,4 +1,4 @@
-"""Job results for asyncio tasks."""
+"""Promises for asyncio tasks."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from revstore.embedded.promises import Producer, Promise
 
 
 class LoopPromise(Promise):
-    """An outcome that a task of the running event loop waits for."""
+    """A promise awaited by a task on the running event loop."""
 
     __slots__ = ("_future", "_loop")
 
@@ -25,7 +25,7 @@ class LoopPromise(Promise):
         return self.value()
 
     async def wait_done(self, timeout_s: float | None) -> bool:
-        """Wait at most ``timeout_s``; afterwards use ``value``, not ``wait``."""
+        """Return False on timeout. On success, call ``value`` rather than ``wait``."""
         try:
             async with asyncio.timeout(timeout_s):
                 await self._future
@@ -38,7 +38,7 @@ class LoopPromise(Promise):
 
     @classmethod
     def notify_all(cls, promises: Sequence[Promise]) -> None:
-        """See ``Promise``; one call into each loop wakes all of its tasks."""
+        """Wake all the tasks with a single call per event loop."""
         by_loop: dict[asyncio.AbstractEventLoop, list[LoopPromise]] = {}
         for promise in promises:
             assert isinstance(promise, LoopPromise)
@@ -56,7 +56,7 @@ def _wake(loop: asyncio.AbstractEventLoop, promises: Sequence[LoopPromise]) -> N
     try:
         loop.call_soon_threadsafe(_resume, loop, promises)
     except RuntimeError:
-        pass  # The loop is closed: no task waits any more.
+        pass  # The loop is closed, so nothing is waiting.
 
 
 def _resume(loop: asyncio.AbstractEventLoop, promises: Sequence[LoopPromise]) -> None:

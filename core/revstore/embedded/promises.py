@@ -1,9 +1,9 @@
-"""Job results, passed from the store's thread to a caller.
+"""Promises carry job results from the store's thread to a caller.
 
 Invariants:
 
-1. The store's thread calls ``resolve`` and ``notify``; the caller only waits. An
-   exception in the caller, at any point, only means that it does not take the result.
+1. The store's thread calls ``resolve`` and ``notify``; the caller only waits. If the
+   caller is interrupted at any point, the result is simply never collected.
 2. An outcome is a value, or an exception to raise in the caller.
 """
 
@@ -17,25 +17,24 @@ from typing import Any, Protocol
 from revstore.errors import ApiError
 
 PENDING: Any = object()
-"""Placeholder until there is an outcome."""
 
 LIVENESS_CHECK_S = 1.0
-"""Interval at which a waiting caller checks that the store's thread is alive."""
+"""How often a waiting caller checks that the store's thread is still alive."""
 
 
 class Producer(Protocol):
-    """The store's thread, as seen by an answer."""
+    """The part of the shell that a promise depends on."""
 
     ready: list[Promise]
-    """Answers that have an outcome but were not delivered yet."""
+    """Resolved promises whose callers have not been notified yet."""
 
     def check_running(self) -> None:
-        """Raises: RevstoreError: the thread has ended, so no outcome will come."""
+        """Raise RevstoreError if the store's thread has exited."""
         ...
 
 
 class Promise(ABC):
-    """The outcome of one job."""
+    """The eventual outcome of a job."""
 
     __slots__ = ("outcome", "producer")
 
@@ -50,12 +49,12 @@ class Promise(ABC):
             self.producer.ready.append(self)
 
     def finish(self, outcome: Any) -> None:
-        """Set the outcome and deliver it, after the store's thread has ended."""
+        """Resolve and notify in one call, for use after the store's thread exits."""
         self.outcome = outcome
         self.notify()
 
     def value(self) -> Any:
-        """Return the outcome's value. Raises: the exception, if the outcome is one."""
+        """Return the outcome, or raise it if it is an exception."""
         outcome = self.outcome
         if isinstance(outcome, BaseException):
             # ApiErrors are shared constants, so raise a copy.
@@ -68,13 +67,13 @@ class Promise(ABC):
 
     @classmethod
     def notify_all(cls, promises: Sequence[Promise]) -> None:
-        """Call ``notify`` for several answers of this class."""
+        """Call ``notify`` on a batch of promises of this class."""
         for promise in promises:
             promise.notify()
 
 
 class ThreadPromise(Promise):
-    """An outcome that a thread waits for."""
+    """A promise that a thread blocks on."""
 
     __slots__ = ("_done",)
 
@@ -92,7 +91,7 @@ class ThreadPromise(Promise):
         return self.value()
 
     def wait_done(self, timeout_s: float | None) -> bool:
-        """Wait at most ``timeout_s``; afterwards use ``value``, not ``wait``."""
+        """Return False on timeout. On success, call ``value`` rather than ``wait``."""
         if timeout_s is not None:
             return self._done.acquire(True, timeout_s)
         while not self._done.acquire(True, LIVENESS_CHECK_S):

@@ -1,4 +1,4 @@
-"""Decoding of stored rows, which are serialized key-value pairs."""
+"""Decodes stored rows, which are serialized key-value pairs."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ _parse = kv_pb2.KeyValue.FromString
 
 
 def decode_pair(key: bytes, row: bytes) -> KeyValue:
-    """Decode the stored row of a key.
+    """Decode a key's stored row.
 
-    ``make_pair`` is slower, and this runs for every read.
+    This runs on every read, so it avoids the slower ``make_pair``.
     """
     pair = _parse(row)
     return KeyValue(
@@ -27,8 +27,8 @@ def decode_pair(key: bytes, row: bytes) -> KeyValue:
 
 
 def decode_pairs(rows: Sequence[bytes]) -> list[KeyValue]:
-    """Decode stored rows; faster than ``decode_pair`` for each."""
-    # Parsing into one message saves allocating an arena for each row.
+    """Decode stored rows; faster than calling ``decode_pair`` on each."""
+    # Reusing one message avoids allocating an arena per row.
     pair = kv_pb2.KeyValue()
     return [
         KeyValue(

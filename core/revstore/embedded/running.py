@@ -1,10 +1,10 @@
-"""The stores that are open in this process.
+"""Registry of the stores open in this process.
 
 Invariants:
 
 1. Only a store's own thread adds and removes it; other threads read.
-2. A store may close in the background. Opening the same directory and exiting the
-   process wait for it.
+2. A store may close in the background. Both reopening its directory and process exit
+   wait for that to finish.
 """
 
 from __future__ import annotations
@@ -23,15 +23,15 @@ if TYPE_CHECKING:
 LOG = logs.get(__name__)
 
 EXIT_WAIT_S = 10.0
-"""Maximum time that the process waits for stores at exit."""
+"""How long to wait for stores to close at exit."""
 
 
 stores: dict[EmbeddedShell, None] = {}
-"""In the order in which they were opened."""
+"""Open stores, oldest first."""
 
 
 def wait_until_released(new_store: EmbeddedShell) -> None:
-    """Wait while another store of this process closes the same directory."""
+    """Wait for any other store in this process that is closing the same directory."""
     older = _find(new_store)
     if older is not None and not older.will_close:
         # The old store may have been dropped as part of a reference cycle.
@@ -42,7 +42,7 @@ def wait_until_released(new_store: EmbeddedShell) -> None:
 
 
 def add_open_location(error: LockedError, new_store: EmbeddedShell) -> LockedError:
-    """Add the line of this process that has the directory open to the error."""
+    """If this process holds the lock, add where it was opened to the error."""
     older = _find(new_store)
     if older is None:
         return error
@@ -50,18 +50,18 @@ def add_open_location(error: LockedError, new_store: EmbeddedShell) -> LockedErr
 
 
 def close_all() -> None:
-    """Close the stores that the program left open, at exit."""
+    """Close any stores that are still open at exit."""
     unclosed = list(stores)
     for store in unclosed:
         store.close_soon()
     deadline = time.monotonic() + EXIT_WAIT_S
     for store in unclosed:
         if not _wait(store, deadline):
-            LOG.warn("the process exits with an open store", path=store.directory)
+            LOG.warn("exiting with a store still open", path=store.directory)
 
 
 def _find(new_store: EmbeddedShell) -> EmbeddedShell | None:
-    """Return an older store of the same directory."""
+    """Return an older store that uses the same directory, if any."""
     for store in list(stores):
         if store is new_store:
             break

@@ -1,6 +1,6 @@
-"""etcd's services of the embedded member, called on the store's thread.
+"""The etcd services for an embedded member, called on the store's thread.
 
-They are the functions that a server uses, so results are the same.
+A server uses the same handlers, so the results are identical.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ ROOT = {CERTIFICATE_NAME: "root"}
 
 
 class LocalCall(Call):
-    """A call of this process; the response is delivered to the waiting caller."""
+    """An in-process call whose response resolves a promise."""
 
     __slots__ = ("_promise",)
 
@@ -43,7 +43,7 @@ class LocalCall(Call):
 
 
 def unary_handlers(replica: Replica) -> Mapping[str, UnaryFunction]:
-    """Return the functions of the unary methods by path."""
+    """Return the unary method handlers, keyed by path."""
     services = (kv, lease, maintenance)
     methods = [method for service in services for method in service.methods(replica)]
     return {method.path: method.unary for method in methods if method.unary is not None}

@@ -1,4 +1,4 @@
-"""Converts the arguments of ``open`` to the settings of a member."""
+"""Converts ``open`` arguments to member settings."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from revstore.replica.startup.datadir import manifest_backend
 
 DEFAULT_BACKEND = "lmdb"
 MEMORY = ":memory:"
-"""Path of a store that is deleted when it is closed. Its log still needs files."""
+"""Special path for a store that is deleted on close. Its WAL still uses files."""
 ENDPOINT = re.compile(r"://|^[^/]+:\d+$")
 NOT_DURABLE: Mapping[str, Any] = {"unsafe_no_fsync": True, "segment_bytes": 1 << 20}
 WAL_OPTIONS: Mapping[str, Any] = {"segment_bytes": 8 << 20}
@@ -41,12 +41,12 @@ def make_shell(
     timeout_s: float | None = 0.0,
     **options: Any,
 ) -> EmbeddedShell:
-    """Make the shell without starting it; the arguments are those of ``open``."""
+    """Create the shell without starting it. Accepts the same arguments as ``open``."""
     deadline = deadline_after(timeout_s)
     if isinstance(path, str) and ENDPOINT.search(path):
         raise UsageError(
-            f"{path!r} is the address of a server: use revstore.connect or "
-            "revstore.aio.connect; a directory of this name is './' and the name"
+            f"{path!r} looks like a server address: use revstore.connect or "
+            "revstore.aio.connect, or prefix it with './' if it is a directory"
         )
     temporary = path == MEMORY
     if temporary:
@@ -69,22 +69,22 @@ def make_settings(
     consensus: str = "solo",
     **settings: Any,
 ) -> MemberSettings:
-    """Make the settings; ``backend`` defaults to that of the existing directory.
+    """Build the settings; ``backend`` defaults to the one the directory uses.
 
     Raises:
         UsageError: a setting is unknown, or its value is invalid.
-        FormatError: the directory was written by a newer revstore.
+        FormatError: the directory was written by a newer version.
     """
     if "read_only" in settings:
         raise UsageError(
-            "a directory is open in one process at a time, also for reading; share it "
+            "only one process at a time can open a directory, even read-only; share it "
             "with 'revstore serve' and revstore.connect, or read a restored backup"
         )
     unknown = settings.keys() - TUNABLE.keys()
     if unknown:
         raise UsageError(
             f"unknown setting {', '.join(sorted(unknown))}; "
-            f"known ones: {', '.join(sorted(TUNABLE))}"
+            f"valid settings: {', '.join(sorted(TUNABLE))}"
         )
     if settings.get("wal_dir") is not None:
         settings["wal_dir"] = absolute_path(settings["wal_dir"])
@@ -92,7 +92,7 @@ def make_settings(
         try:
             msgspec.convert(value, TUNABLE[setting])
         except msgspec.ValidationError as exc:
-            raise UsageError(f"{setting}={value!r} cannot be used: {exc}") from None
+            raise UsageError(f"{setting}={value!r} is invalid: {exc}") from None
     directory = absolute_path(path)
     name = backend or manifest_backend(directory) or DEFAULT_BACKEND
     return MemberSettings(
@@ -100,7 +100,7 @@ def make_settings(
         backend=PluginChoice(name, dict(backend_options or {})),
         wal=PluginChoice("segment", {**WAL_OPTIONS, **(wal_options or {})}),
         consensus=PluginChoice(consensus),
-        # Calls run as the user "root", see ``services``.
+        # Calls run as "root"; see ``services``.
         certificate_users=True,
         **{"quota_bytes": 0, **settings},
     )

@@ -1,17 +1,18 @@
 """The embedded shell: drives a member on a dedicated thread.
 
-A program can be interrupted anywhere: by Ctrl-C, by ``sys.exit`` in a signal handler,
-by a recursion or memory limit. So the program's threads own none of the store's state.
+An application can be interrupted anywhere: by Ctrl-C, by ``sys.exit`` in a signal
+handler, or by hitting a recursion or memory limit. Application threads therefore own
+none of the store's state.
 
 Invariants:
 
 1. Only the store's thread opens, drives and closes the member. Python runs no signal
    handlers on that thread.
-2. A caller puts a job into a queue and waits for the result. Putting is a single call
-   into C, which signal handlers and destructors can make safely, even during another
-   one.
+2. A caller enqueues a job and waits for the result. Enqueuing is a single reentrant C
+   call, so it is safe in signal handlers and destructors.
 3. The store's thread never waits for a lock that a caller can hold.
-4. However the thread ends, every job gets a result and the data directory is unlocked.
+4. No matter how the thread exits, every job gets a result and the data directory is
+   unlocked.
 """
 
 from __future__ import annotations
@@ -57,9 +58,9 @@ LOG = logs.get(__name__)
 T = TypeVar("T")
 
 LOCK_POLL_S = 0.05
-"""Interval for retrying a directory that another process has locked."""
+"""How often to retry when another process has the directory locked."""
 JOBS_PER_ITERATION = 1_000
-"""Jobs processed before the replica is pumped."""
+"""Maximum number of jobs to run before pumping the replica."""
 
 
 class MonotonicClock:
@@ -82,29 +83,27 @@ class EmbeddedShell:
         self.settings = settings
         self.directory = os.path.realpath(settings.data_dir)
         self.opened_at = opened_at
-        """``file:line`` of the program that opened the store."""
+        """The ``file:line`` at which the application opened the store."""
         self.ready: list[Promise] = []
-        """Answers that have a result but were not delivered to their callers yet."""
+        """Resolved promises whose callers have not been notified yet."""
         self._close_called = False
         self.closing = False
-        """True after the program has closed the store."""
+        """True once the store has been asked to close."""
         self.temporary = False
         """True if the directory is deleted when the store is closed."""
         self.make_error: Callable[[], BaseException] | None = None
-        """Makes the error for new jobs; None while jobs are accepted."""
+        """Creates the error that new jobs are rejected with, or None while open."""
         self._lock_deadline = lock_deadline
-        """When to give up a directory that another process has locked; None: never."""
+        """When to stop waiting for the directory lock; None waits forever."""
         self._plugins = plugins
         self._jobs: SimpleQueue[tuple[Any, Promise | None]] = SimpleQueue()
-        """Jobs with their answers. Without an answer, the job is a plain function call.
-        Without a job, the answer is delivered when the store has closed.
-        """
+        """(job, promise) pairs. A job without a promise is a plain function call. A
+        promise without a job is resolved once the store has closed."""
         self._worker_queue: SimpleQueue[Any] = SimpleQueue()
-        """Functions for ``run_in_thread``; None ends that thread."""
+        """Tasks from ``run_in_thread``; None stops the worker."""
         self._worker_tasks = 0
         self._pending: set[Promise] = set()
         self._close_waiters: list[Promise] = []
-        """Answers to deliver when the store has closed."""
         self._timers: list[tuple[float, int, Callable[[], None]]] = []
         self._timer_sequence = 0
         self._next_tick = self._wait_s = 0.0
@@ -116,15 +115,15 @@ class EmbeddedShell:
         self._head: HeadReader
         self._member: Member | None = None
 
-    # ----- called by the program's threads
+    # ----- called by application threads
 
     def open(self, promise: Promise) -> None:
-        """Start the threads; the answer is a ``HeadReader`` when the store is open."""
+        """Start the threads; ``promise`` resolves to a ``HeadReader`` once open."""
         self._opening = promise
         try:
             start_new_thread(self._start, ())
         except RuntimeError as exc:
-            raise Unavailable(f"the store needs a thread: {exc}") from exc
+            raise Unavailable(f"cannot start the store's thread: {exc}") from exc
 
     def post(self, begin: JobFunction, promise: Promise) -> None:
         """Queue a job for the store's thread.
@@ -137,34 +136,34 @@ class EmbeddedShell:
         self.check_open()
         if get_ident() == self._ident:
             raise UsageError(
-                "the store was called on its own thread, which cannot wait for itself: "
-                "by a function given to run(), or by a destructor that the garbage "
-                "collector ran there; let another thread make the call"
+                "calling the store from its own thread would deadlock; this happens "
+                "in a function passed to run(), or in a destructor invoked by the "
+                "garbage collector; make the call from another thread"
             )
         self._jobs.put((begin, promise))
         if self._exited:
             self._reject_jobs()
 
     def post_call(self, call: Callable[[], None]) -> None:
-        """Call a function on the store's thread, if that is still running."""
+        """Call a function on the store's thread, unless the thread has exited."""
         if not self._exited:
             self._jobs.put((call, None))
 
     def when_dropped(self, target: object, call: Callable[[], None]) -> ref[object]:
-        """Call a function on the store's thread when ``target`` is garbage collected.
+        """Run ``call`` on the store's thread when ``target`` is garbage collected.
 
-        Valid as long as the result is referenced. Unlike a destructor this runs
-        entirely in C, so no exception can prevent it.
+        The caller must keep the returned reference alive. Unlike a destructor, the
+        callback runs entirely in C, so an exception cannot interrupt it.
         """
         return ref(target, partial(self._jobs.put, (call, None)))
 
     def set_owner(self, handle: object) -> None:
-        """Close the store when the program drops ``handle``."""
+        """Close the store when ``handle`` is garbage collected."""
         self._handle = self.when_dropped(handle, self._begin_closing)
 
     @property
     def is_unclosed(self) -> bool:
-        """True if the program could have closed the store and has not.
+        """True if the application should have called ``close`` but has not.
 
         ``closing`` is not enough: it is also set when the handle is dropped.
         """
@@ -172,7 +171,7 @@ class EmbeddedShell:
 
     @property
     def will_close(self) -> bool:
-        """True if the store is closing, or will close without a further call."""
+        """True if the store is closing, or is about to because its owner is gone."""
         return self.closing or (self._handle is not None and self._handle() is None)
 
     def close_soon(self) -> None:
@@ -182,7 +181,7 @@ class EmbeddedShell:
         self.closing = self._close_called = True
 
     def when_closed(self, promise: Promise) -> None:
-        """Deliver an answer when the store has closed.
+        """Resolve ``promise`` once the store has closed.
 
         Raises:
             Unavailable: the store was opened before a fork.
@@ -194,7 +193,7 @@ class EmbeddedShell:
             self._reject_jobs()
 
     def check_open(self) -> None:
-        """Raises: Unavailable, PoisonedError: no jobs are accepted any more."""
+        """Raise Unavailable or PoisonedError if the store no longer accepts jobs."""
         if self.make_error is not None:
             raise self.make_error()
 
@@ -240,7 +239,7 @@ class EmbeddedShell:
         self._worker_queue.put((work, done))
 
     def _run_worker(self) -> None:
-        """Run the thread for flushes."""
+        """Main loop of the flush thread."""
         while (task := self._worker_queue.get()) is not None:
             work, done = task
             try:
@@ -256,7 +255,7 @@ class EmbeddedShell:
     # ----- the store's thread
 
     def _start(self) -> None:
-        """Start the store's thread from another new thread.
+        """Start the store's thread from a short-lived helper thread.
 
         ``Thread.start`` is written in Python: an exception in the caller's thread could
         leave it half done.
@@ -264,7 +263,7 @@ class EmbeddedShell:
         try:
             Thread(target=self._run, name="revstore", daemon=True).start()
         except RuntimeError as exc:
-            self._fail(Unavailable(f"the store needs a thread: {exc}"))
+            self._fail(Unavailable(f"cannot start the store's thread: {exc}"))
             self._shut_down()
 
     def _run(self) -> None:
@@ -311,13 +310,13 @@ class EmbeddedShell:
         self._head = HeadReader(member.replica)
         log_appender = member.replica.log_appender
         log_appender.wakes_shell = log_appender.may_sync_on_loop = True
-        # Reads do not need this thread, and other writes wait for the disk anyway. So
-        # sync on this thread, however slow the disk is.
+        # Reads do not need this thread, and other writes wait for the disk anyway, so
+        # sync on this thread no matter how slow the disk is.
         log_appender.loop_sync_max_s = inf
         return member.replica
 
     def _on_first_read(self, error: ApiError | None) -> None:
-        """Handle the result of the first read, which may have to be retried."""
+        """Finish opening if the first read succeeded; otherwise retry it."""
         assert self._member is not None
         replica = self._member.replica
         if error is None:
@@ -386,11 +385,10 @@ class EmbeddedShell:
                 promise.resolve(exc)
 
     def _notify_callers(self) -> None:
-        """Deliver results to the callers that wait for them."""
         member = self._member
         if member is not None and member.replica.stopped:
-            # The replica has failed: ``_close_member`` replaces the error meant for
-            # remote clients by the one for callers.
+            # The replica has failed. ``_close_member`` will replace the error meant for
+            # remote clients with one that suits local callers.
             return
         ready, self.ready = self.ready, []
         self._pending.difference_update(ready)
@@ -409,7 +407,7 @@ class EmbeddedShell:
             self.make_error = _closed_error
 
     def _fail(self, error: BaseException) -> None:
-        """Stop after a failure that no caller has caused."""
+        """Stop after an internal failure."""
         if self._member is None:
             self.make_error = lambda: error
             return
@@ -440,7 +438,7 @@ class EmbeddedShell:
         try:
             close_member(member)
         except Exception as exc:
-            LOG.error("the last write to the backend failed", error=f"{exc}")
+            LOG.error("the final write to the backend failed", error=f"{exc}")
             for waiter in self._close_waiters:
                 waiter.resolve(exc)
 
@@ -449,13 +447,13 @@ class EmbeddedShell:
         for promise in self._pending:
             promise.resolve(make_error())
         for promise in self.ready:
-            # The error that a stopped replica returns to remote clients.
+            # Replace the error that a stopped replica returns to remote clients.
             if getattr(promise.outcome, "code", None) == Code.UNAVAILABLE:
                 promise.outcome = make_error()
         self._notify_callers()
 
     def _shut_down(self) -> None:
-        """Answer the callers of ``close`` and reject later jobs."""
+        """Wake everyone waiting in ``close`` and reject any further jobs."""
         self._worker_queue.put(None)
         if self.temporary:
             shutil.rmtree(self.directory, ignore_errors=True)
@@ -489,14 +487,14 @@ def _closed_error() -> RevstoreError:
 
 def _forked_error() -> RevstoreError:
     return Unavailable(
-        "this process inherited the store by a fork and cannot use it; open a store "
-        "after the fork, and one at a time for each directory"
+        "a store cannot be used across a fork; open it after the fork, in only one "
+        "process per directory"
     )
 
 
 def _failure_error(failure: Exception) -> RevstoreError:
     return _poisoned_error(
-        f"the store has failed; close it and open it again: {failure}", failure
+        f"the store has failed; close and reopen it: {failure}", failure
     )
 
 

@@ -2,9 +2,9 @@
 
 Invariants:
 
-1. The result of an entry is returned after the whole entry is in the store.
+1. An entry's result is returned only after the whole entry is in the store.
 2. After ``use_steps``, a long request is applied in steps. Meanwhile, later entries
-   wait, reads return the previous revision, and messages between members are processed.
+   wait, reads return the previous revision, and peer messages are still processed.
 3. Later entries do not wait for deferred results or for range tombstones, within the
    limits of ``_must_wait``.
 4. After an internal error, no more entries are applied.
@@ -33,9 +33,9 @@ from revstore.types import ApplyResult, Entry, EntryType
 LOG = logs.get(__name__)
 
 BATCH_MAX = 2_000
-"""Maximum number of entries applied in one iteration of the loop."""
+"""Maximum number of entries to apply per loop iteration."""
 GROUP_MAX = 64
-"""Maximum number of puts that are applied together."""
+"""Maximum number of puts to apply as a group."""
 GROUP_BYTES_MAX = 1 << 20
 STEPS_PER_ITERATION = 4
 DEFERRED_MAX = 64
@@ -60,7 +60,7 @@ class _PartialEntry:
 
 
 class Applier:
-    """The queue of committed entries that are not applied yet."""
+    """Queues committed entries and applies them."""
 
     def __init__(
         self,
@@ -80,7 +80,7 @@ class Applier:
         """Applied proposals whose result is still being read."""
         self._in_steps = False
         self._expansion_overdue = False
-        """True if a long entry has kept the range tombstones from being expanded."""
+        """True if a slow entry has held up range tombstone expansion."""
         self._expansion_scheduled = False
         self._partial: _PartialEntry | None = None
         self.slow = 0
@@ -92,7 +92,7 @@ class Applier:
         return bool(self.entries) or self._partial is not None
 
     def use_steps(self) -> None:
-        """Split long requests; for shells that serve other requests on their loop."""
+        """Apply long requests incrementally, so that the loop stays responsive."""
         self._in_steps = self._replica.store.uses_range_tombstones = True
 
     def run(self) -> None:
@@ -124,7 +124,7 @@ class Applier:
             replica.shell.request_pump()
 
     def _must_wait(self, entry: Entry) -> bool:
-        """Return whether the postponed work of earlier entries has to go first."""
+        """Return whether deferred work from earlier entries must finish first."""
         expanding = self._replica.store.expanding
         self._expansion_overdue &= expanding
         if self._expansion_overdue or len(self.deferred) >= DEFERRED_MAX:
@@ -134,7 +134,7 @@ class Applier:
         return undelivered and entry.data.startswith(FIELD_TAGS[Tag.COMPACTION])
 
     def _apply_puts(self, started_at: float) -> int:
-        """Apply the puts at the head of the queue together; return their number.
+        """Apply the puts at the head of the queue as a group; return the count.
 
         This is twice as fast as applying them one by one.
         """
@@ -170,8 +170,8 @@ class Applier:
                     proposal.tag, proposal.request, proposal.info
                 )
             elif entry.data:
-                # Proposed by another member, before a restart, or forwarded by this
-                # member.
+                # The entry came from another member, predates a restart, or was
+                # forwarded by this member.
                 request_id, outcome = self._machine.begin_entry(entry.data)
                 proposal = self._pending.pop_forwarded(request_id)
             else:
@@ -189,7 +189,7 @@ class Applier:
         return True
 
     def _on_new_term(self, entry: Entry) -> None:
-        """Start to expire leases if this member is the leader of the new term."""
+        """Start expiring leases if this member leads the new term."""
         replica = self._replica
         if replica.is_leader and entry.term == replica.term:
             replica.lessor.promote(replica.settings.election_timeout_s)
@@ -217,7 +217,7 @@ class Applier:
         self._publish()
 
     def _publish(self) -> None:
-        """Notify the watchers, and continue the work that waited for a long request."""
+        """Notify watchers and resume any work that a long request held up."""
         replica = self._replica
         replica.has_background_work = True
         replica.hub.notify(replica.store.drain_events())
@@ -261,10 +261,10 @@ class Applier:
             self._replica.shell.schedule(self._expand)
 
     def _expand(self) -> None:
-        """Expand a part of a range tombstone."""
+        """Run one step of range tombstone expansion."""
         self._expansion_scheduled = False
         replica, store = self._replica, self._replica.store
-        # ``_finish`` continues after the partially applied entry.
+        # ``_finish`` reschedules us once the partial entry completes.
         if replica.stopped or self._partial is not None:
             self._expansion_overdue = True
             return
@@ -279,7 +279,7 @@ class Applier:
         self._schedule_expansion()
 
     def fail_deferred(self, error: ApiError) -> None:
-        """Stop reading deferred results; ``error`` must mean an unknown outcome."""
+        """Abandon deferred results; ``error`` must indicate an unknown outcome."""
         deferred, self.deferred = self.deferred, {}
         for proposal in deferred:
             _complete(proposal, error)
@@ -298,9 +298,9 @@ class Applier:
             _complete(proposal, self._replica.stop_error())
 
     def drop(self, error: ApiError) -> None:
-        """Drop the entries that are not applied yet.
+        """Drop all unapplied entries.
 
-        They are still in the log, or a snapshot replaces them.
+        They either remain in the log or are superseded by a snapshot.
 
         Raises: StorageError.
         """
@@ -313,7 +313,7 @@ class Applier:
 
 
 def _complete(proposal: Proposal, outcome: ApplyResult | ApiError) -> None:
-    """Return the result of a proposal; log exceptions of its callback."""
+    """Invoke the proposal's callback, logging any exception it raises."""
     try:
         proposal.done(outcome)
     except Exception:

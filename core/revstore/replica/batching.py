@@ -1,11 +1,11 @@
-"""Batching: decides when a loop pumps its replica, and how long proposals are delayed.
+"""Batching: decides when to pump the replica and how long to hold proposals.
 
-A sync of the log costs as much CPU time as a few requests, mostly for thread switches.
-So proposals share syncs:
+A WAL sync costs as much CPU time as several requests, mostly in context switches, so
+proposals share syncs:
 
-- While a batch is synced, ``Proposer`` queues the next one.
+- While a batch is being synced, ``Proposer`` queues the next one.
 - After that, ``BatchDelay`` delays the next batch while proposals keep arriving.
-- A single request is not delayed. ``LogAppender`` may sync it on the loop itself, and
+- A lone request is not delayed. ``LogAppender`` may sync it on the loop itself, and
   ``Pump`` keeps the loop awake for a client that sends its next request immediately.
 """
 
@@ -16,39 +16,39 @@ from revstore.replica.replica import Replica
 from revstore.replica.shell import Shell
 
 QUIET_ITERATIONS = 4
-"""Number of loop iterations without a new proposal after which the delay ends."""
+"""Stop waiting after this many loop iterations without a new proposal."""
 DELAY_MAX_S = 0.004
 
 SLEEP_S = 0.001
-"""Duration of a sleep, if calls reach the loop one by one (``calls_arrive_singly``)."""
+"""Sleep interval when calls arrive one at a time (``calls_arrive_singly``)."""
 SLEEP_TOTAL_MAX_S = 0.03
-"""Maximum total delay of a batch by sleeps."""
+"""Maximum total sleep time per batch."""
 SLEEP_PROPOSALS_MIN = 16
 """Minimum number of pending proposals for which sleeping pays off."""
 SMALL_BATCHES_MAX = 8
-"""Number of consecutive smaller batches after which sleeping is disabled."""
+"""Sleeping is disabled after this many consecutive batches below that minimum."""
 RETRY_BATCHES = 256
 """Number of batches for which sleeping stays disabled."""
 FULL_BATCH_WITH_PEERS = 256
-"""Number of queued proposals that end a sleep, if there are other members."""
+"""In a multi-member cluster, stop sleeping once this many proposals are queued."""
 
 BUSY_WAIT_S = 0.0002
-"""Time for which the loop busy-waits for the next request. Waking a sleeping CPU takes
-about 30 us, a tenth of a single write."""
+"""How long the loop busy-waits for the next request. Waking a sleeping CPU takes about
+30 us, a tenth of a write's latency."""
 
 
 class BatchDelay:
-    """Adaptive delay before a batch is proposed. Sans-I/O: time is an argument.
+    """Adaptive delay before proposing a batch. Sans-I/O: callers pass in the time.
 
-    A delay of 0 means one iteration of the loop; None means that the batch is ready.
+    A delay of 0 means one loop iteration; None means the batch is ready.
     """
 
     def __init__(self) -> None:
         self.calls_arrive_singly = False
-        """True if concurrent calls reach the loop one by one (see
-        ``TransportCapabilities.groups_calls``). Then each call needs another thread,
-        which a busy loop would slow down. So the loop sleeps if there are enough
-        clients."""
+        """True if concurrent calls reach the loop one at a time (see
+        ``TransportCapabilities.groups_calls``). Each call then passes through another
+        thread, which spinning would slow down, so with enough clients we sleep
+        instead."""
         self._last_batch = 0
         self._uses_sleep = False
         self._last_queued = self._quiet_iterations_left = 0
@@ -61,7 +61,7 @@ class BatchDelay:
         self._full_batch = FULL_BATCH
 
     def expects_more(self, pending: int) -> bool:
-        """Return whether more proposals will probably follow the first one."""
+        """Return whether more proposals are likely to follow the first."""
         if self.calls_arrive_singly and pending >= SLEEP_PROPOSALS_MIN:
             return True
         return self._last_batch > 1
@@ -69,7 +69,7 @@ class BatchDelay:
     def begin(
         self, now: float, queued: int, pending: int, *, is_only_member: bool
     ) -> float | None:
-        """Return the first delay of a batch."""
+        """Return the initial delay for a batch."""
         if not queued:
             return None
         self._last_queued, self._quiet_iterations_left = 0, QUIET_ITERATIONS
@@ -94,7 +94,7 @@ class BatchDelay:
         return True
 
     def next(self, now: float, queued: int) -> float | None:
-        """Return the next delay after the previous one has passed."""
+        """Return the next delay once the previous one has elapsed."""
         has_grown, self._last_queued = queued > self._last_queued, queued
         if self._uses_sleep:
             keep_waiting = (
@@ -133,15 +133,14 @@ class Pump:
         self._clock = shell.clock
         self._scheduled = False
         self._sleeping = False
-        """True while a sleep delays a batch. Everything else is still processed."""
+        """True while sleeping to fill a batch. All other work continues."""
         self._next_request_deadline = 0.0
-        """Time until which the next request of a single client is expected; 0 if there
-        is none."""
+        """When to stop expecting a lone client's next request, or 0."""
         self._client_is_fast = False
         self._busy_waiting = False
 
     def request(self) -> None:
-        """Pump in the next iteration of the loop; see ``Shell.request_pump``."""
+        """Pump on the next loop iteration; see ``Shell.request_pump``."""
         if self._scheduled:
             return
         self._scheduled = True

@@ -35,8 +35,7 @@ class Flusher:
         purgeable: Callable[[int], int],
         after_flush: Callable[[], None],
     ) -> None:
-        """``purgeable`` limits an index so that entries needed by other members are
-        kept. ``after_flush`` is called after each flush."""
+        """``purgeable`` caps a purge index to retain entries that peers still need."""
         self._replica = replica
         self._store = replica.store
         self._log_appender = log_appender
@@ -45,21 +44,20 @@ class Flusher:
         self._job: FlushJob | None = None
         self._waiting: list[OnFinished] = []
         self._covered = 0
-        """Number of ``_waiting`` callbacks that the running flush completes. The store
-        of a busy member is never without unflushed changes."""
+        """How many ``_waiting`` callbacks the current flush satisfies. They cannot wait
+        for a clean store, because a busy member always has unflushed changes."""
         self._purged_to = replica.wal.recovery().snapshot.index
         self._marker_bytes = 0
         """``LogAppender.bytes`` at the last snapshot marker."""
         self._job_bytes = 0
-        """``LogAppender.bytes`` at the start of the newest flush."""
+        """``LogAppender.bytes`` at the start of the latest flush."""
         self._sync_soon = False
         self.commits = Histogram(DISK_BOUNDS_S)
-        """Durations of the backend's commits."""
+        """Backend commit latency."""
         self._flushed_puts = self._counted_puts = 0
 
     @property
     def running(self) -> bool:
-        """True if a flush is running."""
         return self._job is not None
 
     def start_if_due(self) -> None:
@@ -73,7 +71,7 @@ class Flusher:
         if self._job is not None or replica.stopped or replica.installing:
             return
         if not self._store.can_flush:
-            return  # Wait until the entry is applied completely.
+            return  # Wait until the entry is fully applied.
         job = self._store.begin_flush(sync=self._sync_soon or self._is_marker_due())
         if job is None:
             self._complete_waiting()
@@ -121,18 +119,17 @@ class Flusher:
         self._start()
 
     def sync_soon(self) -> None:
-        """Request a flush with a sync that includes the entry being applied."""
+        """Request a synced flush that includes the entry being applied."""
         self._sync_soon = True
 
     def flush_at_close(self) -> None:
-        """Flush everything and purge the log, so that the next start replays few
-        entries.
+        """Flush everything and purge the log, to minimize replay at startup.
 
         Raises:
             StorageError: the disk failed.
         """
         if self._replica.installing:
-            return  # The next start repeats the installation.
+            return  # The install is redone at the next startup.
         self._store.flush(sync=True)
         if self._store.durable_index > self._purged_to:
             self._save_marker()
@@ -154,12 +151,12 @@ class Flusher:
             return
         wal.save_snapshot(SnapshotMeta(durable, term, conf))
         self._purged_to = durable
-        # Entries appended during the flush count for the next marker.
+        # Entries appended during the flush count toward the next marker.
         self._marker_bytes = self._job_bytes
         LOG.info("saved snapshot", index=durable)
         purge_index = durable
         if len(conf.voters + conf.learners) > 1:
-            # Keep some entries, so that slightly lagging members need no snapshot.
+            # Keep some entries so that slow followers can catch up without a snapshot.
             purge_index -= replica.settings.catchup_entries
         purge_index = self._purgeable(purge_index)
         if purge_index > 0:
@@ -186,7 +183,7 @@ class Flusher:
         self.when_flushed(on_flushed)
 
     def puts(self) -> int:
-        """Return the number of keys that were put since the member started."""
+        """Return the number of keys written since the member started."""
         layers = self._store.layers
         unflushed = sum(
             not event.deleted

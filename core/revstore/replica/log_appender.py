@@ -5,8 +5,8 @@ Invariants:
 1. Everything runs on the loop except the log's callback, which records a number and
    wakes the loop.
 2. A batch is synced on the loop itself only if it contains a single request, no other
-   request or member is waiting, and the last sync was fast. This saves two thread
-   switches, which cause most of the latency of a single put.
+   request or member is waiting, and the last sync was fast. This saves two context
+   switches, which dominate the latency of a lone put.
 """
 
 from __future__ import annotations
@@ -20,24 +20,23 @@ from revstore.replica.shell import Shell
 
 LOOP_SYNC_MAX_S = 0.002
 LOOP_SYNC_PAUSE = 20
-"""After a slow sync, the loop does not sync for this multiple of its duration."""
+"""After a slow sync, avoid syncing on the loop for this many times its duration."""
 
 
 class LogAppender:
-    """The batches of one replica in its write-ahead log."""
+    """Appends a replica's batches to its write-ahead log."""
 
     def __init__(self, wal: Wal, shell: Shell) -> None:
         self._wal = wal
         self._shell = shell
         self.bytes = 0
-        """Total data bytes of the entries appended since the log was opened."""
+        """Total payload bytes appended since the log was opened."""
         self.wakes_shell = False
         """True if the log wakes the shell after a sync; set by the shell."""
         self.may_sync_on_loop = False
-        """True if the loop may sync the log (invariant 2); set by the server or
-        shell."""
+        """True if the loop may sync (invariant 2); set by the server or shell."""
         self.loop_sync_max_s = LOOP_SYNC_MAX_S
-        """Maximum duration of a sync on the loop. A slower one pauses further syncs."""
+        """A sync slower than this temporarily disables syncing on the loop."""
         self.durable_changed = False
         """True if ``durable`` has changed since the last call."""
         self.synced_on_loop = False
@@ -47,7 +46,7 @@ class LogAppender:
         self._error: StorageError | None = None
         self._loop_sync_paused_until = 0.0
         self._syncing_on_loop = False
-        """True during a sync on the loop, which does not have to wake the shell."""
+        """True during a sync on the loop, when there is no need to wake the shell."""
 
     @property
     def idle(self) -> bool:
@@ -96,7 +95,7 @@ class LogAppender:
         self._syncing_on_loop = False
         duration_s = self._shell.clock.now() - now
         if duration_s > self.loop_sync_max_s:
-            # Each sync blocks the loop, and the disk is slow.
+            # The disk is slow, so stop blocking the loop on it for a while.
             self._loop_sync_paused_until = (
                 now + duration_s + LOOP_SYNC_PAUSE * duration_s
             )

@@ -8,7 +8,7 @@ Invariants:
 
 1. A proposal is identified by the index and term of its entry. If the entry at that
    index has a different term, the proposal was lost. A proposal that was forwarded to
-   the leader is identified by its request id.
+   the leader is identified by its request ID.
 2. Every proposal gets exactly one result or error.
 3. A proposal that never reached consensus fails with a retryable error.
 """
@@ -36,13 +36,12 @@ from revstore.state.auth.permissions import ROOT
 from revstore.types import Entry, EntryType
 
 FULL_BATCH = 64
-"""Number of queued proposals that form a batch without waiting for an in-progress
-sync."""
+"""Once this many proposals are queued, propose them even if a sync is in progress."""
 APPLY_LAG_MAX = 5_000
-"""Maximum number of committed, unapplied entries. Above it, requests are rejected."""
+"""Requests are rejected when more than this many committed entries are unapplied."""
 BACKLOG_BYTES_MAX = 256 << 20
-"""Maximum size of dropped proposals that are kept for a retry. The limit applies
-separately to this member's proposals and to those that other members forwarded."""
+"""Maximum total size of dropped proposals awaiting retry. Local and forwarded proposals
+are counted separately."""
 
 
 class Proposal(msgspec.Struct, eq=False):
@@ -52,17 +51,17 @@ class Proposal(msgspec.Struct, eq=False):
     data: bytes
     """The entry payload."""
     request: Any
-    """The parsed request. Without it, the entry would be parsed again to be applied."""
+    """The parsed request, kept to avoid parsing the entry again at apply time."""
     done: OnApplied
     info: AuthInfo | None
     term: int = 0
-    """Term of its entry; 0 if it was forwarded to the leader."""
+    """The entry's term, or 0 if the proposal was forwarded to the leader."""
     deadline: float = 0.0
-    """Time at which it times out; set when it is passed to consensus."""
+    """Set when the proposal is passed to consensus."""
 
 
 class Proposals:
-    """Proposals whose entries have not been applied yet, by index or request id."""
+    """Proposals whose entries have not been applied yet, by index or request ID."""
 
     def __init__(self) -> None:
         self._by_index: dict[int, Proposal] = {}
@@ -88,18 +87,17 @@ class Proposals:
                 overwritten.done(errors.LEADER_CHANGED)
 
     def add_forwarded(self, batch: list[Proposal], deadline: float) -> None:
-        """Add a batch that was forwarded to the leader, by request id."""
+        """Add a batch that was forwarded to the leader, by request ID."""
         for proposal in batch:
             proposal.deadline = deadline
             self._forwarded[entries.decode(proposal.data).request_id] = proposal
 
     def pop_forwarded(self, request_id: int) -> Proposal | None:
-        """Remove and return the forwarded proposal with this request id."""
+        """Remove and return the forwarded proposal with this request ID."""
         return self._forwarded.pop(request_id, None)
 
     def pop(self, index: int, term: int) -> Proposal | None:
-        """Remove and return the proposal for an entry; None if it was not proposed
-        here."""
+        """Remove and return an entry's proposal, or None if it is not ours."""
         proposal = self._by_index.pop(index, None)
         if proposal is not None and proposal.term != term:
             self.failed += 1
@@ -110,9 +108,9 @@ class Proposals:
     def plain_puts(
         self, entries: Iterable[Entry], bytes_max: int
     ) -> tuple[list[PlainPut], list[Proposal | None]]:
-        """Return the plain puts at the beginning of these entries.
+        """Return the leading run of plain puts in ``entries``.
 
-        The second list holds the proposal for each put; None if it was not proposed
+        The second list holds the proposal for each put, or None if it was not proposed
         here.
         """
         by_index = self._by_index
@@ -174,7 +172,7 @@ class Proposer:
     def __init__(
         self, replica: ReplicaView, log_appender: LogAppender, seed: int
     ) -> None:
-        """``seed`` makes request ids unique across members and restarts."""
+        """``seed`` makes request IDs unique across members and restarts."""
         self._replica = replica
         self._log_appender = log_appender
         self._encoder = entries.RequestEncoder(seed)
@@ -238,7 +236,7 @@ class Proposer:
     def propose_as_leader(
         self, tag: Tag, request: ProtoMessage, done: OnApplied
     ) -> None:
-        """Propose a request of this member; fail if another member is the leader.
+        """Propose an internal request, failing unless this member is the leader.
 
         The request skips the queue, because leadership may change while it waits there.
         """
@@ -320,7 +318,7 @@ class Backlog:
 
     def __init__(self) -> None:
         self.since: float | None = None
-        """Time of the first drop; None while consensus accepts proposals."""
+        """Time of the first drop, or None while consensus accepts proposals."""
         self._bytes = 0
         self._forwarded: deque[Message] = deque()
         self._forwarded_bytes = 0
@@ -328,7 +326,7 @@ class Backlog:
     def handle_dropped(
         self, batch: Iterable[Proposal], leader: int, now: float, timeout_s: float
     ) -> ApiError | None:
-        """Handle a dropped batch: return None to retry it later, or its error."""
+        """Return the error for a dropped batch, or None to retry it later."""
         if self.since is None:
             self.since = now
             self._bytes = sum([len(proposal.data) for proposal in batch])
@@ -338,12 +336,12 @@ class Backlog:
         return errors.TOO_MANY_REQUESTS if leader else errors.NO_LEADER
 
     def maybe_add(self, size: int) -> bool:
-        """Count another proposal; return False if it does not fit."""
+        """Account for another proposal; return False if the backlog is full."""
         self._bytes += size
         return self._bytes <= BACKLOG_BYTES_MAX
 
     def maybe_postpone(self, message: Message) -> bool:
-        """Keep a message with forwarded proposals; return False if it does not fit."""
+        """Buffer forwarded proposals; return False if the backlog is full."""
         size = _size(message)
         if self._forwarded_bytes + size > BACKLOG_BYTES_MAX:
             return False

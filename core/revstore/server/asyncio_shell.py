@@ -1,4 +1,4 @@
-"""The shell of a server: runs a replica on an asyncio event loop.
+"""The server shell: runs a replica on an asyncio event loop.
 
 It schedules the replica's callbacks, runs a worker thread for flushes, and calls
 ``tick``.
@@ -39,19 +39,17 @@ LOG = logs.get(__name__)
 T = TypeVar("T")
 
 DRAIN_TIMEOUTS = 1
-"""Number of election timeouts for which a stopping member waits for pending requests,
-if there are other members. Some requests never complete, for example if the leader was
-killed."""
+"""How many election timeouts a cluster member waits for pending requests at shutdown.
+Some requests never complete, for example if the leader was killed."""
 
 
 class LoopClock:
-    """Monotonic clock of the event loop."""
+    """The event loop's monotonic clock."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
 
     def now(self) -> float:
-        """Return the time in seconds."""
         return self._loop.time()
 
 
@@ -70,12 +68,12 @@ class AsyncNode:
         self._member: Member | None = None
         self._ticker: asyncio.TimerHandle | None = None
         self.loop_delays = Histogram(NETWORK_BOUNDS_S)
-        """Delays of heartbeats on the loop."""
+        """Event loop lag, sampled at each heartbeat."""
         self._closed = False
         self.replica: Replica
         """The member's replica; set by ``open``."""
         self.peering: Peering | None = None
-        """The links to other members; None without ``peers``."""
+        """The links to other members, or None without ``peers``."""
 
     @classmethod
     async def open(
@@ -85,15 +83,15 @@ class AsyncNode:
         random: Random | None = None,
         peers: PeerSettings | None = None,
     ) -> AsyncNode:
-        """Open a member and wait until it serves requests.
+        """Open a member and wait until it is ready to serve requests.
 
-        ``peers`` configures the links to other members; None for a single member.
+        ``peers`` configures the links to other members, or None for a single member.
 
         Raises:
             ConfigError, PluginError, StorageError: see ``open_member``.
             CorruptionError: the data differs from other members'
                 (``initial_corrupt_check``).
-            Unavailable: the member stopped during the start.
+            Unavailable: the member stopped during startup.
         """
         node = cls(asyncio.get_running_loop())
         random_source = random or SystemRandom()
@@ -142,8 +140,7 @@ class AsyncNode:
             await asyncio.sleep(self.replica.settings.heartbeat_s)
 
     async def _try_read(self) -> ApiError | None:
-        """Start a linearizable read; return None when it can be served, or its
-        error."""
+        """Attempt a linearizable read; return its error, or None on success."""
         done: asyncio.Future[ApiError | None] = self._loop.create_future()
 
         def on_read(error: ApiError | None) -> None:
@@ -185,8 +182,7 @@ class AsyncNode:
         self.pump.request()
 
     def wake(self) -> None:
-        """See ``Shell``. Repeated calls before the next iteration of the loop have no
-        effect."""
+        """See ``Shell``. Calls within one loop iteration are coalesced."""
         if not self._woken:
             self._woken = True
             try:
@@ -269,8 +265,7 @@ class AsyncNode:
             self._worker.shutdown()
 
     async def _wait_for_requests(self) -> None:
-        """Wait for pending requests. If there are other members, the time is
-        limited."""
+        """Wait for pending requests, with a timeout if there are other members."""
         replica = self.replica
         idle = asyncio.Event()
         replica.when_idle(idle.set)
@@ -283,8 +278,7 @@ class AsyncNode:
             LOG.warn("stopping with pending requests")
 
     async def _transfer_leadership(self) -> None:
-        """Transfer leadership. Otherwise, there is no leader until an election
-        timeout."""
+        """Hand off leadership, so the cluster need not wait for an election timeout."""
         replica = self.replica
         target = replica.membership.transfer_target()
         if replica.stopped or not replica.is_leader or not target:
@@ -299,10 +293,10 @@ class AsyncNode:
 
 
 def _without_gc(work: Callable[[], T]) -> T:
-    """Pause the garbage collector during a job of the worker thread.
+    """Run a worker task with the garbage collector paused.
 
-    The many short-lived tuples of a flush would start collections that find nothing,
-    and stop the loop for up to 30 ms each.
+    A flush allocates many short-lived tuples. They would trigger collections that free
+    nothing but stall the loop for up to 30 ms each.
     """
     if not gc.isenabled():
         return work()

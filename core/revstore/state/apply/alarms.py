@@ -1,7 +1,7 @@
-"""Alarms of members, and the requests that they reject.
+"""Member alarms and the requests they block.
 
-Rows of the keyspace "alarm": member id (8 bytes, big endian) and alarm type (4 bytes)
--> empty. Raising and clearing are idempotent (etcd API, Maintenance.Alarm).
+The "alarm" keyspace maps member ID (8 bytes, big-endian) and alarm type (4 bytes) to an
+empty value. Raising and clearing are idempotent (etcd API, Maintenance.Alarm).
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class Alarms:
         self.reload()
 
     def reload(self) -> None:
-        """Read the rows again, after the store was replaced."""
+        """Reload the alarms after the store's contents have been replaced."""
         self._active = {
             _ROW.unpack(key)
             for key, _ in self._store.system_scan(tables.ALARM, b"", _ROWS_END)
@@ -64,11 +64,11 @@ class Alarms:
 
     @property
     def any(self) -> bool:
-        """True if any alarm is raised."""
+        """True if any alarm is active."""
         return bool(self._active)
 
     def members(self, alarm: int = 0) -> list[rpc_pb2.AlarmMember]:
-        """Return the alarms of one type (0: all types), by member id."""
+        """Return the alarms of one type (0 for all), sorted by member ID."""
         return [
             rpc_pb2.AlarmMember(memberID=member, alarm=kind)  # type: ignore[arg-type] # open enum
             for member, kind in sorted(self._active)
@@ -76,7 +76,7 @@ class Alarms:
         ]
 
     def check_request(self, tag: int, request: object) -> ApiError | None:
-        """Return the error if a raised alarm forbids the request, else None."""
+        """Return an error if an active alarm blocks the request, else None."""
         kinds = {kind for _, kind in self._active}
         if rpc_pb2.CORRUPT in kinds and tag in REJECTED_IF_CORRUPT:
             return errors.CORRUPT

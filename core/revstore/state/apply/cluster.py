@@ -1,6 +1,6 @@
 """The replicated membership: current and removed members.
 
-Rows of the keyspace "cluster":
+Layout of the "cluster" keyspace:
 
     ``m`` + member id  membershippb.Member
     ``r`` + member id  empty; tombstone of a removed member
@@ -36,7 +36,7 @@ from revstore.types import ConfState, Entry, EntryType
 LOG = logs.get(__name__)
 
 NO_CHANGE = ConfChange((ConfChangeSingle(ConfChangeType.UPDATE_NODE, 0),))
-"""A change of member 0, which does not exist. Consensus applies it without effect."""
+"""A no-op for consensus: it updates member 0, which does not exist."""
 
 _REQUIRES_MEMBER = frozenset({ConfChangeType.REMOVE_NODE, ConfChangeType.UPDATE_NODE})
 MEMBER, REMOVED, CONF, VERSION = b"m", b"r", b"conf", b"version"
@@ -49,12 +49,12 @@ IS_PROMOTE = "isPromote"
 
 
 def promotion_context(member_id: int) -> bytes:
-    """Encode the context of a change that promotes a learner, as etcd does: JSON."""
+    """Encode the context for a learner promotion, in etcd's JSON format."""
     return json.dumps({"id": member_id, "peerURLs": None, IS_PROMOTE: True}).encode()
 
 
 def member_context(member: membership_pb2.Member) -> bytes:
-    """Encode a member as the context of a membership change, as etcd does: JSON."""
+    """Encode a member as a membership change context, in etcd's JSON format."""
     fields: dict[str, object] = {"id": member.ID}
     fields["peerURLs"] = list(member.raft_attributes.peer_urls)
     if member.raft_attributes.is_learner:
@@ -67,10 +67,10 @@ def member_context(member: membership_pb2.Member) -> bytes:
 
 
 def parse_member_context(context: bytes) -> membership_pb2.Member | None:
-    """Decode the member of a membership change; None if it has no context.
+    """Decode the member from a membership change context, or None if it is empty.
 
     Raises:
-        CorruptionError: the context is not one of ``member_context``.
+        CorruptionError: the context is malformed.
     """
     if not context:
         return None
@@ -87,7 +87,7 @@ def parse_member_context(context: bytes) -> membership_pb2.Member | None:
             ),
         )
     except (ValueError, KeyError, TypeError) as exc:
-        raise CorruptionError(f"membership change is damaged: {exc}") from exc
+        raise CorruptionError(f"membership change is corrupt: {exc}") from exc
 
 
 def encode_conf_change(change: ConfChange) -> tuple[EntryType, bytes]:
@@ -113,7 +113,7 @@ def encode_conf_change(change: ConfChange) -> tuple[EntryType, bytes]:
 
 
 def decode_conf_change(entry: Entry) -> ConfChange:
-    """Decode a membership change; an invalid one becomes an empty change."""
+    """Decode a membership change; an invalid one becomes a no-op."""
     try:
         change = _decode_conf_change(entry)
         parse_member_context(change.context)
@@ -142,7 +142,6 @@ def _decode_conf_change(entry: Entry) -> ConfChange:
 
 
 def decode_conf_state(row: bytes) -> ConfState:
-    """Decode the stored ConfState."""
     stored = raft_pb2.ConfState.FromString(row)
     return ConfState(
         tuple(stored.voters),
@@ -162,31 +161,31 @@ class Cluster:
         """The cluster version; empty until it is decided."""
         self.reload()
         self.max_learners: int | None = None
-        """Limit at which committed changes are rejected, as etcd's members do. All
-        members must have the same value; None in a cluster without etcd members."""
+        """Learner limit enforced at apply time, as etcd does. It must be the same on
+        all members, and is None unless the cluster has etcd members."""
 
     def reload(self) -> None:
-        """Read the cluster version again, after the store was replaced."""
+        """Reload the cluster version after the store's contents have been replaced."""
         row = self._store.system_get(tables.CLUSTER, VERSION)
         self.version = "" if row is None else row.decode()
 
     def members(self) -> list[membership_pb2.Member]:
-        """Return all members, by id."""
+        """Return all members, sorted by ID."""
         rows = self._store.system_scan(tables.CLUSTER, MEMBER, b"n")
         return [membership_pb2.Member.FromString(value) for _, value in rows]
 
     def leaving(self) -> list[membership_pb2.Member]:
-        """Return the removed voters that joint consensus still needs, by id."""
+        """Return the removed voters that joint consensus still needs, sorted by ID."""
         rows = self._store.system_scan(tables.CLUSTER, LEAVING, MEMBER)
         return [membership_pb2.Member.FromString(value) for _, value in rows]
 
     def member(self, member_id: int) -> membership_pb2.Member | None:
-        """Return a member; None if it is unknown or removed."""
+        """Return a member, or None if it is unknown or removed."""
         row = self._store.system_get(tables.CLUSTER, MEMBER + pack(">Q", member_id))
         return None if row is None else membership_pb2.Member.FromString(row)
 
     def removed(self) -> list[int]:
-        """Return the ids of removed members, ascending."""
+        """Return the IDs of removed members in ascending order."""
         rows = self._store.system_scan(tables.CLUSTER, REMOVED, b"s")
         return [unpack(">Q", key[len(REMOVED) :])[0] for key, _ in rows]
 
@@ -196,7 +195,7 @@ class Cluster:
         return self._store.system_get(tables.CLUSTER, key) is not None
 
     def api_members(self) -> list[rpc_pb2.Member]:
-        """Return all members as messages of the API."""
+        """Return all members as API messages."""
         return [
             rpc_pb2.Member(
                 ID=member.ID,
@@ -209,17 +208,17 @@ class Cluster:
         ]
 
     def conf_state(self) -> ConfState | None:
-        """Return the ConfState at the applied index; None before the first one."""
+        """Return the ConfState at the applied index, or None before the first one."""
         row = self._store.system_get(tables.CLUSTER, CONF)
         return None if row is None else decode_conf_state(row)
 
     def learners(self) -> frozenset[int]:
-        """Return the ids of the learners at the applied index."""
+        """Return the learner IDs as of the applied index."""
         conf = self.conf_state()
         return frozenset(conf.learners if conf else ())
 
     def set_conf_state(self, conf: ConfState) -> None:
-        """Store the ConfState of consensus, together with the applied index."""
+        """Store the ConfState; it is flushed together with the applied index."""
         message = raft_pb2.ConfState(
             voters=conf.voters,
             learners=conf.learners,
@@ -235,11 +234,10 @@ class Cluster:
                 self._store.system_delete(tables.CLUSTER, key)
 
     def check_change(self, change: ConfChange) -> ApiError | None:
-        """Return the error if a committed change does not fit the current membership,
-        else None.
+        """Return an error if a change conflicts with the membership, else None.
 
-        Several changes can be proposed at once, so only this check sees the final
-        order.
+        Changes can be proposed concurrently, so only the check at apply time sees their
+        final order.
         """
         proposed = parse_member_context(change.context)
         is_promotion = proposed is not None and bool(
@@ -265,7 +263,7 @@ class Cluster:
         return None
 
     def _is_full(self) -> bool:
-        """Return whether the limit on learners is reached."""
+        """Return whether the learner limit has been reached."""
         learners = [m for m in self.members() if m.raft_attributes.is_learner]
         return self.max_learners is not None and len(learners) >= self.max_learners
 
@@ -304,14 +302,14 @@ class Cluster:
             self._save(member)
 
     def set_outdated(self, outdated: bool) -> None:
-        """Record whether this member lacks entries that it has acknowledged."""
+        """Record whether this member has lost entries that it acknowledged."""
         if outdated:
             self._store.system_put(tables.CLUSTER, OUTDATED, b"")
         else:
             self._store.system_delete(tables.CLUSTER, OUTDATED)
 
     def is_outdated(self) -> bool:
-        """Return whether this member lacks entries that it has acknowledged."""
+        """Return whether this member has lost entries that it acknowledged."""
         return self._store.system_get(tables.CLUSTER, OUTDATED) is not None
 
     def set_version(self, version: str) -> None:
@@ -328,14 +326,14 @@ class Cluster:
             self._store.system_delete(tables.CLUSTER, DOWNGRADE)
 
     def downgrade_target(self) -> str:
-        """Return the target version of a running downgrade; empty if there is none."""
+        """Return the downgrade target version, or "" if none is in progress."""
         row = self._store.system_get(tables.CLUSTER, DOWNGRADE)
         return "" if row is None else row.decode()
 
     def _merge_member(
         self, existing: membership_pb2.Member | None, proposed: membership_pb2.Member
     ) -> membership_pb2.Member:
-        """Return a new member, or a known one with the peer URLs of the change."""
+        """Return the new member, or the existing one with updated peer URLs."""
         if existing is None:
             return proposed
         if proposed.raft_attributes.peer_urls:

@@ -1,8 +1,9 @@
-"""Evaluates the comparisons of transactions.
+"""Evaluates transaction comparisons.
 
-Later writes wait while a write transaction compares a range. So the proposing member
-scans the range beforehand, as a read, and the entry compares only the keys that have
-changed since. Other members scan the whole range, with the same result.
+A range comparison in a write transaction blocks later writes. To keep that short, the
+proposing member scans the range in advance, as a read, and at apply time checks only
+the keys that have changed since. Other members scan the whole range and reach the same
+result.
 """
 
 from __future__ import annotations
@@ -21,12 +22,12 @@ from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.view import ReadTxn, View
 
 YIELD_AFTER_ROWS = 64
-"""Number of rows after which a range ends a step; there may be a hundred ranges."""
+"""Yield after a range with this many rows, as a transaction may have 100 ranges."""
 PRESCANS_MAX = 256
 _COMPARE_BYTES_MAX = 4096
-"""Maximum size of a comparison whose scan is kept."""
+"""Scan results are only cached for comparisons up to this size."""
 _CHANGES_LIMITS = 20 * PAGE_ROWS, 1 << 20
-"""Revisions and bytes of changes above which the range is scanned again."""
+"""Rescan the range if the changes since the prescan exceed (revisions, bytes)."""
 
 _Compare = rpc_pb2.Compare
 _TARGETS = {
@@ -46,12 +47,12 @@ _RESULTS: dict[int, Callable[[Any, Any], bool]] = {
 
 
 class Prescans:
-    """The results of recent scans. They are facts about past revisions."""
+    """Caches recent scan results, each tagged with its revision."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
         self._results: dict[bytes, tuple[int, bytes, bool]] = {}
-        """By serialized comparison: the revision, and the result of ``_scan``."""
+        """Maps a serialized comparison to its revision and ``_scan`` result."""
 
     def scan(self, request: rpc_pb2.TxnRequest, txn: ReadTxn) -> Steps[None]:
         """Scan the ranges of a transaction that is about to be proposed."""
@@ -68,7 +69,7 @@ class Prescans:
                 yield from self.scan(op.request_txn, txn)
 
     def decide(self, view: View, compare: rpc_pb2.Compare) -> Steps[bool | None]:
-        """Evaluate a comparison at the current revision; None if it needs a scan."""
+        """Evaluate a comparison at the current revision, or None if it needs a scan."""
         store, span = self._store, bounds(compare.key, compare.range_end)
         name = compare.SerializeToString()
         revision, witness, held = self._results.get(name, (0, b"", False))
@@ -114,8 +115,8 @@ def all_hold(
 def _scan(view: View, compare: rpc_pb2.Compare) -> Steps[tuple[bytes, bool]]:
     """Return a witness, and whether the comparison holds for all keys in its range.
 
-    The witness is a key for which it fails, or else any key of the range. An empty
-    range has none, and is compared like an absent key.
+    The witness is a key that fails the comparison or, if all pass, any key in the
+    range. An empty range has no witness and is treated like a missing key.
     """
     position, hi = bounds(compare.key, compare.range_end) or (None, None)
     last = None
@@ -147,7 +148,7 @@ def _holds_for(compare: rpc_pb2.Compare, rows: Iterable[bytes]) -> bool:
 
 
 def _holds_if_absent(compare: rpc_pb2.Compare) -> bool:
-    """Return whether it holds for an absent key: no value, and all numbers are 0."""
+    """Evaluate a comparison for a missing key, which has no value and zero fields."""
     if compare.target == _Compare.VALUE:
         return False
     return _holds_for(compare, [b""])

@@ -3,11 +3,11 @@
 Invariants:
 
 1. Applying is deterministic. It depends on the store and the request, not on a clock or
-   on randomness. All members get the same result, also if it is an error.
+   on randomness. All members get the same result, even if it is an error.
 2. Errors are raised before the first change; after that only the disk may fail. If a
-   bug breaks this rule, the entry has no effect and returns an error, on all members
-   alike. Otherwise it would stop all members, again at every start.
-3. Checks run in this order: alarms, permissions, then those of the request itself.
+   bug breaks this rule, the entry has no effect and returns an error, identically on
+   every member. Otherwise it would crash every member on every restart.
+3. Checks run in this order: alarms, permissions, then request-specific checks.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ _LOCAL_FAILURES = (StorageError, InvariantViolation, MemoryError, RecursionError
 
 
 class InProgress:
-    """A partly applied request."""
+    """A partially applied request."""
 
     __slots__ = ("steps", "tag")
 
@@ -123,9 +123,9 @@ class StateMachine:
     def apply(
         self, tag: int, request: Any, info: AuthInfo | None
     ) -> ApplyResult | ApiError:
-        """Apply a request; errors of the request are returned, not raised.
+        """Apply a request. Request errors are returned rather than raised.
 
-        A request of an unknown kind does nothing, as in etcd.
+        As in etcd, unknown request types are ignored.
         """
         return self.finish(self.begin(tag, request, info))
 
@@ -136,7 +136,7 @@ class StateMachine:
         return finish(outcome.steps) if isinstance(outcome, DeferredResult) else outcome
 
     def begin(self, tag: int, request: Any, info: AuthInfo | None) -> Outcome:
-        """Like ``apply``, but a long request is returned unfinished, for ``resume``."""
+        """Like ``apply``, but return ``InProgress`` for a long request."""
         function = self._functions.get(tag)
         if function is None:
             return NOTHING
@@ -156,23 +156,21 @@ class StateMachine:
 
     @property
     def may_reject(self) -> bool:
-        """True if requests may be rejected because of an alarm or a permission."""
+        """True if an alarm or a permission check could reject a request."""
         return self.alarms.any or self.auth.enabled
 
     def put_each(self, puts: list[PlainPut]) -> int:
         """Apply puts together, each as a transaction; return the first revision.
 
-        Call it only if not ``may_reject``. After an internal error nothing is applied, and
-        the result is 0: ``begin`` then finds out which put it was. Other members may
-        have divided the same puts differently.
+        Requires ``may_reject`` to be False. On an internal error, applies nothing and
+        returns 0. The caller must then use ``begin`` to isolate the failing put, since
+        other members may have grouped the same puts differently.
 
         Raises: StorageError.
         """
         try:
             changes = self.store.begin()
-            changes.put_all(
-                [(put.key, put.value, 0) for put in puts], separate_txns=True
-            )
+            changes.put_all([(put.key, put.value, 0) for put in puts], split=True)
             return changes.commit() - len(puts) + 1
         except _LOCAL_FAILURES:
             raise
@@ -199,15 +197,15 @@ class StateMachine:
         return work
 
     def abandon(self, work: InProgress) -> None:
-        """Undo a partly applied request. Raises: StorageError."""
+        """Undo a partially applied request. Raises: StorageError."""
         work.steps.close()
         self.store.undo()
 
     def _handle_failure(self, tag: int, exc: Exception) -> ApiError:
         """Return the error for a request that raised an exception.
 
-        Failures of this member alone, such as a full disk, are raised again, because
-        other members can apply the entry.
+        Local failures, such as a full disk, are re-raised, because other members can
+        still apply the entry.
         """
         if isinstance(exc, ApiError):
             # The traceback references the frames of all callers, and one of them will
@@ -219,13 +217,12 @@ class StateMachine:
         return self._undo(tag, exc)
 
     def apply_entry(self, data: bytes) -> tuple[int, ApplyResult | ApiError]:
-        """Apply the data of a log entry; return its request id and result."""
+        """Apply a log entry's payload; return its request ID and result."""
         request_id, outcome = self.begin_entry(data)
         return request_id, self.finish(outcome)
 
     def begin_entry(self, data: bytes) -> tuple[int, Outcome]:
-        """Like ``apply_entry``, but a long request is returned unfinished, for
-        ``resume``.
+        """Like ``apply_entry``, but return ``InProgress`` for a long request.
 
         The result is an error if this version would not have proposed the entry.
         """
@@ -250,8 +247,8 @@ class StateMachine:
         return request_id, self.begin(entry.tag, request, info)
 
     def _undo(self, tag: int, exc: Exception) -> ApiError:
-        """Undo the changes of a request that failed halfway (invariant 2)."""
-        LOG.error("a request failed and has no effect", tag=tag, exc_info=exc)
+        """Roll back a request that failed partway through (invariant 2)."""
+        LOG.error("a request failed and was rolled back", tag=tag, exc_info=exc)
         self.store.undo()
         self.lessor.reload()
         self.auth.reload()

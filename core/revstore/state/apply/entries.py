@@ -1,12 +1,12 @@
-"""Data of normal log entries: an InternalRaftRequest (etcd's raft_internal.proto).
+"""The payload of a normal log entry: etcd's InternalRaftRequest.
 
 Invariants:
 
 1. The client's bytes are copied into the entry. The request is not serialized again.
-2. Every entry has a request id in its header, with which a member finds the proposals
-   that it forwarded.
-3. The request is parsed separately from the message around it, so it is not nested
-   deeper in the log than in the client's call (``requests``).
+2. Every entry has a request ID in its header, which lets a member recognize the
+   proposals it forwarded.
+3. The request is parsed separately from its envelope, so it is nested no deeper in the
+   log than in the client's call (see ``requests``).
 """
 
 from __future__ import annotations
@@ -47,10 +47,10 @@ _Entry = make_opaque(
 
 
 class DecodedEntry(NamedTuple):
-    """A decoded entry; ``request`` is the input for the parser of ``tag``."""
+    """A decoded entry. Parse ``request`` with ``PARSERS[tag]``."""
 
     tag: int
-    """Field number in InternalRaftRequest; 0 for an unknown kind."""
+    """Field number in InternalRaftRequest, or 0 for an unknown kind."""
     request: bytes
     request_id: int
     username: str
@@ -65,11 +65,11 @@ def _low_table() -> list[bytes]:
 
 
 class RequestEncoder:
-    """Wraps requests for the log, and assigns their ids.
+    """Wraps requests for the log, and assigns their IDs.
 
-    Ids are unique for each member and start: the high bits come from ``seed`` (member
-    id and start time), and the low bits are a counter. The low 14 bits are two
-    precomputed varint bytes, so a new id costs one addition.
+    IDs are unique across members and restarts: the high bits come from ``seed`` (member
+    ID and start time), and the low bits are a counter. The low 14 bits are two
+    precomputed varint bytes, so a new ID costs one addition.
     """
 
     def __init__(self, seed: int) -> None:
@@ -84,11 +84,11 @@ class RequestEncoder:
         self._prefix = HEADER_TAG + varint(3 + len(tail)) + b"\x08"
 
     def next_id(self) -> int:
-        """Return the id that the next ``encode`` will use."""
+        """Return the ID that the next ``encode`` will use."""
         return self._high << LOW_BITS | self._low
 
     def encode(self, tag: int, payload: bytes, info: AuthInfo | None = None) -> bytes:
-        """Encode an entry for a request, with the name of its user if there is one."""
+        """Encode a request as an entry, including the user name if there is one."""
         if info is not None:
             return self._encode_for_user(tag, payload, info)
         low = self._low
@@ -162,14 +162,14 @@ def decode(data: bytes) -> DecodedEntry:
 
 
 def encode_metadata(member_id: int, cluster_id: int, log_id: int = 0) -> bytes:
-    """Encode the metadata record of a write-ahead log; log id 0 means unknown."""
+    """Encode the WAL metadata record. A log ID of 0 means unknown."""
     return Metadata(
         NodeID=member_id, ClusterID=cluster_id, LogID=log_id
     ).SerializeToString()
 
 
 def decode_metadata(data: bytes) -> tuple[int, int]:
-    """Return (member id, cluster id) from the metadata of a write-ahead log.
+    """Return (member ID, cluster ID) from the WAL metadata.
 
     Raises:
         CorruptionError: the bytes are not valid metadata.
@@ -179,7 +179,7 @@ def decode_metadata(data: bytes) -> tuple[int, int]:
 
 
 def decode_log_id(data: bytes) -> int:
-    """Return the log id from the metadata; 0 if it is unknown.
+    """Return the log ID from the metadata, or 0 if it is unknown.
 
     Raises:
         CorruptionError: the bytes are not valid metadata.
@@ -191,4 +191,4 @@ def _metadata(data: bytes) -> Metadata:
     try:
         return Metadata.FromString(data)
     except DecodeError as exc:
-        raise CorruptionError(f"write-ahead log metadata is damaged: {exc}") from exc
+        raise CorruptionError(f"write-ahead log metadata is corrupt: {exc}") from exc

@@ -4,8 +4,8 @@ Invariants:
 
 1. Results depend only on the request and the store, and errors are raised before the
    first change.
-2. Requests were validated before (``validate``). This module has only the checks that
-   need the store. A request that was not validated does no harm.
+2. Requests have already been validated (see ``validate``), so this module only performs
+   the checks that need the store. An unvalidated request is still safe to apply.
 3. Bodies are response messages without their header (see ``ApplyResult``).
 """
 
@@ -30,7 +30,7 @@ def apply_range(store: Store, request: rpc_pb2.RangeRequest) -> ApplyResult:
 
     Raises:
         ApiError: COMPACTED or FUTURE_REV.
-        StorageError: the engine failed.
+        StorageError: the backend failed.
     """
     if request.revision <= 0 and is_single(request):
         return ApplyResult(store.revision, single_body(store.get(request.key)))
@@ -61,7 +61,7 @@ def apply_put(store: Store, request: rpc_pb2.PutRequest) -> ApplyResult:
 
     Raises:
         ApiError: LEASE_NOT_FOUND, or KEY_NOT_FOUND for an ignore flag on an absent key.
-        StorageError: the engine failed.
+        StorageError: the backend failed.
     """
     txn = store.begin()
     if request.lease or request.ignore_value or request.ignore_lease:
@@ -81,7 +81,7 @@ def apply_delete_range(
     """Delete a key or a range of keys.
 
     Raises:
-        StorageError: the engine failed.
+        StorageError: the backend failed.
     """
     txn = store.begin()
     parts = yield from delete_range(txn, request, may_hide=bool(request.range_end))
@@ -99,7 +99,6 @@ def apply_compaction(store: Store, request: rpc_pb2.CompactionRequest) -> ApplyR
 
 
 def make_query(request: rpc_pb2.RangeRequest) -> RangeQuery:
-    """Convert a RangeRequest to a query."""
     return RangeQuery(
         request.key,
         request.range_end,
@@ -121,18 +120,18 @@ def check_put(store: Store, txn: WriteTxn, request: rpc_pb2.PutRequest) -> None:
 
     Raises:
         ApiError: LEASE_NOT_FOUND or KEY_NOT_FOUND.
-        StorageError: the engine failed.
+        StorageError: the backend failed.
     """
     _check_lease(store, request)
     _check_previous(txn, request)
 
 
 def check_txn_put(store: Store, txn: WriteTxn, request: rpc_pb2.PutRequest) -> None:
-    """Check a put of a transaction against the store: first its key, as in etcd.
+    """Check a put within a transaction: first its key, then its lease, as in etcd.
 
     Raises:
         ApiError: KEY_NOT_FOUND or LEASE_NOT_FOUND.
-        StorageError: the engine failed.
+        StorageError: the backend failed.
     """
     _check_previous(txn, request)
     _check_lease(store, request)
@@ -149,11 +148,11 @@ def _check_previous(txn: WriteTxn, request: rpc_pb2.PutRequest) -> None:
 
 
 def put(txn: WriteTxn, request: rpc_pb2.PutRequest) -> bytes | None:
-    """Execute a checked put; return the previous row.
+    """Execute a put that has passed its checks; return the previous row.
 
     Raises:
         ApiError: DUPLICATE_KEY; the transaction must be aborted.
-        StorageError: the engine failed.
+        StorageError: the backend failed.
     """
     key, value, lease = request.key, request.value, request.lease
     if request.ignore_value or request.ignore_lease:
@@ -174,7 +173,7 @@ def delete_range(
     With ``may_hide``, a large range is deleted with a range tombstone.
 
     Raises:
-        StorageError: the engine failed.
+        StorageError: the backend failed.
     """
     key, end = request.key, request.range_end
     previous: list[bytes] = []

@@ -1,9 +1,9 @@
-"""Requests that only put keys, read, encoded and applied without message objects.
+"""Fast path that parses, encodes and applies simple puts without protobuf objects.
 
 Invariants:
 
-1. The encoding is that of an ordinary request, so the log and other members need no
-   special case.
+1. The encoding is the same as for an ordinary request, so the log and other members
+   need no special handling.
 2. Code that needs the message, such as a permission check, calls ``message``.
 """
 
@@ -26,7 +26,7 @@ Frame = tuple[bytes, bytes]
 
 
 class PlainPut(msgspec.Struct, frozen=True, gc=False):
-    """A PutRequest with only key and value, or a TxnRequest with only such a put."""
+    """A PutRequest with just a key and value, or a TxnRequest wrapping one."""
 
     key: bytes
     value: bytes
@@ -40,7 +40,7 @@ class PlainPut(msgspec.Struct, frozen=True, gc=False):
         return rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_put=put)])
 
     def result(self, revision: int) -> ApplyResult:
-        """Return the result of the request, applied at a revision."""
+        """Return the result of applying this request at ``revision``."""
         if not self.in_txn:
             return ApplyResult(revision)
         return ApplyResult(revision, b"\x10\x01" + put_response(revision))
@@ -55,10 +55,10 @@ def put_response(revision: int) -> bytes:
 
 
 def read_put(data: bytes, start: int = 0, *, in_txn: bool = False) -> PlainPut | None:
-    """Read a serialized PutRequest; None unless it has a key, a value, and no more.
+    """Parse a PutRequest that has only a key and a value; otherwise return None.
 
-    Nearly all puts are like that. Parsing a message and reading its fields takes three
-    times as long.
+    This covers nearly all puts, and is three times as fast as parsing a message and
+    reading its fields.
     """
     try:
         middle = start + 2 + data[start + 1]
@@ -73,10 +73,10 @@ def read_put(data: bytes, start: int = 0, *, in_txn: bool = False) -> PlainPut |
 
 
 def read_txn_put(data: bytes) -> PlainPut | None:
-    """Read a serialized TxnRequest; None unless it has a plain put, and no more."""
+    """Parse a TxnRequest that holds a single plain put; otherwise return None."""
     start = 0
     try:
-        # The put is in a RequestOp, which is in the field ``success``.
+        # Unwrap the ``success`` field, then the RequestOp.
         for _ in range(2):
             if data[start] != 0x12:
                 return None
@@ -95,9 +95,9 @@ _READERS = {
 
 
 def read_entry_put(data: bytes) -> PlainPut | None:
-    """Read the data of a log entry; None unless its request is a plain put.
+    """Parse a log entry that holds a plain put; otherwise return None.
 
-    The header of the entry is skipped.
+    The entry's header is skipped.
     """
     reader = _READERS.get(data[:1])
     if reader is None:
@@ -127,7 +127,7 @@ class PlainPuts:
 
     def __init__(self, items: list[Put]) -> None:
         self.items = items
-        """Key, value and 0 of each put."""
+        """A (key, value, lease) tuple per put; the lease is always 0."""
         self.payload = encode_puts(items)
         """The serialized request."""
 
@@ -154,8 +154,8 @@ def check_puts(items: Sequence[Put], max_ops: int) -> None:
 def encode_puts(items: Sequence[Put]) -> bytes:
     """Serialize the TxnRequest.
 
-    The bytes around key and value depend only on their sizes, and most puts of a
-    transaction have the same sizes. So these bytes are cached.
+    The framing around a key and value depends only on their sizes, which tend to repeat
+    within a transaction, so it is cached.
     """
     frames: dict[tuple[int, int], Frame] = {}
     parts: list[bytes] = []
@@ -169,7 +169,7 @@ def encode_puts(items: Sequence[Put]) -> bytes:
 
 
 def _frame(key_size: int, value_size: int) -> Frame:
-    """Return the bytes before the key, and those between key and value."""
+    """Return the bytes that precede the key and the bytes that precede the value."""
     head = _KEY_FIELD + varint(key_size)
     middle = _VALUE_FIELD + varint(value_size) if value_size else b""
     put_size = len(head) + key_size + len(middle) + value_size

@@ -3,10 +3,10 @@
 Invariants:
 
 1. Each kind of request has one parser. The API uses it on a client's bytes before they
-   are proposed, and every member uses it on the same bytes when the entry is applied.
-   So they accept the same requests.
-2. protobuf's parser fails at 100 nested messages, and each nested transaction takes two
-   of them. ``parse_txn`` parses deeper transactions one level at a time.
+   are proposed, and every member uses it on the same bytes when the entry is applied,
+   so both accept the same requests.
+2. protobuf's parser fails at 100 nested messages, and each nested transaction adds two
+   levels. ``parse_txn`` parses deeper transactions one level at a time.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from revstore.requests import Tag
 
 TXN_DEPTH_MAX = 128
 """Maximum depth of nested transactions. etcd counts each level as an operation, so this
-is what the default of ``--max-txn-ops`` allows."""
+is what the default ``--max-txn-ops`` allows."""
 
 
 def parse_txn(data: bytes) -> rpc_pb2.TxnRequest:
@@ -33,7 +33,7 @@ def parse_txn(data: bytes) -> rpc_pb2.TxnRequest:
 
     Raises:
         DecodeError: the bytes are not a transaction.
-        ApiError: TOO_MANY_OPS, because it is nested deeper.
+        ApiError: TOO_MANY_OPS if it is nested too deeply.
     """
     try:
         return rpc_pb2.TxnRequest.FromString(data)
@@ -44,7 +44,7 @@ def parse_txn(data: bytes) -> rpc_pb2.TxnRequest:
 
 
 def _fill(request: rpc_pb2.TxnRequest, data: bytes, levels: int) -> None:
-    """Parse one level. Nested transactions are bytes at first, and are parsed next."""
+    """Parse one level, then recurse into the nested transactions."""
     if levels < 0:
         raise errors.TOO_MANY_OPS.fresh()
     flat = _FlatTxn.FromString(data)
@@ -75,4 +75,4 @@ PARSERS: dict[int, Callable[[bytes], Message]] = {
     for field in InternalRaftRequest.DESCRIPTOR.fields
     if field.message_type is not None and field.name not in ("header", "v2")
 } | {int(Tag.TXN): parse_txn}
-"""Parser of each kind of request, by field number in InternalRaftRequest."""
+"""Request parsers, keyed by InternalRaftRequest field number."""

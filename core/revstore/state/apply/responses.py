@@ -1,8 +1,8 @@
-"""Responses of writes whose long reads run after the write was applied.
+"""Write responses whose slow reads are deferred until after the write is applied.
 
-Later writes wait for the changes of a request, but not for its response. Ranges in a
-transaction, and the number and rows of deleted keys, can be read afterwards from a view
-that does not change. Members that do not send the response skip these reads.
+Later writes wait for a request's changes, but not for its response. Ranges in a
+transaction, and a deletion's count and previous values, can be read afterwards from an
+immutable view. Members that do not send the response skip these reads.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ Parts = list[bytes | Steps[list[bytes]]]
 
 
 class DeferredResult(msgspec.Struct, frozen=True):
-    """The result of an applied request; run or close its steps."""
+    """An applied request's pending result. Its steps must be run or closed."""
 
     steps: Steps[ApplyResult]
 
@@ -30,7 +30,7 @@ Applied = ApplyResult | DeferredResult
 
 
 def make_result(store: Store, revision: int, parts: Parts) -> Applied:
-    """Return the result of a committed transaction, given the body of its response."""
+    """Build a committed transaction's result from its response body."""
     if (complete := _as_complete(parts)) is not None:
         return ApplyResult(revision, b"".join(complete))
 

@@ -1,7 +1,7 @@
 """Size limits for requests.
 
-They follow from the contract of backends (B-03) and are the same on every member,
-whatever its backend. So no member accepts a request that another one cannot store.
+The limits derive from the backend contract (B-03) and do not depend on the backend in
+use, so no member accepts a request that another cannot store.
 """
 
 from __future__ import annotations
@@ -17,17 +17,17 @@ from revstore.requests import Tag
 from revstore.state.apply.puts import PlainPut, PlainPuts
 
 USER_KEY_BYTES_MAX = 2 << 20
-"""Maximum size in bytes of a user's key, and of the name of a user or role."""
+"""Maximum size of a key, user name or role name."""
 
 REQUEST_BYTES_MAX = VALUE_BYTES_MAX - (1 << 20)
-"""Maximum size in bytes of a request, whatever ``--max-request-bytes`` says."""
+"""Hard limit on request size, regardless of ``--max-request-bytes``."""
 
 # VERSIONS encodes a zero byte as two bytes, and appends a revision.
 assert 2 * USER_KEY_BYTES_MAX + 64 <= KEY_BYTES_MAX
 
 
 def size_error(tag: int, request: Any, size: int) -> ApiError | None:
-    """Return the error for a request that a backend may be unable to store, else None.
+    """Return an error if the request may be too large for a backend, else None.
 
     ``size`` is the size of the log entry. A small entry cannot contain a long key.
     """
@@ -36,13 +36,13 @@ def size_error(tag: int, request: Any, size: int) -> ApiError | None:
     if size > REQUEST_BYTES_MAX:
         return errors.not_storable(
             f"the request has {size} bytes; at most {REQUEST_BYTES_MAX} can be stored "
-            "at once, also with a higher --max-request-bytes"
+            "at once, even with a higher --max-request-bytes"
         )
     longest = max(map(len, _new_keys(tag, request)), default=0)
     if longest > USER_KEY_BYTES_MAX:
         return errors.not_storable(
             f"a key or name has {longest} bytes; the limit is {USER_KEY_BYTES_MAX}, "
-            "whatever --max-request-bytes says"
+            "regardless of --max-request-bytes"
         )
     return None
 

@@ -2,12 +2,13 @@
 
 Invariants:
 
-1. First all comparisons of the whole tree are evaluated on the state before the
-   transaction. Then the operations that will run are checked, puts before ranges. Then
-   they run. So an error leaves no changes, and all members get the same result.
-2. Ranges see the earlier writes of the transaction, unless they request a revision.
+1. There are three phases: evaluate all comparisons, including nested ones, against the
+   state before the transaction; check the selected operations, puts before ranges; and
+   run them. An error therefore leaves nothing changed, and all members get the same
+   result.
+2. Ranges see the transaction's earlier writes, unless they request a revision.
 3. Inner headers have only a revision: the previous one until the transaction has
-   changed something. The header of a nested transaction is present but empty.
+   changed something. A nested transaction's header is present but empty.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ from revstore.state.mvcc.write import Put, WriteTxn
 from revstore.types import ApplyResult
 
 STEP_OPS, STEP_TXNS = 130, 8
-"""Number of operations, or of nested transactions, after which a step ends."""
+"""Maximum number of operations and nested transactions per step."""
 
 _SUCCEEDED = b"\x10\x01"
 _EMPTY_HEADER = b"\x0a\x00"
@@ -56,13 +57,13 @@ _EMPTY_HEADER = b"\x0a\x00"
 def apply_txn(
     store: Store, request: rpc_pb2.TxnRequest, prescans: Prescans | None = None
 ) -> ApplyResult | Steps[Applied]:
-    """Execute a transaction: at once if it only puts keys, otherwise in steps.
+    """Execute a transaction: immediately if it has only puts, otherwise in steps.
 
     Raises:
         ApiError: LEASE_NOT_FOUND, KEY_NOT_FOUND, COMPACTED or FUTURE_REV, before the
             first change; DUPLICATE_KEY if the request was not validated, with all
             changes undone.
-        StorageError: the engine failed.
+        StorageError: the backend failed.
     """
     if not request.compare and (items := _plain_puts(request.success)):
         return apply_puts(store, items)
@@ -74,7 +75,7 @@ def read_txn(txn: ReadTxn, request: rpc_pb2.TxnRequest) -> Steps[list[bytes]]:
 
     Raises:
         ApiError: COMPACTED or FUTURE_REV.
-        StorageError: the engine failed.
+        StorageError: the backend failed.
     """
     succeeded = yield from all_hold(txn.view, request.compare)
     ops = request.success if succeeded else request.failure
@@ -94,7 +95,7 @@ def reads_single_keys(request: rpc_pb2.TxnRequest) -> bool:
 
 
 def is_read_only(request: rpc_pb2.TxnRequest) -> bool:
-    """Return whether all operations are ranges; a nested transaction is a write."""
+    """Return whether all operations are ranges; nested transactions count as writes."""
     return all(op.HasField("request_range") for op in _ops(request))
 
 
@@ -109,7 +110,7 @@ def _ops(request: rpc_pb2.TxnRequest) -> Iterator[rpc_pb2.RequestOp]:
 
 
 def _plain_puts(ops: Iterable[rpc_pb2.RequestOp]) -> list[Put]:
-    """Return the puts of a branch, or nothing unless all are plain puts."""
+    """Return a branch's puts, or an empty list unless all operations are plain puts."""
     items: list[Put] = []
     for op in ops:
         if not op.HasField("request_put"):
@@ -122,12 +123,12 @@ def _plain_puts(ops: Iterable[rpc_pb2.RequestOp]) -> list[Put]:
 
 
 def apply_puts(store: Store, items: list[Put]) -> ApplyResult:
-    """Execute a transaction that only puts keys, with the result of ``apply_txn``.
+    """Fast path of ``apply_txn`` for a transaction that has only puts.
 
     Raises:
         ApiError: DUPLICATE_KEY if the request was not validated, with all changes
             undone.
-        StorageError: the engine failed.
+        StorageError: the backend failed.
     """
     txn = store.begin()
     try:
@@ -139,13 +140,13 @@ def apply_puts(store: Store, items: list[Put]) -> ApplyResult:
 
 
 def _put_all(txn: WriteTxn, items: list[Put]) -> bytes:
-    """Execute plain puts; return the field ``responses``."""
+    """Execute plain puts; return the encoded ``responses`` field."""
     txn.put_all(items)
     return put_response(txn.revision) * len(items)
 
 
 class _Execution:
-    """One write transaction that is being applied."""
+    """The state of a write transaction while it is being applied."""
 
     def __init__(
         self, txn: WriteTxn, request: rpc_pb2.TxnRequest, prescans: Prescans | None
@@ -236,7 +237,7 @@ class _Execution:
 
 
 def _range(view: View, head: int, request: rpc_pb2.RangeRequest) -> Steps[list[bytes]]:
-    """Execute a range whose revision was checked; return its ResponseOp in parts."""
+    """Execute a range at a validated revision; return its ResponseOp in parts."""
     if request.revision > 0:
         view = view.at_revision(request.revision)
     parts = [_header(head)]

@@ -1,12 +1,12 @@
-"""Validates key-value requests, independently of the store.
+"""Stateless validation of key-value requests.
 
 Invariants:
 
 1. All functions are pure, and raise the same ApiError as etcd.
-2. The operations of a transaction are checked like single requests, at every depth.
+2. A transaction's operations are checked like standalone requests, at every depth.
 3. A branch may put a key only once, and may not put a key in a range that it deletes,
    nested branches included. The two branches of one transaction may have keys in
-   common. For the enclosing branch, both count.
+   common. Both count toward the enclosing branch.
 4. Deviation from etcd: a delete to the end of the key space (range_end ``00``) covers
    the keys that it deletes. etcd's interval tree treats it as an empty range, and lets
    a key be put and deleted in one revision.
@@ -25,7 +25,7 @@ _ORDERS = frozenset(rpc_pb2.RangeRequest.SortOrder.values())
 _TARGETS = frozenset(rpc_pb2.RangeRequest.SortTarget.values())
 
 Span = tuple[bytes, bytes]
-"""Key and range_end of a delete."""
+"""A delete's key and range_end."""
 
 
 def check_range_request(request: rpc_pb2.RangeRequest) -> None:
@@ -69,7 +69,7 @@ def check_txn_request(request: rpc_pb2.TxnRequest, max_ops: int) -> None:
 
     Raises:
         ApiError: TOO_MANY_OPS, EMPTY_KEY, KEY_NOT_FOUND (an empty operation),
-            DUPLICATE_KEY, or the errors of the checks for its operations.
+            DUPLICATE_KEY, or any error from validating its operations.
     """
     for _ in check_txn_in_steps(request, max_ops):
         pass
@@ -85,7 +85,7 @@ def check_txn_in_steps(request: rpc_pb2.TxnRequest, max_ops: int) -> Steps[None]
 
 
 def changes_keys_once(request: rpc_pb2.TxnRequest) -> bool:
-    """Return whether a transaction keeps invariant 3; one logged by etcd may not."""
+    """Return whether invariant 3 holds; transactions logged by etcd may violate it."""
     try:
         finish(_txn_changes(request))
     except errors.ApiError:
@@ -149,7 +149,7 @@ def _changes(
 
 
 def _txn_changes(txn: rpc_pb2.TxnRequest) -> Steps[tuple[set[bytes], list[Span]]]:
-    """Return the changes of both branches, although only one of them will run."""
+    """Return the changes from both branches, even though only one will run."""
     puts, deletes = yield from _changes(txn.success)
     other_puts, other_deletes = yield from _changes(txn.failure)
     return puts | other_puts, deletes + other_deletes

@@ -1,12 +1,12 @@
-"""The rows of CHANGES, which record the order in which keys changed.
+"""The CHANGES keyspace, which records the order in which keys changed.
 
 Invariants:
 
-1. A page ends with a whole revision, unless that revision deletes more keys than fit.
-   Then the page ends between two deletions. The puts of one revision are always read
+1. A page ends on a revision boundary, unless the revision deletes more keys than fit,
+   in which case it ends between two deletions. A revision's puts are always read
    together, because their rows are sorted by key and not by sub.
-2. A key is put at most once in a revision, so revision and key identify a put. A
-   compaction uses this to delete a superseded change without searching for it.
+2. A key is put at most once in a revision, so the revision and key identify a put.
+   Compaction uses this to delete a superseded change without searching for it.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from revstore.state.mvcc.records import read_varint
 from revstore.state.mvcc.tables import CHANGES, deletion_key, revision_prefix
 
 INDEX_EVERY = 16
-"""VERSIONS has a row for each put whose version is divisible by this number, and for
-each deletion. So a search for an old row takes at most this many steps."""
+"""VERSIONS indexes every deletion, and every put whose version is a multiple of this
+number, which bounds the steps needed to find an old row."""
 
 Position = tuple[int, int]
-"""Main and sub of the next change."""
+"""The (main, sub) revision of the next change."""
 
 
 class Change(msgspec.Struct, frozen=True, order=True, gc=False):
@@ -40,21 +40,21 @@ class Change(msgspec.Struct, frozen=True, order=True, gc=False):
 
 
 def put_value(replaced: bytes, sub: int, indexed: bool) -> bytes:
-    """Encode the value of a put; ``replaced`` is a varint."""
+    """Encode the CHANGES value for a put; ``replaced`` is a varint."""
     return replaced + varint(sub << 1 | indexed)
 
 
 def deletion_value(replaced: bytes, key: bytes) -> bytes:
-    """Encode the value of a deletion; ``replaced`` is a varint."""
+    """Encode the CHANGES value for a deletion; ``replaced`` is a varint."""
     return replaced + key
 
 
 FIRST_PUT = b""
-"""Value of a put that replaced nothing and is the first change of its revision."""
+"""The value for a put that creates a key and comes first in its revision."""
 
 
 def decode_change(row_key: bytes, value: bytes) -> Change:
-    """Decode a row of CHANGES."""
+    """Decode a CHANGES row."""
     size = row_key[0] + 1
     number = int.from_bytes(row_key[1:size], "big")
     main = number >> 1
@@ -71,13 +71,12 @@ def decode_change(row_key: bytes, value: bytes) -> Change:
 def read_changes(
     snapshot: Snapshot, start: Position, end: int, rows: int
 ) -> tuple[list[Change], Position | None]:
-    """Return about ``rows`` changes from a position on, before revision ``end``, in
-    order.
+    """Return about ``rows`` changes in order, from ``start`` up to revision ``end``.
 
-    The second part of the result is the position to continue from; None at the end.
+    ``end`` is exclusive. Also returns the position to resume from, or None when done.
 
     Raises:
-        StorageError: the engine failed.
+        StorageError: the backend failed.
     """
     main, sub = start
     if main >= end:
@@ -101,7 +100,7 @@ def read_changes(
 def _read_revision(
     snapshot: Snapshot, start: Position, end: int, rows: int
 ) -> tuple[list[Change], Position | None]:
-    """Return the changes of one revision: all puts, and about ``rows`` deletions."""
+    """Return one revision's changes: all its puts and about ``rows`` deletions."""
     main, sub = start
     middle = revision_prefix(main, True)
     changes = _scan(snapshot, revision_prefix(main, False), middle, 0)

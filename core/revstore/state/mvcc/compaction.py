@@ -1,11 +1,11 @@
 """Deletes compacted history in bounded steps.
 
-Theory: let P be the revision up to which the store is physically compacted. Each change
-in (P, R] replaced at most one row. A compaction to R deletes exactly these replaced
-rows, the changes that had written them, and the deletions before R. So the changes in
-(P, R] identify everything to be deleted, and no value or other part of the store is
-read. A deletion at R itself is kept for watches that start at R, and is deleted by the
-next compaction.
+Let P be the revision up to which the store is physically compacted. Each change in (P,
+R] replaced at most one row. A compaction to R deletes exactly these replaced rows, the
+changes that wrote them, and the deletions before R. The changes in (P, R] therefore
+identify everything to be deleted, and no value or other part of the store is read. A
+deletion at R itself is kept for watches that start at R, and is deleted by the next
+compaction.
 
 Invariants:
 
@@ -14,8 +14,8 @@ Invariants:
 2. Only flushed changes are compacted. The deletes are added to the overlay's batch.
 3. Rows that a pinned reader at revision N can see are kept: nothing after N is
    compacted.
-4. After a crash a pass starts again; deleting a missing row has no effect. If a
-   compaction had started to delete, no hash is kept for it.
+4. A pass restarts after a crash; deleting a missing row has no effect. If the
+   compaction had already started deleting, no hash is kept for it.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ _BACKLOG_MAX = 20_000
 
 
 class Compactor:
-    """Runs compactions step by step."""
+    """Runs compactions incrementally."""
 
     def __init__(
         self, layers: Layers, state: StoreState, batch_limit: int, with_hashes: bool
@@ -64,10 +64,10 @@ class Compactor:
         self._job: HashJob | None = None
         self._pins: Counter[int] = Counter()
         self.hashes: dict[int, HashResult] = {}
-        """HashKV results of the newest compactions, by compacted revision."""
+        """HashKV results for the most recent compactions, keyed by revision."""
 
     def state(self, revision: int, index: int, term: int) -> StoreState:
-        """Return the state for META after the active overlay is flushed."""
+        """Return the state to write to META when the active overlay is flushed."""
         return StoreState(
             applied_index=index,
             applied_term=term,
@@ -79,10 +79,11 @@ class Compactor:
         )
 
     def schedule(self, revision: int) -> None:
-        """Add a compaction whose revision was validated."""
+        """Queue a compaction. The revision must already have been validated."""
         self._pending.append((self.compact_revision, revision))
         if len(self._pending) > _PENDING_MAX:
-            # The first may be in progress. The second one's rows go with a later one.
+            # The first may be in progress, so drop the second. A later compaction
+            # covers its rows.
             del self._pending[1]
         self.compact_revision = revision
 
@@ -91,7 +92,7 @@ class Compactor:
         return bool(self._pending)
 
     def wants_flush(self) -> bool:
-        """Return whether compaction waits for a flush."""
+        """Return whether compaction is waiting for a flush."""
         if not self._pending:
             return False
         return self._layers.base < self._pending[0][1] or self._backlog()
@@ -101,7 +102,7 @@ class Compactor:
 
     @contextmanager
     def pin(self, revision: int) -> Iterator[None]:
-        """Protect a revision and all later ones from compaction during the context."""
+        """Protect a revision and all later ones from compaction."""
         self._pins[revision] += 1
         try:
             yield
@@ -186,7 +187,7 @@ class Compactor:
             self._started = False
 
     def _delete(self, changes: list[Change], goal: int) -> None:
-        """Add the deletes for some changes to the overlay."""
+        """Queue the deletes for ``changes`` in the overlay."""
         compacted = self._layers.active.compacted
         change_deletes = compacted.setdefault(CHANGES, [])
         replaced_deletes = compacted.setdefault(REPLACED, [])

@@ -1,7 +1,7 @@
-"""Caches the number of keys in blocks of a read view.
+"""Caches per-block key counts for a read view.
 
-A range response has the number of all keys in the range, however small its limit.
-Without a cache, each page of a long list would count the rest of it again.
+A range response includes the total key count regardless of its limit. Without a cache,
+each page of a long listing would recount all the remaining keys.
 """
 
 from __future__ import annotations
@@ -17,19 +17,19 @@ _BLOCK_OVERHEAD_BYTES = 200
 
 
 class CountCache:
-    """Counts of one read view, which never changes."""
+    """Key counts for one read view. The view is immutable, so they never go stale."""
 
     def __init__(self, snapshot: Snapshot) -> None:
         self.snapshot = snapshot
         self._blocks: dict[bytes, tuple[int, bytes]] = {}
-        """Number of keys and exclusive end of each block, by its start."""
+        """Maps each block's start key to its key count and exclusive end."""
         self._starts: list[bytes] = []
         self._bytes = 0
 
     def count_some(
         self, lo: bytes, hi: bytes | None, budget: int
     ) -> tuple[int, bytes | None]:
-        """Count keys of [lo, hi), reading about ``budget``; also return where to go on.
+        """Count keys in [lo, hi), reading about ``budget``; also return a resume key.
 
         Raises: StorageError.
         """
@@ -49,14 +49,14 @@ class CountCache:
     def _scan(
         self, lo: bytes, hi: bytes | None, *, follows_block: bool
     ) -> tuple[int, bytes | None]:
-        """Count up to a block of keys, but not beyond the start of a known block."""
+        """Count up to one block of keys, stopping at the next cached block."""
         starts = self._starts
         at = bisect_right(starts, lo)
         if at < len(starts) and (hi is None or starts[at] < hi):
             hi = starts[at]
         count, resume = self.snapshot.count_some(CURRENT, lo, hi, BLOCK_KEYS)
         end = hi if resume is None else resume
-        # The short part before the first known block is different for each range.
+        # Don't cache the fragment before the first known block; it varies by range.
         is_new = (follows_block or resume is not None) and lo not in self._blocks
         if is_new and end is not None and self._bytes < CACHE_BYTES_MAX:
             self._blocks[lo] = count, end

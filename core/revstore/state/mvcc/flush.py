@@ -5,10 +5,10 @@ Invariants:
 1. ``run`` may be called on any thread: it uses only the job's own frozen data and the
    backend. The rest of the store belongs to the store's thread.
 2. The batch contains the META row, so the backend always describes its own state.
-3. Only rows of REPLACED may be written before the batch. They are not read until the
-   batch is written, and after a crash the same entries write the same rows again.
-4. Requests wait while this thread holds the GIL, so large lists are sorted and freed
-   in pieces.
+3. Only REPLACED rows may be written before the batch. They are not read until the batch
+   is written, and after a crash the same entries write the same rows again.
+4. Requests wait while this thread holds the GIL, so large lists are sorted and freed in
+   chunks.
 """
 
 from __future__ import annotations
@@ -38,14 +38,13 @@ from revstore.state.mvcc.tables import (
 from revstore.types import Event
 
 _GIL_YIELD_INTERVAL = 256
-"""Number of changes after which the thread yields the GIL. By
-itself Python switches threads only every 5 ms, which would delay each step of a single
-write."""
+"""Yield the GIL after this many changes. On its own, Python only switches threads every
+5 ms, which would delay every stage of a concurrent write."""
 _PART_KEYS = 512
 """Approximate number of keys per sort, because a sort never releases the GIL."""
 _AHEAD_ROWS = 256
 _AHEAD_BYTES = 1 << 20
-"""Limits of one write to REPLACED before the batch."""
+"""Size limits for each REPLACED write that precedes the main batch."""
 
 
 class FlushJob:
@@ -73,14 +72,14 @@ class FlushJob:
         self.state = state
         self.durability = durability
         self.error: BaseException | None = None
-        """The exception of ``run``; ``end_flush`` raises it on the store's thread."""
+        """Any exception from ``run``, for ``end_flush`` to re-raise."""
         self.write_s = 0.0
-        """Time that the engine took to write the batch."""
+        """How long the backend took to write the batch."""
         self.puts = 0
-        """Number of changes that put a key."""
+        """Number of puts in this flush."""
 
     def run(self) -> None:
-        """Write the batch; an exception is stored in ``error``."""
+        """Write the batch, storing any exception in ``error``."""
         try:
             self._write_ahead()
             batch = self._batch()
@@ -101,7 +100,7 @@ class FlushJob:
             batch.keyspace(name).deletes = row_keys
         keys = self._add_changes(batch)
         changed = _sorted_keys(keys)
-        # A key in ``records`` without a change equals the row in the layer below.
+        # A key in ``records`` with no event has the same row as the layer below.
         records = overlay.records
         current = batch.keyspace(CURRENT)
         current.puts = [
@@ -120,7 +119,7 @@ class FlushJob:
         return batch
 
     def _add_changes(self, batch: WriteBatch) -> list[bytes]:
-        """Add the rows of CHANGES, REPLACED and VERSIONS; return the changed keys."""
+        """Add the CHANGES, REPLACED and VERSIONS rows; return the changed keys."""
         overlay = self.overlay
         changes: list[Pair] = []
         replaced: list[Pair] = []
@@ -160,12 +159,12 @@ class FlushJob:
         batch.keyspace(VERSIONS).puts = [(key, b"") for key in _sorted_keys(versions)]
         return keys
 
-    # ----- deletions of large ranges
+    # ----- large range deletions
 
     def _write_ahead(self) -> None:
-        """Write the rows that large deletions replaced, which are not in the events.
+        """Write the rows replaced by large deletions, whose events omit them.
 
-        They may be as large as the store, too large for one batch (invariant 3).
+        They could add up to the whole store, too much for one batch (invariant 3).
         """
         events = self.overlay.events
         large = [events[position] for position in self.overlay.without_prev]
@@ -178,7 +177,7 @@ class FlushJob:
             self._backend.write(batch, level)
 
     def _replaced_rows(self, deletions: list[Event]) -> Iterator[list[Pair]]:
-        """Return the rows that these deletions replaced, in lists of limited size."""
+        """Yield the rows replaced by these deletions, in bounded chunks."""
         # Rows put since the last flush are in the overlay, all others in the backend.
         without_prev = set(self.overlay.without_prev)
         newest: dict[bytes, bytes] = {}
@@ -198,7 +197,7 @@ class FlushJob:
                     row = unflushed[start + offset] or below[offset]
                     if row is None:
                         raise CorruptionError(
-                            f"the deleted row of key {event.key!r} is missing"
+                            f"the deleted row for key {event.key!r} is missing"
                         )
                     pairs.append((put_key(event.revision, event.key), row))
                     size += len(row)
@@ -214,7 +213,7 @@ def _is_ascending(keys: Iterable[bytes]) -> bool:
 
 
 def _sorted_keys(keys: list[bytes]) -> list[bytes]:
-    """Return the distinct keys in order. Other threads can run in between."""
+    """Sort and deduplicate keys without holding the GIL for long."""
     if _is_ascending(keys):
         return keys
     boundaries = sorted(keys[::_PART_KEYS])

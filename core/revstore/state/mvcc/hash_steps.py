@@ -1,4 +1,4 @@
-"""Hashes of the whole store, computed in steps."""
+"""Incremental whole-store hashes."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from revstore.state.mvcc.layers import PAGE_ROWS
 from revstore.state.mvcc.tables import KEYSPACES, META
 
 HASH_ROWS = 128
-"""Changes per step of HashKV; few, because each replaced row needs a search."""
+"""Changes per HashKV step. Kept small because each replaced row needs a search."""
 
 
 def hash_kv(job: HashJob) -> Steps[HashResult]:
-    """Compute HashKV, and close the job even after an error. Raises: StorageError."""
+    """Compute HashKV, closing the job even on error. Raises: StorageError."""
     try:
         while not job.step(HASH_ROWS):
             yield
@@ -30,7 +30,7 @@ def hash_rows(snapshot: Snapshot) -> Steps[int]:
     with snapshot:
         for keyspace in KEYSPACES:
             if keyspace == META:
-                # META has the applied index, which may differ between equal members.
+                # META holds the applied index, which can differ for identical data.
                 continue
             crc = google_crc32c.extend(crc, keyspace.encode())
             for rows in snapshot.scan(keyspace, b"", None, chunk=PAGE_ROWS):

@@ -1,7 +1,7 @@
-"""HashKV, with the same result as etcd.
+"""An etcd-compatible HashKV.
 
-The checksum is a CRC-32C of ``key`` (the name of etcd's bucket), followed by row key
-and row of these changes, in log order:
+The checksum is a CRC-32C of ``key`` (the name of etcd's bucket), followed by the row
+key and row of every change that meets these conditions, in log order:
 
 - revision <= R (the requested revision), and
 - revision > C (the compact revision), or the newest change of its key up to R and not a
@@ -9,9 +9,10 @@ and row of these changes, in log order:
 
 Invariants:
 
-1. Memory is bounded, because the log has the revision at which each row was replaced.
+1. Memory is bounded, because the log records the revision at which each row was
+   replaced.
 2. If no key is alive at R, etcd does not apply the "newest change" rule: all changes
-   that compaction has left are included. This module does the same (``_bound``).
+   that survived compaction are included. This module does the same (``_bound``).
 3. A job reads the log in pages, and the store may change between them. The rows that it
    needs are protected by a pin at C.
 """
@@ -33,15 +34,13 @@ _BUCKET = b"key"
 
 
 class HashResult(msgspec.Struct, frozen=True):
-    """Result of HashKV."""
-
     hash: int
     compact_revision: int
     hash_revision: int
 
 
 class HashJob:
-    """Computes a HashKV in steps."""
+    """Computes HashKV incrementally."""
 
     def __init__(
         self,
@@ -61,7 +60,8 @@ class HashJob:
         self._crc = google_crc32c.extend(0, _BUCKET)
         self._position: Position | None = (0, 0)
         self._bound: int | None = None if compact_revision > 0 else revision
-        """Rows up to the compact revision count unless they were replaced by then."""
+        """Rows at or below the compact revision are hashed only if they are still live
+        at this revision."""
         self._result: HashResult | None = None
 
     @classmethod
@@ -78,10 +78,10 @@ class HashJob:
         return self._result
 
     def step(self, rows: int) -> bool:
-        """Process up to ``rows`` changes; True if the result is complete.
+        """Process up to ``rows`` changes; return True once the result is ready.
 
         Raises:
-            StorageError: the engine failed.
+            StorageError: the backend failed.
         """
         if self._result is not None:
             return True
@@ -128,7 +128,7 @@ class HashJob:
         return page.resume
 
     def _hash_inputs(self, page: LogPage) -> Iterator[bytes]:
-        """Yield row key and row of each included change."""
+        """Yield the row key and row for each change included in the hash."""
         compact = self._compact
         for event, end in zip(page.events, page.ends, strict=True):
             if event.revision > compact or self._keeps(event, end):
@@ -136,7 +136,7 @@ class HashJob:
                 yield event.kv
 
     def _keeps(self, event: Event, end: int) -> bool:
-        """Return whether a change up to the compact revision is included."""
+        """Return whether to hash a change at or below the compact revision."""
         if event.deleted:
             return False
         assert self._bound is not None

@@ -1,14 +1,13 @@
-"""Finds rows of old revisions, going back from the newest row of a key.
+"""Finds historical rows by walking backward from a key's newest row.
 
-CURRENT has the newest row of a key. The change that wrote it replaced an older row,
+CURRENT holds each key's newest row. The change that wrote it replaced an older row,
 which is in REPLACED; the change that wrote that row replaced another one, and so on.
-VERSIONS has some of the changes of each key, so that a search takes a limited number of
-steps.
+VERSIONS indexes a subset of each key's changes, which bounds the length of the walk.
 
 Invariants:
 
-1. Only for revisions older than the read view. Newer ones are read from CURRENT and the
-   overlays (``layers``). Compacted revisions cannot be searched.
+1. This module only handles revisions older than the read view. Newer ones are read from
+   CURRENT and the overlays (``layers``). Compacted revisions cannot be searched.
 2. A page reads a bounded number of rows, however many versions a key has.
 """
 
@@ -32,26 +31,26 @@ from revstore.state.mvcc.tables import (
 )
 
 Version = tuple[bytes | None, int, int]
-"""The live row of a key at a revision, or None; the revision that wrote it; and the
-revision of the next change of the key, or 0 if there is none in the read view."""
+"""A key's live row at some revision (or None), the revision that wrote it, and the
+revision of the key's next change (0 if the read view has none)."""
 
 Search = tuple[bytes, int, int]
-"""A key, a revision, and a later change of the key; 0 if the key is deleted now."""
+"""A key, the revision to read, and a later change to the key (0 if now deleted)."""
 
 PAGE_BYTES = 1 << 20
-"""Size of the rows at which a page ends."""
+"""A page ends once its rows reach this size."""
 BLOCK_ROWS = 128
-"""Number of rows that are read between checks of their size."""
+"""Number of rows to read between size checks."""
 
 _REVISION_MAX = (1 << 63) - 1
 _ABSENT: Version = (None, 0, 0)
 
 
 def get_at(snapshot: Snapshot, key: bytes, revision: int) -> bytes | None:
-    """Return the row of a key at a revision, or None.
+    """Return a key's row at a revision, or None.
 
     Raises:
-        StorageError: the engine failed.
+        StorageError: the backend failed.
     """
     row = snapshot.get(CURRENT, key)
     mod = 0 if row is None else decode_mod_revision(row, key)
@@ -66,15 +65,14 @@ def _search(
     searches: Sequence[Search],
     next_indexed: Callable[[bytes, int], int],
 ) -> list[Version]:
-    """Find old rows; each pass takes one step back for all searches together.
+    """Find historical rows, moving all searches back one step per pass.
 
-    ``next_indexed`` returns the first change of a key after a revision that is in
-    VERSIONS, or 0.
+    ``next_indexed`` returns a key's first indexed change after a revision, or 0.
     """
     results = [_ABSENT] * len(searches)
     ends: dict[int, int] = {}
     jumps: list[tuple[int, int]] = []
-    """Searches that continue in VERSIONS, with the change to use if there is no row."""
+    """Searches to continue in VERSIONS, each with a fallback change."""
     jumped: set[int] = set()
     for index, (_, _, end) in enumerate(searches):
         if end:
@@ -89,7 +87,7 @@ def _search(
             key, revision, _ = searches[index]
             if row is None:
                 # The key was created at ``end``. It may have existed and been deleted
-                # earlier, which VERSIONS shows.
+                # earlier, so check VERSIONS.
                 results[index] = None, 0, end
                 if index not in jumped:
                     jumps.append((index, 0))
@@ -106,8 +104,8 @@ def _search(
             indexed = next_indexed(key, revision)
             if indexed and not (end and end < indexed):
                 end = indexed
-            # If this change is not before the creation that was found, the key did not
-            # exist at ``revision``.
+            # Unless this change precedes the creation we found, the key did not exist
+            # at ``revision``.
             if end and not 0 < results[index][2] <= end:
                 older[index] = end
         jumped.update(index for index, _ in jumps)
@@ -117,7 +115,7 @@ def _search(
 
 
 def _next_indexed(snapshot: Snapshot, key: bytes, revision: int) -> int:
-    """Return the first change of a key after a revision that is in VERSIONS, or 0."""
+    """Return a key's first change in VERSIONS after ``revision``, or 0."""
     lo = version_key(key, revision + 1)
     hi = version_key(key, _REVISION_MAX)
     for pairs in snapshot.scan(VERSIONS, lo, hi, limit=1, chunk=1):
@@ -126,13 +124,13 @@ def _next_indexed(snapshot: Snapshot, key: bytes, revision: int) -> int:
 
 
 def find_written_rows(snapshot: Snapshot, changes: Sequence[Change]) -> list[Version]:
-    """Return the rows that consecutive changes wrote, and the next change of each key.
+    """Return the row written by each consecutive change, and the key's next change.
 
     For a deletion the row is None.
 
     Raises:
-        CorruptionError: the row of a put is missing.
-        StorageError: the engine failed.
+        CorruptionError: a put's row is missing.
+        StorageError: the backend failed.
     """
     results = [_ABSENT] * len(changes)
     searches: dict[int, Search] = {}
@@ -161,7 +159,7 @@ def find_written_rows(snapshot: Snapshot, changes: Sequence[Change]) -> list[Ver
             key, main, _ = searches[index]
             if version[1] != main:
                 raise CorruptionError(
-                    f"the row that revision {main} gave to key {key!r} is missing"
+                    f"the row for key {key!r} at revision {main} is missing"
                 )
             results[index] = version
     return results
@@ -173,11 +171,10 @@ def live_page(
     """Return the keys in [lo, hi) that were alive at a revision, with their rows.
 
     A page covers the next ``rows`` rows of CURRENT and of VERSIONS, or about
-    ``PAGE_BYTES``. The second part of the result is the key to continue from; None at
-    the end.
+    ``PAGE_BYTES``. Also returns the key to resume from, or None when done.
 
     Raises:
-        StorageError: the engine failed.
+        StorageError: the backend failed.
     """
     pairs: list[Pair] = []
     size = 0
@@ -202,7 +199,7 @@ def live_page(
         else:
             searches.append((key, revision, mod))
     if indexed:
-        # Keys that are deleted now are only in VERSIONS.
+        # Keys that have since been deleted appear only in VERSIONS.
         now = {key for key, _ in pairs}
         searches += [(key, revision, 0) for key in indexed if key not in now]
     if searches:
@@ -217,9 +214,9 @@ def live_page(
 def _indexed_after(
     snapshot: Snapshot, lo: bytes, hi: bytes | None, revision: int, rows: int
 ) -> tuple[dict[bytes, int], bytes | None]:
-    """Return the first change of each key after a revision that is in VERSIONS.
+    """Return each key's first change in VERSIONS after ``revision``.
 
-    The second part of the result is the last key covered; None if all are.
+    Also returns the last key covered, or None if the whole range was covered.
     """
     next_changes: dict[bytes, int] = {}
     end = None if hi is None else version_bound(hi)

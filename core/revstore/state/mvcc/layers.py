@@ -1,17 +1,17 @@
-"""The layers of the store: active overlay, flushing overlay, read view of the backend.
+"""The store's layers: the active overlay, the flushing overlay and the read view.
 
 Invariants:
 
 1. A read starts at the newest layer. ``snapshot``, the read view, has everything up to
    revision ``base``; all events in the overlays are newer than ``base``.
-2. So a read at a revision >= base combines CURRENT with the overlays' events up to that
-   revision. A read below base needs only the read view (``history``).
+2. A read at a revision >= base therefore combines CURRENT with the overlays' events up
+   to that revision. A read below base needs only the read view (``history``).
 3. No scan of the read view outlives a call, because the view is replaced after each
    flush.
-4. Revisions are not validated here; callers have done so.
+4. Callers are responsible for validating revisions.
 5. ``page`` and ``count_some`` do a bounded amount of work, because other requests wait
-   for the thread. So they may return no rows although the range has more.
-6. Rows that a range tombstone hides are never returned, except by ``below``.
+   for the thread. They may therefore return no rows even though the range has more.
+6. Rows hidden by a range tombstone are never returned, except by ``below``.
 """
 
 from __future__ import annotations
@@ -30,16 +30,16 @@ MISSING: bytes = bytes(bytearray(b"\x00missing\x00"))
 
 Change = tuple[bytes, bytes | None]
 Page = tuple[list[bytes], bytes | None]
-"""Rows, and the key to continue from; None at the end of the range."""
+"""A list of rows and the key to resume from (None at the end of the range)."""
 
 PAGE_ROWS = 512
-"""Default for the maximum number of rows that a page reads and returns."""
+"""Default limit on the rows read and returned per page."""
 COUNT_KEYS = 4096
-"""Number of keys that are counted at once."""
+"""Number of keys to count per step."""
 
 
 class Layers:
-    """The layers that a read uses."""
+    """A merged view of the overlays and the backend."""
 
     __slots__ = ("_counts", "active", "base", "flushing", "snapshot", "tombstones")
 
@@ -53,7 +53,7 @@ class Layers:
         """Range tombstones, oldest first."""
 
     def below(self, key: bytes) -> bytes | None:
-        """Return the live row of a key that is not in the active overlay."""
+        """Look up a key's live row in the layers below the active overlay."""
         flushing = self.flushing
         if flushing is not None:
             row = flushing.records.get(key, MISSING)
@@ -62,9 +62,9 @@ class Layers:
         return self.snapshot.get(CURRENT, key)
 
     def prepare_puts(self, keys: list[bytes]) -> dict[bytes, bytes | None]:
-        """Return the live rows of those keys that are not in the active overlay.
+        """Return the live rows for any of ``keys`` not in the active overlay.
 
-        Afterwards no row of these keys is hidden, so puts can ignore range tombstones.
+        Also removes their hidden rows, so that puts can ignore range tombstones.
         """
         if self.tombstones:
             self._remove_hidden(keys)
@@ -83,14 +83,14 @@ class Layers:
         return live_rows
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the live row of a key at the current revision."""
+        """Return a key's live row at the current revision."""
         row = self.active.records.get(key, MISSING)
         if row is MISSING:
             row = self.below(key)
         return None if self.tombstones and self._is_hidden(row, None) else row
 
     def get_at(self, key: bytes, revision: int) -> bytes | None:
-        """Return the row of a key at an older revision."""
+        """Return a key's row at an older revision."""
         row = self._stored_at(key, revision)
         return None if self.tombstones and self._is_hidden(row, revision) else row
 
@@ -149,10 +149,10 @@ class Layers:
         limit: int = PAGE_ROWS,
         bytes_max: int = PAGE_BYTES,
     ) -> Page:
-        """Return the next live rows of [lo, hi) in key order; revision None is the
-        current one.
+        """Return the next page of live rows in [lo, hi), in key order.
 
-        The page has at most ``limit`` rows and about ``bytes_max`` bytes (invariant 5).
+        A ``revision`` of None means the current revision. The page has at most
+        ``limit`` rows and about ``bytes_max`` bytes (invariant 5).
         """
         rows, resume = self._stored_page(lo, hi, revision, limit, bytes_max)
         if self.has_tombstones(revision):
@@ -209,7 +209,7 @@ class Layers:
         return total, None if end == hi else end
 
     def _cut(self, lo: bytes, hi: bytes | None, changes_max: int) -> bytes | None:
-        """Return the end of the range, or an earlier one to limit the changes in it."""
+        """Return ``hi``, lowered if necessary to bound the changes in the range."""
         hi = self.active.cut(lo, hi, changes_max)
         return hi if self.flushing is None else self.flushing.cut(lo, hi, changes_max)
 
@@ -260,7 +260,7 @@ class Layers:
         limit: int,
         bytes_max: int,
     ) -> Page:
-        """Merge CURRENT and the overlays in growing pieces, up to ``limit`` rows."""
+        """Merge CURRENT with the overlays in growing chunks, up to ``limit`` rows."""
         rows: list[bytes] = []
         size = seen = 0
         chunk_rows = min(limit, PAGE_ROWS)
@@ -285,7 +285,7 @@ class Layers:
     def _merge(
         self, lo: bytes, hi: bytes | None, revision: int | None, chunk_rows: int
     ) -> Page:
-        """Merge up to ``chunk_rows`` rows of CURRENT with about as many changes."""
+        """Merge up to ``chunk_rows`` CURRENT rows with about as many changes."""
         end = self._cut(lo, hi, chunk_rows)
         rows: dict[bytes, bytes | None] = {}
         size = 0
@@ -318,7 +318,7 @@ class Layers:
 
 
 def _count_within(rows: list[bytes], bytes_max: int) -> int:
-    """Return the number of rows that it takes to reach a size."""
+    """Return how many rows it takes to reach ``bytes_max``."""
     size = 0
     for count, row in enumerate(rows, 1):
         size += len(row)

@@ -1,10 +1,10 @@
-"""Reads the log of changes in order, from the backend and the overlays.
+"""Reads the change log in order, from the backend and the overlays.
 
 Invariants:
 
 1. A page comes from one layer; revisions up to ``layers.base`` are in the backend.
-2. Pages are limited in rows and bytes. Only ``read_events`` may exceed its limits, to
-   complete a revision.
+2. Pages are bounded by row count and size. Only ``read_events`` may exceed its limits,
+   to complete a revision.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ FIRST_CHANGE = 2
 """A new store is at revision 1, so the first change has revision 2."""
 
 _READ_BATCH_ROWS = 256
-"""Number of rows that are read at once. It is small, because values may be large."""
+"""Kept small because values may be large."""
 _PAGE_BYTES_MAX = 4 << 20
 
 
@@ -37,18 +37,17 @@ class LogPage(msgspec.Struct, frozen=True):
 
     events: list[Event]
     ends: list[int]
-    """Revision at which each event's row was replaced; 0 if not in this layer."""
+    """Revision at which each event's row was replaced, or 0 if not in this layer."""
     resume: Position | None
-    """Position to continue from; None at the end."""
+    """The position to resume from, or None at the end."""
 
 
 def read_page(layers: Layers, start: Position, upto: int, rows: int) -> LogPage:
-    """Return changes from a position on with revision <= upto, including superseded
-    ones.
+    """Return changes from ``start`` through ``upto``, including superseded ones.
 
     Raises:
         CorruptionError: a row is missing.
-        StorageError: the engine failed.
+        StorageError: the backend failed.
     """
     page = _page(layers, start, upto, rows)
     end = (upto + 1, 0) if page.resume is None else page.resume
@@ -64,7 +63,7 @@ def read_page(layers: Layers, start: Position, upto: int, rows: int) -> LogPage:
     superseded = {(event.revision, event.key) for event, _ in merged}
     for event, replaced_at in zip(page.events, page.ends, strict=True):
         if (event.revision, event.key) in superseded:
-            # Its ``prev`` is for the flush: the row before the whole revision.
+            # This ``prev`` predates the whole revision and is only meant for the flush.
             event = msgspec.structs.replace(event, prev=None)
         merged.append((event, replaced_at))
     merged.sort(key=lambda item: (item[0].revision, item[0].sub))
@@ -103,7 +102,7 @@ def _snapshot_page(
         ):
             kv = encode_tombstone(change.key) if row is None else row
             if not change.key:
-                # A revision that a restore has skipped to: see ``transfer``.
+                # A placeholder for a revision bump during a restore; see ``transfer``.
                 kv = b""
             events.append(
                 Event(change.main, change.sub, change.key, kv, change.deleted)
@@ -135,7 +134,7 @@ def _overlay_page(layers: Layers, start: Position, upto: int, rows: int) -> LogP
 def read_events(
     layers: Layers, first: int, head: int, limit_revisions: int, limit_bytes: int
 ) -> Steps[tuple[list[Event], int]]:
-    """Return the events of whole revisions from ``first`` on, in steps."""
+    """Incrementally read events starting at ``first``, never splitting a revision."""
     first = max(first, FIRST_CHANGE)
     upto = min(head, first + max(limit_revisions, 1) - 1)
     if first > upto:
@@ -157,11 +156,11 @@ def read_events(
 
 
 def log_rows(layers: Layers, rows: int) -> Iterator[list[Pair]]:
-    """Yield lists of all changes as rows of etcd's bucket ``key``, oldest first.
+    """Yield all changes in chunks, oldest first, as rows of etcd's ``key`` bucket.
 
     Raises:
         CorruptionError: a row is missing.
-        StorageError: the engine failed.
+        StorageError: the backend failed.
     """
     position: Position | None = (0, 0)
     while position is not None:

@@ -1,12 +1,12 @@
-"""Applied changes that are not in the backend yet.
+"""Changes that have been applied but not yet flushed to the backend.
 
 Invariants:
 
 1. ``records`` has a row for every key that changed since the layer below was frozen;
    None means deleted. Keys are never removed from it.
-2. ``events`` and ``preds`` are parallel lists in order of revision. All events are
-   newer than the layer below.
-3. ``fresh`` has the keys of ``records`` without a live row in the layers below.
+2. ``events`` and ``preds`` are parallel lists in revision order. All events are newer
+   than the layer below.
+3. ``fresh`` holds the keys in ``records`` that have no live row in the layers below.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from revstore.common.steps import Steps, clear
 from revstore.types import Event
 
 _INSORT_RATIO = 200
-"""If less than 1/200 of the keys are new, inserting them is faster than sorting."""
+"""If fewer than 1 in 200 keys are new, inserting them is faster than sorting."""
 _get_revision = attrgetter("revision")
 
 
@@ -49,18 +49,18 @@ class Overlay:
     def __init__(self) -> None:
         self.records: dict[bytes, bytes | None] = {}
         self.new_keys: list[bytes] = []
-        """Keys of ``records`` that are not in the sorted list yet."""
+        """Keys in ``records`` that have not been added to the sorted list yet."""
         self.fresh: set[bytes] = set()
         self.events: list[Event] = []
         self.preds: list[bytes] = []
         """Main revision of the row that each event replaced, as a varint."""
         self.system: dict[str, dict[bytes, bytes | None]] = {}
         self.indexed: list[int] = []
-        """Positions of the puts that get a row in VERSIONS, ascending."""
+        """Sorted positions of the puts to index in VERSIONS."""
         self.without_prev: list[int] = []
-        """Positions of the deletions whose event does not contain the replaced row."""
+        """Positions of the deletion events that omit the replaced row."""
         self.compacted: dict[str, list[bytes]] = {}
-        """Row keys that compaction deletes, by keyspace."""
+        """Row keys to delete for compaction, by keyspace."""
         self.size = 0
         """Estimated size of the new rows, which a flush adds to the backend."""
         self.moved = 0
@@ -71,8 +71,8 @@ class Overlay:
         """True if there is anything to flush, including a new applied index."""
         self._sorted: list[bytes] = []
         self._history: dict[bytes, list[Event] | Event] = {}
-        """Changes by key. A single one has no list, because 100,000 new lists make the
-        garbage collector stop the process for 50 ms."""
+        """Changes by key. A lone event is not wrapped in a list, because allocating
+        100,000 lists causes a 50 ms GC pause."""
         self._history_end = 0
 
     def free(self) -> Steps[None]:
@@ -92,7 +92,7 @@ class Overlay:
         return keys[first:last]
 
     def cut(self, lo: bytes, hi: bytes | None, keys_max: int) -> bytes | None:
-        """Return ``hi``, or an earlier end that leaves at most ``keys_max`` changes."""
+        """Return ``hi``, lowered if necessary to cover at most ``keys_max`` keys."""
         if self.new_keys:
             self._sort()
         keys = self._sorted
@@ -113,7 +113,7 @@ class Overlay:
 
     def _sort(self) -> None:
         new, keys = sorted(self.new_keys), self._sorted
-        # New keys are often neighbours, such as those of a deleted range.
+        # New keys are often adjacent, for example after a range deletion.
         first, last = bisect_left(keys, new[0]), bisect_left(keys, new[-1])
         if len(new) * _INSORT_RATIO < last - first:
             for key in new:
@@ -135,9 +135,9 @@ class Overlay:
         return delta
 
     def history(self, key: bytes) -> list[Event]:
-        """Return the changes of one key in this layer, oldest first.
+        """Return a key's changes in this layer, oldest first.
 
-        They are indexed by key on first use, and the index is extended when needed.
+        The per-key index is built lazily.
         """
         events = self.events
         if self._history_end < len(events):
@@ -161,7 +161,7 @@ class Overlay:
             del self._history[event.key]
 
     def at(self, key: bytes, revision: int) -> Event | None:
-        """Return the newest change of a key at or before a revision."""
+        """Return a key's latest change at or before a revision."""
         for event in reversed(self.history(key)):
             if event.revision <= revision:
                 return event
@@ -172,7 +172,7 @@ class Overlay:
         return bisect_left(self.events, revision, key=_get_revision)
 
     def maybe_index(self, event: Event) -> bool:
-        """Add an event to the history of its key, ahead of ``insert_deletions``.
+        """Add an event to its key's history, ahead of ``insert_deletions``.
 
         Returns False if the key already has a change at that revision.
         """
@@ -187,7 +187,7 @@ class Overlay:
     def insert_deletions(
         self, position: int, deletions: list[Event], preds: list[bytes]
     ) -> None:
-        """Insert deletions of one revision, all of which ``maybe_index`` accepted."""
+        """Insert one revision's deletions, which must have passed ``maybe_index``."""
         if not deletions:
             return
         events, count = self.events, len(deletions)
@@ -203,10 +203,9 @@ class Overlay:
         self.without_prev[first:first] = range(position, position + count)
 
     def pop_change(self, key: bytes, revision: int) -> tuple[Event, bytes]:
-        """Remove the change of a key at the newest revision; return it with its
-        ``preds``.
+        """Remove and return a key's event and ``preds`` entry at the newest revision.
 
-        Invariant: there is one.
+        The event must exist.
         """
         events = self.events
         index = len(events) - 1
@@ -225,7 +224,7 @@ class Overlay:
         return event, self.preds.pop(index)
 
     def truncate(self, position: int) -> None:
-        """Remove the events from a position on, to undo a transaction."""
+        """Remove all events from ``position`` onward, to roll back a transaction."""
         for event in self.events[position : self._history_end]:
             self._unindex(event)
         self._history_end = min(self._history_end, position)

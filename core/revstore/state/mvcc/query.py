@@ -9,16 +9,16 @@ from revstore.state.mvcc.records import messages_field
 
 SORT_NONE, SORT_ASCEND, SORT_DESCEND = 0, 1, 2
 TARGET_KEY, TARGET_VERSION, TARGET_CREATE, TARGET_MOD, TARGET_VALUE = 0, 1, 2, 3, 4
-"""Numbers as in RangeRequest.SortOrder and RangeRequest.SortTarget."""
+"""These values match RangeRequest.SortOrder and RangeRequest.SortTarget."""
 
 
 class RangeQuery(msgspec.Struct, frozen=True, gc=False):
-    """A read of one key or a range of keys; the fields are those of RangeRequest."""
+    """A read of a key or a key range. The fields mirror RangeRequest."""
 
     key: bytes
     end: bytes = b""
-    """Empty: only ``key``. A zero byte: all keys from ``key`` on. Otherwise the
-    exclusive end of the range."""
+    """The exclusive end of the range. An empty value selects only ``key``, and a zero
+    byte selects all keys >= ``key``."""
     limit: int = 0
     revision: int = 0
     order: int = 0
@@ -38,7 +38,7 @@ class RangeResult(msgspec.Struct, frozen=True, gc=False):
     more: bool
     """True if there are keys beyond the limit."""
     count: int
-    """Number of keys in the range at that revision, before filters and limit."""
+    """Number of keys in the range, before applying the filters and limit."""
     revision: int
     """The current revision, not the requested one."""
 
@@ -47,8 +47,7 @@ Bounds = tuple[bytes, bytes | None]
 
 
 def bounds(key: bytes, end: bytes) -> Bounds | None:
-    """Convert key and range end of etcd's API to the range [lo, hi); None if it is
-    empty.
+    """Convert an etcd key and range end to [lo, hi), or None if the range is empty.
 
     If ``hi`` is None, the range has no upper bound.
     """
@@ -72,6 +71,6 @@ def range_body(result: RangeResult) -> bytes:
 
 
 def totals_body(more: bool, count: int) -> bytes:
-    """Serialize the fields ``more`` and ``count`` of a RangeResponse."""
+    """Serialize a RangeResponse's ``more`` and ``count`` fields."""
     fields = b"\x18\x01" if more else b""
     return fields + b"\x20" + varint(count) if count else fields

@@ -3,7 +3,7 @@
 Invariants:
 
 1. Steps run in the same order as in etcd: read, filter, sort, limit, remove values. How
-   much is read depends on the requested order. So with a limit, sort_order NONE and a
+   much is read depends on the requested order: with a limit, sort_order NONE and a
    target other than KEY, only the first limit + 1 keys are sorted, as in etcd.
 2. ``count`` is computed before the filters and limit are applied.
 3. Rows with equal sort keys stay in key order (etcd does not define their order).
@@ -46,7 +46,7 @@ class Totals(NamedTuple):
     more: bool
     """True if there are keys beyond the limit."""
     keys: int
-    """Number of keys in the range, before filters and limit."""
+    """Number of keys in the range, before applying the filters and limit."""
 
 
 _Keyed = tuple[int | bytes, bytes]
@@ -63,7 +63,7 @@ def read_range(view: View, query: RangeQuery, emit: RowCallback) -> Steps[Totals
     """Execute a query on a view. The view determines the revision, not the query.
 
     Raises:
-        StorageError: the engine failed.
+        StorageError: the backend failed.
     """
     if query.keys_only:
         emit = _without_values(emit)
@@ -138,7 +138,7 @@ def read_plain(
     emit: RowCallback,
     emitted: int = 0,
 ) -> Steps[Totals]:
-    """Return rows in key order, page by page; ``emitted`` rows were already sent."""
+    """Emit rows in key order, page by page; ``emitted`` counts those already sent."""
     while position is not None and not 0 < limit <= emitted:
         rows, position = view.page(position, hi, limit - emitted if limit > 0 else 0)
         emitted += len(rows)
@@ -211,7 +211,7 @@ class _Sorter:
         self._key = _SORT_KEYS.get(query.target)
         self._descend = query.order == SORT_DESCEND
         self._runs: list[list[_Keyed]] = []
-        """Sorted lists; the rows of an earlier list have smaller keys."""
+        """Sorted runs; rows in earlier runs have smaller keys."""
         self._count = 0
 
     @property
@@ -227,7 +227,7 @@ class _Sorter:
         if key is not None:
             run = [(key(decode_kv(row)), row) for row in rows]
         else:
-            # Sort by key, or by an unknown target: use the position of each row.
+            # When sorting by key or an unknown target, arrival order is the sort key.
             first = self._count - len(rows)
             run = list(enumerate(rows, first))
         if 0 < self._limit <= self._page_rows:
@@ -240,7 +240,6 @@ class _Sorter:
         self._runs.append(run)
 
     def emit_sorted(self, emit: RowCallback) -> Steps[None]:
-        """Return the rows in sorted order."""
         runs = map(_drain, self._runs)
         merged: Iterator[_Keyed] = merge(*runs, key=_sort_key, reverse=self._descend)
         if self._limit:

@@ -2,10 +2,10 @@
 
 Invariants:
 
-1. The encoding equals that of gogoproto and upb: fields ordered by number, zero values
+1. The encoding matches gogoproto and upb: fields ordered by number, zero values
    omitted. HashKV covers the rows, so every byte matters.
-2. A live row always has key (unless empty), create_revision, mod_revision and version,
-   in this order; value and lease may be absent. A tombstone has only the key.
+2. A live row always has a key (unless empty), create_revision, mod_revision and
+   version, in that order; value and lease may be absent. A tombstone has only the key.
 3. ``FIELDS`` matches the three numbers in one step; it must start at ``fields_at``.
 """
 
@@ -25,19 +25,19 @@ FIELDS = re.compile(rb"(\x10%b)\x18(%b)\x20(%b)" % (_NUMBER, _NUMBER, _NUMBER)).
 HEADS = 2048
 KEY_HEAD = [b"\x0a" + varint(size) if size else b"" for size in range(HEADS)]
 VALUE_HEAD = [b"\x2a" + varint(size) if size else b"" for size in range(HEADS)]
-"""Encoded tag and length of a key or value, by its size. Larger sizes are computed."""
+"""Precomputed tag and length prefixes for keys and values, indexed by size."""
 
 decode_kv = kv_pb2.KeyValue.FromString
-"""Parse a row into a message. This is slow, and only for sorting and filtering."""
+"""Parse a row into a message. Slow; use only for sorting and filtering."""
 
 
 def key_tag(size: int) -> bytes:
-    """Return the bytes before a key of this size in a row."""
+    """Return the tag and length prefix for a key of this size."""
     return KEY_HEAD[size] if size < HEADS else b"\x0a" + varint(size)
 
 
 def value_tag(size: int) -> bytes:
-    """Return the bytes before a value of this size in a row."""
+    """Return the tag and length prefix for a value of this size."""
     return VALUE_HEAD[size] if size < HEADS else b"\x2a" + varint(size)
 
 
@@ -57,7 +57,6 @@ def encode_kv(
 
 
 def encode_tombstone(key: bytes) -> bytes:
-    """Encode the row of a deletion."""
     return key_tag(len(key)) + key
 
 
@@ -65,7 +64,7 @@ def read_varint(data: bytes, position: int) -> tuple[int, int]:
     """Return the varint at a position, and the position after it.
 
     Raises:
-        IndexError: the data ends within the number.
+        IndexError: the varint is truncated.
     """
     byte = data[position]
     position += 1
@@ -83,7 +82,6 @@ def read_varint(data: bytes, position: int) -> tuple[int, int]:
 
 
 def decode_varint(raw: bytes) -> int:
-    """Decode a varint."""
     number = 0
     for byte in reversed(raw):
         number = number << 7 | byte & 0x7F
@@ -97,7 +95,7 @@ def next_version(raw: bytes) -> bytes:
 
 
 def fields_at(row: bytes) -> int:
-    """Return the position after the key, where the numbers begin."""
+    """Return the offset just past the key, where the numeric fields begin."""
     if not row or row[0] != 0x0A:
         return 0
     if row[1] < 0x80:
@@ -117,26 +115,26 @@ def decode_key(row: bytes) -> bytes:
 
 
 def decode_mod_revision(row: bytes, key: bytes) -> int:
-    """Return the mod_revision of a live row; 0 for a tombstone."""
+    """Return the mod_revision of a live row, or 0 for a tombstone."""
     size = len(key)
     match = FIELDS(row, size + 2 if 0 < size < 128 else fields_at(row))
     if match is None:
         return 0
     raw = match[2]
     if len(raw) == 3:
-        # Fast path for most revisions: this runs for each row of a history.
+        # Fast path for typical revisions, since history reads call this per row.
         return raw[0] & 0x7F | (raw[1] & 0x7F) << 7 | raw[2] << 14
     return decode_varint(raw)
 
 
 def decode_version(row: bytes) -> int:
-    """Return the version of a live row; 0 for a tombstone."""
+    """Return the version of a live row, or 0 for a tombstone."""
     match = FIELDS(row, fields_at(row))
     return decode_varint(match[3]) if match else 0
 
 
 def lease_at(row: bytes, position: int) -> int:
-    """Return the lease of a row, given the position after its version field."""
+    """Return a row's lease, given the offset just past its version field."""
     end = len(row)
     if position < end and row[position] == 0x2A:
         size = row[position + 1]
@@ -152,20 +150,20 @@ def lease_at(row: bytes, position: int) -> int:
 
 
 def decode_lease(row: bytes) -> int:
-    """Return the lease of a live row; 0 if it has none."""
+    """Return the lease of a live row, or 0 if it has none."""
     match = FIELDS(row, fields_at(row))
     return lease_at(row, match.end()) if match else 0
 
 
 def split_row(row: bytes) -> tuple[bytes, bytes, bytes, int]:
-    """Return key, tombstone, mod_revision (as a varint) and lease of a live row.
+    """Return a live row's key, tombstone, mod_revision (as a varint) and lease.
 
     Raises: CorruptionError.
     """
     start = fields_at(row)
     match = FIELDS(row, start)
     if match is None:
-        raise CorruptionError(f"a current row is damaged: {row[:80]!r}")
+        raise CorruptionError(f"a current row is corrupt: {row[:80]!r}")
     key = row[2:start] if start < 130 else decode_key(row)
     # A tombstone is a row that ends after the key.
     return key, row[:start], match[2], lease_at(row, match.end())

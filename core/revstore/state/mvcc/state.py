@@ -1,9 +1,9 @@
-"""The row of META, which describes the state of the other keyspaces.
+"""The META row, which describes the state of the other keyspaces.
 
 Invariants:
 
 1. The row is written in the same atomic batch as the effects that it describes.
-2. Older formats are accepted, newer ones are rejected.
+2. Older formats are accepted; newer ones are rejected.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ class StoreState(msgspec.Struct, frozen=True, kw_only=True):
     revision: int = 1
     compact_revision: int = -1
     finished: int = -1
-    """Revision up to which compacted rows are deleted."""
+    """Revision up to which compacted rows have been physically deleted."""
     pending: tuple[tuple[int, int], ...] = ()
-    """Compactions that still have rows to delete: (previous, new) compact revision."""
+    """Unfinished compactions, as (previous, new) compact revision pairs."""
     deleting: bool = False
-    """True if rows of the first pending compaction may be deleted already."""
+    """True if the first pending compaction may have started deleting rows."""
 
 
 class _Version(msgspec.Struct):
@@ -44,24 +44,23 @@ class _Version(msgspec.Struct):
 
 
 encode_state = msgspec.json.Encoder().encode
-"""Encode a ``StoreState`` as the row of META."""
 
 _decode = msgspec.json.Decoder(StoreState).decode
 _decode_version = msgspec.json.Decoder(_Version).decode
 
 
 def decode_state(row: bytes) -> StoreState:
-    """Decode the row of META.
+    """Decode the META row.
 
     Raises:
-        FormatError: a newer revstore wrote it.
+        FormatError: the data was written by a newer version.
         CorruptionError: the row is invalid.
     """
     try:
         version = _decode_version(row).format
         if version > FORMAT:
             raise FormatError(
-                f"the store has data format {version}, this revstore reads up to"
+                f"the store has data format {version}, but this version reads up to"
                 f" {FORMAT}: use the revstore that wrote it, or a newer one"
             )
         return _decode(row)
@@ -70,12 +69,12 @@ def decode_state(row: bytes) -> StoreState:
 
 
 def read_state(snapshot: Snapshot) -> StoreState:
-    """Read the state of a backend; an empty backend has the state of a new store.
+    """Read a backend's state. An empty backend is treated as a new store.
 
     Raises:
-        FormatError: an older or a newer revstore wrote it.
+        FormatError: the data was written by an older or newer version.
         CorruptionError: the row cannot be read.
-        StorageError: the engine failed.
+        StorageError: the backend failed.
     """
     row = snapshot.get(META, STATE_KEY)
     state = StoreState() if row is None else decode_state(row)

@@ -1,13 +1,13 @@
-"""The multi-version store: revisions of keys on top of any ordered engine.
+"""The MVCC store: versioned keys on top of any ordered backend.
 
 Invariants:
 
-1. One thread calls the store; only ``FlushJob.run`` may run in another.
-2. An applied change is visible at once. It reaches the backend with a later flush, in
-   one atomic batch with the applied index. A crash reverts the store to an earlier
-   flush; applying the same entries again gives the same state.
-3. No memory or startup time here grows with the number of keys: opening reads one row
-   of META.
+1. The store is single-threaded; only ``FlushJob.run`` may run on another thread.
+2. An applied change is visible immediately. It reaches the backend with a later flush,
+   in one atomic batch with the applied index. A crash reverts the store to an earlier
+   flush; replaying the same entries produces the same state.
+3. Neither memory usage nor startup time grows with the number of keys: opening reads a
+   single META row.
 4. A failed flush poisons the store: reads continue, and flushes are rejected until the
    store is reopened.
 """
@@ -55,10 +55,9 @@ from revstore.types import Event
 T = TypeVar("T")
 
 FIRST_ROWS = 128
-"""Number of rows of a range that are read at once. It is small because many clients may
-read at the same time."""
+"""Rows in a range's first page. Kept small, as many clients may read at once."""
 _EVENT_BYTES = 200
-"""Estimated memory that an overlay uses for each change, besides its rows."""
+"""Estimated overlay overhead per change, excluding its rows."""
 
 
 class Store:
@@ -68,9 +67,9 @@ class Store:
         """Open the store in a backend.
 
         Raises:
-            FormatError: a newer revstore wrote the data.
+            FormatError: the data was written by a newer version.
             CorruptionError: the META row cannot be read.
-            StorageError: the engine failed.
+            StorageError: the backend failed.
         """
         self._backend = backend
         self._options = options = options or StoreOptions()
@@ -79,11 +78,11 @@ class Store:
         self._events_max = max(options.flush_events, options.overlay_events_max)
         self._closed = False
         self.uses_range_tombstones = False
-        """Set by an owner that calls ``expand_step``, and reads on no other thread."""
+        """Only safe if the owner calls ``expand_step`` and no other thread reads."""
         self._load()
 
     def _load(self) -> None:
-        """Load the state from the backend. Raises: as ``__init__``."""
+        """Load the state from the backend."""
         backend, options = self._backend, self._options
         upgrade(backend)
         snapshot = backend.snapshot()
@@ -104,16 +103,16 @@ class Store:
         """Applied index of the newest flush that would survive a power failure."""
         self._suspended = False
         self.half_applied = False
-        """True if a transaction is partly applied. Until it is complete, reads use the
-        revision before it, and nothing is flushed. Set by the code that applies it in
-        steps."""
+        """True if a transaction is partially applied. Until it is complete, reads use
+        the revision before it, and nothing is flushed. Set by the code that applies it
+        in steps."""
         self._layers = Layers(snapshot, state.revision)
         self._job: FlushJob | None = None
         self._dirty_since: float | None = None
         self._drained = 0
         self._undrained: list[Event] = []
         self.superseded = False
-        """True if a revision that is not drained has several changes of one key."""
+        """True if an undrained revision changes the same key more than once."""
         self._failure: BaseException | None = None
         self._compactor = Compactor(
             self._layers,
@@ -126,12 +125,12 @@ class Store:
         """Release the backend until ``reload``, so that it can be replaced.
 
         Unflushed changes are dropped. Until ``reload`` there must be no writes or
-        flushes. Reads fail with INSTALLING, except for the keyspaces of membership,
-        alarms and users. Ranges and hashes that have started fail with INSTALLING even
-        after ``reload``.
+        flushes. Reads fail with INSTALLING, except in the cluster, alarm and auth
+        keyspaces. Ranges and hashes already in progress fail with INSTALLING even after
+        ``reload``.
 
         Raises:
-            StorageError: the engine failed.
+            StorageError: the backend failed.
         """
         layers = self._layers
         old, layers.snapshot = layers.snapshot, SuspendedSnapshot(layers)
@@ -142,13 +141,13 @@ class Store:
         old.close()
 
     def reload(self) -> None:
-        """Load the state again, after the content of the backend was replaced.
+        """Reload the state after the backend's contents have been replaced.
 
         Unflushed changes are dropped.
 
         Raises:
-            FormatError: a newer revstore wrote the data.
-            StorageError: the engine failed.
+            FormatError: the data was written by a newer version.
+            StorageError: the backend failed.
         """
         old = self._layers.snapshot
         self._load()
@@ -156,17 +155,17 @@ class Store:
 
     @property
     def layers(self) -> Layers:
-        """The layers, for reads on other threads: a change is in the layer below before
-        it leaves its own."""
+        """The layers, for readers on other threads. A change always reaches the layer
+        below before it leaves the one above."""
         return self._layers
 
     @property
     def compact_revision(self) -> int:
-        """The newest compacted revision; -1 if there was no compaction."""
+        """The latest compacted revision, or -1 if never compacted."""
         return self._compactor.compact_revision
 
     def set_applied(self, index: int, term: int) -> None:
-        """Record that an entry's effects are in the store; a flush writes both."""
+        """Advance the applied index, which is flushed with the entry's effects."""
         self.applied_index = index
         self.applied_term = term
         self._layers.active.dirty = True
@@ -174,11 +173,11 @@ class Store:
     # ----- reads
 
     def get(self, key: bytes, revision: int = 0) -> bytes | None:
-        """Return the row of a key at a revision; 0 or less is the current one.
+        """Return a key's row at a revision (the current one if ``revision`` <= 0).
 
         Raises:
             ApiError: COMPACTED or FUTURE_REV.
-            StorageError: the engine failed.
+            StorageError: the backend failed.
         """
         layers = self._layers
         if revision <= 0 and not self.half_applied and not layers.tombstones:
@@ -198,7 +197,7 @@ class Store:
 
         Raises:
             ApiError: COMPACTED or FUTURE_REV.
-            StorageError: the engine failed.
+            StorageError: the backend failed.
         """
         rows: list[bytes] = []
         started = self.begin_range(query, rows.extend)
@@ -208,14 +207,14 @@ class Store:
     def begin_range(
         self, query: RangeQuery, emit: RowCallback
     ) -> Totals | Steps[Totals]:
-        """Read a range at one revision; in steps, unless it is short.
+        """Read a range at one revision, incrementally unless it is short.
 
-        ``emit`` gets the rows, page by page. Writes, flushes and compactions may run
-        between the steps and do not change the result.
+        ``emit`` receives the rows page by page. Writes, flushes and compactions may run
+        between steps without affecting the result.
 
         Raises:
-            ApiError: COMPACTED or FUTURE_REV; not from later steps.
-            StorageError: the engine failed.
+            ApiError: COMPACTED or FUTURE_REV, never raised by later steps.
+            StorageError: the backend failed.
         """
         resolved = self._resolve_revision(query.revision)
         span = bounds(query.key, query.end) if is_plain(query) else None
@@ -241,19 +240,19 @@ class Store:
         return self._pinned(resolved or self.revision, steps)
 
     def begin_read(self) -> ReadTxn:
-        """Start a read of the current state; end it before any other call."""
+        """Start reading the current state. Finish before calling the store again."""
         return ReadTxn(self.view(), self.revision, self.compact_revision)
 
     def read(self, work: Callable[[ReadTxn], Steps[T]]) -> Steps[T]:
-        """Read in steps, from any revision that is not compacted."""
+        """Run an incremental read that may access any uncompacted revision."""
         return self._pinned(self.compact_revision, work(self.begin_read()))
 
     def _pinned(self, revision: int, steps: Steps[T]) -> Steps[T]:
-        """Run steps that read this revision or later ones, and pin it meanwhile."""
+        """Keep ``revision`` pinned while ``steps`` runs."""
         return within(self.pin(revision), steps)
 
     def view(self, revision: int = 0, page_rows: int = PAGE_ROWS) -> View:
-        """Return a view of the store at a revision; 0 or less is the current one.
+        """Return a view at a revision (the current one if ``revision`` <= 0).
 
         To keep using it after later writes, protect its revision with ``pin``.
 
@@ -275,19 +274,19 @@ class Store:
     def range_chunks(
         self, query: RangeQuery, rows: int = 1000, count: bool = True
     ) -> Iterator[RangeResult]:
-        """Read a range in chunks of limited size, all at one revision.
+        """Read a range in bounded chunks, all at the same revision.
 
         The first chunk determines the revision and protects it from compaction. Writes,
         flushes and compactions may run between chunks. ``more`` is set on all chunks
         but the last, where it means the same as for ``range``. ``count`` is the number
-        of keys in the range, and is set only on the last chunk. If ``limit`` ends the
-        range, counting the remaining keys takes time. With ``count=False`` they are not
-        counted, and ``more`` then means that there may be more. Only the last chunk may
-        be empty.
+        of keys in the range, and is set only on the last chunk. If ``limit`` truncates
+        the range, counting the remaining keys takes time. With ``count=False`` they are
+        not counted, and ``more`` then means that there may be more. Only the last chunk
+        may be empty.
 
         Raises:
-            ApiError: COMPACTED or FUTURE_REV, at the first chunk.
-            StorageError: the engine failed.
+            ApiError: COMPACTED or FUTURE_REV, on the first chunk.
+            StorageError: the backend failed.
         """
         view = self.view(query.revision, rows)
         found: list[bytes] = []
@@ -328,14 +327,14 @@ class Store:
     # ----- writes
 
     def begin(self) -> WriteTxn:
-        """Start a transaction; end it with ``commit`` or ``abort`` before the next."""
+        """Start a transaction. Commit or abort it before starting another."""
         return WriteTxn(self, self._layers, self.revision + 1)
 
     def undo(self) -> None:
-        """Undo the changes of a transaction that was neither committed nor aborted.
+        """Roll back a transaction that was neither committed nor aborted.
 
         Raises:
-            StorageError: the engine failed.
+            StorageError: the backend failed.
         """
         events = self._layers.active.events
         start = len(events)
@@ -352,7 +351,7 @@ class Store:
         return bool(self._layers.tombstones)
 
     def expand_step(self) -> None:
-        """Expand a part of a range tombstone, if possible. Raises: StorageError."""
+        """Run one step of tombstone expansion, if possible. Raises: StorageError."""
         if self.expanding and not self.half_applied:
             self._layers.expand_tombstone()
 
@@ -362,7 +361,7 @@ class Store:
 
     @property
     def history_revision(self) -> int:
-        """The newest revision up to which all events exist."""
+        """The latest revision up to which the event history is complete."""
         tombstones = self._layers.tombstones
         return tombstones[0].revision - 1 if tombstones else self.revision
 
@@ -375,14 +374,14 @@ class Store:
     def read_events(
         self, first_revision: int, limit_revisions: int, limit_bytes: int
     ) -> Steps[tuple[list[Event], int]]:
-        """Return changes from a revision on, oldest first, and only whole revisions.
+        """Return events from ``first_revision`` onward, never splitting a revision.
 
-        The result has at least one revision if there is one up to ``history_revision``.
-        Its second part is the revision to continue from.
+        At least one revision is returned if any exists up to ``history_revision``. Also
+        returns the revision to resume from.
 
         Raises:
             ApiError: COMPACTED.
-            StorageError: the engine failed.
+            StorageError: the backend failed.
         """
         if first_revision < self._compactor.compact_revision:
             raise errors.COMPACTED.fresh()
@@ -414,7 +413,7 @@ class Store:
 
         Raises:
             ApiError: COMPACTED or FUTURE_REV.
-            StorageError: the engine failed.
+            StorageError: the backend failed.
         """
         self._expand_all()
         job = self.hash_kv_job(revision)
@@ -446,8 +445,8 @@ class Store:
         return self._compactor.hash_job(compact, revision if revision > 0 else head)
 
     def compaction_hashes(self) -> list[HashResult]:
-        """Return the hashes of the newest compactions, newest first. Each covers the
-        revisions since the compaction before it."""
+        """Return recent compaction hashes, newest first. Each covers the revisions
+        since the previous compaction."""
         return list(reversed(self._compactor.hashes.values()))
 
     # ----- compaction
@@ -455,7 +454,7 @@ class Store:
     def compact(self, revision: int) -> None:
         """Discard the history before a revision; later steps delete its rows.
 
-        From now on, reads below the revision are rejected.
+        Reads below the revision are rejected immediately.
 
         Raises:
             ApiError: COMPACTED or FUTURE_REV.
@@ -474,12 +473,12 @@ class Store:
     def compaction_step(self) -> bool:
         """Run a bounded step of compaction.
 
-        Returns True if the next step can run at once. If it returns False while
-        ``compaction_pending`` is True, compaction waits for a flush (``needs_flush`` is
-        True then) or for a reader of an old revision.
+        Returns True if the next step can run immediately. If it returns False while
+        ``compaction_pending`` is True, compaction is waiting for a flush (in which case
+        ``needs_flush`` is True) or for a reader of an old revision.
 
         Raises:
-            StorageError: the engine failed.
+            StorageError: the backend failed.
         """
         return not self._suspended and self._compactor.step()
 
@@ -487,7 +486,7 @@ class Store:
 
     @property
     def can_flush(self) -> bool:
-        """True if the overlay has the complete changes of the applied entries."""
+        """True if the overlay fully reflects every applied entry."""
         return not self.half_applied and not self._layers.tombstones
 
     def needs_flush(self, now: float) -> bool:
@@ -520,8 +519,8 @@ class Store:
         """Freeze the overlay and return the job that flushes it.
 
         Returns None if there is nothing to flush, a flush is running or ``can_flush``
-        is False. With ``sync`` the flush survives a power failure, if the
-        engine supports that.
+        is False. With ``sync`` the flush survives a power failure, if the backend
+        supports it.
 
         Raises:
             PoisonedError: an earlier flush failed.
@@ -545,7 +544,7 @@ class Store:
         self._undrained += overlay.events[self._drained :]
         self._drained = 0
         self._dirty_since = None
-        # In this order, other threads find each change in at least one layer.
+        # Order matters: other threads must find each change in at least one layer.
         layers.flushing = overlay
         layers.active = Overlay()
         return job
@@ -558,14 +557,14 @@ class Store:
             StorageError: the job failed; the store is poisoned.
         """
         if job is not self._job:
-            raise UsageError("end_flush wants the job that begin_flush returned last")
+            raise UsageError("end_flush expects the most recent job from begin_flush")
         if job.error is not None:
             self._failure = job.error
             raise job.error
         self._job = None
         layers = self._layers
         old = layers.snapshot
-        # In this order, other threads find each change in at least one layer.
+        # Order matters: other threads must find each change in at least one layer.
         layers.snapshot = self._backend.snapshot()
         layers.base = job.state.revision
         layers.flushing = None
@@ -574,10 +573,10 @@ class Store:
             self.durable_index = job.state.applied_index
 
     def renew_snapshot(self) -> None:
-        """Replace the read view, so that the backend can free the files of the old one.
+        """Replace the read view, so that the backend can free the old view's files.
 
         Raises:
-            StorageError: the engine failed.
+            StorageError: the backend failed.
         """
         if self._job is None and not self._suspended:
             layers = self._layers
@@ -585,14 +584,14 @@ class Store:
             old.close()
 
     def flush(self, sync: bool = True) -> None:
-        """Flush everything in this thread.
+        """Flush everything synchronously.
 
         Raises:
-            UsageError: a job of ``begin_flush`` has not been ended.
-            StorageError: the engine failed; the store is poisoned.
+            UsageError: another flush is still in progress.
+            StorageError: the backend failed; the store is poisoned.
         """
         if self._job is not None:
-            raise UsageError("end the running flush before flushing again")
+            raise UsageError("a flush is already in progress")
         self._expand_all()
         job = self.begin_flush(sync)
         if job is not None:
@@ -603,31 +602,31 @@ class Store:
             if self._backend.capabilities.persistent and self._level >= Durability.SYNC:
                 self.durable_index = self.applied_index
 
-    # ----- keyspaces of other components
+    # ----- system keyspaces
 
     def system_get(self, keyspace: str, key: bytes) -> bytes | None:
-        """Return the value of a key in a small keyspace. Raises: StorageError."""
+        """Look up a key in a system keyspace. Raises: StorageError."""
         return system_get(self._layers, keyspace, key)
 
     def system_scan(
         self, keyspace: str, lo: bytes = b"", hi: bytes | None = None
     ) -> list[Pair]:
-        """Return the pairs with lo <= key < hi in a small keyspace, sorted.
+        """Return the pairs with lo <= key < hi in a system keyspace, sorted.
 
         Raises:
-            StorageError: the engine failed.
+            StorageError: the backend failed.
         """
         return system_scan(self._layers, keyspace, lo, hi)
 
     def system_put(self, keyspace: str, key: bytes, value: bytes) -> None:
-        """Set a key: visible at once, durable with the entry that is being applied."""
+        """Set a key. It is visible immediately and flushed with the current entry."""
         overlay = self._layers.active
         overlay.system.setdefault(keyspace, {})[key] = value
         overlay.size += len(key) + len(value)
         overlay.dirty = True
 
     def system_delete(self, keyspace: str, key: bytes) -> None:
-        """Delete a key; otherwise like ``system_put``."""
+        """Delete a key, with the same guarantees as ``system_put``."""
         overlay = self._layers.active
         overlay.system.setdefault(keyspace, {})[key] = None
         overlay.dirty = True
@@ -640,11 +639,11 @@ class Store:
         return list(filter(self.get, keys)) if self.expanding else keys
 
     def read_lease_keys(self, lease: int, emit: RowCallback) -> Steps[None]:
-        """Like ``lease_keys``, but in steps and unsorted; ``emit`` gets lists of keys.
+        """Like ``lease_keys``, but pass unsorted chunks to ``emit`` incrementally.
 
         Raises:
             ApiError: INSTALLING.
-            StorageError: the engine failed.
+            StorageError: the backend failed.
         """
         if self._suspended:
             raise errors.INSTALLING.fresh()
@@ -666,19 +665,19 @@ class Store:
 
     @property
     def unflushed_bytes(self) -> int:
-        """Estimated growth of the backend when everything is flushed."""
+        """Estimated backend growth once everything has been flushed."""
         layers = self._layers
         flushing = layers.flushing
         return layers.active.size + (0 if flushing is None else flushing.size)
 
     @property
     def size_bytes(self) -> int:
-        """Size of the backend in bytes."""
+        """The backend's total size."""
         return self._backend.stats().size_bytes
 
     @property
     def size_in_use_bytes(self) -> int:
-        """Size of the live data in bytes, a part of ``size_bytes``."""
+        """The portion of ``size_bytes`` that holds live data."""
         return self._backend.stats().size_in_use_bytes
 
     def close(self) -> None:

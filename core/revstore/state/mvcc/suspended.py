@@ -1,10 +1,10 @@
-"""Read view of a store whose backend is being replaced.
+"""A stand-in read view for a store whose backend is being replaced.
 
 Invariants:
 
-1. The backend is not read, because its content is incomplete.
-2. The small keyspaces of membership, alarms and users are kept in memory, because the
-   member still communicates with its peers. All other reads fail with INSTALLING.
+1. The backend is not read, because its contents are incomplete.
+2. The cluster, alarm and auth keyspaces are kept in memory, because the member still
+   communicates with its peers. All other reads fail with INSTALLING.
 """
 
 from __future__ import annotations
@@ -22,10 +22,9 @@ CACHED_KEYSPACES = (CLUSTER, ALARM, AUTH)
 
 
 class SuspendedSnapshot(Snapshot):
-    """The kept keyspaces of a store; see the invariants above."""
+    """An in-memory copy of ``CACHED_KEYSPACES``."""
 
     def __init__(self, layers: Layers) -> None:
-        """Copy the kept keyspaces. Raises: StorageError."""
         self._rows = {
             name: system_scan(layers, name, b"", None) for name in CACHED_KEYSPACES
         }

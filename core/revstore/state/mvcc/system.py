@@ -1,8 +1,6 @@
-"""The small keyspaces: leases and their keys, alarms, users, members.
+"""System keyspaces: leases and their keys, alarms, users and members.
 
-Invariants:
-
-1. They are read through the overlays, like user keys, but have no history.
+Like user keys, they are read through the overlays, but they have no history.
 """
 
 from __future__ import annotations
@@ -15,7 +13,7 @@ from revstore.state.mvcc.tables import LEASE_KEY, lease_key_bounds
 
 
 def system_get(layers: Layers, keyspace: str, key: bytes) -> bytes | None:
-    """Return the newest value of a key."""
+    """Return a key's latest value."""
     for layer in (layers.active, layers.flushing):
         if layer is not None:
             rows = layer.system.get(keyspace)
@@ -41,10 +39,10 @@ def system_scan(
 def lease_key_pages(
     layers: Layers, backend: Backend, lease: int
 ) -> Iterator[list[bytes]]:
-    """Yield the keys that a lease has when the first page is read, unsorted."""
+    """Yield a lease's keys, unsorted, as of when the first page is read."""
     lo, hi = lease_key_bounds(lease)
     changes = system_changes(layers, LEASE_KEY, lo, hi)
-    # Open a new read view. It may include a flush that has just ended, whose changes
+    # Open a new read view. It may include a flush that has just finished, whose changes
     # are also in ``changes``.
     with backend.snapshot() as snapshot:
         for pairs in snapshot.scan(LEASE_KEY, lo, hi, chunk=2 * PAGE_ROWS):
@@ -56,7 +54,7 @@ def lease_key_pages(
 def system_changes(
     layers: Layers, keyspace: str, lo: bytes, hi: bytes | None
 ) -> dict[bytes, bytes | None]:
-    """Return the overlays' changes of keys with lo <= key < hi; None means deleted."""
+    """Return unflushed changes with lo <= key < hi; None means deleted."""
     changes: dict[bytes, bytes | None] = {}
     for layer in (layers.flushing, layers.active):
         if layer is not None:

@@ -1,17 +1,17 @@
 """Range tombstones: large deletions whose events are created in the background.
 
 A deletion has one event per key, and creating 100,000 events takes a third of a second.
-Later writes do not wait for that. A range tombstone hides the deleted rows at once, as
-in an LSM tree, and ``expand`` replaces it by events, page by page.
+Later writes do not wait for that. A range tombstone hides the deleted rows immediately,
+as in an LSM tree, and ``expand`` replaces it with events, page by page.
 
 Invariants:
 
-1. Range tombstones exist only in memory. No flush starts while there is one, so after a
-   crash the deletion is applied again from the write-ahead log.
+1. Range tombstones exist only in memory. No flush starts while one exists, so after a
+   crash the deletion is replayed from the write-ahead log.
 2. History is complete only before the revision of the oldest range tombstone.
 3. They are expanded in order, and never while a transaction is open. Afterwards the
    overlay has the same changes as if each key had been deleted immediately.
-4. The transaction of a range tombstone changes no key twice.
+4. A transaction that creates a range tombstone never changes a key twice.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ from revstore.state.mvcc.tables import LEASE_KEY, lease_key_prefix
 from revstore.types import Event
 
 Matches = Callable[[bytes, bytes], bool]
-"""Returns whether a deletion includes a key with this row."""
+"""Predicate that tests whether a deletion covers a (key, row) pair."""
 Pages = Generator[list[bytes], None, None]
-"""The matching rows of the revision before the deletion, in key order."""
+"""The matching rows as of the revision before the deletion, in key order."""
 
 
 class RangeTombstone:
@@ -50,13 +50,13 @@ class RangeTombstone:
         self._preds: list[bytes] = []
 
     def hides(self, row: bytes) -> bool:
-        """Return whether a row is deleted, from this revision on."""
+        """Return whether this tombstone deletes ``row``."""
         key = decode_key(row)
         return self._matches(key, row) and decode_mod_revision(row, key) < self.revision
 
     def expand(self) -> int | None:
         """Process one page. After the last one, insert the events into the overlay and
-        return their number. Raises: StorageError."""
+        return the count. Raises: StorageError."""
         overlay, revision, events = self._overlay, self.revision, self._events
         rows = next(self._pages, None)
         if rows is None:
@@ -72,7 +72,7 @@ class RangeTombstone:
             events.append(event)
             self._preds.append(pred)
             overlay.size += len(tombstone)
-            # Otherwise the key was put again after the deletion.
+            # A different row means the key was rewritten after the deletion.
             if overlay.records.get(key, row) == row:
                 remove_row(overlay, key, row)
         return None

@@ -1,8 +1,8 @@
-"""Exports and imports the whole content of a store, independently of its layout.
+"""Exports and imports a store's contents in a layout-independent form.
 
-The content of a store is its log, its ``StoreState`` and the small keyspaces. A row of
-the log is a row of etcd's bucket ``key``: the key has main revision, sub revision and
-whether it is a tombstone; the value is the ``mvccpb.KeyValue``.
+The contents consist of the log, the ``StoreState`` and the system keyspaces. Log rows
+use the format of etcd's ``key`` bucket: the key holds the main revision, the sub
+revision and a tombstone flag, and the value is the ``mvccpb.KeyValue``.
 """
 
 from __future__ import annotations
@@ -40,19 +40,19 @@ from revstore.types import Event
 
 _FLUSH_EVENTS = 50_000
 _ROWS = 256
-"""Number of changes that are read at once; the size of their rows is limited, too."""
+"""Number of changes to read at a time. Pages are also bounded by size."""
 
 
 class StoreView:
-    """Reads the content of a backend's read view without opening a store."""
+    """Reads a store's contents from a read view without opening the store."""
 
     def __init__(self, snapshot: Snapshot) -> None:
         """The caller must close ``snapshot``.
 
         Raises:
-            FormatError: a newer revstore wrote the data.
+            FormatError: the data was written by a newer version.
             CorruptionError: the state row cannot be read.
-            StorageError: the engine failed.
+            StorageError: the backend failed.
         """
         self.state = read_state(snapshot)
         self._snapshot = snapshot
@@ -60,14 +60,13 @@ class StoreView:
 
     @property
     def applied_index(self) -> int:
-        """Index of the newest applied entry."""
         return self.state.applied_index
 
     def log_rows(self) -> Iterator[list[Pair]]:
         """Yield lists of log rows, oldest first.
 
         Raises:
-            StorageError: the engine failed.
+            StorageError: the backend failed.
         """
         return log_rows(self._layers, _ROWS)
 
@@ -90,8 +89,8 @@ class StoreView:
 class LogLoader:
     """Fills an empty backend with log rows, oldest first.
 
-    Afterwards the backend can be opened as a ``Store``. After a crash it contains only
-    a part of the log.
+    The backend can then be opened as a ``Store``. A crash leaves it with only part of
+    the log.
     """
 
     def __init__(self, backend: Backend) -> None:
@@ -105,17 +104,17 @@ class LogLoader:
 
     @property
     def revision(self) -> int:
-        """Main revision of the last row; 0 if there is none."""
+        """Main revision of the last row, or 0 if there is none."""
         return int.from_bytes(self._last[:8], "big")
 
     def add(self, rows: list[Pair]) -> None:
         """Add the next rows.
 
         Raises:
-            CorruptionError: they are not log rows, or out of order.
-            StorageError: the engine failed.
+            CorruptionError: the rows are malformed or out of order.
+            StorageError: the backend failed.
         """
-        # Never split a revision between two flushes: its changes are compared.
+        # Never split a revision across flushes: its changes may supersede each other.
         if self._is_full() and rows[0][0][:8] != self._last[:8]:
             self._flush(StoreState(revision=self.revision))
         overlay = self._layers.active
@@ -125,7 +124,7 @@ class LogLoader:
         for key, (row_key, row) in zip(keys, rows, strict=True):
             if row_key <= self._last or len(row_key) not in (17, 18):
                 raise CorruptionError(
-                    f"the log has the row {row_key.hex()} behind {self._last.hex()}"
+                    f"unexpected log row {row_key.hex()} after {self._last.hex()}"
                 )
             main, sub, deleted = split_log_key(row_key)
             if row_key[:8] != self._last[:8]:
@@ -138,14 +137,14 @@ class LogLoader:
                 if before is None:
                     overlay.fresh.add(key)
             if not row:
-                # etcd writes an empty row for a revision that a restore has skipped to.
-                # It becomes a row of the key "", which users cannot put.
+                # etcd writes an empty row when a restore bumps the revision. We store
+                # it under the empty key, which users cannot write.
                 row = encode_kv(b"", main, main, 1, b"", 0)
             _move_lease(overlay, key, before, None if deleted else row)
             records[key] = None if deleted else row
             pred = varint(decode_mod_revision(before, key)) if before else b"\x00"
             if key in self._changed:
-                # See rule 2 of ``write``.
+                # See invariant 2 of ``write``.
                 event, pred = overlay.pop_change(key, main)
                 superseded = overlay.system.setdefault(SUPERSEDED, {})
                 superseded[log_key(main, event.sub, event.deleted)] = event.kv
@@ -166,7 +165,7 @@ class LogLoader:
         )
 
     def finish(self, state: StoreState) -> None:
-        """Write the remaining rows and the state; its revision comes from the rows.
+        """Write the remaining rows and ``state``, taking the revision from the rows.
 
         Nothing is synced. Raises: StorageError.
         """

@@ -1,14 +1,15 @@
-"""Converts stores of data format 1, which stored each value twice.
+"""Upgrades stores from data format 1, which stored each value twice.
 
-Format 1 had every change with its row in ``log`` (keys as in etcd's bucket ``key``).
-``index`` had the row that each change replaced (keys as in VERSIONS, values two
-varints: main revision of the replaced row or 0, and sub * 2 + tombstone).
+Format 1 kept every change and its row in ``log``, keyed as in etcd's ``key`` bucket.
+``index``, keyed as in VERSIONS, pointed to the row that each change replaced. Its
+values were two varints: the replaced row's main revision (or 0), and sub * 2 +
+tombstone.
 
 Invariants:
 
 1. The old keyspaces are not changed until the last batch, which deletes them and sets
-   the new format. An interrupted conversion starts again. Until it is complete, the
-   older revstore can still open the store.
+   the new format. An interrupted conversion restarts from scratch. Until it is
+   complete, older versions can still open the store.
 2. Memory is limited to one batch.
 """
 
@@ -54,7 +55,6 @@ LOG = logs.get(__name__)
 
 BATCH_ROWS = 10_000
 BATCH_BYTES = 4 << 20
-"""Approximate size of one batch."""
 _CHUNK = 64
 
 
@@ -63,8 +63,8 @@ def upgrade(backend: Backend) -> None:
 
     Raises:
         CorruptionError: the data is inconsistent.
-        FormatError: a newer revstore wrote the data.
-        StorageError: the engine failed.
+        FormatError: the data was written by a newer version.
+        StorageError: the backend failed.
     """
     with backend.snapshot() as snapshot:
         row = snapshot.get(META, STATE_KEY)
@@ -77,7 +77,7 @@ def upgrade(backend: Backend) -> None:
         level = min(Durability.ORDERED, backend.capabilities.durability_max)
         first = WriteBatch()
         for keyspace in (CHANGES, REPLACED, VERSIONS):
-            # Delete the rows of an interrupted conversion.
+            # Delete any rows left over from an interrupted conversion.
             first.delete_range(keyspace, b"", None)
         backend.write(first, level)
         for batch in _batches(snapshot, state):
@@ -88,7 +88,7 @@ def upgrade(backend: Backend) -> None:
     converted = msgspec.structs.replace(state, format=FORMAT)
     last.put(META, STATE_KEY, encode_state(converted))
     backend.write(last, min(Durability.SYNC, backend.capabilities.durability_max))
-    LOG.info("the store is converted")
+    LOG.info("finished converting the store")
 
 
 def _batches(snapshot: Snapshot, state: StoreState) -> Iterator[WriteBatch]:
@@ -107,9 +107,9 @@ def _batches(snapshot: Snapshot, state: StoreState) -> Iterator[WriteBatch]:
 def _convert(
     snapshot: Snapshot, pairs: list[Pair], finished: int, batch: WriteBatch
 ) -> int:
-    """Convert some rows of the old log; return their approximate size in bytes.
+    """Convert a chunk of the old log; return its approximate size in bytes.
 
-    Rows that were replaced up to revision ``finished`` are compacted.
+    Rows replaced at or before revision ``finished`` have already been compacted.
     """
     changes = batch.keyspace(CHANGES).puts
     replaced = batch.keyspace(REPLACED).puts
@@ -142,10 +142,10 @@ def _convert(
 def _replaced_rows(
     snapshot: Snapshot, keys: Sequence[bytes], mains: Sequence[int], finished: int
 ) -> list[tuple[int, bytes | None]]:
-    """Return for each change the revision of the row that it replaced, and that row.
+    """Return the (revision, row) that each change replaced.
 
     Raises:
-        CorruptionError: the index lacks a change.
+        CorruptionError: a change is missing from the index.
     """
     row_keys = [version_key(key, main) for key, main in zip(keys, mains, strict=True)]
     preds: list[int] = []
@@ -154,8 +154,7 @@ def _replaced_rows(
     ):
         if value is None:
             raise CorruptionError(
-                f"the index has no row for {key!r} at revision {main}, which the log "
-                "has"
+                f"{key!r} at revision {main} is in the log but not in the index"
             )
         preds.append(read_varint(value, 0)[0] if main > finished else 0)
     results: list[tuple[int, bytes | None]] = [(pred, None) for pred in preds]

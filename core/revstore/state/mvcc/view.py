@@ -1,4 +1,4 @@
-"""Views of the store at one revision, for reads in several steps."""
+"""Single-revision views of the store, for multi-step reads."""
 
 from __future__ import annotations
 
@@ -26,14 +26,13 @@ class View:
         at: Callable[[], int | None],
         page_rows: int = PAGE_ROWS,
     ) -> None:
-        """``at`` returns the revision to read; None while it is the current one."""
+        """``at`` returns the revision to read, or None if it is still current."""
         self._layers = layers
         self._at = at
         self.page_rows = page_rows
-        """Maximum number of rows in a page."""
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the row of a key. Raises: StorageError."""
+        """Return a key's row. Raises: StorageError."""
         at = self._at()
         layers = self._layers
         return layers.get(key) if at is None else layers.get_at(key, at)
@@ -107,9 +106,9 @@ class ReadTxn:
 def check_revision(revision: int, head: int, compacted: int) -> None:
     """Reject a revision that a range in a transaction cannot read.
 
-    The limits are those of the store before the transaction. A negative revision is
-    valid only if it is not below the compact revision, which is -1 if there was no
-    compaction.
+    The bounds reflect the store's state before the transaction. A negative revision is
+    valid only if it is not below the compact revision, which is -1 if the store has
+    never been compacted.
 
     Raises:
         ApiError: COMPACTED or FUTURE_REV.

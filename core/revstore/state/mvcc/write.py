@@ -1,4 +1,4 @@
-"""Write transactions; all changes of a transaction have the same main revision.
+"""Write transactions. All changes in a transaction share one main revision.
 
 Invariants:
 
@@ -6,10 +6,10 @@ Invariants:
    see them. ``commit`` advances the store's revision, and ``abort`` undoes all changes.
 2. A key has at most one change per main revision; CHANGES and REPLACED rely on it.
    Validation rejects requests that break this rule. etcd's validation misses a deletion
-   combined with a put, so etcd members can log such requests. Then the last change
-   counts, and ``SUPERSEDED`` has the others, for watchers, hashes and backups.
-3. The code for puts is one long function for speed. A new row reuses the encoded key
-   and create_revision of the old one.
+   combined with a put, so etcd members can log such requests. In that case the last
+   change wins, and ``SUPERSEDED`` keeps the others for watchers, hashes and backups.
+3. The put path is one long function for speed. A new row reuses the encoded key and
+   create_revision of the old one.
 """
 
 from __future__ import annotations
@@ -59,14 +59,14 @@ _PREV_BYTES_MAX = 1 << 20
 _TOMBSTONES_MAX = 16
 """Maximum number of range tombstones per flush, because each of them delays it."""
 _FROZEN_EVENTS_MAX = 20_000
-"""Maximum number of changes that all frozen views of a transaction copy together."""
+"""Maximum total number of changes copied by a transaction's frozen views."""
 
 Put = tuple[bytes, bytes, int]
 """Key, value and lease."""
 
 
 class WriteTxn:
-    """A write transaction of ``Store.begin``; ends with ``commit`` or ``abort``."""
+    """A transaction from ``Store.begin``, finished by ``commit`` or ``abort``."""
 
     __slots__ = (
         "_deletes",
@@ -94,18 +94,17 @@ class WriteTxn:
         self.changed = False
         self._start = len(layers.active.events) if start is None else start
         self._zero = self._start
-        """Position of the event with sub 0, if no change had been superseded."""
+        """An event's position minus its sub revision; shifts when one is superseded."""
         self._superseded: dict[bytes, bytes | None] = {}
         self._main = varint(revision)
         self._deletes = False
         self._lease_keys: dict[bytes, bytes | None] | None = None
-        """Changed rows of LEASE_KEY; not visible to others before ``commit``."""
+        """Pending LEASE_KEY changes, which stay private until ``commit``."""
         self._paused = self._start
         self._frozen_events = 0
 
     def pause_due(self) -> bool:
-        """Return whether the current step should end, because it has made many changes.
-        Returns True once for each ``PAGE_ROWS`` changes."""
+        """Return True every ``PAGE_ROWS`` changes, when the caller should yield."""
         changes = len(self._layers.active.events)
         if changes - self._paused < PAGE_ROWS:
             return False
@@ -113,17 +112,16 @@ class WriteTxn:
         return True
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the live row of a key, including the transaction's own changes."""
+        """Return a key's live row, including the transaction's own changes."""
         return self._layers.get(key)
 
     @property
     def view(self) -> View:
-        """View of the store with the transaction's own changes."""
+        """A view of the store that includes the transaction's own changes."""
         return View(self._layers, lambda: None)
 
     def maybe_freeze(self) -> View | None:
-        """Return a view like ``view`` that later changes do not affect; None if that
-        would take too much memory."""
+        """Return an immutable copy of ``view``, or None if it would be too large."""
         events = self._layers.active.events
         self._frozen_events += 1 + len(events) - self._start
         if self._frozen_events > _FROZEN_EVENTS_MAX:
@@ -132,7 +130,7 @@ class WriteTxn:
 
     @property
     def head(self) -> int:
-        """The store's revision; the transaction's own once it has changed something."""
+        """The store's revision, or the transaction's once it has made a change."""
         return self.revision if self.changed else self.revision - 1
 
     def check_revision(self, revision: int) -> None:
@@ -144,22 +142,20 @@ class WriteTxn:
         """Put a key; return its previous row.
 
         Raises:
-            ApiError: DUPLICATE_KEY, because the transaction has already put this key;
-                it must be aborted.
-            StorageError: the engine failed.
+            ApiError: DUPLICATE_KEY if the transaction has already put this key; it must
+                be aborted.
+            StorageError: the backend failed.
         """
         return self.put_all([(key, value, lease)])[0]
 
-    def put_all(
-        self, items: list[Put], *, separate_txns: bool = False
-    ) -> list[bytes | None]:
+    def put_all(self, items: list[Put], *, split: bool = False) -> list[bytes | None]:
         """Put several keys; return their previous rows.
 
-        With ``separate_txns`` each put is a transaction of its own, and this is the last one.
+        With ``split``, each put gets its own revision; ``commit`` returns the last.
 
         Raises:
             ApiError: as for ``put``.
-            StorageError: the engine failed.
+            StorageError: the backend failed.
         """
         layers = self._layers
         overlay = layers.active
@@ -189,18 +185,18 @@ class WriteTxn:
                 pred = b"\x00"
             else:
                 overlay.moved += len(prev)
-                # Tag and length of a short key take two bytes.
+                # A short key's tag and length take two bytes.
                 start = size + 2 if 0 < size < 128 else fields_at(prev)
                 match = FIELDS(prev, start)
                 if match is None:
                     records[key] = prev
-                    raise CorruptionError(f"the current row of key {key!r} is damaged")
+                    raise CorruptionError(f"the current row for key {key!r} is corrupt")
                 pred = match[2]
                 # The transaction itself wrote the current row.
                 if pred == main:
                     raise errors.DUPLICATE_KEY.fresh()
                 version = next_version(match[3])
-                # The first byte of a varint has its lowest bits.
+                # A varint's first byte holds its low-order bits.
                 if not version[0] & INDEX_MASK:
                     overlay.indexed.append(len(events))
                 old, fields = prev[: match.end(1)], b"\x18%b\x20%b" % (main, version)
@@ -214,11 +210,11 @@ class WriteTxn:
             overlay.preds.append(pred)
             overlay.size += len(row)
             before.append(prev)
-            if separate_txns:
+            if split:
                 zero, revision = zero + 1, revision + 1
                 main = varint(revision)
         self.changed = self.changed or bool(items)
-        if separate_txns:
+        if split:
             self.revision = revision - 1
         return before
 
@@ -228,7 +224,7 @@ class WriteTxn:
         return row + b"\x30" + varint(new) if new else row
 
     def _put_again(self, key: bytes, value: bytes, lease: int) -> bool:
-        """Put a key that the transaction has deleted; False if it has not."""
+        """Recreate a key if this transaction deleted it; otherwise return False."""
         overlay = self._layers.active
         event = overlay.at(key, self.revision)
         if event is None or event.revision != self.revision:
@@ -243,9 +239,9 @@ class WriteTxn:
         return True
 
     def _supersede(self, key: bytes) -> tuple[bytes | None, bytes]:
-        """Remove the transaction's change of a key, because another one follows.
+        """Remove this transaction's change to a key that it is about to change again.
 
-        Returns the row before the transaction and its ``preds`` (invariant 2).
+        Returns the pre-transaction row and its ``preds`` entry (invariant 2).
         """
         layers = self._layers
         event, pred = layers.active.pop_change(key, self.revision)
@@ -267,20 +263,20 @@ class WriteTxn:
         """Delete the live keys in a range; return their rows in key order.
 
         Raises:
-            StorageError: the engine failed.
+            StorageError: the backend failed.
         """
         removed: list[bytes] = []
         finish(self.delete(key, end, removed.extend))
         return removed
 
     def delete(self, key: bytes, end: bytes, emit: RowCallback | None) -> Steps[int]:
-        """Delete the live keys in a range in steps; return their number.
+        """Incrementally delete the live keys in a range; return the count.
 
-        ``emit`` gets their rows, in key order.
+        ``emit`` receives the deleted rows in key order.
 
         Raises:
             ApiError: as for ``delete_range``.
-            StorageError: the engine failed.
+            StorageError: the backend failed.
         """
         if not end:
             row = self._layers.get(key)
@@ -296,7 +292,7 @@ class WriteTxn:
         resume: bytes | None = span[0]
         count = size = 0
         while resume is not None:
-            # The deleted keys are before ``resume``.
+            # All keys deleted so far sort before ``resume``.
             rows, resume = self._layers.page(resume, span[1], None)
             size += sum(map(len, rows))
             self._delete_rows(rows, size <= _PREV_BYTES_MAX)
@@ -308,9 +304,9 @@ class WriteTxn:
         return count
 
     def maybe_hide_range(self, key: bytes, end: bytes) -> View | None:
-        """Delete a large range with a range tombstone, and return the view before.
+        """Delete a large range with a range tombstone; return the pre-delete view.
 
-        Returns None, without a change, if the caller must use ``delete``. The
+        Returns None and changes nothing if the caller must use ``delete``. The
         transaction must not put keys in the range. Raises: StorageError.
         """
         layers, before = self._layers, self.revision - 1
@@ -319,7 +315,7 @@ class WriteTxn:
             return None
         lo, hi = span
         rows, resume = layers.page(lo, hi, None, PAGE_ROWS)
-        # Without a live row it is unknown whether the deletion creates a revision.
+        # Without a live row, we cannot tell whether the deletion creates a revision.
         if not rows or resume is None:
             return None
 
@@ -334,7 +330,7 @@ class WriteTxn:
         return view
 
     def delete_lease_keys(self, lease: int) -> Steps[None]:
-        """Delete the keys of a lease, as the only change. Raises: StorageError."""
+        """Delete a lease's keys. This must be the transaction's only change."""
         layers, before = self._layers, self.revision - 1
         keys: list[bytes] = []
         reading = self._store.read_lease_keys(lease, keys.extend)
@@ -409,10 +405,10 @@ class WriteTxn:
         return store.revision
 
     def abort(self) -> None:
-        """Undo all changes, so that the store is as before ``begin``.
+        """Roll back all changes made since ``begin``.
 
         Raises:
-            StorageError: the engine failed.
+            StorageError: the backend failed.
         """
         layers = self._layers
         overlay = layers.active
