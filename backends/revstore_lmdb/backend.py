@@ -28,7 +28,7 @@ from pathlib import Path
 
 import lmdb
 
-from revstore.common.lock import DirectoryLock
+from revstore.common.directory_lock import DirectoryLock
 from revstore.errors import (
     PoisonedError,
     StorageError,
@@ -42,6 +42,7 @@ from revstore.interfaces.backend import (
     WriteBatch,
 )
 from revstore.interfaces.backend_tools import FORKED, check_batch, guard_forks
+from revstore_lmdb.defragment import Rewrite
 from revstore_lmdb.directory import (
     DATA_FILE,
     LOCK_FILE,
@@ -57,9 +58,8 @@ from revstore_lmdb.environment import (
     open_environment,
     open_error,
 )
-from revstore_lmdb.layers import FIRST_LAYER, NEXT_ID_ROW, Keyspace
+from revstore_lmdb.long_keys import FIRST_LAYER, NEXT_ID_ROW, Keyspace
 from revstore_lmdb.plugin import CAPABILITIES, LmdbOptions
-from revstore_lmdb.rewrite import Rewrite
 from revstore_lmdb.snapshot import LmdbSnapshot
 from revstore_lmdb.writes import apply_changes
 

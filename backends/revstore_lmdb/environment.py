@@ -9,7 +9,7 @@ from pathlib import Path
 import lmdb
 
 from revstore.errors import CorruptionError, FormatError, StorageError
-from revstore_lmdb.layers import Keyspace
+from revstore_lmdb.long_keys import Keyspace
 from revstore_lmdb.plugin import LmdbOptions
 
 ENGINES = {"0.9": 0, "1.0": 1}

@@ -26,8 +26,8 @@ import lmdb
 
 from revstore.errors import StorageError, UsageError
 from revstore.interfaces.backend import Pair, Snapshot
-from revstore_lmdb import layers
-from revstore_lmdb.layers import DIRECT_BYTES_MAX, Keyspace
+from revstore_lmdb import long_keys
+from revstore_lmdb.long_keys import DIRECT_BYTES_MAX, Keyspace
 
 if TYPE_CHECKING:
     from revstore_lmdb.backend import LmdbBackend
@@ -37,7 +37,7 @@ INITIAL_BLOCK_ROWS = 16
 BLOCK_BYTES_MAX = 4 * 1024 * 1024
 """Approximate cap on a scan block's size, which matters for large values."""
 
-_READER_FILES = (__file__, layers.__file__)
+_READER_FILES = (__file__, long_keys.__file__)
 """Source files that call into LMDB on behalf of readers."""
 
 _get_key = itemgetter(0)
@@ -131,7 +131,7 @@ class LmdbSnapshot(Snapshot):
             space = self._spaces[keyspace]
             if 0 < len(key) <= DIRECT_BYTES_MAX:
                 return self.txn.get(key, None, space.rows)
-            return layers.get(self.txn, space, key)
+            return long_keys.get(self.txn, space, key)
         except lmdb.Error as exc:
             raise StorageError(f"lmdb: {exc}") from exc
         finally:
@@ -178,7 +178,7 @@ class LmdbSnapshot(Snapshot):
             return 0, None
         self._begin_read()
         try:
-            return layers.count(self.txn, self._spaces[keyspace], lo, hi, limit)
+            return long_keys.count(self.txn, self._spaces[keyspace], lo, hi, limit)
         except lmdb.Error as exc:
             raise StorageError(f"lmdb: {exc}") from exc
         finally:
@@ -247,11 +247,11 @@ class LmdbSnapshot(Snapshot):
     ) -> Iterator[Pair]:
         space = self._space(keyspace)
         if self._is_layered(txn, keyspace, space):
-            rows = layers.walk(txn, space, lo, reverse=False)
+            rows = long_keys.walk(txn, space, lo, reverse=False)
         else:
-            rows = layers.seek_forward(txn.cursor(space.rows), lo)
+            rows = long_keys.seek_forward(txn.cursor(space.rows), lo)
         if not lo:
-            value = layers.get(txn, space, b"")
+            value = long_keys.get(txn, space, b"")
             if value is not None:
                 return chain([(b"", value)], rows)
         return rows
@@ -265,11 +265,11 @@ class LmdbSnapshot(Snapshot):
     ) -> Iterator[Pair]:
         space = self._space(keyspace)
         if self._is_layered(txn, keyspace, space):
-            rows = layers.walk(txn, space, hi, reverse=True)
+            rows = long_keys.walk(txn, space, hi, reverse=True)
         else:
-            rows = layers.seek_reverse(txn.cursor(space.rows), hi)
+            rows = long_keys.seek_reverse(txn.cursor(space.rows), hi)
         if not lo:
-            value = layers.get(txn, space, b"")
+            value = long_keys.get(txn, space, b"")
             if value is not None:
                 return chain(rows, [(b"", value)])
         return rows
@@ -279,7 +279,7 @@ class LmdbSnapshot(Snapshot):
     ) -> bool:
         known = self._layered.get(keyspace)
         if known is None:
-            known = self._layered[keyspace] = layers.has_layers(txn, space)
+            known = self._layered[keyspace] = long_keys.has_layers(txn, space)
         return known
 
     def _space(self, keyspace: str) -> Keyspace:

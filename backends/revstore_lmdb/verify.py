@@ -7,7 +7,7 @@ from pathlib import Path
 import lmdb
 from lmdb.verify import VerifyError, verify
 
-from revstore_lmdb.layers import (
+from revstore_lmdb.long_keys import (
     DIRECT_BYTES_MAX,
     ID_BYTES,
     MARKER_BYTES,

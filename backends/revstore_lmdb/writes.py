@@ -12,8 +12,8 @@ from operator import itemgetter
 import lmdb
 
 from revstore.interfaces.backend import KeyspaceBatch, Pair
-from revstore_lmdb import layers
-from revstore_lmdb.layers import DIRECT_BYTES_MAX, Keyspace
+from revstore_lmdb import long_keys
+from revstore_lmdb.long_keys import DIRECT_BYTES_MAX, Keyspace
 
 DELETE_ROWS_MAX = 1000
 DELETE_BYTES_MAX = 4 * 1024 * 1024
@@ -38,7 +38,7 @@ def apply_changes(
         if 0 < len(key) <= DIRECT_BYTES_MAX:
             txn.delete(key, db=rows)
         else:
-            layers.delete(txn, space, key)
+            long_keys.delete(txn, space, key)
     if changes.puts:
         _put_all(txn, space, changes)
 
@@ -76,7 +76,7 @@ def _put_special_keys(
         if 0 < len(pair[0]) <= DIRECT_BYTES_MAX:
             direct.append(pair)
         else:
-            layers.put(txn, space, *pair)
+            long_keys.put(txn, space, *pair)
     return sorted(direct, key=_get_key)
 
 
@@ -95,15 +95,15 @@ def _delete_range(
     txn: lmdb.Transaction[bytes], space: Keyspace, lo: bytes, hi: bytes | None
 ) -> None:
     if not lo:
-        layers.delete(txn, space, b"")
-    if layers.has_layers(txn, space):
+        long_keys.delete(txn, space, b"")
+    if long_keys.has_layers(txn, space):
         _delete_range_layered(txn, space, lo, hi)
         return
     if not lo and hi is None:
         txn.drop(space.rows, delete=False)
         return
     with txn.cursor(space.rows) as cursor:
-        cursor.set_range(layers.row_bound(b"", lo))
+        cursor.set_range(long_keys.row_bound(b"", lo))
         key = cursor.key()
         while key and (hi is None or key < hi):
             cursor.delete()
@@ -117,7 +117,7 @@ def _delete_range_layered(
     while True:
         doomed: list[bytes] = []
         room = DELETE_BYTES_MAX
-        for key, _ in layers.walk(txn, space, lo, reverse=False):
+        for key, _ in long_keys.walk(txn, space, lo, reverse=False):
             if hi is not None and key >= hi:
                 break
             doomed.append(key)
@@ -127,4 +127,4 @@ def _delete_range_layered(
         if not doomed:
             return
         for key in doomed:
-            layers.delete(txn, space, key)
+            long_keys.delete(txn, space, key)

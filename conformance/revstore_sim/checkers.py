@@ -21,7 +21,7 @@ from revstore.interfaces.consensus import (
     Status,
 )
 from revstore.replica.replica import Replica
-from revstore.state.apply.puts import PlainPut
+from revstore.state.apply.put_fast_path import PlainPut
 from revstore.types import ConfState, Entry, Event
 from revstore_sim.disk import SimulatedWal
 from revstore_sim.journal import Journal

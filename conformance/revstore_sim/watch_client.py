@@ -1,6 +1,6 @@
 """Watch clients, which check all events as they arrive.
 
-``revstore.state.watch.hub`` guarantees that events are ordered, unique and complete,
+``delivery_and_catchup`` guarantees that events are ordered, unique and complete,
 and arrive as whole revisions. A watcher can resume on any member after the last event
 that it has received. After a progress notification, no event up to its revision is
 missing.

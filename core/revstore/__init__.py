@@ -118,6 +118,6 @@ __getattr__, __dir__ = lazy_names(
 # importing revstore can still use their stores.
 @atexit.register
 def _close_stores() -> None:
-    running = sys.modules.get("revstore.embedded.running")
+    running = sys.modules.get("revstore.embedded.open_stores")
     if running is not None:
         running.close_all()

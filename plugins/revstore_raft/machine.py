@@ -25,7 +25,7 @@ from revstore.interfaces.consensus import (
     Status,
 )
 from revstore.types import ConfState, Entry, EntryType, SnapshotMeta
-from revstore_raft import changes, durability, reads, replication, step
+from revstore_raft import changes, reads, replication, step, storage_reports
 from revstore_raft.config import READS_MAX, REMOTE_READS_MAX, RaftConfig, RaftOptions
 from revstore_raft.membership import InvalidChangeError, encode_change
 from revstore_raft.output import Output, OutputCollector
@@ -334,8 +334,8 @@ class RaftConsensus(Consensus):
             _, batch_size, batch_payload = self._to_apply.popleft()
             size += batch_size
             payload += batch_payload
-        durability.applied_to(raft, index, size)
-        durability.release_uncommitted(raft, payload)
+        storage_reports.applied_to(raft, index, size)
+        storage_reports.release_uncommitted(raft, payload)
 
     def status(self) -> Status:
         raft = self._raft

@@ -13,13 +13,13 @@ from typing import Final
 from revstore.interfaces.consensus import Message, MessageType, ProposalDropped, Role
 from revstore_raft import (
     changes,
-    durability,
     election,
     follower,
     reads,
     replication,
     responses,
     roles,
+    storage_reports,
     transfer,
 )
 from revstore_raft.election import CAMPAIGN_TRANSFER, Campaign
@@ -147,7 +147,7 @@ def _handle_lower_term(raft: Raft, message: Message) -> None:
                 MessageType.VOTE_RESP, message.sender, term=raft.term, reject=True
             )
     elif kind is MessageType.STORAGE_APPEND_RESP:
-        durability.handle_stale_append_done(raft, message)
+        storage_reports.handle_stale_append_done(raft, message)
 
 
 def _hup(raft: Raft, message: Message) -> None:
@@ -214,8 +214,8 @@ _ANY_ROLE: Final[dict[MessageType, Handler]] = {
     MessageType.HUP: _hup,
     MessageType.VOTE: election.handle_vote_request,
     MessageType.PRE_VOTE: election.handle_vote_request,
-    MessageType.STORAGE_APPEND_RESP: durability.handle_append_done,
-    MessageType.STORAGE_APPLY_RESP: durability.handle_apply_done,
+    MessageType.STORAGE_APPEND_RESP: storage_reports.handle_append_done,
+    MessageType.STORAGE_APPLY_RESP: storage_reports.handle_apply_done,
 }
 
 _LEADER: Final[dict[MessageType, Handler]] = {

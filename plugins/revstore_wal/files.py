@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Protocol
 
 from revstore.common import platform
-from revstore.common.lock import DirectoryLock
+from revstore.common.directory_lock import DirectoryLock
 
 
 class Lock(Protocol):

@@ -39,13 +39,13 @@ from revstore.requests import (
 from revstore.state.apply.alarms import Alarms
 from revstore.state.apply.cluster import Cluster
 from revstore.state.apply.dispatch import StateMachine
-from revstore.state.apply.puts import PlainPut
+from revstore.state.apply.put_fast_path import PlainPut
 from revstore.state.auth.info import AuthInfo
 from revstore.state.auth.store import AuthStore
 from revstore.state.lease.lessor import Lessor
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import KEYSPACES
-from revstore.state.watch.hub import WatchHub
+from revstore.state.watch.delivery_and_catchup import WatchHub
 from revstore.types import ApplyResult
 from revstore_memory.backend import MemoryBackend
 from tests.support.clock import ManualClock

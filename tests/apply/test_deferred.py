@@ -17,13 +17,13 @@ from revstore.common.steps import Steps, advance, finish
 from revstore.proto import rpc_pb2
 from revstore.requests import Tag
 from revstore.state.apply import comparisons, kv, txn
+from revstore.state.apply.deferred_responses import DeferredResult
 from revstore.state.apply.dispatch import InProgress
-from revstore.state.apply.responses import DeferredResult
 from revstore.state.mvcc import layers, system, write
 from revstore.state.mvcc import store as store_module
 from revstore.state.mvcc.flush import FlushJob
 from revstore.state.mvcc.hash_steps import hash_kv
-from revstore.state.watch.hub import WatchHub, WatchOptions
+from revstore.state.watch.delivery_and_catchup import WatchHub, WatchOptions
 
 LEASES = (7, -3)
 

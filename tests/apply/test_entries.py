@@ -19,9 +19,14 @@ from revstore import errors
 from revstore.errors import ApiError, StorageError
 from revstore.proto import rpc_pb2
 from revstore.requests import Tag
-from revstore.state.apply import entries, kv, sizes, txn
+from revstore.state.apply import entries, kv, size_limits, txn
 from revstore.state.apply.cluster import NO_CHANGE, decode_conf_change
-from revstore.state.apply.puts import PlainPuts, read_entry_put, read_put, read_txn_put
+from revstore.state.apply.put_fast_path import (
+    PlainPuts,
+    read_entry_put,
+    read_put,
+    read_txn_put,
+)
 from revstore.state.apply.requests import PARSERS, TXN_DEPTH_MAX, parse_txn
 from revstore.state.mvcc.records import FIELDS
 from revstore.state.mvcc.store import Store
@@ -107,7 +112,7 @@ def test_invalid_entries_are_skipped(shell: VirtualShell, tmp_path: Path) -> Non
     """Unreadable and oversized entries are skipped, including during replay."""
     encoder = entries.RequestEncoder(1)
     too_deep = nested_txn(TXN_DEPTH_MAX + 1, PUT_DEEP, 2)
-    long_key = rpc_pb2.PutRequest(key=bytes(sizes.USER_KEY_BYTES_MAX + 1))
+    long_key = rpc_pb2.PutRequest(key=bytes(size_limits.USER_KEY_BYTES_MAX + 1))
     for data, reason in (
         (b"\xff\xff\xff", "unreadable"),
         (encoder.encode(Tag.PUT, b"\x0a\x7f"), "unreadable"),
@@ -166,7 +171,7 @@ def test_failing_disk_stops_the_member(
 
 def test_oversized_keys_and_names() -> None:
     """All request types share one limit, and the error states it."""
-    longest = "k" * sizes.USER_KEY_BYTES_MAX
+    longest = "k" * size_limits.USER_KEY_BYTES_MAX
     for key, rejected in ((longest, False), (longest + "k", True)):
         requests = {
             Tag.PUT: rpc_pb2.PutRequest(key=key.encode()),
@@ -175,21 +180,23 @@ def test_oversized_keys_and_names() -> None:
             Tag.AUTH_ROLE_ADD: rpc_pb2.AuthRoleAddRequest(name=key),
         }
         for tag, request in requests.items():
-            error = sizes.size_error(tag, request, len(key) + 100)
+            error = size_limits.size_error(tag, request, len(key) + 100)
             assert (error is not None) == rejected, tag
-            assert error is None or str(sizes.USER_KEY_BYTES_MAX) in error.message
+            assert error is None or str(size_limits.USER_KEY_BYTES_MAX) in error.message
     plain = PlainPuts([(longest.encode() + b"k", b"", 0)])
-    assert sizes.size_error(Tag.TXN, plain, len(plain.payload)) is not None
+    assert size_limits.size_error(Tag.TXN, plain, len(plain.payload)) is not None
 
 
 def test_largest_request() -> None:
     """No setting allows a request larger than the backend's value limit."""
     request = rpc_pb2.PutRequest(key=b"k")
-    assert sizes.size_error(Tag.PUT, request, sizes.REQUEST_BYTES_MAX) is None
-    error = sizes.size_error(Tag.PUT, request, sizes.REQUEST_BYTES_MAX + 1)
+    assert (
+        size_limits.size_error(Tag.PUT, request, size_limits.REQUEST_BYTES_MAX) is None
+    )
+    error = size_limits.size_error(Tag.PUT, request, size_limits.REQUEST_BYTES_MAX + 1)
     assert error is not None
     assert error.code == errors.Code.INVALID_ARGUMENT
-    assert f"{sizes.REQUEST_BYTES_MAX}" in error.message
+    assert f"{size_limits.REQUEST_BYTES_MAX}" in error.message
 
 
 @given(PUTS, st.integers(0, 12), st.none() | st.integers(0, 255))

@@ -15,7 +15,7 @@ from revstore.api.inprocess import DirectCall
 from revstore.proto import rpc_pb2
 from revstore.requests import Tag
 from revstore.state.auth import passwords
-from revstore.state.auth.hashing import HASHES_WAITING_MAX
+from revstore.state.auth.hash_queue import HASHES_WAITING_MAX
 from revstore.state.auth.info import AuthInfo
 from revstore.state.auth.passwords import hash_password, to_wire
 

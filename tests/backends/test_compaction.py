@@ -18,8 +18,8 @@ import pytest
 from revstore.errors import StorageError
 from revstore.interfaces.backend import Backend, Durability, Snapshot, WriteBatch
 from revstore_conformance.backend.harness import read_all, write_pairs
+from revstore_lmdb import defragment
 from revstore_lmdb import directory as lmdb_directory
-from revstore_lmdb import rewrite
 from revstore_lmdb.backend import LmdbBackend
 from revstore_lmdb.plugin import LmdbOptions
 from revstore_rocksdb import backend as rocksdb_backend
@@ -89,7 +89,7 @@ def test_reads_and_writes_between_steps(
     seed: int,
 ) -> None:
     """Writes between steps are kept, even after a crash at any step."""
-    monkeypatch.setattr(rewrite, "STEP_BYTES", 100_000)
+    monkeypatch.setattr(defragment, "STEP_BYTES", 100_000)
     monkeypatch.setattr(rocksdb_backend, "COMPACT_BYTES", 100_000)
     random = Random(seed)
     expected: Content = {name: {} for name in NAMES}

@@ -24,7 +24,7 @@ from revstore import errors
 from revstore.errors import CorruptionError, FormatError, PoisonedError, StorageError
 from revstore.interfaces.backend import Durability, WriteBatch
 from revstore_conformance.backend.harness import read_all, write_pairs
-from revstore_lmdb import layers
+from revstore_lmdb import long_keys
 from revstore_lmdb.backend import LmdbBackend
 from revstore_lmdb.plugin import LmdbOptions
 from revstore_lmdb.writes import is_appendable
@@ -282,7 +282,7 @@ def test_keyspace_without_long_keys_has_no_layers(store: LmdbBackend) -> None:
     def entries() -> int:
         with store._env.begin() as txn:
             count: int = txn.stat(space.layers)["entries"]
-            assert layers.has_layers(txn, space) == (count > 1)
+            assert long_keys.has_layers(txn, space) == (count > 1)
             return count
 
     write_pairs(store, "rows", [(b"k" * 510, b"direct")])

@@ -14,8 +14,8 @@ from tests.backup.test_bolt import write
 from tests.support.process import run_command
 
 KILL_POINTS = (
-    "revstore.backup.content.load_history",
-    "revstore.backup.content.Alarms",
+    "revstore.backup.load.load_history",
+    "revstore.backup.load.Alarms",
     "revstore.offline.restore.add_member",
     "revstore.offline.datadir.MemberBuilder.write_log",
     "revstore_wal.log.SegmentWal.save_snapshot",

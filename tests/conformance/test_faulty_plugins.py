@@ -14,7 +14,7 @@ from revstore_conformance.harness import Subject, find
 from revstore_conformance.html_report import to_html
 from revstore_conformance.report import make_report
 from revstore_conformance.runner import Runner
-from revstore_conformance.transport import clients
+from revstore_conformance.transport import server
 from revstore_conformance.verdict import Verdict
 
 CALL_TIMEOUTS_S = {"WriteHangs": 1.0, "SyncHangs": 1.0, "SharesOneWindow": 3.0}
@@ -98,7 +98,7 @@ def test_faulty_plugin(
     harness.call_timeout_s = CALL_TIMEOUTS_S.get(name, harness.call_timeout_s)
     monkeypatch.setattr(resources, "RELEASE_TIMEOUT_S", 0.2)
     if name in ("LeaksWatches", "RetriesCalls", "SharesOneLane"):
-        monkeypatch.setattr(clients, "TIMEOUT_S", 2.0)
+        monkeypatch.setattr(server, "TIMEOUT_S", 2.0)
     outcome = run_check(subject.checks()[expected], harness)
     harness.abandon()  # Closing a faulty plugin could fail.
     assert outcome.verdict is Verdict.FAIL

@@ -23,7 +23,7 @@ from tests.replica.virtual import VirtualShell
 TRACED_PATHS = (
     "startup/datadir",
     "startup/bootstrap",
-    "revstore/common/lock",
+    "revstore/common/directory_lock",
     "revstore_wal/",
     "/backend.py",
 )

@@ -13,13 +13,13 @@ from pathlib import Path
 
 import pytest
 
-from revstore.common.lock import DirectoryLock
+from revstore.common.directory_lock import DirectoryLock
 from revstore.errors import LockedError
 
 OWNER = """
 import os, signal, sys
 from pathlib import Path
-from revstore.common.lock import DirectoryLock
+from revstore.common.directory_lock import DirectoryLock
 lock = DirectoryLock(Path(sys.argv[1]))
 if not os.fork():
     print(os.getpid(), flush=True)

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import revstore
-from revstore.embedded.head import FALLBACK, ROWS_MAX
+from revstore.embedded.lock_free_reads import FALLBACK, ROWS_MAX
 from revstore.state.mvcc.write import Put, WriteTxn
 
 ROUNDS = 150

@@ -22,7 +22,7 @@ from revstore.interfaces.backend import Pair
 from revstore.proto import rpc_pb2 as rpc
 from revstore.replica.replica import Replica
 from revstore.requests import Tag
-from revstore.state.apply.puts import PlainPut
+from revstore.state.apply.put_fast_path import PlainPut
 from revstore.state.apply.requests import PARSERS
 from revstore.state.mvcc import tables
 from revstore.state.mvcc.store import Store

@@ -19,15 +19,15 @@ from revstore.interfaces.backend import Backend
 from revstore.proto import rpc_pb2
 from revstore.proto.kv_pb2 import KeyValue
 from revstore.state.apply import kv, txn
-from revstore.state.apply.responses import Applied
+from revstore.state.apply.deferred_responses import Applied
 from revstore.state.mvcc import tables, write
+from revstore.state.mvcc.export_import import StoreView
 from revstore.state.mvcc.flush import FlushJob
 from revstore.state.mvcc.options import StoreOptions
 from revstore.state.mvcc.query import RangeResult, range_body
 from revstore.state.mvcc.ranges import read_range
 from revstore.state.mvcc.records import decode_key
 from revstore.state.mvcc.store import Store
-from revstore.state.mvcc.transfer import StoreView
 from revstore.types import ApplyResult
 from revstore_conformance.backend.harness import contents
 

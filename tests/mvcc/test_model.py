@@ -13,9 +13,9 @@ from tests.support.store import memory_backend
 from revstore.proto import rpc_pb2
 from revstore.state.apply import txn
 from revstore.state.mvcc import counts, flush, layers, write
+from revstore.state.mvcc.export_import import LogLoader, StoreView
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import LEASE
-from revstore.state.mvcc.transfer import LogLoader, StoreView
 
 
 def random_step(harness: Harness) -> None:

@@ -27,9 +27,9 @@ from revstore.common.steps import finish
 from revstore.errors import CorruptionError, FormatError, StorageError
 from revstore.interfaces.backend import Backend
 from revstore.state.mvcc import counts
+from revstore.state.mvcc.changes_reader import read_page
 from revstore.state.mvcc.flush import FlushJob
 from revstore.state.mvcc.history import PAGE_BYTES
-from revstore.state.mvcc.log import read_page
 from revstore.state.mvcc.overlay import Overlay
 from revstore.state.mvcc.query import RangeQuery
 from revstore.state.mvcc.ranges import Totals

@@ -19,11 +19,11 @@ from tests.support.store import all_keys, compact, finish_compaction, memory_bac
 from revstore.errors import CorruptionError, FormatError, StorageError
 from revstore.interfaces.backend import Backend
 from revstore.state.mvcc import upgrade
+from revstore.state.mvcc.export_import import LogLoader, StoreView
+from revstore.state.mvcc.meta_row import StoreState
 from revstore.state.mvcc.records import encode_kv, encode_tombstone
-from revstore.state.mvcc.state import StoreState
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import FORMAT_1_INDEX, FORMAT_1_LOG, log_key
-from revstore.state.mvcc.transfer import LogLoader, StoreView
 from revstore_conformance.backend.harness import contents, write_pairs
 
 OLD = json.loads(Path(__file__).with_name("format_1.json").read_bytes())

@@ -12,7 +12,7 @@ from revstore.errors import StorageError
 from revstore.interfaces.consensus import Persist
 from revstore.interfaces.wal import Wal
 from revstore.replica.log_appender import LOOP_SYNC_MAX_S, LOOP_SYNC_PAUSE, LogAppender
-from revstore.replica.shell import Shell
+from revstore.replica.shell_interface import Shell
 from revstore.types import Entry
 from tests.support.clock import ManualClock
 

@@ -13,7 +13,7 @@ from revstore.plugin.manager import PluginManager
 from revstore.server.listeners import groups_calls, make_listeners
 from revstore.server.security_warnings import security_warnings
 from revstore.server.server import member_settings, peer_settings
-from revstore.server.tls import client_tls, peer_tls
+from revstore.server.tls_settings import client_tls, peer_tls
 
 TLS = ["--peer-cert-file=c", "--peer-key-file=k"]
 SECURE = "--listen-peer-urls=https://127.0.0.1:1"

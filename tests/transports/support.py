@@ -23,14 +23,14 @@ from revstore.interfaces.transport import (
     Stream,
     StreamHandler,
 )
-from revstore_conformance.transport.clients import (
+from revstore_conformance.transport.members import Cluster, Member
+from revstore_conformance.transport.server import (
     TIMEOUT_S,
     bidi,
     make_table,
     unary,
     until,
 )
-from revstore_conformance.transport.members import Cluster, Member
 from revstore_etcd.transport import EtcdTransport
 from revstore_grpc.transport import GrpcTransport
 from revstore_grpcio.transport import GrpcioTransport

@@ -12,7 +12,7 @@ from typing import Any
 
 from tests.transports.support import open_socket
 
-from revstore_conformance.transport.clients import TIMEOUT_S
+from revstore_conformance.transport.server import TIMEOUT_S
 from revstore_tcp.framing import (
     MAGIC,
     Flag,

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from revstore_net.certificates import (
+from revstore_net.name_and_crl_checks import (
     address_error,
     allow_list_error,
     common_name,

@@ -20,7 +20,7 @@ from revstore.errors import ApiError
 from revstore.interfaces.channel import Channel, ChannelOptions, ChannelStream
 from revstore.interfaces.transport import ClientServer, ServeOptions, Transport
 from revstore_conformance.harness import short_name
-from revstore_conformance.transport.clients import CHECKS, Check, Harness
+from revstore_conformance.transport.server import CHECKS, Check, Harness
 from revstore_grpc.transport import GrpcTransport
 from revstore_grpcio.transport import GrpcioTransport
 

@@ -25,7 +25,7 @@ from revstore.api.http import HttpRoutes
 from revstore.errors import ApiError, Code, ConfigError
 from revstore.interfaces.channel import NotSent
 from revstore.interfaces.transport import Stream, StreamHandler
-from revstore_conformance.transport.clients import (
+from revstore_conformance.transport.server import (
     TIMEOUT_S,
     bidi,
     expect_failure,

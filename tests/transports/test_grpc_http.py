@@ -13,7 +13,7 @@ from tests.transports.virtual import attach
 
 from revstore.api.http import HttpCall, HttpRoutes
 from revstore.interfaces.transport import ServeOptions
-from revstore_conformance.transport.clients import TIMEOUT_S, until
+from revstore_conformance.transport.server import TIMEOUT_S, until
 from revstore_grpc.limits import HTTP_HEAD_BYTES_MAX, HTTP_IDLE_S, JSON_EXPANSION
 from revstore_grpc.server import GrpcServer
 from revstore_http2.limits import Limits

@@ -39,7 +39,6 @@ from tests.transports.support import (
 from revstore.errors import ApiError, Code, TransportError
 from revstore.interfaces.channel import NotSent
 from revstore.interfaces.peers import Lane
-from revstore_conformance.transport.clients import until
 from revstore_conformance.transport.members import (
     DEFAULT_CLUSTER,
     TIMEOUT_S,
@@ -47,6 +46,7 @@ from revstore_conformance.transport.members import (
     captured_logs,
     was_logged,
 )
+from revstore_conformance.transport.server import until
 from revstore_grpc.client import ClientLink
 from revstore_grpc.peer_wire import (
     META_BYTES_MAX,

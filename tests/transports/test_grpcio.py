@@ -18,7 +18,7 @@ from revstore_grpcio.client import _api_error
 from revstore_grpcio.plugin import make
 from revstore_grpcio.transport import _bind_target, _channel_options
 from revstore_net.addresses import parse_listen_url
-from revstore_net.backlog import (
+from revstore_net.unread_responses import (
     STREAM_QUEUE_BYTES_FLOOR,
     STREAM_QUEUE_BYTES_MAX,
     STREAMS_BYTES_MAX,

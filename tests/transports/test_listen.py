@@ -11,7 +11,7 @@ import pytest
 import uvloop
 from tests.transports.support import open_socket
 
-from revstore.common import descriptors
+from revstore.common import open_file_limit
 from revstore_net.addresses import Address
 from revstore_net.listen import Listener
 
@@ -101,7 +101,7 @@ def test_connections_cannot_use_reserved_descriptors(
     # Both ends of each connection are in this process, so leave an even number of
     # descriptors free.
     ceiling = fillers[-1] + 1 + 20
-    monkeypatch.setattr(descriptors, "ceiling", lambda reserved: ceiling)
+    monkeypatch.setattr(open_file_limit, "ceiling", lambda reserved: ceiling)
     try:
         asyncio.run(check())
     finally:
@@ -111,10 +111,10 @@ def test_connections_cannot_use_reserved_descriptors(
 
 def test_reserve_with_low_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     """At most half of the descriptors are reserved, and peers get a higher limit."""
-    monkeypatch.setattr(descriptors, "_limit", lambda: 256)
-    assert descriptors.ceiling() == 128
-    monkeypatch.setattr(descriptors, "_limit", lambda: 1024)
-    assert descriptors.ceiling() == 704
-    assert descriptors.ceiling(descriptors.RESERVED_FROM_PEERS) == 864
-    monkeypatch.setattr(descriptors, "_limit", lambda: 0)
-    assert descriptors.ceiling() == sys.maxsize
+    monkeypatch.setattr(open_file_limit, "_limit", lambda: 256)
+    assert open_file_limit.ceiling() == 128
+    monkeypatch.setattr(open_file_limit, "_limit", lambda: 1024)
+    assert open_file_limit.ceiling() == 704
+    assert open_file_limit.ceiling(open_file_limit.RESERVED_FROM_PEERS) == 864
+    monkeypatch.setattr(open_file_limit, "_limit", lambda: 0)
+    assert open_file_limit.ceiling() == sys.maxsize

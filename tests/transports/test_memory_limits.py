@@ -10,8 +10,15 @@ import pytest
 from tests.transports.support import PARK, SIZED, STREAM, grpc_and_tcp
 from tests.transports.virtual import BACKLOG_BYTES, VirtualServer
 
-from revstore_conformance.transport.clients import expect_failure
-from revstore_net.backlog import (
+from revstore_conformance.transport.server import expect_failure
+from revstore_net.inflight_requests import (
+    CONNECTION_BYTES_FLOOR,
+    CONNECTION_BYTES_MAX,
+    REQUESTS_BYTES_MAX,
+    InflightRequests,
+    RequestTotal,
+)
+from revstore_net.unread_responses import (
     SMALL_MESSAGE_BYTES,
     STALL_S,
     STREAM_QUEUE_BYTES_FLOOR,
@@ -19,13 +26,6 @@ from revstore_net.backlog import (
     STREAMS_BYTES_MAX,
     TOO_SLOW,
     Backlog,
-)
-from revstore_net.requests import (
-    CONNECTION_BYTES_FLOOR,
-    CONNECTION_BYTES_MAX,
-    REQUESTS_BYTES_MAX,
-    InflightRequests,
-    RequestTotal,
 )
 from revstore_tcp.framing import Flag, RecordType, split
 from revstore_tcp.messages import write_open

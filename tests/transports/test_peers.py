@@ -20,8 +20,8 @@ from tests.transports.support import (
 
 from revstore.errors import TransportError
 from revstore.interfaces.peers import Lane
-from revstore_conformance.transport.clients import TIMEOUT_S, until
 from revstore_conformance.transport.members import Cluster, captured_logs, was_logged
+from revstore_conformance.transport.server import TIMEOUT_S, until
 from revstore_grpc.peer_wire import META_BYTES_MAX
 from revstore_net.peers.streams import PEER_STREAMS_MAX
 

@@ -26,7 +26,7 @@ from tests.transports.virtual import VirtualServer
 
 from revstore.errors import ApiError, Code
 from revstore.interfaces.channel import Channel
-from revstore_conformance.transport.clients import (
+from revstore_conformance.transport.server import (
     TIMEOUT_S,
     bidi,
     expect_failure,

@@ -30,9 +30,9 @@ from tests.transports.support import (
 )
 from tests.transports.tcp_support import HELLO, open_record
 
-from revstore_conformance.transport.clients import expect_failure, until
+from revstore_conformance.transport.server import expect_failure, until
 from revstore_http2.codes import INITIAL_WINDOW, PREFACE, WINDOW_MAX, FrameType, Setting
-from revstore_net.backlog import TOO_SLOW, Backlog
+from revstore_net.unread_responses import TOO_SLOW, Backlog
 from revstore_tcp import framing
 
 RESPONSE_BYTES = 20_000_000

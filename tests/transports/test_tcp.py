@@ -31,7 +31,7 @@ from tests.transports.virtual import VirtualServer, attach
 from revstore.errors import ApiError, Code
 from revstore.interfaces.channel import NotSent
 from revstore.interfaces.transport import Stream
-from revstore_conformance.transport.clients import (
+from revstore_conformance.transport.server import (
     TIMEOUT_S,
     expect_failure,
     server_stream,

@@ -20,7 +20,6 @@ from tests.transports.tcp_support import RawConnection, greeting, open_record, r
 
 from revstore.errors import ConfigError
 from revstore.interfaces.peers import Lane, LaneLimits, PeerOptions
-from revstore_conformance.transport.clients import until
 from revstore_conformance.transport.members import (
     DEFAULT_CLUSTER,
     Cluster,
@@ -28,6 +27,7 @@ from revstore_conformance.transport.members import (
     captured_logs,
     was_logged,
 )
+from revstore_conformance.transport.server import until
 from revstore_tcp.framing import FrameReader, RecordType, record
 from revstore_tcp.limits import STREAM_WINDOW
 from revstore_tcp.messages import (

@@ -27,8 +27,8 @@ from revstore.errors import Code, ConfigError
 from revstore.interfaces.channel import ChannelTls, NotSent
 from revstore.interfaces.peers import PeerTls
 from revstore.interfaces.transport import Call, TlsLimits, TlsOptions
-from revstore_conformance.transport.clients import expect_failure, unary
-from revstore_net.certificates import common_name
+from revstore_conformance.transport.server import expect_failure, unary
+from revstore_net.name_and_crl_checks import common_name
 from revstore_net.tls import peer_contexts
 
 

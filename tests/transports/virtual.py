@@ -16,8 +16,8 @@ from revstore_grpc import client as grpc_client
 from revstore_grpc.server import GrpcServer, connection_limits
 from revstore_http2.limits import Limits
 from revstore_net.addresses import Address
-from revstore_net.backlog import Backlog
 from revstore_net.server import LinkServer
+from revstore_net.unread_responses import Backlog
 from revstore_tcp import client as tcp_client
 from revstore_tcp.server import TcpServer
 

@@ -22,8 +22,8 @@ from revstore_etcd.framing import AppendStream, MessageStream
 from revstore_etcd.snapshots import SnapshotUpload
 from revstore_net.errors import ProtocolError
 from revstore_net.link import log_violation, wake
+from revstore_net.peers.base import Peer
 from revstore_net.peers.lanes import BaseLane
-from revstore_net.peers.members import Peer
 
 if TYPE_CHECKING:
     from revstore_etcd.peers import RaftHttpPeers

@@ -15,10 +15,10 @@ from revstore_etcd.identity import request_headers
 from revstore_etcd.lanes import PROBE_PATH, PipelineLane, StreamLane
 from revstore_etcd.server import PeerServer
 from revstore_net.addresses import HTTP_SCHEMES, Address, parse_url
-from revstore_net.certificates import certificate_error
+from revstore_net.name_and_crl_checks import certificate_error
+from revstore_net.peers.base import BasePeers, Peer
 from revstore_net.peers.dialer import Dialer
 from revstore_net.peers.lanes import BaseLane
-from revstore_net.peers.members import BasePeers, Peer
 
 READ_BUFFER_BYTES = 1 << 20
 

@@ -26,7 +26,7 @@ from revstore_etcd.snapshots import PATH as SNAPSHOT_PATH
 from revstore_etcd.snapshots import SnapshotDownload
 from revstore_net.errors import HttpStatusError
 from revstore_net.link import CLOSE_S
-from revstore_net.peers.members import STOPPING, log_rejection
+from revstore_net.peers.base import STOPPING, log_rejection
 from revstore_net.peers.streams import SENDER_GONE
 
 if TYPE_CHECKING:

@@ -20,8 +20,12 @@ from revstore.errors import ApiError, Code
 from revstore.interfaces.transport import Call
 from revstore_grpc.limits import UNREAD_MESSAGE_BYTES_MAX
 from revstore_http2.events import RequestHead
-from revstore_net.backlog import SMALL_MESSAGE_BYTES, STREAM_QUEUE_BYTES_FLOOR, TOO_SLOW
 from revstore_net.server import NULL_HANDLER, ServerStream
+from revstore_net.unread_responses import (
+    SMALL_MESSAGE_BYTES,
+    STREAM_QUEUE_BYTES_FLOOR,
+    TOO_SLOW,
+)
 
 if TYPE_CHECKING:
     from revstore_grpc.server import ServerLink

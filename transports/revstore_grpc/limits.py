@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from revstore_net.backlog import STREAM_QUEUE_BYTES_FLOOR
+from revstore_net.unread_responses import STREAM_QUEUE_BYTES_FLOOR
 
 STREAM_QUEUE_BYTES_RESUME = STREAM_QUEUE_BYTES_FLOOR // 2
 """Low-water mark at which a blocked stream becomes writable again."""

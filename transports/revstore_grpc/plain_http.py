@@ -20,8 +20,8 @@ from typing import TYPE_CHECKING
 from revstore.interfaces.transport import GiveUp, HttpBody
 from revstore.interfaces.transport_tools import TEXT
 from revstore_grpc.limits import HTTP_HEAD_BYTES_MAX, HTTP_IDLE_S
-from revstore_net.backlog import STREAM_QUEUE_BYTES_FLOOR
 from revstore_net.errors import HttpStatusError
+from revstore_net.unread_responses import STREAM_QUEUE_BYTES_FLOOR
 
 if TYPE_CHECKING:
     from revstore_grpc.server import ServerLink

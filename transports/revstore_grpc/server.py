@@ -59,11 +59,11 @@ from revstore_http2.events import (
 from revstore_http2.limits import Limits
 from revstore_http2.server import ServerConnection
 from revstore_net import deadlines
-from revstore_net.backlog import SMALL_MESSAGE_BYTES, STREAM_QUEUE_BYTES_FLOOR
-from revstore_net.certificates import common_name
+from revstore_net.inflight_requests import UNTRACKED_BYTES_MAX, InflightRequests
 from revstore_net.link import CLOSE_S, log_violation, wait_all
-from revstore_net.requests import UNTRACKED_BYTES_MAX, InflightRequests
+from revstore_net.name_and_crl_checks import common_name
 from revstore_net.server import CLIENT_NAME_KEY, LinkServer
+from revstore_net.unread_responses import SMALL_MESSAGE_BYTES, STREAM_QUEUE_BYTES_FLOOR
 
 _log = logs.get(__name__)
 

@@ -23,15 +23,15 @@ import grpc
 from revstore.errors import ApiError, message_too_large
 from revstore.interfaces.transport import Call
 from revstore_grpcio.tls import client_certificate
-from revstore_net.backlog import (
+from revstore_net.link import wake
+from revstore_net.name_and_crl_checks import common_name
+from revstore_net.server import CLIENT_NAME_KEY, ServerStream
+from revstore_net.unread_responses import (
     STREAM_QUEUE_BYTES_FLOOR,
     STREAM_QUEUE_BYTES_MAX,
     STREAMS_BYTES_MAX,
     Backlog,
 )
-from revstore_net.certificates import common_name
-from revstore_net.link import wake
-from revstore_net.server import CLIENT_NAME_KEY, ServerStream
 
 Context = Any
 """A ``grpc.aio.ServicerContext``; the type stubs do not support bytes as messages."""

@@ -14,7 +14,7 @@ import grpc
 from revstore.common.extras import import_x509
 from revstore.errors import ConfigError
 from revstore.interfaces.transport import TlsOptions
-from revstore_net.certificates import Certificate
+from revstore_net.name_and_crl_checks import Certificate
 from revstore_net.tls import CertificateFiles, read_pem, server_context
 
 

@@ -15,7 +15,7 @@ from typing import Any, Self
 import grpc
 import grpc.aio
 
-from revstore.common import descriptors, logs
+from revstore.common import logs, open_file_limit
 from revstore.errors import STOPPED, ApiError, Code, ConfigError, message_too_large
 from revstore.interfaces.channel import Channel, ChannelOptions
 from revstore.interfaces.transport import (
@@ -36,9 +36,9 @@ from revstore_grpcio.plugin import CAPABILITIES
 from revstore_grpcio.tls import client_certificate, server_credentials
 from revstore_net import deadlines
 from revstore_net.addresses import Address, host_port, numeric_host, parse_listen_url
-from revstore_net.backlog import SMALL_MESSAGE_BYTES, TOO_SLOW, Backlog
 from revstore_net.listen import check_unix_socket_unused, client_addresses
 from revstore_net.tls import client_verifier
+from revstore_net.unread_responses import SMALL_MESSAGE_BYTES, TOO_SLOW, Backlog
 
 _log = logs.get(__name__)
 
@@ -218,7 +218,7 @@ def _channel_options(options: ServeOptions) -> list[tuple[str, int]]:
     arguments = [
         ("grpc.max_receive_message_length", receive_max),
         ("grpc.max_send_message_length", -1),
-        ("grpc.max_allowed_incoming_connections", descriptors.available()),
+        ("grpc.max_allowed_incoming_connections", open_file_limit.available()),
         # Otherwise two members could listen on the same port and share its clients.
         ("grpc.so_reuseport", 0),
         ("grpc.keepalive_time_ms", int(options.keepalive_interval_s * 1000)),

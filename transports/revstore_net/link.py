@@ -9,7 +9,7 @@ from typing import Any, TypeVar, cast
 
 from revstore.common import logs
 from revstore_net.addresses import Address, host_port
-from revstore_net.certificates import Certificate
+from revstore_net.name_and_crl_checks import Certificate
 
 CLOSE_S = 1.0
 """How long a closing connection gets to flush its output and shut down TLS."""

@@ -17,7 +17,7 @@ import stat
 from collections.abc import Callable, Sequence
 from typing import Literal
 
-from revstore.common import descriptors, logs
+from revstore.common import logs, open_file_limit
 from revstore.errors import ConfigError
 from revstore.interfaces.peers import PeerOptions
 from revstore.interfaces.transport import ServeOptions, TlsOptions
@@ -81,9 +81,9 @@ class Listener:
 
     def __init__(self, endpoint: Literal["client", "peer"] = "client") -> None:
         self._endpoint = endpoint
-        self._reserved = descriptors.RESERVED
+        self._reserved = open_file_limit.RESERVED
         if endpoint == "peer":
-            self._reserved = descriptors.RESERVED_FROM_PEERS
+            self._reserved = open_file_limit.RESERVED_FROM_PEERS
         self._ceiling = 0
         self._rejected = 0
         """Connections rejected since the last log message."""
@@ -105,7 +105,7 @@ class Listener:
     ) -> None:
         """Listen on all of the addresses or none of them. Raises: ConfigError."""
         self._factory = factory
-        self._ceiling = descriptors.ceiling(self._reserved)
+        self._ceiling = open_file_limit.ceiling(self._reserved)
         try:
             for address in addresses:
                 self._watch(self._listen(address), context if address.tls else None)

@@ -18,11 +18,11 @@ from revstore.interfaces.transport import (
     StreamHandler,
 )
 from revstore.interfaces.transport_tools import INTERNAL_ERROR, services_of
-from revstore_net.backlog import Backlog
+from revstore_net.inflight_requests import RequestTotal
 from revstore_net.link import LinkT, close_all
 from revstore_net.listen import Listener, ParseUrl, client_addresses
-from revstore_net.requests import RequestTotal
 from revstore_net.tls import server_context
+from revstore_net.unread_responses import Backlog
 
 _log = logs.get(__name__)
 

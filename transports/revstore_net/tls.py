@@ -25,7 +25,7 @@ from revstore.errors import ConfigError
 from revstore.interfaces.channel import ChannelTls
 from revstore.interfaces.peers import PeerTls
 from revstore.interfaces.transport import TlsLimits, TlsOptions
-from revstore_net.certificates import (
+from revstore_net.name_and_crl_checks import (
     Certificate,
     certificate_error,
     file_stamp,

@@ -20,10 +20,10 @@ from typing import TYPE_CHECKING
 from revstore.errors import ApiError
 from revstore.interfaces.transport import Call
 from revstore_net import deadlines
-from revstore_net.backlog import SMALL_MESSAGE_BYTES, TOO_SLOW
 from revstore_net.errors import ProtocolError
 from revstore_net.link import wake
 from revstore_net.server import ServerStream
+from revstore_net.unread_responses import SMALL_MESSAGE_BYTES, TOO_SLOW
 from revstore_tcp.framing import RecordType, record, split
 from revstore_tcp.limits import MESSAGE_COST, RECORD_PAYLOAD_MAX, STREAM_WINDOW
 from revstore_tcp.messages import REPLY_OK, write_end

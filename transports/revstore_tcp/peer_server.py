@@ -14,8 +14,8 @@ from revstore.errors import Code
 from revstore.interfaces.peers import REMOVED, Lane, PeerHandler, PeerOptions
 from revstore_net.errors import ProtocolError, size_error
 from revstore_net.link import close_all
+from revstore_net.peers.base import STOPPING, BasePeers, Peer, log_rejection
 from revstore_net.peers.lanes import PeerLane
-from revstore_net.peers.members import STOPPING, BasePeers, Peer, log_rejection
 from revstore_net.peers.streams import PEER_STREAMS_MAX, TOO_MANY_STREAMS, StreamReader
 from revstore_tcp.framing import Flag, RecordType, record, total_length
 from revstore_tcp.limits import MESSAGE_COST, RECORD_PAYLOAD_MAX, STREAM_WINDOW

@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
-from revstore_net.backlog import STREAM_QUEUE_BYTES_MAX
+from revstore_net.unread_responses import STREAM_QUEUE_BYTES_MAX
 from revstore_tcp.framing import RecordType, record, split
 from revstore_tcp.limits import MESSAGE_COST, RECORD_PAYLOAD_MAX, STREAM_WINDOW
 from revstore_tcp.link import Link

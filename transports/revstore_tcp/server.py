@@ -18,10 +18,10 @@ from revstore.common import logs
 from revstore.errors import STOPPED, ApiError, Code, message_too_large
 from revstore.interfaces.transport import MethodKind, ServeOptions, ServiceTable
 from revstore.interfaces.transport_tools import INTERNAL_ERROR, unimplemented
-from revstore_net.certificates import common_name
 from revstore_net.errors import ProtocolError
+from revstore_net.inflight_requests import UNTRACKED_BYTES_MAX, InflightRequests
 from revstore_net.link import CLOSE_S, wait_all, wake
-from revstore_net.requests import UNTRACKED_BYTES_MAX, InflightRequests
+from revstore_net.name_and_crl_checks import common_name
 from revstore_net.server import CLIENT_NAME_KEY, LinkServer
 from revstore_tcp.calls import TcpCall, TcpStream, UnaryCall
 from revstore_tcp.framing import TOTAL, Flag, RecordType, record, total_length

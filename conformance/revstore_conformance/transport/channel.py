@@ -19,7 +19,7 @@ from revstore.interfaces.transport import (
     Transport,
 )
 from revstore_conformance.harness import Check
-from revstore_conformance.transport.clients import (
+from revstore_conformance.transport.server import (
     TIMEOUT_S,
     bidi,
     expect_failure,

@@ -24,8 +24,8 @@ from revstore.interfaces.peers import (
     Peers,
     PeerTransport,
 )
-from revstore_conformance.transport.clients import TIMEOUT_S as TIMEOUT_S
-from revstore_conformance.transport.clients import until
+from revstore_conformance.transport.server import TIMEOUT_S as TIMEOUT_S
+from revstore_conformance.transport.server import until
 
 FAILING_PAYLOAD = b"the handler raises an exception"
 DEFAULT_CLUSTER = 0xC1

@@ -10,13 +10,13 @@ import pytest
 
 from revstore.errors import TransportError, UsageError
 from revstore.interfaces.peers import IncomingStream, Lane, OutgoingStream
-from revstore_conformance.transport.clients import until, with_timeout
 from revstore_conformance.transport.members import (
     FAILING_PAYLOAD,
     Cluster,
     Member,
     make_payload,
 )
+from revstore_conformance.transport.server import until, with_timeout
 
 CHUNK = 64 * 1024
 WINDOW = 256 * 1024

@@ -10,7 +10,6 @@ import pytest
 
 from revstore.errors import ConfigError, TransportError
 from revstore.interfaces.peers import QUESTION_BYTES_MAX, Lane, LaneLimits
-from revstore_conformance.transport.clients import until
 from revstore_conformance.transport.members import (
     DEFAULT_CLUSTER,
     FAILING_PAYLOAD,
@@ -20,6 +19,7 @@ from revstore_conformance.transport.members import (
     make_payload,
     was_logged,
 )
+from revstore_conformance.transport.server import until
 
 OTHER_CLUSTER = 0xC2
 

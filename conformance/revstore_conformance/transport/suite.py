@@ -11,15 +11,15 @@ from revstore_conformance.harness import Check, PluginUnderTest, collect_checks
 from revstore_conformance.recorder import recordable
 from revstore_conformance.transport import (
     channel,
-    clients,
     members,
     peer_streams,
     peers,
+    server,
 )
 
 CHANNEL_CHECKS = collect_checks(channel)
 PEER_CHECKS = collect_checks(peers, peer_streams)
-CHECKS = [*clients.CHECKS, *CHANNEL_CHECKS, *PEER_CHECKS]
+CHECKS = [*server.CHECKS, *CHANNEL_CHECKS, *PEER_CHECKS]
 
 ETCD_EXEMPT = {
     # E-01: until the streams are open, all lanes share one unordered pipeline.

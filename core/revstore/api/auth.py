@@ -34,7 +34,7 @@ from revstore.replica.replica import Replica
 from revstore.requests import Tag
 from revstore.state.auth import passwords
 from revstore.state.auth.checks import AUTH_STATUS
-from revstore.state.auth.hashing import HashQueue, hashing_error
+from revstore.state.auth.hash_queue import HashQueue, hashing_error
 from revstore.state.auth.info import AuthInfo
 from revstore.state.auth.store import AUTH_APPLY, PasswordCheck
 from revstore.state.auth.tokens import get_token, looks_simple

@@ -30,8 +30,8 @@ from revstore.api.messages import (
     stream_method,
     unary_methods,
 )
-from revstore.api.quota import PUT_COST, txn_cost
 from revstore.api.range_stream import RangeStreamer
+from revstore.api.write_cost import PUT_COST, txn_cost
 from revstore.common.steps import Steps, advance, finish, within
 from revstore.errors import ApiError
 from revstore.interfaces.transport import Call, Method, MethodKind
@@ -40,7 +40,7 @@ from revstore.replica.replica import Replica
 from revstore.requests import Tag, parse
 from revstore.state.apply.comparisons import may_compare_ranges
 from revstore.state.apply.kv import apply_range, make_query, single_body
-from revstore.state.apply.puts import PlainPut, read_put, read_txn_put
+from revstore.state.apply.put_fast_path import PlainPut, read_put, read_txn_put
 from revstore.state.apply.requests import parse_txn
 from revstore.state.apply.txn import (
     is_read_only,

@@ -18,7 +18,7 @@ from revstore.api.messages import (
     stream_method,
     unary_methods,
 )
-from revstore.api.quota import LEASE_COST
+from revstore.api.write_cost import LEASE_COST
 from revstore.common.steps import Steps
 from revstore.errors import ApiError
 from revstore.interfaces.transport import Method, Stream, StreamHandler

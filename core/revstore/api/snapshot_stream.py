@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from revstore import errors
 from revstore.api.messages import RequestContext
 from revstore.api.read_views import ReadViews
-from revstore.backup.source import Backup
+from revstore.backup.save import Backup
 from revstore.errors import ApiError
 from revstore.interfaces.backend import Snapshot
 from revstore.interfaces.transport import Stream, StreamHandler

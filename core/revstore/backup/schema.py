@@ -2,7 +2,7 @@
 
 ::
 
-    key               the revision history, as in ``mvcc.log``
+    key               the revision history, as in ``mvcc.changes_reader``
     meta              consistent_index, term, finishedCompactRev, scheduledCompactRev,
                       confState (JSON), storageVersion
     lease             ID (8, big endian) -> leasepb.Lease
@@ -26,10 +26,10 @@ from revstore.interfaces.backend import Pair
 from revstore.state.apply.alarms import Alarms
 from revstore.state.apply.cluster import Cluster, member_context
 from revstore.state.auth.state import AuthState
-from revstore.state.mvcc.state import StoreState
+from revstore.state.mvcc.export_import import StoreView
+from revstore.state.mvcc.meta_row import StoreState
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import LEASE, decode_lease_prefix, log_key
-from revstore.state.mvcc.transfer import StoreView
 from revstore.types import ConfState
 
 KEY, META, LEASES, ALARM = b"key", b"meta", b"lease", b"alarm"

@@ -17,12 +17,12 @@ from revstore.common.closing import AsyncOpening, warn_unclosed
 from revstore.common.paths import AnyPath
 from revstore.embedded import jobs
 from revstore.embedded.feeds import RangeFeed, RenewalFeed, WatchFeed, decode_responses
-from revstore.embedded.head import FALLBACK, HeadReader
 from revstore.embedded.jobs import Job, JobFactory
+from revstore.embedded.lock_free_reads import FALLBACK, HeadReader
 from revstore.embedded.loop_promises import LoopPromise
 from revstore.embedded.rows import decode_pair, decode_pairs
 from revstore.embedded.settings import make_shell
-from revstore.embedded.shell import EmbeddedShell
+from revstore.embedded.store_thread import EmbeddedShell
 from revstore.errors import ApiError, RevstoreError
 from revstore.library.aio.connection import AsyncConnection, AsyncFeed, AsyncRenewal
 from revstore.library.aio.store import AsyncBaseStore, AsyncStore, AsyncTypedStore

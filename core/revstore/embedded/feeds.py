@@ -26,7 +26,7 @@ from revstore.state.mvcc.query import RangeQuery, RangeResult
 from revstore.state.watch.stream import WatchStream
 
 if TYPE_CHECKING:
-    from revstore.embedded.shell import EmbeddedShell
+    from revstore.embedded.store_thread import EmbeddedShell
 
 QUEUE_MAX = 1_000
 """Responses to buffer for a slow reader. Beyond this, it catches up from history."""

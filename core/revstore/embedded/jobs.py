@@ -8,8 +8,8 @@ from typing import Any, Generic, TypeVar, cast
 import msgspec
 
 from revstore.api.messages import reply_callback
-from revstore.api.quota import PUT_COST
-from revstore.backup.source import save_steps
+from revstore.api.write_cost import PUT_COST
+from revstore.backup.save import save_steps
 from revstore.common.paths import AnyPath, absolute_path
 from revstore.embedded.promises import Promise
 from revstore.embedded.services import LocalCall, unary_handlers
@@ -23,7 +23,7 @@ from revstore.library.values import PutResult
 from revstore.proto import rpc_pb2
 from revstore.replica.replica import Replica
 from revstore.requests import Tag
-from revstore.state.apply.puts import PlainPuts, check_puts
+from revstore.state.apply.put_fast_path import PlainPuts, check_puts
 from revstore.state.apply.validate import check_txn_request
 from revstore.state.mvcc.write import Put
 from revstore.types import ApplyResult

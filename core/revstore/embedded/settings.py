@@ -11,7 +11,7 @@ import msgspec
 
 from revstore.common.closing import caller_location
 from revstore.common.paths import AnyPath, absolute_path
-from revstore.embedded.shell import EmbeddedShell
+from revstore.embedded.store_thread import EmbeddedShell
 from revstore.errors import UsageError
 from revstore.library.arguments import deadline_after
 from revstore.plugin.manager import PluginManager

@@ -18,12 +18,12 @@ from revstore.common.closing import warn_unclosed
 from revstore.common.paths import AnyPath
 from revstore.embedded import jobs
 from revstore.embedded.feeds import RangeFeed, RenewalFeed, WatchFeed, decode_responses
-from revstore.embedded.head import FALLBACK, HeadReader
 from revstore.embedded.jobs import Job, JobFactory
+from revstore.embedded.lock_free_reads import FALLBACK, HeadReader
 from revstore.embedded.promises import ThreadPromise
 from revstore.embedded.rows import decode_pair, decode_pairs
 from revstore.embedded.settings import make_shell
-from revstore.embedded.shell import EmbeddedShell
+from revstore.embedded.store_thread import EmbeddedShell
 from revstore.errors import ApiError, RevstoreError
 from revstore.library.api_errors import typed_error
 from revstore.library.calls import Call

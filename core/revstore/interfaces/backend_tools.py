@@ -10,8 +10,8 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from revstore.common.directory_lock import DirectoryLock
 from revstore.common.fork import guard_forks, make_immortal
-from revstore.common.lock import DirectoryLock
 from revstore.errors import UsageError
 from revstore.interfaces.backend import (
     KEY_BYTES_MAX,

@@ -25,8 +25,8 @@ import msgspec
 from google.protobuf.message import DecodeError
 
 from revstore.backup.bolt.reader import BoltFile
-from revstore.backup.content import load_history, load_member, read_state
 from revstore.backup.file import Progress, no_progress
+from revstore.backup.load import load_history, load_member, read_state
 from revstore.errors import ConfigError, CorruptionError
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.wal import Wal
@@ -40,8 +40,8 @@ from revstore.replica.startup.bootstrap import PluginFactory
 from revstore.replica.startup.datadir import manifest_backend, read_manifest
 from revstore.state.apply import entries
 from revstore.state.mvcc import tables
+from revstore.state.mvcc.export_import import StoreView
 from revstore.state.mvcc.store import Store
-from revstore.state.mvcc.transfer import StoreView
 from revstore.types import Entry, EntryType
 
 READ_BYTES = 4 << 20

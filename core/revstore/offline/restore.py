@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from time import time
 
-from revstore.backup.content import add_member, load_store
 from revstore.backup.file import Progress, no_progress, open_snapshot
+from revstore.backup.load import add_member, load_store
 from revstore.common.paths import AnyPath, absolute_path
 from revstore.embedded.settings import make_settings
 from revstore.interfaces.backend import Backend

@@ -22,12 +22,12 @@ from revstore.errors import ApiError
 from revstore.replica.membership import Membership
 from revstore.replica.proposals import Proposal, Proposals
 from revstore.replica.read_scheduler import ReadScheduler
+from revstore.replica.shared_state import ReplicaView
 from revstore.replica.slow_requests import log_slow_apply
-from revstore.replica.view import ReplicaView
 from revstore.requests import Tag
+from revstore.state.apply.deferred_responses import Applied, DeferredResult
 from revstore.state.apply.dispatch import NOTHING, InProgress, Outcome, StateMachine
 from revstore.state.apply.entries import FIELD_TAGS
-from revstore.state.apply.responses import Applied, DeferredResult
 from revstore.types import ApplyResult, Entry, EntryType
 
 LOG = logs.get(__name__)

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from revstore.errors import StorageError
-from revstore.replica.view import ReplicaView
+from revstore.replica.shared_state import ReplicaView
 
 
 @dataclass

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from revstore.replica.proposals import FULL_BATCH
 from revstore.replica.replica import Replica
-from revstore.replica.shell import Shell
+from revstore.replica.shell_interface import Shell
 
 QUIET_ITERATIONS = 4
 """Stop waiting after this many loop iterations without a new proposal."""

@@ -25,7 +25,7 @@ from revstore.proto import rpc_pb2
 from revstore.replica.peers.calls import PeerCalls
 from revstore.replica.proposals import Proposer
 from revstore.replica.reads import Reads
-from revstore.replica.view import ReplicaView
+from revstore.replica.shared_state import ReplicaView
 from revstore.requests import OnResponse, Tag
 from revstore.state.mvcc.hash_steps import hash_kv
 from revstore.state.mvcc.hashing import HashResult

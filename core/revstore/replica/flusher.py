@@ -14,7 +14,7 @@ from revstore.common.histogram import DISK_BOUNDS_S, Histogram
 from revstore.common.steps import Steps, advance
 from revstore.errors import ApiError, StorageError
 from revstore.replica.log_appender import LogAppender
-from revstore.replica.view import ReplicaView
+from revstore.replica.shared_state import ReplicaView
 from revstore.requests import OnFinished, OnSnapshot
 from revstore.state.mvcc.flush import FlushJob
 from revstore.types import ConfState, SnapshotMeta

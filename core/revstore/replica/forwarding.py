@@ -26,7 +26,7 @@ from revstore.replica.leases import Leases
 from revstore.replica.membership import Membership
 from revstore.replica.peers.calls import NOT_SENT, PeerCalls, decode_error
 from revstore.replica.reads import Reads
-from revstore.replica.view import ReplicaView
+from revstore.replica.shared_state import ReplicaView
 from revstore.requests import MemberChange, OnFinished, OnResponse
 
 MEMBER_CHANGE = "MemberChange"

@@ -7,7 +7,7 @@ from math import inf
 from revstore import errors
 from revstore.errors import ApiError
 from revstore.interfaces.consensus import Role
-from revstore.replica.view import ReplicaView
+from revstore.replica.shared_state import ReplicaView
 
 LEADER_LOST_TIMEOUTS = 3
 """Election timeouts without a leader before ``on_leader_lost`` fires."""

@@ -21,7 +21,7 @@ from revstore.proto import rpc_pb2
 from revstore.replica.proposals import Proposer
 from revstore.replica.read_scheduler import ReadScheduler
 from revstore.replica.reads import Reads
-from revstore.replica.view import ReplicaView
+from revstore.replica.shared_state import ReplicaView
 from revstore.requests import OnResponse, Tag, parse
 from revstore.state.mvcc.records import messages_field
 from revstore.types import ApplyResult

@@ -16,7 +16,7 @@ from functools import partial
 from revstore.errors import StorageError
 from revstore.interfaces.consensus import Persist
 from revstore.interfaces.wal import Wal
-from revstore.replica.shell import Shell
+from revstore.replica.shell_interface import Shell
 
 LOOP_SYNC_MAX_S = 0.002
 LOOP_SYNC_PAUSE = 20

@@ -27,7 +27,7 @@ from revstore.interfaces.consensus import (
 from revstore.proto import membership_pb2
 from revstore.replica import ids
 from revstore.replica.removal import Removal
-from revstore.replica.view import ReplicaView
+from revstore.replica.shared_state import ReplicaView
 from revstore.requests import MemberChange, MemberChangeKind, OnFinished
 from revstore.state.apply.cluster import (
     NO_CHANGE,

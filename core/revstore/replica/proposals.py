@@ -26,11 +26,11 @@ from revstore import errors
 from revstore.errors import ApiError
 from revstore.interfaces.consensus import Message, ProposalDropped, Role
 from revstore.replica.log_appender import LogAppender
-from revstore.replica.view import ReplicaView
+from revstore.replica.shared_state import ReplicaView
 from revstore.requests import OnApplied, Tag
 from revstore.state.apply import entries
-from revstore.state.apply.puts import PlainPut, read_entry_put
-from revstore.state.apply.sizes import USER_KEY_BYTES_MAX, size_error
+from revstore.state.apply.put_fast_path import PlainPut, read_entry_put
+from revstore.state.apply.size_limits import USER_KEY_BYTES_MAX, size_error
 from revstore.state.auth.info import AuthInfo
 from revstore.state.auth.permissions import ROOT
 from revstore.types import Entry, EntryType

@@ -12,7 +12,7 @@ from struct import pack
 from revstore import errors
 from revstore.errors import ApiError
 from revstore.interfaces.consensus import ProposalDropped, ReadState
-from revstore.replica.view import ReplicaView
+from revstore.replica.shared_state import ReplicaView
 from revstore.requests import OnFinished
 
 NUMBER_MAX = (1 << 64) - 1

@@ -12,7 +12,7 @@ rejection is enough, because that voter can inform the others.
 from __future__ import annotations
 
 from revstore.common import logs
-from revstore.replica.view import ReplicaView
+from revstore.replica.shared_state import ReplicaView
 
 LOG = logs.get(__name__)
 

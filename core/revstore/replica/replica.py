@@ -45,13 +45,13 @@ from revstore.replica.lost_log import VOTE_TYPES, has_lost_log
 from revstore.replica.membership import Membership
 from revstore.replica.peers.calls import PeerCalls
 from revstore.replica.proposals import Proposer
+from revstore.replica.quota_and_defrag import Space
 from revstore.replica.reads import Reads
 from revstore.replica.settings import MemberSettings
-from revstore.replica.shell import Shell
+from revstore.replica.shared_state import Parts, ReplicaView
+from revstore.replica.shell_interface import Shell
 from revstore.replica.slow_requests import SlowRequestLogger
 from revstore.replica.snapshots import Snapshots
-from revstore.replica.space import Space
-from revstore.replica.view import Parts, ReplicaView
 from revstore.requests import MemberChange, OnFinished, OnSnapshot
 from revstore.state.apply.dispatch import StateMachine
 

@@ -39,10 +39,10 @@ from revstore.interfaces.backend import Snapshot as Reader
 from revstore.interfaces.consensus import Message, MessageType, Snapshot
 from revstore.interfaces.wal import Wal
 from revstore.replica.peers.codec import decode_message, encode_message
+from revstore.replica.shared_state import ReplicaView
 from revstore.replica.snapshot_inbox import Inbox, Spool
-from revstore.replica.view import ReplicaView
 from revstore.requests import OnSnapshot
-from revstore.state.mvcc.state import STATE_KEY, decode_state
+from revstore.state.mvcc.meta_row import STATE_KEY, decode_state
 from revstore.state.mvcc.tables import META
 from revstore.state.snapshot.format import (
     ChecksumVerifier,

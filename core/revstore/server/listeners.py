@@ -21,7 +21,7 @@ from revstore.interfaces.transport import (
 )
 from revstore.plugin.manager import PluginManager
 from revstore.replica.replica import Replica
-from revstore.server.tls import client_tls
+from revstore.server.tls_settings import client_tls
 
 LOG = logs.get(__name__)
 

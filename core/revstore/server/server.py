@@ -21,7 +21,7 @@ from typing import Any
 
 from revstore.api.http import HttpFunction
 from revstore.api.service import Services, build_table
-from revstore.common import descriptors, logs
+from revstore.common import logs, open_file_limit
 from revstore.config.builder import DEFAULT_ORIGIN
 from revstore.config.flags import SECRETS, ServerConfig
 from revstore.config.formats import TLS_SCHEMES
@@ -40,7 +40,7 @@ from revstore.replica.settings import (
 from revstore.server.asyncio_shell import AsyncNode
 from revstore.server.listeners import Listener, groups_calls, listen, make_listeners
 from revstore.server.security_warnings import security_warnings
-from revstore.server.tls import peer_tls
+from revstore.server.tls_settings import peer_tls
 from revstore.version import revstore_version
 
 LOG = logs.get(__name__)
@@ -188,7 +188,7 @@ async def serve(loaded: LoadedConfig) -> int:
         transport=config.transport,
     )
     LOG.info("settings", **explicit_settings(loaded))
-    descriptors.raise_limit()
+    open_file_limit.raise_limit()
     plugins = PluginManager()
     listeners = make_listeners(loaded, plugins)
     peers = peer_settings(config, plugins, loaded.plugin_options.get("consensus", {}))

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from revstore.errors import TransportError
 from revstore.interfaces.peers import QUESTION_BYTES_MAX, PeerTls
 from revstore_net.addresses import Address
-from revstore_net.certificates import certificate_error
 from revstore_net.link import LinkT, dial
+from revstore_net.name_and_crl_checks import certificate_error
 from revstore_net.tls import FileContext, peer_contexts
 
 

@@ -21,7 +21,7 @@ from revstore_net.peers.backoff import Backoff
 from revstore_net.peers.streams import StreamWriter
 
 if TYPE_CHECKING:
-    from revstore_net.peers.members import Peer
+    from revstore_net.peers.base import Peer
 
 _log = logs.get(__name__)
 

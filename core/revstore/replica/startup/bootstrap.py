@@ -36,7 +36,8 @@ from revstore.replica import ids
 from revstore.replica.lost_log import check_log_not_lost
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings
-from revstore.replica.shell import Shell
+from revstore.replica.shared_state import Parts
+from revstore.replica.shell_interface import Shell
 from revstore.replica.snapshot_inbox import FileInbox, Inbox
 from revstore.replica.snapshots import finish_install
 from revstore.replica.startup.conf_entries import (
@@ -45,7 +46,6 @@ from revstore.replica.startup.conf_entries import (
     force_new_cluster,
 )
 from revstore.replica.startup.datadir import DataDir
-from revstore.replica.view import Parts
 from revstore.requests import Tag
 from revstore.state.apply import entries
 from revstore.state.apply.cluster import Cluster
@@ -54,7 +54,7 @@ from revstore.state.lease.lessor import Lessor
 from revstore.state.mvcc import tables
 from revstore.state.mvcc.options import StoreOptions
 from revstore.state.mvcc.store import Store
-from revstore.state.watch.hub import WatchHub, WatchOptions
+from revstore.state.watch.delivery_and_catchup import WatchHub, WatchOptions
 from revstore.types import ApplyResult, ConfState
 
 LOG = logs.get(__name__)

@@ -27,7 +27,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from revstore.common.lock import DirectoryLock
+from revstore.common.directory_lock import DirectoryLock
 from revstore.common.platform import (
     check_platform,
     make_durable,

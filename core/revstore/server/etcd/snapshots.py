@@ -14,8 +14,8 @@ from pathlib import Path
 import msgspec
 
 from revstore.backup.bolt.reader import BoltFile
-from revstore.backup.content import load_member
-from revstore.backup.source import Backup
+from revstore.backup.load import load_member
+from revstore.backup.save import Backup
 from revstore.errors import CorruptionError, StorageError
 from revstore.interfaces.backend import Snapshot as Reader
 from revstore.interfaces.consensus import Message, Snapshot

@@ -26,10 +26,10 @@ from revstore.state.apply import entries, kv, txn
 from revstore.state.apply.alarms import RANGE, Alarms
 from revstore.state.apply.cluster import Cluster
 from revstore.state.apply.comparisons import Prescans
-from revstore.state.apply.puts import PlainPut, PlainPuts
+from revstore.state.apply.deferred_responses import Applied, DeferredResult
+from revstore.state.apply.put_fast_path import PlainPut, PlainPuts
 from revstore.state.apply.requests import PARSERS
-from revstore.state.apply.responses import Applied, DeferredResult
-from revstore.state.apply.sizes import size_error
+from revstore.state.apply.size_limits import size_error
 from revstore.state.auth.info import AuthInfo
 from revstore.state.auth.store import AUTH_APPLY, AuthStore
 from revstore.state.lease import apply as lease_apply

@@ -15,7 +15,7 @@ from revstore import errors
 from revstore.common.steps import Steps
 from revstore.proto import rpc_pb2
 from revstore.proto.varint import varint
-from revstore.state.apply.responses import Applied, Parts, make_result
+from revstore.state.apply.deferred_responses import Applied, Parts, make_result
 from revstore.state.mvcc.query import RangeQuery, range_body
 from revstore.state.mvcc.ranges import read_range
 from revstore.state.mvcc.records import decode_kv, decode_lease, messages_field

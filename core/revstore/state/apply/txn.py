@@ -22,6 +22,13 @@ from revstore.errors import ApiError
 from revstore.proto import rpc_pb2
 from revstore.proto.varint import varint
 from revstore.state.apply.comparisons import YIELD_AFTER_ROWS, Prescans, all_hold
+from revstore.state.apply.deferred_responses import (
+    Applied,
+    Parts,
+    deferred_field,
+    field,
+    make_result,
+)
 from revstore.state.apply.kv import (
     check_txn_put,
     delete_range,
@@ -30,14 +37,7 @@ from revstore.state.apply.kv import (
     put,
     single_body,
 )
-from revstore.state.apply.puts import put_response
-from revstore.state.apply.responses import (
-    Applied,
-    Parts,
-    deferred_field,
-    field,
-    make_result,
-)
+from revstore.state.apply.put_fast_path import put_response
 from revstore.state.apply.validate import changes_keys_once
 from revstore.state.mvcc.query import totals_body
 from revstore.state.mvcc.ranges import read_range

@@ -27,7 +27,7 @@ from contextlib import contextmanager
 from revstore.state.mvcc.changes import Change, Position, read_changes
 from revstore.state.mvcc.hashing import HashJob, HashResult
 from revstore.state.mvcc.layers import Layers
-from revstore.state.mvcc.state import StoreState
+from revstore.state.mvcc.meta_row import StoreState
 from revstore.state.mvcc.system import system_scan
 from revstore.state.mvcc.tables import (
     CHANGES,

@@ -22,8 +22,8 @@ from revstore.common.steps import clear, finish
 from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Backend, Durability, Pair, WriteBatch
 from revstore.state.mvcc.changes import FIRST_PUT, deletion_value, put_value
+from revstore.state.mvcc.meta_row import STATE_KEY, StoreState, encode_state
 from revstore.state.mvcc.overlay import Overlay
-from revstore.state.mvcc.state import STATE_KEY, StoreState, encode_state
 from revstore.state.mvcc.tables import (
     CHANGES,
     CURRENT,

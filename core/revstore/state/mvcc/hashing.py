@@ -25,8 +25,8 @@ import google_crc32c
 import msgspec
 
 from revstore.state.mvcc.changes import Position
+from revstore.state.mvcc.changes_reader import LogPage, read_page
 from revstore.state.mvcc.layers import Layers
-from revstore.state.mvcc.log import LogPage, read_page
 from revstore.state.mvcc.tables import log_key
 from revstore.types import Event
 

@@ -22,11 +22,12 @@ from revstore import errors
 from revstore.common.steps import Steps, finish, within
 from revstore.errors import PoisonedError, UsageError
 from revstore.interfaces.backend import Backend, Durability, Pair
+from revstore.state.mvcc.changes_reader import read_events
 from revstore.state.mvcc.compaction import Compactor
 from revstore.state.mvcc.flush import FlushJob
 from revstore.state.mvcc.hashing import HashJob, HashResult
 from revstore.state.mvcc.layers import MISSING, PAGE_ROWS, Layers
-from revstore.state.mvcc.log import read_events
+from revstore.state.mvcc.meta_row import read_state
 from revstore.state.mvcc.options import StoreOptions
 from revstore.state.mvcc.overlay import Overlay
 from revstore.state.mvcc.query import RangeQuery, RangeResult, bounds
@@ -37,7 +38,6 @@ from revstore.state.mvcc.ranges import (
     read_plain,
     read_range,
 )
-from revstore.state.mvcc.state import read_state
 from revstore.state.mvcc.suspended import SuspendedSnapshot
 from revstore.state.mvcc.system import lease_key_pages, system_get, system_scan
 from revstore.state.mvcc.tables import (

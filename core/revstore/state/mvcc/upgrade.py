@@ -29,14 +29,14 @@ from revstore.state.mvcc.changes import (
     deletion_value,
     put_value,
 )
-from revstore.state.mvcc.records import decode_key, decode_version, read_varint
-from revstore.state.mvcc.state import (
+from revstore.state.mvcc.meta_row import (
     FORMAT,
     STATE_KEY,
     StoreState,
     decode_state,
     encode_state,
 )
+from revstore.state.mvcc.records import decode_key, decode_version, read_varint
 from revstore.state.mvcc.tables import (
     CHANGES,
     FORMAT_1_INDEX,

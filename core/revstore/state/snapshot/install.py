@@ -19,7 +19,7 @@ from typing import BinaryIO
 
 from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Backend, Durability, WriteBatch
-from revstore.state.mvcc.state import STATE_KEY, decode_state
+from revstore.state.mvcc.meta_row import STATE_KEY, decode_state
 from revstore.state.mvcc.tables import KEYSPACES, META
 from revstore.state.mvcc.upgrade import upgrade
 from revstore.state.snapshot.reader import SnapshotReader, verify_snapshot

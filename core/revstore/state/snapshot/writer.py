@@ -11,7 +11,7 @@ import google_crc32c
 from revstore.interfaces.backend import Pair
 from revstore.interfaces.backend import Snapshot as Reader
 from revstore.state.apply.cluster import CONF, decode_conf_state
-from revstore.state.mvcc.state import STATE_KEY, StoreState, decode_state
+from revstore.state.mvcc.meta_row import STATE_KEY, StoreState, decode_state
 from revstore.state.mvcc.tables import CLUSTER, META
 from revstore.state.snapshot import format as layout
 from revstore.state.snapshot.format import SnapshotHeader

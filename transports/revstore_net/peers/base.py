@@ -30,10 +30,14 @@ from revstore.interfaces.peers import (
     PeerStats,
 )
 from revstore_net.addresses import Address
-from revstore_net.certificates import Certificate, address_error, certificate_error
 from revstore_net.errors import ProtocolError
 from revstore_net.link import CLOSE_S, BaseLink, wait_all
 from revstore_net.listen import Listener, ParseUrl, listen_addresses
+from revstore_net.name_and_crl_checks import (
+    Certificate,
+    address_error,
+    certificate_error,
+)
 from revstore_net.peers.dialer import Dialer
 from revstore_net.peers.lanes import BaseLane
 from revstore_net.tls import peer_contexts

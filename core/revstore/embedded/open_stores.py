@@ -18,7 +18,7 @@ from revstore.embedded.promises import ThreadPromise
 from revstore.errors import LockedError
 
 if TYPE_CHECKING:
-    from revstore.embedded.shell import EmbeddedShell
+    from revstore.embedded.store_thread import EmbeddedShell
 
 LOG = logs.get(__name__)
 

@@ -15,7 +15,7 @@ from revstore.proto import rpc_pb2
 from revstore.replica.headers import Headers
 from revstore.replica.read_scheduler import ReadScheduler
 from revstore.replica.settings import MemberSettings
-from revstore.replica.shell import Shell
+from revstore.replica.shell_interface import Shell
 from revstore.replica.snapshot_inbox import Inbox
 from revstore.requests import ReplicaStatus
 from revstore.state.apply.alarms import Alarms
@@ -23,7 +23,7 @@ from revstore.state.apply.cluster import Cluster
 from revstore.state.auth.store import AuthStore
 from revstore.state.lease.lessor import Lessor
 from revstore.state.mvcc.store import Store
-from revstore.state.watch.hub import WatchHub
+from revstore.state.watch.delivery_and_catchup import WatchHub
 from revstore.version import CLUSTER_VERSION, ETCD_API_VERSION
 
 

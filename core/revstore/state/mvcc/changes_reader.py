@@ -102,7 +102,7 @@ def _snapshot_page(
         ):
             kv = encode_tombstone(change.key) if row is None else row
             if not change.key:
-                # A placeholder for a revision bump during a restore; see ``transfer``.
+                # A placeholder for a restore's revision bump; see ``export_import``.
                 kv = b""
             events.append(
                 Event(change.main, change.sub, change.key, kv, change.deleted)

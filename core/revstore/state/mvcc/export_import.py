@@ -15,9 +15,10 @@ from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Backend, Durability, Pair, Snapshot
 from revstore.proto.varint import varint
 from revstore.state.mvcc.changes import INDEX_EVERY
+from revstore.state.mvcc.changes_reader import log_rows
 from revstore.state.mvcc.flush import FlushJob
 from revstore.state.mvcc.layers import MISSING, Layers
-from revstore.state.mvcc.log import log_rows
+from revstore.state.mvcc.meta_row import StoreState, read_state
 from revstore.state.mvcc.overlay import Overlay
 from revstore.state.mvcc.records import (
     decode_key,
@@ -26,7 +27,6 @@ from revstore.state.mvcc.records import (
     decode_version,
     encode_kv,
 )
-from revstore.state.mvcc.state import StoreState, read_state
 from revstore.state.mvcc.system import system_get, system_scan
 from revstore.state.mvcc.tables import (
     LEASE_KEY,

@@ -14,7 +14,7 @@ from revstore.errors import ApiError
 from revstore.interfaces.backend import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from revstore.proto import rpc_pb2
 from revstore.requests import Tag
-from revstore.state.apply.puts import PlainPut, PlainPuts
+from revstore.state.apply.put_fast_path import PlainPut, PlainPuts
 
 USER_KEY_BYTES_MAX = 2 << 20
 """Maximum size of a key, user name or role name."""

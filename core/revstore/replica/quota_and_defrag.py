@@ -16,7 +16,7 @@ from revstore.errors import ApiError
 from revstore.proto import rpc_pb2
 from revstore.replica.flusher import Flusher
 from revstore.replica.proposals import Proposer
-from revstore.replica.view import ReplicaView
+from revstore.replica.shared_state import ReplicaView
 from revstore.requests import OnFinished, Tag
 from revstore.types import ApplyResult
 

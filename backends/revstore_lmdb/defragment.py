@@ -19,7 +19,7 @@ import msgspec
 from revstore.errors import StorageError
 from revstore.interfaces.backend import KeyspaceBatch, Pair, WriteBatch
 from revstore_lmdb.directory import DATA_FILE
-from revstore_lmdb.layers import Keyspace
+from revstore_lmdb.long_keys import Keyspace
 from revstore_lmdb.writes import apply_changes
 
 STEP_BYTES = 4 << 20

@@ -25,10 +25,10 @@ from revstore.proto.lease_pb2 import Lease
 from revstore.state.apply.alarms import Alarms
 from revstore.state.apply.cluster import Cluster, parse_member_context
 from revstore.state.auth.state import AuthState
-from revstore.state.mvcc.state import StoreState
+from revstore.state.mvcc.export_import import LogLoader
+from revstore.state.mvcc.meta_row import StoreState
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import LEASE, lease_key_prefix, log_key, split_log_key
-from revstore.state.mvcc.transfer import LogLoader
 from revstore.types import ConfState
 
 _FLUSH_ROWS = 50_000

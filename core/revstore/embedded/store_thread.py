@@ -34,9 +34,9 @@ from weakref import ref
 
 from revstore.common import logs
 from revstore.common.fork import guard_forks, make_immortal
-from revstore.embedded import running
-from revstore.embedded.head import HeadReader
+from revstore.embedded import open_stores
 from revstore.embedded.jobs import JobFunction
+from revstore.embedded.lock_free_reads import HeadReader
 from revstore.embedded.promises import Promise
 from revstore.errors import (
     ApiError,
@@ -211,7 +211,7 @@ class EmbeddedShell:
         """See ``Forkable``."""
         self.make_error = _forked_error
         self._exited = True
-        running.stores.pop(self, None)
+        open_stores.stores.pop(self, None)
         make_immortal(self)
 
     # ----- called by the replica (``Shell``)
@@ -268,7 +268,7 @@ class EmbeddedShell:
 
     def _run(self) -> None:
         self._ident = get_ident()
-        running.stores[self] = None
+        open_stores.stores[self] = None
         guard_forks(self)
         try:
             Thread(target=self._run_worker, name="revstore-flush", daemon=True).start()
@@ -289,7 +289,7 @@ class EmbeddedShell:
             self._run_once(replica)
 
     def _open_member(self) -> Replica:
-        running.wait_until_released(self)
+        open_stores.wait_until_released(self)
         until = inf if self._lock_deadline is None else self._lock_deadline
         while True:
             try:
@@ -304,7 +304,7 @@ class EmbeddedShell:
                 break
             except LockedError as exc:
                 if self.closing or self.clock.now() >= until:
-                    raise running.add_open_location(exc, self) from exc
+                    raise open_stores.add_open_location(exc, self) from exc
                 time.sleep(LOCK_POLL_S)
         self._member = member
         self._head = HeadReader(member.replica)
@@ -457,7 +457,7 @@ class EmbeddedShell:
         self._worker_queue.put(None)
         if self.temporary:
             shutil.rmtree(self.directory, ignore_errors=True)
-        running.stores.pop(self, None)
+        open_stores.stores.pop(self, None)
         if self.make_error is None:
             self.make_error = _closed_error
         if self._opening is not None:

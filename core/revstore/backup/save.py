@@ -21,7 +21,7 @@ from revstore.backup.file import DIGEST_BYTES, new_snapshot
 from revstore.backup.schema import export_buckets
 from revstore.common.paths import AnyPath
 from revstore.interfaces.backend import Snapshot
-from revstore.state.mvcc.transfer import StoreView
+from revstore.state.mvcc.export_import import StoreView
 
 STEP_BYTES = 256 * 1024
 BATCHES_PER_STEP = 64

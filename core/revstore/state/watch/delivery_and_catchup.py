@@ -23,8 +23,8 @@ import msgspec
 from revstore.common.steps import Steps, advance, finish
 from revstore.interfaces.ports import Clock
 from revstore.state.mvcc.store import Store
-from revstore.state.watch.catchup import CatchUpQueue, Chunk
 from revstore.state.watch.encode import FRAGMENT, NO_WATCH_ID, Batch, Piece
+from revstore.state.watch.lag_queue import CatchUpQueue, Chunk
 from revstore.state.watch.stream import WatchStream
 from revstore.state.watch.watcher import (
     Selection,
