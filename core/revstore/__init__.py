@@ -114,7 +114,7 @@ __getattr__, __dir__ = lazy_names(
 )
 
 
-# Exit handlers run in reverse order, so any that the application registers after
+# Exit handlers run in reverse order, so handlers that are registered after
 # importing revstore can still use their stores.
 @atexit.register
 def _close_stores() -> None:

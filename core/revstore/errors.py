@@ -14,7 +14,7 @@ RevstoreError
 ├── Unavailable                try again later (no leader, stopped, overloaded)
 │   └── ClosedError            the program has closed the store
 ├── StorageError               the disk or an engine failed
-│   ├── CorruptionError        bytes on disk are not what was written
+│   ├── CorruptionError        stored data failed verification
 │   ├── PoisonedError          an earlier failure made the store reject requests
 │   ├── OutdatedError          the data is missing acknowledged entries
 │   ├── LockedError            another process has the data directory open
@@ -22,7 +22,7 @@ RevstoreError
 ├── TransportError             a peer or client connection failed
 └── InvariantViolation         a bug in revstore; only caught at the top level
 
-Clients recognise API errors by their message, so the messages are part of the
+Clients recognize API errors by their message, so the messages are part of the
 protocol. The codes match etcd 3.6; MEMBER_NOT_ENOUGH_STARTED and
 TOO_MANY_REQUESTS are UNKNOWN because that is what etcd returns.
 The constants are shared instances to compare with or to pass to ``Call.fail``. To raise
@@ -58,7 +58,7 @@ class PluginError(RevstoreError):
 class ApiError(RevstoreError):
     """An etcd v3 API error.
 
-    ``code`` is the gRPC status code, and ``message`` the exact text etcd clients match.
+    ``code`` is the gRPC status code, and ``message`` the text etcd clients match on.
     """
 
     def __init__(self, code: int, message: str, advice: str = "") -> None:
@@ -157,7 +157,7 @@ class OutdatedError(StorageError):
 
 
 class LockedError(StorageError):
-    """Another process, or another store in this one, holds the data directory."""
+    """The data directory is locked by another process or another open store."""
 
 
 class FormatError(StorageError):
@@ -168,7 +168,7 @@ class TransportError(RevstoreError):
     """A connection could not be established or was lost."""
 
 
-class InvariantViolation(RevstoreError):  # noqa: N818 - a bug report, not an error
+class InvariantViolation(RevstoreError):  # noqa: N818 - indicates a bug
     """An invariant does not hold; raised even under ``python -O``."""
 
 

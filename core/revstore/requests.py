@@ -95,7 +95,7 @@ class MemberChange(msgspec.Struct, frozen=True):
 
     kind: MemberChangeKind
     member_id: int = 0
-    """0 for ADD, because the replica derives the id."""
+    """0 for ADD, because the replica derives the ID."""
     peer_urls: tuple[str, ...] = ()
     is_learner: bool = False
     token: str = ""

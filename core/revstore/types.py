@@ -17,16 +17,16 @@ Index = NewType("Index", int)
 """Position in the log, 1 for the first entry; 0 means "before the log"."""
 
 MemberId = NewType("MemberId", int)
-"""Unsigned 64-bit member id; 0 means "none"."""
+"""Unsigned 64-bit member ID; 0 means "none"."""
 
 ClusterId = NewType("ClusterId", int)
-"""Unsigned 64-bit cluster id."""
+"""Unsigned 64-bit cluster ID."""
 
 Revision = NewType("Revision", int)
 """The store's main revision; a new store starts at 1."""
 
 LeaseId = NewType("LeaseId", int)
-"""Signed 64-bit lease id; 0 means "no lease"."""
+"""Signed 64-bit lease ID; 0 means "no lease"."""
 
 
 class EntryType(IntEnum):
@@ -96,7 +96,7 @@ class ApplyResult(msgspec.Struct, frozen=True, gc=False):
     """The result of applying a request.
 
     ``body`` is the serialized response message without its ``header`` field;
-    protobuf lets a writer put the header's bytes in front of it. ``revision`` goes
+    protobuf allows the serialized header to be prepended later. ``revision`` goes
     into that header; 0 means "the store's current revision".
     """
 

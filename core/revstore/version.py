@@ -13,7 +13,7 @@ requests are reliable (3.5.13), and ``RangeStream`` was added in 3.7. It also de
 the cluster version negotiated with etcd members, and the valid downgrade target.
 """
 CLUSTER_VERSION = ETCD_API_VERSION.rpartition(".")[0] + ".0"
-"""Cluster versions have no patch number: etcd 3.7.1 will not join a 3.7.1 cluster."""
+"""Cluster versions must end in .0; even etcd 3.7.1 rejects a version of 3.7.1."""
 
 DATA_FORMAT = 1
 """Version of the data directory layout."""

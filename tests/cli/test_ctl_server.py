@@ -79,7 +79,7 @@ def test_transactions(ctl: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sys.stdin", io.StringIO(text))
     document = ctl.json("txn")
     assert not document["succeeded"]
-    assert document["answers"][0]["pairs"][0]["value"] == "1"
+    assert document["responses"][0]["pairs"][0]["value"] == "1"
 
 
 def test_watch(ctl: Cli) -> None:

@@ -115,6 +115,6 @@ def test_reserve_with_low_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     assert open_file_limit.ceiling() == 128
     monkeypatch.setattr(open_file_limit, "_limit", lambda: 1024)
     assert open_file_limit.ceiling() == 704
-    assert open_file_limit.ceiling(open_file_limit.RESERVED_FROM_PEERS) == 864
+    assert open_file_limit.ceiling(open_file_limit.UNAVAILABLE_TO_PEERS) == 864
     monkeypatch.setattr(open_file_limit, "_limit", lambda: 0)
     assert open_file_limit.ceiling() == sys.maxsize

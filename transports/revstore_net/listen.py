@@ -83,7 +83,7 @@ class Listener:
         self._endpoint = endpoint
         self._reserved = open_file_limit.RESERVED
         if endpoint == "peer":
-            self._reserved = open_file_limit.RESERVED_FROM_PEERS
+            self._reserved = open_file_limit.UNAVAILABLE_TO_PEERS
         self._ceiling = 0
         self._rejected = 0
         """Connections rejected since the last log message."""

@@ -4,8 +4,8 @@ Invariants:
 
 1. Plaintext passwords never appear in log entries, log messages or errors.
 2. Hashing runs on another thread, so users can change in the meantime. A login entry
-   records the auth revision at which the password was verified. If that is stale by
-   the time the entry is applied, the entry is rejected and the login is retried.
+   records the auth revision at which the password was verified. If that revision is
+   stale when the entry is applied, the entry is rejected and the login is retried.
 3. Permissions are enforced when an entry is applied. The checks here only avoid wasted
    work, and are repeated after a read barrier before a call is rejected.
 4. Read-only methods use a read barrier, whereas etcd sends them through the log.

@@ -146,7 +146,7 @@ async def _enqueue(
 async def _wait_until_first(
     caller: Caller, name: bytes, our_kv: KeyValue, expired: ApiError
 ) -> rpc_pb2.ResponseHeader:
-    """Wait until no older key remains. Raise ``expired`` if our key is gone."""
+    """Wait until no older key remains. Raise ``expired`` if our key was deleted."""
     while our_kv.create_revision > 1:
         response = await _peek(caller, name, "DESCEND", our_kv.create_revision - 1)
         if not response.kvs:

@@ -43,7 +43,7 @@ MESSAGE_OVERHEAD_BYTES = 64
 class LeaderStream(Stream, StreamHandler):
     """A proxy that fails a ``hasleader`` stream when the leader is lost.
 
-    Invariant: it is in the registry for exactly as long as the stream is open.
+    Invariant: the proxy is in the registry if and only if the stream is open.
     """
 
     def __init__(self, stream: Stream, registry: set[LeaderStream]) -> None:

@@ -56,7 +56,7 @@ HTTP_STATUS = {
 
 METADATA_PREFIX = "grpc-metadata-"
 """Headers with this prefix are forwarded as gRPC metadata."""
-_NAME = re.compile(r"[a-z0-9_.-]+")
+_METADATA_NAME = re.compile(r"[a-z0-9_.-]+")
 
 INLINE_BYTES_MAX = 16 * 1024
 """Larger messages are converted on another thread."""
@@ -256,7 +256,7 @@ class StreamBody(HttpBody):
         message = stream.take()
         if message is not None:
             self._converting = True
-            # A watch can return a long history, so convert it in steps.
+            # A watch response can hold many events, so convert it in steps.
             self._gateway.replica.read_scheduler.run(
                 _result_steps(self._response_type, message),
                 self._on_converted,
@@ -293,7 +293,11 @@ def extract_metadata(headers: Mapping[str, str]) -> Mapping[str, str]:
     if "authorization" in headers:
         metadata["authorization"] = headers["authorization"]
     # Names with a colon are reserved for identities verified by a transport.
-    return {name: value for name, value in metadata.items() if _NAME.fullmatch(name)}
+    return {
+        name: value
+        for name, value in metadata.items()
+        if _METADATA_NAME.fullmatch(name)
+    }
 
 
 def _read_requests(rule: Rule, body: bytes, bytes_max: int) -> list[bytes] | ApiError:

@@ -55,7 +55,7 @@ def from_json(message_type: type[M], value: Any) -> M:
         raise ValueError("the request must be a JSON object")
     message = message_type()
     try:
-        _check(message.DESCRIPTOR, value)
+        _check_fields(message.DESCRIPTOR, value)
         json_format.ParseDict(value, message, ignore_unknown_fields=True)
     except (json_format.ParseError, RecursionError) as error:
         raise ValueError(str(error)) from error
@@ -84,7 +84,7 @@ def _skip_space(text: str, position: int) -> int:
     return match.end()
 
 
-def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _build_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     fields = dict(pairs)
     if len(fields) < len(pairs):
         names = Counter(name for name, _ in pairs)
@@ -96,10 +96,12 @@ def _reject_constant(name: str) -> None:
     raise ValueError(f"{name} is not valid JSON")
 
 
-_DECODER = json.JSONDecoder(object_pairs_hook=_object, parse_constant=_reject_constant)
+_DECODER = json.JSONDecoder(
+    object_pairs_hook=_build_object, parse_constant=_reject_constant
+)
 
 
-def _check(descriptor: Any, fields: dict[str, Any]) -> None:
+def _check_fields(descriptor: Any, fields: dict[str, Any]) -> None:
     """Reject values that ``json_format`` would silently misinterpret.
 
     It skips characters outside the base64 alphabet, turning plain text into the wrong
@@ -115,7 +117,7 @@ def _check(descriptor: Any, fields: dict[str, Any]) -> None:
                 if field.message_type is not None and item is not None:
                     if not isinstance(item, dict):
                         raise ValueError(f"field {name} must be an object")
-                    _check(field.message_type, item)
+                    _check_fields(field.message_type, item)
                 elif is_bytes and isinstance(item, str) and not _is_base64(item):
                     raise ValueError(
                         f"invalid value for bytes field {name}: not base64"

@@ -130,7 +130,7 @@ class KvService:
     def _propose_plain(
         self, call: Call, tag: int, message: bytes, put: PlainPut
     ) -> bool:
-        """Propose a put without parsing it; return False if it needs checks."""
+        """Propose a put without parsing it; return False if it needs the slow path."""
         replica = self._replica
         if replica.auth.enabled or not replica.has_space(PUT_COST + len(message)):
             return False
@@ -267,7 +267,8 @@ class KvService:
         replica = self._replica
         try:
             request = parse(parse_txn, message)
-            # A put takes at least four bytes, so we rarely need the exact cost.
+            # Each put takes at least four bytes, which gives an upper bound on the
+            # cost. Compute the exact cost only if that bound exceeds the quota.
             if not replica.has_space(len(message) * (1 + PUT_COST // 4)):
                 cost = txn_cost(request)
                 if cost and not replica.has_space(cost):

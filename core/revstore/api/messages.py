@@ -156,14 +156,14 @@ def reply_parts(call: Call, parts: list[bytes]) -> None:
 
 
 def join_in_steps(parts: list[bytes]) -> Steps[bytes]:
-    """Concatenate a response, consuming its parts. Raises: ApiError if it is too large.
+    """Join and consume a response's parts; raise ApiError if it is too large.
 
     Copying into newly allocated memory can take several milliseconds per megabyte.
     """
     size = sum(map(len, parts))
     if size > RESPONSE_BYTES_MAX:
         raise response_too_large(size)
-    # BytesIO neither copies the initial bytes nor the result.
+    # BytesIO copies neither the initial bytes nor the result.
     output, copied = BytesIO(bytes(size)), 0
     parts.reverse()
     while parts:

@@ -133,7 +133,7 @@ class Caller(StreamHandler):
         except ClientGoneError:
             pass
         except Exception:
-            # Do not propagate into the service that invoked this callback.
+            # Do not let the exception reach the service that invoked this callback.
             kind = self.request_type.__name__
             _log.exception("unhandled exception in a procedure", kind=kind)
             self.stream.fail(INTERNAL_ERROR)

@@ -71,7 +71,7 @@ class RangeStreamer(StreamHandler):
         self._auth_revision = 0
         self._chunks: Iterator[RangeResult] | None = None
         self._rows: deque[bytes] = deque()
-        self._batch = INITIAL_BATCH_ROWS
+        self._batch_rows = INITIAL_BATCH_ROWS
         self._revision = 0
         self._totals = b""
         self._exhausted = False
@@ -136,9 +136,9 @@ class RangeStreamer(StreamHandler):
             return
         self._stream.send(_wrap(messages_field(KVS, rows)))
         if size < target // 2:
-            self._batch = min(self._batch * 2, BATCH_ROWS_MAX)
+            self._batch_rows = min(self._batch_rows * 2, BATCH_ROWS_MAX)
         elif size > target * 2:
-            self._batch = max(self._batch // 2, 1)
+            self._batch_rows = max(self._batch_rows // 2, 1)
         self._schedule_step()
 
     def _next_batch(self, target: int) -> tuple[list[bytes], int]:
@@ -146,7 +146,7 @@ class RangeStreamer(StreamHandler):
         rows: list[bytes] = []
         size = 0
         buffered = self._rows
-        while buffered and len(rows) < self._batch and size < target:
+        while buffered and len(rows) < self._batch_rows and size < target:
             row = buffered.popleft()
             rows.append(row)
             size += len(row)

@@ -100,7 +100,7 @@ class SnapshotStreamer(StreamHandler):
         for start in range(0, len(data), BLOB_BYTES):
             blob = data[start : start + BLOB_BYTES]
             self._sent += len(blob)
-            # The checksum comes last and is not counted.
+            # The checksum comes last and does not count toward the size.
             remaining = max(self._backup.size_bytes - self._sent, 0)
             response = rpc_pb2.SnapshotResponse(
                 remaining_bytes=remaining, blob=blob, version=self._version

@@ -4,7 +4,7 @@ Invariants:
 
 1. As in etcd, permissions are checked only at creation time, so a watcher keeps
    running after its token expires.
-2. A rejected create request gets a response on the stream. Only malformed messages
+2. A rejected create request is reported in a response. Only malformed messages
    close the stream.
 """
 

@@ -64,16 +64,16 @@ def _check_digest(path: Path, size: int, progress: Progress) -> None:
     try:
         with path.open("rb") as file:
             remaining = size
-            while remaining and (piece := file.read(min(remaining, READ_BYTES))):
-                digest.update(piece)
-                remaining -= len(piece)
-                progress(len(piece))
+            while remaining and (chunk := file.read(min(remaining, READ_BYTES))):
+                digest.update(chunk)
+                remaining -= len(chunk)
+                progress(len(chunk))
             expected = file.read()
     except OSError as exc:
         raise StorageError(f"the snapshot {path} cannot be read: {exc}") from exc
     if digest.digest() != expected:
         raise CorruptionError(
-            f"{path} is damaged: its SHA-256 is {digest.hexdigest()} instead of "
+            f"{path} is corrupt: its SHA-256 is {digest.hexdigest()}, expected "
             f"{expected.hex()}; copy it again, or use another backup"
         )
 

@@ -180,5 +180,5 @@ def _decode_conf_state(row: bytes) -> ConfState:
 
 
 def _rows(database: BoltFile, bucket: bytes) -> Iterator[Pair]:
-    for part in database.rows(bucket):
-        yield from part
+    for batch in database.rows(bucket):
+        yield from batch

@@ -53,9 +53,9 @@ class Backup:
         self.size_bytes = database.size_bytes
         digest = hashlib.sha256()
         buffer = bytearray()
-        for piece in database.pieces():
+        for chunk in database.pieces():
             sleep(0)
-            buffer += piece
+            buffer += chunk
             if len(buffer) >= STEP_BYTES:
                 digest.update(buffer)
                 yield bytes(buffer)
@@ -76,8 +76,8 @@ def save_steps(snapshot: Snapshot, path: AnyPath) -> Generator[int, None, None]:
     backup = Backup(snapshot)
     spool = new_snapshot(path)
     try:
-        for piece in backup.steps():
-            spool.write(piece)
+        for chunk in backup.steps():
+            spool.write(chunk)
             yield 0
         spool.finish()
         spool.commit()

@@ -53,7 +53,7 @@ def export_buckets(view: StoreView) -> dict[bytes, Rows]:
     rows = cast("Store", view)  # Safe because we only read.
     cluster = Cluster(rows)
     auth = AuthState(rows)
-    small: dict[bytes, Iterable[Pair]] = {
+    small_buckets: dict[bytes, Iterable[Pair]] = {
         META: _meta(view.state, cluster.conf_state()),
         LEASES: (
             (_uint64(decode_lease_prefix(key)), row)
@@ -69,7 +69,7 @@ def export_buckets(view: StoreView) -> dict[bytes, Rows]:
         REMOVED: ((b"%x" % member, b"removed") for member in cluster.removed()),
         CLUSTER: _cluster(cluster),
     }
-    buckets = {name: _constant(sorted(pairs)) for name, pairs in small.items()}
+    buckets = {name: _constant(sorted(pairs)) for name, pairs in small_buckets.items()}
     return {KEY: view.log_rows, **buckets}
 
 

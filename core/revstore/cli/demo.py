@@ -120,8 +120,8 @@ async def _run(
     members: list[DemoMember], peer_transport: str, plugins: PluginManager
 ) -> int:
     stop = asyncio.Event()
-    for number in (signal.SIGINT, signal.SIGTERM):
-        asyncio.get_running_loop().add_signal_handler(number, stop.set)
+    for signum in (signal.SIGINT, signal.SIGTERM):
+        asyncio.get_running_loop().add_signal_handler(signum, stop.set)
     flags = [
         f"--initial-cluster={','.join(f'{m.name}={m.peer_url}' for m in members)}",
         "--initial-cluster-token=revstore-demo",
@@ -159,7 +159,7 @@ async def _monitor(members: list[DemoMember], stop: asyncio.Event) -> int:
             logs = ", ".join(str(member.log_path) for member in members)
             click.echo(f"the members did not start in time; see {logs}")
             return output.FAILURE
-        latest = max(statuses.values(), key=lambda each: each.raftTerm, default=None)
+        latest = max(statuses.values(), key=lambda s: s.raftTerm, default=None)
         if ready and latest is not None and latest.leader not in (0, leader):
             leader = latest.leader
             names = {status.header.member_id: name for name, status in statuses.items()}

@@ -43,7 +43,7 @@ def _manager() -> PluginManager:
 
 
 def _find_reports(manager: PluginManager, name: str) -> list[PluginReport]:
-    """Return all plugins with this name; different kinds may share one."""
+    """Return all plugins with this name, which is unique only within a kind."""
     reports = [report for report in manager.all() if report.name == name]
     if not reports:
         known = sorted({report.name for report in manager.all()})
@@ -76,7 +76,7 @@ def list_plugins(as_json: bool) -> None:
     header = ("NAME", "KIND", "VERSION", "DISTRIBUTION", "STATUS", "SUMMARY")
     output.result(as_json, list(map(asdict, reports)), output.table(header, rows))
     if not as_json:
-        output.warn(*(f"{each.name}: {each.detail}" for each in reports if each.detail))
+        output.warn(*(f"{r.name}: {r.detail}" for r in reports if r.detail))
 
 
 @plugins.command()

@@ -152,7 +152,7 @@ class Maintenance(_AdminService):
         raise last_error.fresh()
 
     async def snapshot(self, endpoint: str = "") -> AsyncIterator[bytes]:
-        """Yield a member's backup in chunks; the last one is the checksum.
+        """Yield a member's backup in chunks; the last chunk is the checksum.
 
         Raises:
             ApiError: the member returned an error or the stream broke; safe to retry.

@@ -80,7 +80,7 @@ class AsyncClient(AsyncStore):
         return self._connection.caller.pool.urls
 
     async def sync_endpoints(self) -> tuple[str, ...]:
-        """Replace the endpoints with the voting members' client URLs, if they have any.
+        """Replace the endpoints with the voting members' client URLs, if any.
 
         URLs whose scheme is already in use are preferred.
         """

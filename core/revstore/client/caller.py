@@ -74,7 +74,7 @@ class Caller:
         Raises:
             ApiError: the cluster returned an error, or a read timed out.
             OutcomeUnknown: a write was sent but not acknowledged.
-            Unavailable: no endpoint could be reached in time, so nothing was sent.
+            Unavailable: the call timed out before anything was sent.
         """
         path, policy = method.path, method.policy
         message = request.SerializeToString()
@@ -167,7 +167,7 @@ class Caller:
             raise Unavailable(f"authentication timed out; {failures}")
 
     async def back_off(self, attempts: int, deadline: float | None = None) -> bool:
-        """Sleep before the next attempt; return False if the deadline is too near."""
+        """Sleep before the next attempt; return False if the deadline is too close."""
         delay = backoff_s(attempts, len(self.pool.urls), self._random)
         if deadline is not None and self.clock() + delay >= deadline:
             return False

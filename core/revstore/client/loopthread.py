@@ -3,9 +3,9 @@
 Invariants:
 
 1. The caller never holds anything the loop needs: it hands the loop a function and
-   waits on a private lock. An exception such as KeyboardInterrupt can hit the caller
-   between any two instructions, and all it does is discard the result. For the same
-   reason, a signal handler that interrupts a call can safely make calls of its own.
+   waits on a private lock. An exception such as KeyboardInterrupt can interrupt the
+   caller at any instruction; at worst, the result is discarded. For the same reason, a
+   signal handler that interrupts a call can safely make calls of its own.
 2. The running loop does not reference its ``LoopThread``, so the loop stops when an
    unclosed ``LoopThread`` is garbage-collected.
 """
@@ -110,7 +110,7 @@ class _LoopState:
         await cancel_all(asyncio.all_tasks() - {asyncio.current_task()})
 
     def close_soon(self) -> None:
-        # Do both on every call, since the first caller may have been interrupted here.
+        # Repeat both steps, since an earlier call may have been interrupted midway.
         self.closing = True
         self.call_soon(self._stop)
 

@@ -5,8 +5,8 @@ Invariants:
 1. Decisions depend only on the method's policy and the error, as in etcd's
    clientv3/retry.go.
 2. A call that was never sent can always be retried.
-3. Reads are retried on UNAVAILABLE. Writes are retried only if the error proves that no
-   member executed them.
+3. Reads are retried on UNAVAILABLE. Writes are retried only if the error guarantees
+   that no member executed them.
 4. Any call can be retried after a token error, because members check the token before
    executing the request.
 """
@@ -27,7 +27,7 @@ BACKOFF_MAX_S = 1.0
 BACKOFF_JITTER = 0.1
 
 NOT_EXECUTED = frozenset({errors.NO_LEADER, errors.PROPOSAL_DROPPED})
-"""Errors that prove that a write was not executed."""
+"""Errors that guarantee a write was not executed."""
 TOKEN_ERRORS = (errors.INVALID_AUTH_TOKEN, errors.AUTH_OLD_REVISION, errors.USER_EMPTY)
 OUTCOME_UNKNOWN = frozenset(
     {Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED, Code.INTERNAL}
@@ -115,7 +115,7 @@ def _is_degraded(error: ApiError) -> bool:
 
 
 def backoff_s(attempts: int, endpoint_count: int, random: Random) -> float:
-    """Return the retry delay. We back off each time a majority has been tried."""
+    """Return the retry delay; we wait only after trying a majority of endpoints."""
     quorum = endpoint_count // 2 + 1
     rounds, remainder = divmod(attempts, quorum)
     if remainder:

@@ -28,7 +28,7 @@ class Status(msgspec.Struct, frozen=True):
     db_size: int
     db_size_in_use: int
     leader: int
-    """The leader's member id, or 0 if there is no leader."""
+    """The leader's member ID, or 0 if there is no leader."""
     raft_index: int
     raft_term: int
     raft_applied_index: int

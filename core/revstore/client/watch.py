@@ -123,7 +123,7 @@ class StreamFeed(AsyncFeed):
             self._stream.remove_soon(self._watch)
 
     async def _wait(self, ready: Callable[[], object], timeout_s: float | None) -> bool:
-        """Wait until ``ready()`` is true or the feed closes; False means a timeout."""
+        """Wait for ``ready()`` or for the feed to close; return False on timeout."""
         try:
             async with asyncio.timeout(timeout_s):
                 while not ready() and not self._closed and self._watch.error is None:

@@ -1,4 +1,4 @@
-"""Base classes for closeable objects, and a warning for ones left unclosed."""
+"""Base classes for closeable objects, and a warning for unclosed objects."""
 
 from __future__ import annotations
 

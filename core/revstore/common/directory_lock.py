@@ -1,6 +1,6 @@
 """An exclusive lock on a directory.
 
-The lock goes away when its owner exits, even if the owner has forked, because children
+The lock is released when its owner exits, even after a fork, because child processes
 close the inherited file. The pid in the file is only used for error messages.
 """
 
@@ -16,7 +16,7 @@ from revstore.errors import LockedError
 
 _PID_BYTES_MAX = 20
 
-_own_locks: set[tuple[int, int]] = set()
+_held_locks: set[tuple[int, int]] = set()
 """The device and inode of each file this process has locked. Comparing pids is not
 enough, because processes in different containers can have the same pid."""
 
@@ -36,7 +36,7 @@ class DirectoryLock:
         self._file = file
         self._acquired = False
         self._handle = -1
-        self._releasing = threading.Lock()
+        self._release_mutex = threading.Lock()
         is_new = not file.exists()
         guard_forks(self)
         try:
@@ -61,14 +61,14 @@ class DirectoryLock:
         except FileNotFoundError:
             return False
         self._acquired = True
-        _own_locks.add(_file_id(os.fstat(self._handle)))
+        _held_locks.add(_file_id(os.fstat(self._handle)))
         os.truncate(self._handle, 0)
         os.write(self._handle, b"%d\n" % os.getpid())
         return True
 
     def _error_message(self) -> str:
         directory = self._file.parent
-        if _file_id(os.fstat(self._handle)) in _own_locks:
+        if _file_id(os.fstat(self._handle)) in _held_locks:
             return (
                 f"{directory} is already open in this process (pid {os.getpid()}); "
                 "reuse that store, or close it first"
@@ -81,13 +81,13 @@ class DirectoryLock:
 
     def release(self, *, remove: bool = False) -> None:
         """Release the lock, optionally deleting the file. Idempotent."""
-        with self._releasing:
+        with self._release_mutex:
             handle, self._handle = self._handle, -1
         if handle < 0:
             return
         try:
             if self._acquired:
-                _own_locks.discard(_file_id(os.fstat(handle)))
+                _held_locks.discard(_file_id(os.fstat(handle)))
             if remove:
                 self._file.unlink(missing_ok=True)
             # Unlock explicitly, since a child forked by C code may have the file open.
@@ -99,8 +99,8 @@ class DirectoryLock:
 
     def after_fork_in_child(self) -> None:
         """Close the inherited file; the parent keeps the lock."""
-        _own_locks.clear()
-        self._releasing = threading.Lock()
+        _held_locks.clear()
+        self._release_mutex = threading.Lock()
         handle, self._handle = self._handle, -1
         if handle >= 0:
             os.close(handle)

@@ -42,7 +42,7 @@ def make_immortal(target: object) -> None:
 
 def _disable_all_in_child() -> None:
     for target in list(_forkables):
-        # If one fails, disable the others anyway.
+        # If one callback fails, still run the others.
         with suppress(Exception):
             target.after_fork_in_child()
 

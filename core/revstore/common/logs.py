@@ -1,8 +1,8 @@
 """Structured logs in etcd's format, on top of the standard library.
 
 Use ``LOG = logs.get(__name__)``, then ``LOG.info("message", key=value)``. Keep the
-message constant and put variable data in fields. Logging never raises, and a call at a
-disabled level formats nothing.
+message constant and put variable data in fields. Logging never raises, and messages at
+a disabled level are never formatted.
 """
 
 from __future__ import annotations

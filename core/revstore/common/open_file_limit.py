@@ -13,8 +13,8 @@ import sys
 
 RESERVED = 320
 """Descriptors that clients cannot use: up to 256 for RocksDB, plus some for the WAL."""
-RESERVED_FROM_PEERS = RESERVED // 2
-"""Descriptors that peers cannot use. This is lower so clients cannot lock peers out."""
+UNAVAILABLE_TO_PEERS = RESERVED // 2
+"""Lower than ``RESERVED``, so that clients cannot lock peers out."""
 
 _LIMIT_MAX = 1 << 20
 """The highest limit we set. Some systems allow a billion, far more than we need."""

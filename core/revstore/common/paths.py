@@ -13,7 +13,7 @@ AnyPath = str | bytes | os.PathLike[str] | os.PathLike[bytes]
 def absolute_path(path: AnyPath) -> Path:
     """Return an absolute path with ``~`` expanded. Raises: UsageError.
 
-    Symlinks are not resolved, because certificates are often rotated by swapping one.
+    Symlinks are not resolved, because certificate rotation often swaps a symlink.
     """
     text = os.fsdecode(path)
     if not text or "\0" in text:

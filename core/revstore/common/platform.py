@@ -72,7 +72,7 @@ def make_durable(path: Path) -> None:
 def reserve(handle: int, size: int) -> None:
     """Zero-extend a file to at least ``size`` bytes. Raises: OSError.
 
-    If the file system cannot preallocate, a later write may still find the disk full.
+    If the file system cannot preallocate, a later write may still run out of space.
     """
     if hasattr(os, "posix_fallocate"):
         try:

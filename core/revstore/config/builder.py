@@ -59,7 +59,7 @@ class ConfigBuilder:
         self.warnings.append(f"{self.origins[name]}: {name} {reason}")
 
     def warn_unknown(self, name: str, origin: str) -> None:
-        """Report an unknown or obsolete name from a source that tolerates them."""
+        """Warn about an unknown or obsolete name where it is not an error."""
         reason = unsupported.REMOVED.get(name)
         hint = f" ({reason})" if reason else suggest_flag(name)
         self.warnings.append(f"{origin}: ignoring unknown setting {name}{hint}")
@@ -67,7 +67,7 @@ class ConfigBuilder:
     def set(self, name: str, value: Any, origin: str) -> None:
         """Store a value that is already parsed and validated."""
         if name == "feature-gates":
-            # Merge gate by gate, so that one flag does not undo another.
+            # Merge gates individually, so that setting one does not reset the others.
             value = self[name] | value
         self.values[name], self.origins[name] = value, origin
 

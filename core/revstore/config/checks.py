@@ -1,6 +1,6 @@
 """Cross-setting validation, and defaults that depend on other settings.
 
-We reject the combinations that etcd rejects, and warn about those that it warns about.
+We reject and warn about the same combinations as etcd.
 """
 
 from __future__ import annotations

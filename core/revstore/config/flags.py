@@ -69,7 +69,7 @@ class Setting:
         return format_value(self.format, self.default)
 
     def help_text(self) -> str:
-        """Return the description, followed by the choices and what 0 means."""
+        """Return the description, followed by the choices and the meaning of 0."""
         text = self.description
         if self.choices:
             text += f" One of {', '.join(filter(None, self.choices))}."
@@ -393,7 +393,7 @@ class ServerConfig:
 
 
 SETTINGS: dict[str, Setting] = {
-    each.name.replace("_", "-"): each.metadata["setting"]
-    for each in fields(ServerConfig)
+    config_field.name.replace("_", "-"): config_field.metadata["setting"]
+    for config_field in fields(ServerConfig)
 }
 """All settings by flag name, in declaration order."""

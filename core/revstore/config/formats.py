@@ -65,11 +65,11 @@ def convert_toml(fmt: Format, value: Any) -> Any:
         return parse_value(fmt, value)
     if fmt is Format.DURATION:
         raise ValueError(f"expected a quoted duration like '5s', not {value!r}")
-    if isinstance(value, list) and fmt in _LISTS:
+    if isinstance(value, list) and fmt in _LIST_FORMATS:
         if not all(isinstance(part, str) for part in value):
             raise ValueError("every list item must be a string")
         return parse_value(fmt, ",".join(value))
-    expected = "a string or a list of strings" if fmt in _LISTS else "a string"
+    expected = "a string or a list of strings" if fmt in _LIST_FORMATS else "a string"
     raise ValueError(f"expected {expected}, not {value!r}")
 
 
@@ -84,7 +84,7 @@ def format_value(fmt: Format, value: Any) -> str:
         return ",".join(f"{name}={url}" for name, url in pairs)
     if fmt is Format.GATES:
         return ",".join(f"{name}={str(on).lower()}" for name, on in value.items())
-    if fmt in _LISTS:
+    if fmt in _LIST_FORMATS:
         return ",".join(value)
     return str(value)
 
@@ -206,7 +206,13 @@ def parse_retention(mode: str, text: str) -> float:
     return value
 
 
-_LISTS = (Format.LIST, Format.BIND_URLS, Format.URLS, Format.CLUSTER, Format.GATES)
+_LIST_FORMATS = (
+    Format.LIST,
+    Format.BIND_URLS,
+    Format.URLS,
+    Format.CLUSTER,
+    Format.GATES,
+)
 
 _PARSERS: dict[Format, Callable[[str], Any]] = {
     Format.TEXT: str,

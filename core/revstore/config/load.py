@@ -121,7 +121,7 @@ def _add_overrides(
             if name in KNOWN_FLAGS and name not in unsupported.REMOVED:
                 config.add(name, text, f"environment {variable}")
             else:
-                # Not an error: variables outlive their flags, and Kubernetes injects
+                # Not an error: obsolete variables linger, and Kubernetes injects
                 # REVSTORE_PORT and the like whenever a service is named "revstore".
                 config.warn_unknown(name, f"environment {variable}")
     if flags.get("debug") == "true":

@@ -35,25 +35,25 @@ def parse_flags(arguments: Iterable[str]) -> dict[str, str | list[str]]:
         UsageError: there is an unknown flag, a missing value or a stray argument.
     """
     flags: dict[str, str | list[str]] = {}
-    rest = list(arguments)
-    while rest and rest != ["--"]:
-        word = rest.pop(0)
-        if not word.startswith("-") or word in ("-", "--"):
+    remaining = list(arguments)
+    while remaining and remaining != ["--"]:
+        arg = remaining.pop(0)
+        if not arg.startswith("-") or arg in ("-", "--"):
             raise UsageError(
-                f"{rest[0] if word == '--' else word!r} is not a flag; a boolean takes "
-                "its value after '=', for example --pre-vote=false"
+                f"{remaining[0] if arg == '--' else arg!r} is not a flag; a boolean "
+                "takes its value after '=', for example --pre-vote=false"
             )
-        word = "--help" if word == "-h" else word
-        name, equals, value = word.removeprefix("-").removeprefix("-").partition("=")
+        arg = "--help" if arg == "-h" else arg
+        name, equals, value = arg.removeprefix("-").removeprefix("-").partition("=")
         if name not in KNOWN_FLAGS:
             raise UsageError(
                 f"unknown flag --{name}{suggest_flag(name, '--')} "
                 "(see 'revstore serve --help')"
             )
         if not equals:
-            if not rest and not is_switch(name):
+            if not remaining and not is_switch(name):
                 raise UsageError(f"--{name} needs a value: --{name}=VALUE")
-            value = "true" if is_switch(name) else rest.pop(0)
+            value = "true" if is_switch(name) else remaining.pop(0)
         flags[name] = [*flags.get(name, []), value] if name == "set" else value
     return flags
 

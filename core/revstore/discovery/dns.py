@@ -55,19 +55,19 @@ def discover(config: ServerConfig, resolver: Any = None) -> ServerConfig:
             f"discovery-srv: {domain} has no SRV records for "
             f"{' or '.join(_name(service, suffix, domain) for service in SERVICES)}"
         )
-    own = find_local_record(records, config.initial_advertise_peer_urls, resolve_host)
-    if own is None:
+    local = find_local_record(records, config.initial_advertise_peer_urls, resolve_host)
+    if local is None:
         raise ConfigError(
             "discovery-srv: none of "
             f"{', '.join(record.url for record in records)} matches "
             "initial-advertise-peer-urls; set them to this member's record"
         )
-    others = (record.url for record in records if record != own)
-    members = {config.name: (own.url,)}
+    others = (record.url for record in records if record != local)
+    members = {config.name: (local.url,)}
     members |= {f"{config.name}-{n}": (url,) for n, url in enumerate(others)}
     LOG.info("found members in DNS", domain=domain, urls=[r.url for r in records])
     return replace(
-        config, initial_cluster=members, initial_advertise_peer_urls=(own.url,)
+        config, initial_cluster=members, initial_advertise_peer_urls=(local.url,)
     )
 
 
@@ -75,7 +75,7 @@ def find_local_record(
     records: Iterable[Record], urls: Iterable[str], resolve: Resolve
 ) -> Record | None:
     """Return the record that matches one of this member's URLs, if any."""
-    own = {
+    local_addresses = {
         (url.partition(":")[0], port, address)
         for url in urls
         for host, port in [host_and_port(url)]
@@ -83,7 +83,7 @@ def find_local_record(
     }
     for record in records:
         for address in resolve(record.host, record.port):
-            if (record.scheme, record.port, address) in own:
+            if (record.scheme, record.port, address) in local_addresses:
                 return record
     return None
 
@@ -114,5 +114,5 @@ def _lookup(domain: str, suffix: str, resolver: Any) -> Iterable[Record]:
             continue
         except Exception as exc:
             raise ConfigError(f"discovery-srv: cannot look up {name}: {exc}") from exc
-        for each in sorted(answer, key=str):
-            yield Record(scheme, str(each.target).rstrip("."), each.port)
+        for record in sorted(answer, key=str):
+            yield Record(scheme, str(record.target).rstrip("."), record.port)

@@ -50,7 +50,7 @@ def check_batch(
     for name, changes in batch.keyspaces.items():
         if name not in keyspaces:
             raise UsageError(f"keyspace {name!r} was not declared at open time")
-        # Use a single pass: the rows are scattered, so cache misses dominate.
+        # Use a single pass: rows are scattered in memory, so cache misses dominate.
         for key, value in changes.puts:
             if len(key) > KEY_BYTES_MAX:
                 raise UsageError(_too_long("key", len(key), KEY_BYTES_MAX))
@@ -61,5 +61,5 @@ def check_batch(
                 raise UsageError(_too_long("key", len(key), KEY_BYTES_MAX))
 
 
-def _too_long(what: str, size: int, limit: int) -> str:
-    return f"a {what} of {size} bytes is over the limit of {limit}"
+def _too_long(kind: str, size: int, limit: int) -> str:
+    return f"a {kind} of {size} bytes is over the limit of {limit}"

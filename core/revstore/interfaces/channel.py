@@ -29,7 +29,7 @@ UNAVAILABLE = 14
 NO_METADATA: Mapping[str, str] = MappingProxyType({})
 
 
-class NotSent(ApiError):  # noqa: N818 - says what happened to the call
+class NotSent(ApiError):  # noqa: N818 - reads better than NotSentError
     """The call failed before any of it was sent (H-01). Its code is UNAVAILABLE."""
 
     def __init__(self, message: str) -> None:

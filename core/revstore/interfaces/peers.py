@@ -58,7 +58,7 @@ class Lane(IntEnum):
     CONTROL = 0
     """Votes, heartbeats, acknowledgements: small and urgent."""
     LOG = 1
-    """Entries."""
+    """Log entries."""
     BULK = 2
     """Snapshots and all other streams."""
 
@@ -314,7 +314,7 @@ class PeerTransport(Transport):
 
 
 REMOVED = "the member was removed from the cluster"
-"""The reason that a removed member gets through ``on_refused`` (P-11)."""
+"""The reason passed to a removed member's ``on_refused`` (P-11)."""
 
 QUESTION_BYTES_MAX = 16 * 1024
 """Size limit for ``ask`` requests and responses."""

@@ -112,7 +112,7 @@ class MethodKind(StrEnum):
 
     UNARY = "unary"
     SERVER_STREAM = "server-stream"
-    """The request is the only ``on_message`` call; ``on_half_close`` may follow."""
+    """``on_message`` is called once, for the request; ``on_half_close`` may follow."""
     BIDI_STREAM = "bidi-stream"
 
 

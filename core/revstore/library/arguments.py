@@ -19,7 +19,7 @@ ALL: Span = (b"\x00", b"\x00")
 
 
 def to_number(number: SupportsIndex, name: str, minimum: int = 0) -> int:
-    """Convert a revision, limit, lease id or TTL to an int."""
+    """Convert a revision, limit, lease ID or TTL to an int."""
     try:
         value = index(number)
     except TypeError:

@@ -139,7 +139,7 @@ def compact(revision: int, physical: bool) -> Call[None]:
 
 
 def grant(ttl_s: int, lease_id: int) -> Call[tuple[int, int]]:
-    """Grant a lease; the result is its id and TTL."""
+    """Grant a lease; the result is its ID and TTL."""
     request = rpc_pb2.LeaseGrantRequest(
         TTL=to_number(ttl_s, "ttl_s", 1), ID=to_number(lease_id, "lease_id")
     )
@@ -172,8 +172,8 @@ def leases() -> Call[list[int]]:
 
 def hash_kv(revision: int) -> Call[HashResult]:
     def decode(response: rpc_pb2.HashKVResponse) -> HashResult:
-        at = response.hash_revision or revision or response.header.revision
-        return HashResult(response.hash, at, response.compact_revision)
+        hash_revision = response.hash_revision or revision or response.header.revision
+        return HashResult(response.hash, hash_revision, response.compact_revision)
 
     request = rpc_pb2.HashKVRequest(revision=to_number(revision, "revision"))
     return Call(methods.HASH_KV, request, decode)

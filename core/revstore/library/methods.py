@@ -1,7 +1,7 @@
 """The path, response type and retry policy of each RPC.
 
 The policies follow etcd's clientv3/retry.go, except that granting a lease with a given
-id is not repeatable, since the second call would fail.
+ID is not repeatable, since the second call would fail.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ class RetryPolicy(StrEnum):
     REPEATABLE = "repeatable"
     """For reads, and for writes that can safely be executed twice."""
     NON_REPEATABLE = "non-repeatable"
-    """For writes proposed by the receiving member; some errors prove they never ran."""
+    """For writes proposed by the receiving member; retried only if not executed."""
     FORWARDED = "forwarded"
     """For writes forwarded to the leader, which may have run despite an error."""
     STREAM = "stream"

@@ -1,6 +1,6 @@
 """Tracks a reader's position in the events that its watcher has fetched.
 
-No event is lost if an exception such as KeyboardInterrupt hits the reader: fetched
+No event is lost if the reader gets an exception such as KeyboardInterrupt: fetched
 items are stored with a single assignment, and an event counts as read only once the
 call returns it.
 """

@@ -116,8 +116,8 @@ class MemberBuilder:
         try:
             with backend.snapshot() as reader:
                 header = describe(reader, ids.cluster_id, ids.member_id)
-                for piece in write_snapshot(reader, header):
-                    spool.write(piece)
+                for chunk in write_snapshot(reader, header):
+                    spool.write(chunk)
             spool.finish()
             spool.commit()
         finally:

@@ -7,8 +7,8 @@ Invariants:
 
 1. The old directory is left unchanged, apart from repairs that a restart would make.
 2. The new log starts after the last applied entry. All later entries are copied, even
-   if this member does not know whether they are committed: they may have been committed
-   and acknowledged.
+   if this member does not know whether they are committed: the leader may already have
+   committed and acknowledged them.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Commands that plugins add to the CLI.
 
-They have their own entry point group, so that finding them imports no storage plugins.
+They have their own entry point group, so finding them does not import other plugins.
 """
 
 from __future__ import annotations

@@ -41,8 +41,8 @@ def diagnose(manager: PluginManager, report: PluginReport) -> str:
     if report.status not in ("ok", "driver missing"):
         return report.detail
     try:
-        with tempfile.TemporaryDirectory(prefix="revstore-doctor-") as folder:
-            _smoke_test(manager, report, Path(folder))
+        with tempfile.TemporaryDirectory(prefix="revstore-doctor-") as directory:
+            _smoke_test(manager, report, Path(directory))
     except RevstoreError as exc:
         return str(exc)
     except Exception as exc:
@@ -50,13 +50,13 @@ def diagnose(manager: PluginManager, report: PluginReport) -> str:
     return ""
 
 
-def _smoke_test(manager: PluginManager, report: PluginReport, folder: Path) -> None:
+def _smoke_test(manager: PluginManager, report: PluginReport, directory: Path) -> None:
     if report.kind == "backend":
         for _ in range(2):  # Open twice to verify that close() releases the lock.
-            _exercise_backend(manager, report.name, folder / "data")
+            _exercise_backend(manager, report.name, directory / "data")
     elif report.kind == "wal":
         for _ in range(2):
-            wal = manager.make_wal(report.name, folder / "wal", b"doctor", False)
+            wal = manager.make_wal(report.name, directory / "wal", b"doctor", False)
             check_signatures(wal, Wal)
             wal.close()
     elif report.kind == "consensus":
@@ -87,8 +87,8 @@ def check_signatures(instance: object, interface: type) -> None:
             )
 
 
-def _exercise_backend(manager: PluginManager, name: str, folder: Path) -> None:
-    with closing(manager.make_backend(name, folder, [_KEYSPACE])) as backend:
+def _exercise_backend(manager: PluginManager, name: str, directory: Path) -> None:
+    with closing(manager.make_backend(name, directory, [_KEYSPACE])) as backend:
         check_signatures(backend, Backend)
         batch = WriteBatch()
         batch.put(_KEYSPACE, b"key", b"value")
@@ -96,4 +96,4 @@ def _exercise_backend(manager: PluginManager, name: str, folder: Path) -> None:
         with backend.snapshot() as snapshot:
             check_signatures(snapshot, Snapshot)
             if snapshot.get(_KEYSPACE, b"key") != b"value":
-                raise PluginError(f"backend {name!r} does not return what was written")
+                raise PluginError(f"backend {name!r} did not return the stored value")

@@ -14,7 +14,7 @@ from revstore import hookspecs
 from revstore.errors import PluginError
 from revstore.hookspecs import API_VERSION, API_VERSION_OLDEST, GROUP, Plugin
 from revstore.plugin.kinds import HOOKS, TYPES, get_kind
-from revstore.plugin.sources import OWN_DISTRIBUTION, Source
+from revstore.plugin.sources import CORE_DISTRIBUTION, Source
 
 TRACE_VARIABLE = "REVSTORE_TRACE_PLUGINS"
 
@@ -43,7 +43,7 @@ def load_source(source: Source, *, trace: bool = False) -> list[Plugin]:
                 f"{where} registers the name {plugin.name!r}; the entry point and the "
                 "descriptor must have the same name"
             )
-        if not plugin.api_version and source.distribution != OWN_DISTRIBUTION:
+        if not plugin.api_version and source.distribution != CORE_DISTRIBUTION:
             raise PluginError(
                 f"{where} does not declare its plugin API version; "
                 f"add api_version={API_VERSION} to its descriptor"

@@ -3,7 +3,8 @@
 Invariants:
 
 1. Only the requested plugin's module is imported.
-2. A built-in name always refers to the built-in plugin; ``all`` lists what it shadows.
+2. A built-in name always refers to the built-in plugin; ``all`` also lists shadowed
+   plugins.
 3. Any other name must be unique across distributions.
 """
 
@@ -36,8 +37,8 @@ from revstore.plugin.options import convert_options
 from revstore.plugin.report import PluginReport, install_advice, missing_requirements
 from revstore.plugin.sources import (
     BUILTIN,
+    CORE_DISTRIBUTION,
     IN_PROCESS,
-    OWN_DISTRIBUTION,
     RESTRICT_VARIABLE,
     Source,
     installed_sources,
@@ -77,7 +78,7 @@ class PluginManager:
         if (kind, plugin.name) in self._registered:
             raise _name_conflict(plugin.name, [IN_PROCESS, IN_PROCESS])
         if plugin.name in BUILTIN:
-            raise _name_conflict(plugin.name, [OWN_DISTRIBUTION, IN_PROCESS])
+            raise _name_conflict(plugin.name, [CORE_DISTRIBUTION, IN_PROCESS])
         self._registered[kind, plugin.name] = plugin
 
     @overload
@@ -106,7 +107,7 @@ class PluginManager:
     def all(self) -> list[PluginReport]:
         """List all plugins by kind and name, even unusable ones. Imports no drivers."""
         sources = self._sources()
-        if not any(source.distribution == OWN_DISTRIBUTION for source in sources):
+        if not any(source.distribution == CORE_DISTRIBUTION for source in sources):
             sources = [*sources, *map(_builtin_source, BUILTIN)]  # Not installed.
         reports = [report for source in sources for report in self._report(source)]
         for (kind, name), plugin in self._registered.items():
@@ -219,15 +220,15 @@ class PluginManager:
 
     def _not_found_message(self, kind: Kind, name: str) -> str:
         known = self.names(kind)
-        close = get_close_matches(name, known, n=1)
-        hint = f"did you mean {close[0]!r}? " if close else ""
+        similar = get_close_matches(name, known, n=1)
+        hint = f"did you mean {similar[0]!r}? " if similar else ""
         hint += f"available: {', '.join(known) or 'none'}"
         if (allowed := self._environ.get(RESTRICT_VARIABLE)) is not None:
             hint += f" ({RESTRICT_VARIABLE}={allowed!r} hides all other distributions)"
         return f"there is no {kind} plugin {name!r}; {hint}"
 
     def _report(self, source: Source) -> list[PluginReport]:
-        builtin = source.distribution == OWN_DISTRIBUTION
+        builtin = source.distribution == CORE_DISTRIBUTION
         kind = BUILTIN[source.name][0] if builtin and source.name in BUILTIN else ""
         base = PluginReport(
             name=source.name,
@@ -253,7 +254,7 @@ class PluginManager:
 
 
 def _builtin_source(name: str) -> Source:
-    return Source(name, BUILTIN[name][1], OWN_DISTRIBUTION)
+    return Source(name, BUILTIN[name][1], CORE_DISTRIBUTION)
 
 
 def _make_directory(path: Path) -> None:

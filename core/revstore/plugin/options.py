@@ -78,6 +78,6 @@ def _decode(expected: type, value: Any) -> Any:
 def _unknown_option(name: str, known: list[str], owner: str) -> str:
     if not known:
         return f"{owner} has no options, so {name!r} cannot be set"
-    close = get_close_matches(name.replace("-", "_"), known, n=1)
-    hint = f"did you mean {close[0]!r}? " if close else ""
+    similar = get_close_matches(name.replace("-", "_"), known, n=1)
+    hint = f"did you mean {similar[0]!r}? " if similar else ""
     return f"{owner} has no option {name!r}; {hint}its options are {', '.join(known)}"

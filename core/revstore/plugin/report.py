@@ -7,7 +7,7 @@ import re
 import msgspec
 
 from revstore.hookspecs import Plugin
-from revstore.plugin.sources import IN_PROCESS, OWN_DISTRIBUTION
+from revstore.plugin.sources import CORE_DISTRIBUTION, IN_PROCESS
 
 
 class PluginReport(msgspec.Struct, frozen=True):
@@ -48,5 +48,5 @@ def missing_requirements(plugin: Plugin, distribution: str) -> list[str]:
 def install_advice(plugin: Plugin, distribution: str) -> str:
     if not plugin.extra:
         return f"see the {distribution} documentation"
-    package = OWN_DISTRIBUTION if distribution == IN_PROCESS else distribution
+    package = CORE_DISTRIBUTION if distribution == IN_PROCESS else distribution
     return f"install it with: pip install '{package}[{plugin.extra}]'"

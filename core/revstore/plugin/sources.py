@@ -9,7 +9,7 @@ import msgspec
 
 from revstore.hookspecs import GROUP
 
-OWN_DISTRIBUTION = "revstore"
+CORE_DISTRIBUTION = "revstore"
 IN_PROCESS = "(in process)"
 """Placeholder distribution for plugins added with ``PluginManager.register``."""
 
@@ -54,7 +54,7 @@ def installed_sources(environ: Mapping[str, str], group: str = GROUP) -> list[So
     from importlib import metadata
 
     names = environ.get(RESTRICT_VARIABLE, "").split(",")
-    allowed = {OWN_DISTRIBUTION, *(_normalize(name.strip()) for name in names)}
+    allowed = {CORE_DISTRIBUTION, *(_normalize(name.strip()) for name in names)}
     sources = set()
     for entry in metadata.entry_points(group=group):
         dist, module = entry.dist, entry.value.partition(":")[0].strip()

@@ -31,7 +31,7 @@ from revstore.replica.startup.bootstrap import (
     open_member,
 )
 from revstore.replica.startup.datadir import has_data
-from revstore.server.etcd.peering import peering_kind
+from revstore.server.etcd.peering import peering_class
 from revstore.server.join import request_membership
 
 LOG = logs.get(__name__)
@@ -85,7 +85,7 @@ class AsyncNode:
     ) -> AsyncNode:
         """Open a member and wait until it is ready to serve requests.
 
-        ``peers`` configures the links to other members, or None for a single member.
+        ``peers`` configures the links to other members; omit it for a single member.
 
         Raises:
             ConfigError, PluginError, StorageError: see ``open_member``.
@@ -116,8 +116,10 @@ class AsyncNode:
             raise
         try:
             if peers is not None:
-                kind = peering_kind(peers.transport)
-                node.peering = await kind.join(node.replica, peers, random_source)
+                peering_type = peering_class(peers.transport)
+                node.peering = await peering_type.join(
+                    node.replica, peers, random_source
+                )
             node._tick()
             await node._wait_until_ready()
             if settings.initial_corrupt_check:

@@ -32,7 +32,7 @@ LOG = logs.get(__name__)
 
 TIMEOUT_S = 3.0
 JOIN_TIMEOUT_S = 10.0
-"""As in etcd. A joining member cannot start without a response."""
+"""Same as etcd's timeout. A joining member cannot start without a response."""
 
 
 async def request_membership(
@@ -50,7 +50,7 @@ async def request_membership(
         for url in urls
         if name != settings.name
     ]
-    responses = [each for each in await asyncio.gather(*requests) if each is not None]
+    responses = [r for r in await asyncio.gather(*requests) if r is not None]
     if is_joining:
         return _find_self(settings, responses)
     members = initial_members(settings)

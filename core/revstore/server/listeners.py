@@ -115,7 +115,7 @@ async def listen(
     if listener.serves_http_api or not listener.serves_rpc:
         routes = HttpRoutes()
         if listener.serves_http_api:
-            # An empty list of origins allows all, as in etcd.
+            # As in etcd, an empty list allows all origins.
             routes = HttpRoutes(config.host_whitelist, config.cors or ANY_HOST)
             add_version(routes, replica)
             if config.enable_grpc_gateway:

@@ -15,7 +15,7 @@ GROUP_OR_OTHER_ACCESS = stat.S_IRWXG | stat.S_IRWXO
 def security_warnings(
     config: ServerConfig, peers: PeerSettings | None, auth_enabled: bool
 ) -> Iterator[str]:
-    """Yield warnings about an open member's data directory and peer port."""
+    """Yield warnings about a running member's data directory and peer port."""
     for name in ("data-dir", "wal-dir"):
         path = config.get(name)
         mode = Path(path).stat().st_mode if path else 0

@@ -273,15 +273,15 @@ def _metrics_page(
 def _install_signal_handlers(stop: asyncio.Event) -> None:
     loop = asyncio.get_running_loop()
 
-    def on_signal(number: signal.Signals) -> None:
+    def on_signal(signum: signal.Signals) -> None:
         if stop.is_set():
-            LOG.warn("second signal, exiting immediately", signal=number.name)
-            os._exit(128 + number)
-        LOG.info("received signal; shutting down", signal=number.name)
+            LOG.warn("second signal, exiting immediately", signal=signum.name)
+            os._exit(128 + signum)
+        LOG.info("received signal; shutting down", signal=signum.name)
         stop.set()
 
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, on_signal, number)
+    for signum in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(signum, on_signal, signum)
 
 
 def _log_ready(node: AsyncNode, urls: list[str]) -> None:

@@ -47,7 +47,7 @@ class BoltFile(Closing):
             expected = self._meta.pages * self._meta.page_bytes
             if self._size < expected:
                 raise CorruptionError(
-                    f"{path} is truncated: it has {self._size} bytes of {expected}; "
+                    f"{path} is truncated: it has {self._size} of {expected} bytes; "
                     "copy it again"
                 )
             self._buckets = {
@@ -171,13 +171,13 @@ class BoltFile(Closing):
         for flags, position, key_bytes, value_bytes in zip(
             fields, fields, fields, fields, strict=True
         ):
-            middle = start + position + key_bytes
-            end = middle + value_bytes
+            key_end = start + position + key_bytes
+            end = key_end + value_bytes
             if end > len(data) or flags != expected_flags:
                 raise self._corruption_error(
                     number, "a row has invalid bounds or flags"
                 )
-            rows.append((data[start + position : middle], data[middle:end]))
+            rows.append((data[start + position : key_end], data[key_end:end]))
             start += ELEMENT_BYTES
         for previous, row in pairwise(rows):
             if previous[0] >= row[0]:
@@ -203,4 +203,4 @@ class BoltFile(Closing):
             raise StorageError(f"{self._path} cannot be read: {exc}") from exc
 
     def _corruption_error(self, number: int, reason: str) -> CorruptionError:
-        return CorruptionError(f"{self._path} is damaged at page {number}: {reason}")
+        return CorruptionError(f"{self._path} is corrupt at page {number}: {reason}")

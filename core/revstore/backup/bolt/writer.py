@@ -146,8 +146,8 @@ def _write_tree(
     branches = _Branches(pages)
     pending: list[Pair] = []
     size = 0
-    for part in rows:
-        for row in part:
+    for batch in rows:
+        for row in batch:
             row_bytes = ELEMENT_BYTES + len(row[0]) + len(row[1])
             if size + row_bytes > _CAPACITY and pending:
                 branches.add(pending[0][0], pages.add_leaf(pending, size, flags))

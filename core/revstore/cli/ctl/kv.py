@@ -61,7 +61,7 @@ async def get(session: Session, span: Span, rev: int, **options: Any) -> None:
         return
     documents = [pair_fields(pair) async for pair in pairs]
     columns = ("key", "value", "create_revision", "mod_revision", "version")
-    rows = [(*map(each.get, columns), each["lease"] or "-") for each in documents]
+    rows = [(*map(doc.get, columns), doc["lease"] or "-") for doc in documents]
     header = ("KEY", "VALUE", "CREATED", "CHANGED", "VERSION", "LEASE")
     document = {"revision": client.revision, "pairs": documents}
     output.result(session.as_json, document, output.table(header, rows))

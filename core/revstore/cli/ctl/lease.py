@@ -66,7 +66,9 @@ async def timetolive(session: Session, lease_id: int, keys: bool) -> int:
 async def list_leases(session: Session) -> None:
     """List all leases."""
     ids = [f"{lease_id:x}" for lease_id in await session.client.leases()]
-    text = "\n".join([f"found {len(ids)} leases", *(f"{each:>016}" for each in ids)])
+    text = "\n".join(
+        [f"found {len(ids)} leases", *(f"{hex_id:>016}" for hex_id in ids)]
+    )
     session.print({"leases": ids}, text)
 
 

@@ -117,7 +117,8 @@ async def health(session: Session, cluster: bool) -> int:
         try:
             await session.client.call_endpoint(url, RANGE, request, options)
         except ApiError as error:
-            # As in etcdctl, "permission denied" is healthy: it also needs a quorum.
+            # As in etcdctl, "permission denied" counts as healthy, because the member
+            # needs a quorum to return it.
             if error != errors.PERMISSION_DENIED:
                 raise
         took_s = round(time.monotonic() - started_at, 6)

@@ -19,8 +19,10 @@ def _fields(member: Member) -> dict[str, Any]:
     return msgspec.structs.asdict(member) | {"id": f"{member.id:x}"}
 
 
-def _urls(texts: Sequence[str]) -> list[str]:
-    urls = [url.strip() for text in texts for url in text.split(",") if url.strip()]
+def _urls(flag_values: Sequence[str]) -> list[str]:
+    urls = [
+        url.strip() for text in flag_values for url in text.split(",") if url.strip()
+    ]
     if not urls:
         raise UsageError("--peer-urls=http://HOST:PORT is required")
     return urls

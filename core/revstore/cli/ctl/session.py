@@ -21,7 +21,7 @@ from revstore.errors import ApiError, RevstoreError, Unavailable, UsageError
 from revstore.interfaces.channel import ChannelTls
 
 CALLS_PER_COMMAND_MAX = 4
-"""--command-timeout applies per call; a whole command may take this multiple of it."""
+"""A command's total time limit, as a multiple of the per-call --command-timeout."""
 
 _SEE_HEALTH = "see 'revstore ctl endpoint health --cluster'"
 HINTS = {
@@ -52,7 +52,7 @@ HINTS = {
     ),
     errors.AUTH_NOT_ENABLED.message: "authentication is disabled; omit --user",
 }
-"""Hints by error message."""
+"""Hints, keyed by error message."""
 
 CONNECTION_HINTS = {
     "CERTIFICATE_VERIFY_FAILED": (

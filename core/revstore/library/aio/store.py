@@ -203,7 +203,7 @@ class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
     ) -> PutResult[V]:
         """Set the value of a key. The change is durable when this returns.
 
-        If ``lease`` (a lease or its id) is given, the key is deleted when the lease
+        If ``lease`` (a lease or its ID) is given, the key is deleted when the lease
         expires or is revoked. With ``prev_kv``, the result includes the previous pair.
 
         Raises:
@@ -347,7 +347,7 @@ class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
         ``keep``, the lease is renewed in the background.
 
         Raises:
-            ApiError: the id is in use, or the time to live is too long.
+            ApiError: the ID is in use, or the TTL is too long.
         """
         connection = self._connection
         sent_at = connection.clock()
@@ -370,7 +370,7 @@ class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
         return await self._connection.call(calls.time_to_live(lease, keys))
 
     async def leases(self) -> list[int]:
-        """Return the ids of all leases."""
+        """Return the IDs of all leases."""
         return await self._connection.call(calls.leases())
 
     async def hash_kv(self, revision: int = 0) -> HashResult:

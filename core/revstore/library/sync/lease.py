@@ -55,7 +55,7 @@ class Lease:
 
     @property
     def loss(self) -> str:
-        """The reason background renewal lost the lease; empty while it is alive."""
+        """Why the lease was lost during background renewal; empty while it is alive."""
         return "" if self._renewal is None else self._renewal.loss
 
     @property

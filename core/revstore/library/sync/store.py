@@ -202,7 +202,7 @@ class BaseStore(View[V], Closing, Generic[V, W]):
     ) -> PutResult[V]:
         """Set the value of a key. The change is durable when this returns.
 
-        If ``lease`` (a lease or its id) is given, the key is deleted when the lease
+        If ``lease`` (a lease or its ID) is given, the key is deleted when the lease
         expires or is revoked. With ``prev_kv``, the result includes the previous pair.
 
         Raises:
@@ -342,7 +342,7 @@ class BaseStore(View[V], Closing, Generic[V, W]):
         ``keep``, the lease is renewed in the background.
 
         Raises:
-            ApiError: the id is in use, or the time to live is too long.
+            ApiError: the ID is in use, or the TTL is too long.
         """
         connection = self._connection
         sent_at = connection.clock()
@@ -363,7 +363,7 @@ class BaseStore(View[V], Closing, Generic[V, W]):
         return self._connection.call(calls.time_to_live(lease, keys))
 
     def leases(self) -> list[int]:
-        """Return the ids of all leases."""
+        """Return the IDs of all leases."""
         return self._connection.call(calls.leases())
 
     def hash_kv(self, revision: int = 0) -> HashResult:

@@ -44,7 +44,7 @@ class EtcdHashRequest(msgspec.Struct):
 
 
 class HashHeader(msgspec.Struct, omit_defaults=True):
-    """The part we need from etcdserverpb.ResponseHeader."""
+    """The subset of etcdserverpb.ResponseHeader that we need."""
 
     revision: int = 0
 
@@ -175,7 +175,7 @@ class EtcdCalls:
         etcd_request = msgspec.json.encode(EtcdHashRequest(request.revision))
         reply = await self.request(member, "GET", HASH_KV, etcd_request)
         if reply.status != 200:
-            # Not a sign of corruption: etcd also fails if the member is lagging.
+            # Not a sign of corruption: a lagging etcd member also returns an error.
             text = reply.body.decode(errors="replace").strip()
             raise ApiError(errors.Code.UNAVAILABLE, f"failed to get hash: {text}")
         response = msgspec.json.decode(reply.body, type=EtcdHashResponse)

@@ -19,7 +19,7 @@ from revstore.server.etcd.snapshots import EtcdSnapshotCodec
 from revstore.server.etcd.versions import monitor_version
 
 
-def peering_kind(transport: PeerTransport) -> type[Peering]:
+def peering_class(transport: PeerTransport) -> type[Peering]:
     """Return the ``Peering`` class for a transport."""
     return EtcdPeering if transport.capabilities.etcd_peers else Peering
 

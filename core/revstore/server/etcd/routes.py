@@ -35,7 +35,7 @@ STATUS = {
 
 
 def peer_routes(replica: Replica) -> HttpRoutes:
-    """Return the handlers by path."""
+    """Return the routes for the peer port."""
     routes = HttpRoutes()
     add_version(routes, replica)
     for path, function in {
@@ -61,9 +61,9 @@ def _members(replica: Replica, call: HttpCall) -> None:
 
 
 def _promote(replica: Replica, call: HttpCall) -> None:
-    number = call.path.removeprefix(calls.PROMOTE)
-    if not number.isdecimal():
-        call.text(404, f"member {number} not found in cluster\n")
+    id_text = call.path.removeprefix(calls.PROMOTE)
+    if not id_text.isdecimal():
+        call.text(404, f"member {id_text} not found in cluster\n")
         return
 
     def on_response(response: bytes | ApiError) -> None:
@@ -77,7 +77,7 @@ def _promote(replica: Replica, call: HttpCall) -> None:
     except ApiError as exc:
         _fail(call, exc)
         return
-    change = MemberChange(MemberChangeKind.PROMOTE, member_id=int(number))
+    change = MemberChange(MemberChangeKind.PROMOTE, member_id=int(id_text))
     body = forwarding.encode_change(change)
     replica.calls.serve_local(forwarding.MEMBER_CHANGE, body, on_response)
 

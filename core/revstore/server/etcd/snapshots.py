@@ -48,8 +48,7 @@ class EtcdSnapshotCodec(SnapshotCodec):
             if last:
                 yield last
             last = piece
-        # The last chunk is the backup checksum; drop it, because etcd does not send
-        # one.
+        # The last chunk is the backup checksum; drop it, as etcd does not send one.
 
     def read_offer(self, offer: bytes) -> tuple[Message, SnapshotHeader]:
         message = decode_message(offer)
