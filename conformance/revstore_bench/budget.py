@@ -8,7 +8,7 @@ Each workload runs twice:
 2. A fine run measures each stage's wall-clock time. Its overhead is high, so it is only
    used to apportion the coarse run's CPU time.
 
-The stages therefore add up to real CPU time; GIL contention only skews their ratio.
+The stages therefore add up to real CPU time; GIL contention only skews the split.
 """
 
 from __future__ import annotations

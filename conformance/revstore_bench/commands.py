@@ -1,4 +1,4 @@
-"""``revstore bench``: compares backends, recommends one, and writes reports."""
+"""``revstore bench``: compare backends, recommend one, and write reports."""
 
 from __future__ import annotations
 

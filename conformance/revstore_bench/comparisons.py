@@ -28,7 +28,7 @@ from revstore_bench.verdict import IN_MEMORY
 from revstore_bench.workload import Workload, to_toml
 
 ROUNDS = 8
-"""Planned rounds; enough to outweigh one outlier."""
+"""Planned number of rounds; enough to tolerate one outlier."""
 ROUNDS_MIN = 3
 """Rounds that run even when the time budget is exhausted."""
 SAMPLE_MIN_S = 0.1

@@ -26,7 +26,7 @@ LOADS = {
     **{f"{kind}s x{n}": (kind, n, 0) for kind in ("get", "put") for n in CALLS},
     "puts x1000, 10,000 watchers": ("put", 1000, 10_000),
 }
-"""Operation, clients and idle watchers."""
+"""Maps each load's name to (operation, client count, idle watcher count)."""
 FLUSH_WAIT_S = 1.5
 """Pause after writes, so that their CPU time includes the deferred flush."""
 

@@ -1,4 +1,4 @@
-"""Measures how expensive requests affect the latency of other clients.
+"""Measures how expensive requests affect the latency seen by other clients.
 
 A second client alternates puts and gets back to back. We report its worst latency for
 each kind of expensive request, and overall.
@@ -78,7 +78,7 @@ def expensive_requests(old_revision: int) -> dict[str, tuple[str, Message]]:
 
 
 class InterferenceBenchmark(Benchmark):
-    """Puts and gets during expensive requests over all keys."""
+    """Times puts and gets while expensive requests run over all keys."""
 
     def __init__(self, keys: int) -> None:
         title = f"one put or get at a time, during expensive requests for {keys:,} keys"

@@ -255,7 +255,7 @@ def shrink(task: Task) -> bool:
 
 
 class Usage:
-    """Tracks the resource usage of some processes (by default, this one)."""
+    """Tracks the resource usage of the given processes (by default, this one)."""
 
     def __init__(self, pids: Sequence[int] = ()) -> None:
         self._processes = [psutil.Process(pid) for pid in pids]

@@ -38,11 +38,11 @@ LEVELS = {
 def render(run: Run, old: Run | None = None) -> str:
     """Render the page, starting with the changes since ``old`` if given."""
     names = sorted(subject_names(run.results), key=is_reference)
-    chosen = {
+    candidate_names = {
         r.subject for _, results in run.comparisons() for r in candidates(results)
     }
     colors = {
-        name: COLORS[number % len(COLORS)] if name in chosen else GRAY
+        name: COLORS[number % len(COLORS)] if name in candidate_names else GRAY
         for number, name in enumerate(names)
     }
     parts = []

@@ -24,7 +24,7 @@ LEASE_S = 3600
 CONNECTIONS_MAX = 50
 
 Request = tuple[str, bytes]
-"""Path and message."""
+"""The RPC path and the serialized request."""
 
 
 def put_op(key: bytes, value: bytes = b"", lease: int = 0) -> rpc_pb2.RequestOp:

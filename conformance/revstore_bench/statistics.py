@@ -66,7 +66,7 @@ def _ratio(differences: list[float], bound: int) -> Ratio:
 
 
 def _rank_bound(count: int) -> int:
-    """Return how many averages can be outside each end of the interval, or -1."""
+    """Return how many pairwise means to trim from each end; -1 if too few samples."""
     # ways[s] is the number of subsets of the ranks 1..n that sum to s.
     ways = [1]
     for rank in range(1, count + 1):

@@ -96,7 +96,7 @@ def find_winner(results: Sequence[Result]) -> Verdict | None:
 
 
 def candidates(results: Sequence[Result]) -> list[Result]:
-    """Return the candidate backends, excluding ``memory`` if there are two others."""
+    """Return the candidate backends, omitting ``memory`` if two or more remain."""
     backends = [result for result in results if not is_reference(result.subject)]
     on_disk = [result for result in backends if result.subject != IN_MEMORY]
     return on_disk if len(on_disk) > 1 else backends

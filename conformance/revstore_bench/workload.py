@@ -37,7 +37,7 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     batch: int = 1
     """Keys written per transaction by a put or an insert."""
     rows: int = 100
-    """Keys read by a range."""
+    """Keys read per range query."""
     clients: int = 16
     """Number of concurrent callers; embedded stores have one."""
     watchers: int = 0
@@ -126,8 +126,8 @@ def to_toml(workload: Workload) -> str:
 
 
 def _unknown(kind: str, name: str, valid: Collection[str]) -> str:
-    close = get_close_matches(name, valid, n=1)
-    hint = f"; did you mean {close[0]!r}?" if close else "."
+    matches = get_close_matches(name, valid, n=1)
+    hint = f"; did you mean {matches[0]!r}?" if matches else "."
     return f"unknown {kind} {name!r}{hint} Valid names: {', '.join(valid)}"
 
 

@@ -1,4 +1,4 @@
-"""The most common reason for violating each clause. A check can override it."""
+"""The most common cause of failure for each clause. A check can override it."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ CAUSES = {
     "B-12": "an append mode that expects sorted keys",
     "B-13": "no guard_forks, or a destructor that runs in the child",
     "B-14": "a fixed-size map or file",
-    "B-15": "a cursor freed while another thread reads through it",
+    "B-15": "a cursor freed while another thread is still using it",
     "B-16": "keys sorted or deduplicated for the engine, and returned in that order",
     "B-17": "a connection or a lock that belongs to the thread that created it",
     "B-18": "a cursor, connection or thread that 'close' does not release",

@@ -137,7 +137,7 @@ def _explain(check: Check, harness: PluginUnderTest, exc: BaseException) -> Expl
 def _failed_statement(error: BaseException) -> str:
     """Return the innermost suite statement in the traceback."""
     if isinstance(error, ClauseError):
-        return ""  # That would just be a raise statement.
+        return ""  # The statement would just be the ``raise`` itself.
     if isinstance(error, CallTimeoutError):
         return error.statement
     frames = traceback.walk_tb(error.__traceback__)

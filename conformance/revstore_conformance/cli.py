@@ -31,7 +31,7 @@ def conformance() -> None:
 )
 @click.option(
     "--report",
-    "folder",
+    "report_dir",
     type=click.Path(path_type=Path),
     metavar="DIR",
     help="Write report.html, .json, .xml and badge.svg.",
@@ -53,7 +53,7 @@ def run(
     name: str,
     quick: bool,
     options: tuple[str, ...],
-    folder: Path | None,
+    report_dir: Path | None,
     only: tuple[str, ...],
     seed: int,
     jobs: int,
@@ -84,13 +84,13 @@ def run(
         outcomes = runner.run(jobs)
     report = make_report(subject, outcomes, time.monotonic() - start)
     click.echo(report.to_json().decode() if as_json else report.to_text())
-    if folder is not None:
-        folder.mkdir(parents=True, exist_ok=True)
-        (folder / "report.json").write_bytes(report.to_json())
-        (folder / "report.xml").write_bytes(report.to_junit())
-        (folder / "report.html").write_text(to_html(report), "utf-8")
-        (folder / "badge.svg").write_text(report.to_badge(), "utf-8")
-        click.echo(f"reports written to {folder}; open report.html", err=True)
+    if report_dir is not None:
+        report_dir.mkdir(parents=True, exist_ok=True)
+        (report_dir / "report.json").write_bytes(report.to_json())
+        (report_dir / "report.xml").write_bytes(report.to_junit())
+        (report_dir / "report.html").write_text(to_html(report), "utf-8")
+        (report_dir / "badge.svg").write_text(report.to_badge(), "utf-8")
+        click.echo(f"reports written to {report_dir}; open report.html", err=True)
     if only:
         return int(any(outcome.verdict in ("fail", "not run") for outcome in outcomes))
     return int(report.verdict != "PASS")

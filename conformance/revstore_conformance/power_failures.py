@@ -57,7 +57,7 @@ class PowerFailures:
         self._cut({cuts[-1], *self._sample(cuts, CUTS_MAX)}, keep=None)
 
     def cut_after_failed_syncs(self) -> None:
-        """Inject a sync error first. As on Linux, the data is lost but retries work."""
+        """Inject a sync error first. As on Linux, data is lost but a retry succeeds."""
         syncs = syncs_after_output(self._calls)
         assert syncs, "the plugin never synced anything"
         for name, number in self._sample(syncs, FAILED_SYNCS_MAX):
@@ -120,7 +120,7 @@ class PowerFailures:
             yield replay
 
     def _cut(self, cuts: set[int], keep: float | None) -> None:
-        """Cut the power after the given calls; the last cut keeps nothing unsynced."""
+        """Cut the power after the given calls; the last cut drops all unsynced data."""
         random = Random(self._harness.seed)
         for number, replay in enumerate(self._replay()):
             if number in cuts:

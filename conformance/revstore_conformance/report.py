@@ -135,8 +135,8 @@ def make_report(subject: Subject, outcomes: list[Outcome], seconds: float) -> Re
 
 def _merge(first: Outcome, *others: Outcome) -> Outcome:
     assert first.explanation is not None
-    also = tuple(other.check for other in others)
-    return replace(first, explanation=replace(first.explanation, also=also))
+    names = tuple(other.check for other in others)
+    return replace(first, explanation=replace(first.explanation, also_failed=names))
 
 
 def _xml_safe(text: str) -> str:

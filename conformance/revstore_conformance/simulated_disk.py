@@ -90,11 +90,11 @@ class _Inode:
 
     def write_through(self, data: bytes, offset: int) -> None:
         """Write data, and make only its sectors durable."""
-        others, self.dirty = self.dirty, set()
+        already_dirty, self.dirty = self.dirty, set()
         self.write(data, offset)
         for sector in self.dirty:
             self._copy(sector, self.durable)
-        self.dirty = others - self.dirty
+        self.dirty = already_dirty - self.dirty
 
     def resize(self, size: int) -> None:
         if size < len(self.live):

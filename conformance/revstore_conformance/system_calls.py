@@ -68,8 +68,8 @@ class Call(msgspec.Struct, frozen=True):
 
     def numbers(self) -> list[int]:
         """Return the numeric arguments, ignoring strings and structs."""
-        rest = re.sub(r"\[.*\]", "", _STRING.sub("", self.args))
-        parts = (part.strip() for part in rest.split(","))
+        scalar_args = re.sub(r"\[.*\]", "", _STRING.sub("", self.args))
+        parts = (part.strip() for part in scalar_args.split(","))
         return [int(part) for part in parts if re.fullmatch(r"-?\d+", part)]
 
 
@@ -78,7 +78,7 @@ END_OF_PROCESS = Call("exit", "", 0)
 
 @cache
 def unavailable_reason() -> str:
-    """Return the reason why strace cannot be used, or "" if it is available."""
+    """Return the reason strace cannot be used, or "" if it is available."""
     if STRACE is None:
         return "strace is not installed (Debian package strace)"
     process = subprocess.run([STRACE, "-o", "/dev/null", "true"], capture_output=True)
@@ -92,7 +92,7 @@ def child_environment() -> dict[str, str]:
 
 
 def record(arguments: list[str], trace: Path, fault: str = "") -> None:
-    """Run ``python -m`` with arguments and record its system calls.
+    """Run ``python -m`` with the given arguments and record its system calls.
 
     ``fault`` uses strace's syntax. It can make a call fail (``fsync:error=EIO:when=3``)
     or kill the process during a call (``fsync:signal=KILL:when=3``).

@@ -33,7 +33,7 @@ class Explanation(msgspec.Struct, frozen=True):
     cause: str = ""
     location: str = ""
     """The plugin line that raised an unexpected exception, if any."""
-    also: tuple[str, ...] = ()
+    also_failed: tuple[str, ...] = msgspec.field(default=(), name="also")
     """Other checks that failed with the same exception."""
     replay: str = ""
     trace: str = ""
@@ -46,7 +46,7 @@ class Explanation(msgspec.Struct, frozen=True):
             "expected": self.expected,
             "steps": "\n".join(self.steps),
             "cause": self.cause and f"usually: {self.cause}",
-            "also in": ", ".join(self.also),
+            "also in": ", ".join(self.also_failed),
             "replay": self.replay,
         }
         return {heading: text for heading, text in sections.items() if text}

@@ -1,6 +1,6 @@
 """Safety checks that run continuously against every member.
 
-The rules are those in figure 3 of the Raft paper and in the consensus contract.
+The rules come from figure 3 of the Raft paper and from the consensus contract.
 """
 
 from __future__ import annotations
@@ -121,7 +121,7 @@ class MemberChecker:
     # ----- messages
 
     def check_message(self, message: Message) -> None:
-        """Outgoing messages reveal only durable state (C-01, C-02)."""
+        """Outgoing messages reflect only durable state (C-01, C-02)."""
         durable = self._wal.durable_index
         if message.reject:
             return

@@ -110,8 +110,8 @@ def sim(
         outcome = run_seed(seed, profile, mutant, click.echo)
         click.echo(f"seed {seed}: {outcome.checker or 'ok'}")
         return 0 if outcome.ok else 1
-    chosen = parse_seeds(seeds) if seed is None else [seed]
-    return _run_all(chosen, profile, min(jobs, len(chosen)), mutant)
+    selected_seeds = parse_seeds(seeds) if seed is None else [seed]
+    return _run_all(selected_seeds, profile, min(jobs, len(selected_seeds)), mutant)
 
 
 def _run_all(seeds: list[int], profile: Profile, jobs: int, mutant: str) -> int:
@@ -149,7 +149,9 @@ def _show_progress(done: int, count: int, operations: int, elapsed_s: float) -> 
 def _show_failure(outcome: Outcome, profile: Profile, mutant: str) -> None:
     lines: list[str] = []
     rerun = run_seed(outcome.seed, profile, mutant, lines.append)
-    click.echo(f"\nseed {outcome.seed} violates: {outcome.checker}\n{outcome.message}")
+    click.echo(
+        f"\nseed {outcome.seed} failed check: {outcome.checker}\n{outcome.message}"
+    )
     click.echo(f"\nlast lines of the transcript ({len(lines)} in total):")
     for line in lines[-TRANSCRIPT_LINES:]:
         click.echo(f"  {line[:200]}")
@@ -167,8 +169,8 @@ def _test_mutants(seeds: list[int], jobs: int, steps: int | None) -> int:
     missed = 0
     for name, mutant in MUTANTS.items():
         profile = choose_profile(mutant.profile, steps)
-        ordered = list(dict.fromkeys([*mutant.seeds, *seeds]))
-        outcomes = run_seeds(ordered, profile, jobs, name)
+        seeds_to_try = list(dict.fromkeys([*mutant.seeds, *seeds]))
+        outcomes = run_seeds(seeds_to_try, profile, jobs, name)
         failed = next((outcome for outcome in outcomes if not outcome.ok), None)
         if failed is None:
             result = f"MISSED in {len(seeds)} seeds of {profile.name}"

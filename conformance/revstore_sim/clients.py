@@ -16,7 +16,7 @@ KV = "/etcdserverpb.KV/"
 REJECTED = frozenset(
     e.message for e in (errors.NO_LEADER, errors.PROPOSAL_DROPPED, errors.NOT_CAPABLE)
 ) | {"rpc not supported for learner", "etcdserver: rpc not supported for learner"}
-"""Errors that guarantee that the operation was not executed."""
+"""Errors that guarantee the operation was not executed."""
 
 RETRYABLE = frozenset(
     error.message
@@ -118,7 +118,7 @@ class KvClient(Actor):
         self._node = None
         rejected = isinstance(reply, ApiError) and reply.message in REJECTED
         if rejected or reply is NoResponse.NOT_CONNECTED:
-            # If it took effect anyway, someone will read a value that nobody wrote.
+            # If it took effect anyway, a read will return a value not in the history.
             self.world.counters["operations rejected"] += 1
         elif operation.writes():
             self.world.counters["operations with unknown outcome"] += 1

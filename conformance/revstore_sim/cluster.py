@@ -55,8 +55,8 @@ class SimCluster:
         """Restart a member some time after a crash."""
         self.world.counters["fault: crash"] += 1
         mean = self.world.profile.down_s if self.world.faults_enabled else 0.2
-        down = mean * (0.2 + self._random.expovariate(1.0))
-        self.world.loop.after(down, lambda: self.restart(node))
+        downtime_s = mean * (0.2 + self._random.expovariate(1.0))
+        self.world.loop.after(downtime_s, lambda: self.restart(node))
 
     def restart(self, node: Node) -> None:
         """Start a member; retry if its disk fails during startup."""
@@ -93,11 +93,11 @@ class SimCluster:
 
     def random_node(self, random: Random) -> Node | None:
         """Return a random member; it may be down, frozen or isolated."""
-        known = [node for node in self.nodes if not node.retired]
-        return random.choice(known) if known else None
+        candidates = [node for node in self.nodes if not node.retired]
+        return random.choice(candidates) if candidates else None
 
     def leader(self) -> Node | None:
-        """Return the member that believes it is the leader, in the highest term."""
+        """Return the member with the highest term among those claiming leadership."""
         leaders = [node for node in self.running() if node.replica.is_leader]
         return max(leaders, key=lambda node: node.replica.term, default=None)
 

@@ -277,7 +277,7 @@ class SimulatedPlugins:
 def check_corruption_detection(
     world: World, name: str, disk: Disk, random: Random
 ) -> None:
-    """Flip one bit in a copy of the WAL; it must be either detected or harmless."""
+    """Flip one bit in a copy of the WAL; the flip must be detected or harmless."""
 
     def recover() -> tuple[int, int, int]:
         options = SegmentOptions(segment_bytes=disk.segment_bytes)

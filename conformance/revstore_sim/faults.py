@@ -10,14 +10,14 @@ from revstore_sim.node import Node
 from revstore_sim.operators import CLUSTER, TIMEOUT_S
 
 LAG_S = 3.0
-"""Time that some members spend cut off before a disk is lost."""
+"""How long the lagging members are partitioned before a disk is wiped."""
 FROZEN_S = 12.0
-"""Time that the others spend frozen afterwards; longer than an election."""
+"""How long the other members are frozen after the wipe; longer than an election."""
 POLL_S = 1.0
 
 
 class Faults(Actor):
-    """Injects faults at random times until ``heal``."""
+    """Injects faults at random times until ``heal`` is called."""
 
     def start(self) -> None:
         self.cluster.observations.on_install = self._on_install

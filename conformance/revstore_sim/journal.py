@@ -39,7 +39,7 @@ class Journal:
         self.changes: dict[int, list[Change]] = {}
         self.by_key: dict[bytes, list[Change]] = {}
         self.current_revision = 1
-        """The highest revision of any member."""
+        """The highest revision that any member has reached."""
 
     def record(self, member: str, events: Sequence[Event]) -> None:
         """Record the events of one or more whole revisions applied by a member."""

@@ -44,7 +44,7 @@ class LeaseClient(Actor):
         return [lease.id for lease in self._leases if None in self._deletions(lease)]
 
     def check(self) -> None:
-        """Check that leases expired atomically and, allowing for skew, not early."""
+        """Check that leases expired atomically and never early, allowing for skew."""
         for lease in self._leases:
             self.world.counters["checked: leases"] += 1
             deletions = self._deletions(lease)

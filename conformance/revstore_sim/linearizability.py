@@ -215,10 +215,10 @@ class _Timeline:
 def _counterexample(
     operations: list[Operation], order: list[int], values: dict[bytes, Value]
 ) -> str:
-    rest = [op for n, op in enumerate(operations) if n not in order]
-    rest.sort(key=lambda operation: operation.end)
+    unordered = [op for n, op in enumerate(operations) if n not in order]
+    unordered.sort(key=lambda operation: operation.end)
     state = ", ".join(f"{key.decode()}={_format(values[key])}" for key in values)
     lines = ["the longest valid order ends with:"]
     lines += ["  " + operations[n].text() for n in order[-8:]]
-    lines.append(f"that leaves {state}, which contradicts all remaining operations:")
-    return "\n".join(lines + ["  " + operation.text() for operation in rest[:6]])
+    lines.append(f"the resulting state ({state}) contradicts all remaining operations:")
+    return "\n".join(lines + ["  " + operation.text() for operation in unordered[:6]])

@@ -4,7 +4,7 @@ Invariants:
 
 1. Data in transit arrives even if its sender has exited, as on a real network.
 2. Every payload arrives unchanged and on the link on which it was sent. On a connection
-   (``StreamLink``), payloads arrive once and in order, and only the last ones can be
+   (``StreamLink``), payloads arrive once and in order, and only a suffix can be
    lost (peer transport contract, P-01).
 3. A rejected member retries after a pause, or when the other side connects.
 """

@@ -139,7 +139,7 @@ def half_is_quorum() -> Sequence[Patch]:
 
 @mutant(seeds=(8,))
 def joint_one_half() -> Sequence[Patch]:
-    """During joint consensus, only the new configuration decides."""
+    """During joint consensus, only the new configuration's quorum is required."""
     vote, committed = tracker.majority_vote, tracker.majority_committed
     return [
         (tracker, "joint_vote", lambda new, old, votes: vote(new, votes)),
@@ -391,7 +391,7 @@ def snapshot_keeps_old_data() -> Sequence[Patch]:
 
 @mutant()
 def interrupted_install_kept() -> Sequence[Patch]:
-    """A snapshot install interrupted by a crash is not redone."""
+    """A snapshot install interrupted by a crash is not retried."""
     return [(bootstrap, "finish_install", lambda backend, wal, inbox: inbox.clear())]
 
 

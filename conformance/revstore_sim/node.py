@@ -123,7 +123,7 @@ class Node:
         self._batching: Pump | None = None
         self._pump_requested = False
         self._drain_requested = False
-        self._thread_free = self._reported_until = 0.0
+        self._thread_free_at = self._reported_until = 0.0
         self.connections: list[Callable[[], None]] = []
         """One callback per client connection, run when the process exits."""
 
@@ -159,7 +159,7 @@ class Node:
         self._backlog.clear()
         self.connections.clear()
         self._pump_requested = self._drain_requested = self.serving = False
-        self._thread_free = self._reported_until = 0.0
+        self._thread_free_at = self._reported_until = 0.0
         if world.profile.batching:
             self._batching = Pump(self)
         self.replica = open_replica(
@@ -188,7 +188,7 @@ class Node:
         self._start_serving()
 
     def _start_serving(self) -> None:
-        """Replay the log, then serve and announce the member, like a server."""
+        """Replay the log, start serving and announce the member, as a server does."""
 
         def on_read(error: ApiError | None) -> None:
             if error is None:
@@ -317,8 +317,8 @@ class Node:
     ) -> None:
         """Run jobs one at a time. Results arrive later, so a crash can intervene."""
         loop, rate = self.world.loop, self.clock.rate
-        finish_s = max(self._thread_free, loop.now) + self._disk_time()
-        self._thread_free = finish_s
+        finish_s = max(self._thread_free_at, loop.now) + self._disk_time()
+        self._thread_free_at = finish_s
         generation = self.generation
 
         def run() -> None:

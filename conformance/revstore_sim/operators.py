@@ -138,12 +138,14 @@ class Operators(Actor):
         self._machines_added += 1
         number = 10 + self._machines_added
         urls = (f"http://m{number}:2380",)
-        new = member_id(urls, replica.settings.cluster_token, int(replica.wall_now()))
+        new_id = member_id(
+            urls, replica.settings.cluster_token, int(replica.wall_now())
+        )
         leaving = self.random.sample(voters, self.random.randint(1, 2))
-        steps = [ConfChangeSingle(ConfChangeType.ADD_NODE, new)]
+        steps = [ConfChangeSingle(ConfChangeType.ADD_NODE, new_id)]
         steps += [ConfChangeSingle(ConfChangeType.REMOVE_NODE, id) for id in leaving]
         member = membership_pb2.Member(
-            ID=new, raft_attributes=membership_pb2.RaftAttributes(peer_urls=urls)
+            ID=new_id, raft_attributes=membership_pb2.RaftAttributes(peer_urls=urls)
         )
         transition = ConfChangeTransition.JOINT_IMPLICIT
         if self.random.random() < 0.6:

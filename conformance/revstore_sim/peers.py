@@ -25,7 +25,7 @@ CHECK_EVERY = 8
 RECONNECT_S = 2.0
 """Interval between connection attempts after a rejection."""
 CALL_HEAD_BYTES = 10
-"""Bytes before the called method's name; see ``revstore.replica.peers.calls``."""
+"""Size of the header before the method name; see ``revstore.replica.peers.calls``."""
 
 
 class SimulatedPeers(Peers):
@@ -148,7 +148,7 @@ class SimulatedPeers(Peers):
             self._peering.send((message,))
 
     def _reconnect(self) -> None:
-        """Reconnect after a rejection, like a transport.
+        """Reconnect after a rejection, as a real transport does.
 
         This only matters for members that send nothing else.
         """

@@ -15,7 +15,7 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     """Possible sizes of the initial cluster."""
     consensus: str = "raft"
     batching: bool = False
-    """Batch proposals with ``replica.batching``, as in a server."""
+    """Batch proposals with ``replica.batching``, as a server does."""
     fault_phase_s: float = 30.0
     """Minimum duration of the fault phase."""
     operations_min: int = 1_000
@@ -46,7 +46,7 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     framings: tuple[str, ...] = ("none", "tcp")
     """See ``framings.py``. "none" means datagrams; the rest are ordered connections."""
     breaks: float = 0.001
-    """Probability that a connection breaks instead of sending."""
+    """Probability that a connection breaks on each send."""
     flips: float = 0.0003
     """Probability of a bit flip in each chunk sent over a connection."""
     client_loss: float = 0.01

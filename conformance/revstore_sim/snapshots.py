@@ -45,7 +45,7 @@ class SnapshotTransfer:
         self._target: SnapshotEndpoint | None = None
         self._incoming: IncomingSnapshot | None = None
         self._closed = False
-        self._messages = 0
+        self._message_count = 0
 
     # ----- in the sender's process
 
@@ -135,8 +135,10 @@ class SnapshotTransfer:
 
     def _transmit(self, route: tuple[int, int], arrive: Callable[[], None]) -> None:
         network = self._network
-        self._messages += 1
-        network.world.loop.after(STALL_TIMEOUT_S, self._check_progress, self._messages)
+        self._message_count += 1
+        network.world.loop.after(
+            STALL_TIMEOUT_S, self._check_progress, self._message_count
+        )
         if network.chance(network.world.profile.loss):
             network.world.counters["fault: snapshot transfer broken"] += 1
             self._abort("the connection broke")
@@ -149,7 +151,7 @@ class SnapshotTransfer:
         network.world.loop.after(network.delay(route), deliver)
 
     def _check_progress(self, messages: int) -> None:
-        if messages == self._messages:
+        if messages == self._message_count:
             self._abort("no progress")
 
     def _abort(self, reason: str) -> None:

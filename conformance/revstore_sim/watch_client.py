@@ -2,8 +2,8 @@
 
 ``delivery_and_catchup`` guarantees that events are ordered, unique and complete,
 and arrive as whole revisions. A watcher can resume on any member after the last event
-that it has received. After a progress notification, no event up to its revision is
-missing.
+that it has received. A progress notification guarantees that all events up to its
+revision have been delivered.
 """
 
 from __future__ import annotations

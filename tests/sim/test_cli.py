@@ -37,7 +37,7 @@ def test_violation_is_reported(capsys: Capture) -> None:
     arguments = ["sim", "--seed", "1", "--mutant", "resumed-watch-skips"]
     assert main(arguments) == 1
     output = capsys.readouterr().out
-    assert "violates: watch contract" in output
+    assert "failed check: watch contract" in output
     assert "revstore sim --seed 1 --profile standard --mutant" in output
 
 
@@ -50,7 +50,7 @@ def test_unexpected_exception_is_reported(
     monkeypatch.setitem(MUTANTS, "raising", Mutant(lambda: patches))
     assert main(["sim", "--seed", "0", "--mutant", "raising"]) == 1
     output = capsys.readouterr().out
-    assert "seed 0 violates: no unexpected exception" in output
+    assert "seed 0 failed check: no unexpected exception" in output
     assert "Traceback (most recent call last)" in output
     assert "--mutant raising --trace" in output
 

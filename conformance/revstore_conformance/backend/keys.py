@@ -79,9 +79,9 @@ def check_edge_case_keys_are_deleted(backend: Backend, harness: BackendHarness) 
     while live:
         if rng.random() < 0.3:
             lo, hi = sorted(rng.sample([*keys, b"\xff" * 100_001], 2))
-            narrow = sorted(live)[: rng.randint(1, 9)]
+            lowest_keys = sorted(live)[: rng.randint(1, 9)]
             if rng.random() < 0.8:
-                lo, hi = narrow[0], narrow[-1] + b"\x00"
+                lo, hi = lowest_keys[0], lowest_keys[-1] + b"\x00"
             write(backend, delete_ranges=[(lo, hi)])
             live -= {key for key in live if lo <= key < hi}
         else:

@@ -166,7 +166,7 @@ class BackendMachine(RuleBasedStateMachine):
 
     @rule()
     def churn(self) -> None:
-        """Overwrite the memory of freed objects, where dangling bounds would point."""
+        """Overwrite freed memory, to expose dangling pointers to scan bounds."""
         garbage = [bytes((number % 256,)) * 33 for number in range(500)]
         del garbage
         gc.collect()

@@ -155,14 +155,14 @@ def check_puts_in_any_order(backend: Backend) -> None:
 
     LMDB's append mode silently drops a key that is out of order.
     """
-    long = b"m" * 600
+    long_key = b"m" * 600
     cases: tuple[tuple[bytes, ...], ...] = (
         (b"a", b"b", b"c"),
         (b"c", b"b", b"a"),
         (b"d", b"d", b"e"),
         (b"x", b"a1", b"y"),
         (b"", b"b"),
-        (b"z", long, long + b"1", b"zz"),
+        (b"z", long_key, long_key + b"1", b"zz"),
         (b"zzz", b"zzzz"),
         (b"zzz", b"zzzzz"),
         (),

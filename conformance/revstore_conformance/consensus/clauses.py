@@ -21,7 +21,7 @@ from revstore.interfaces.consensus import (
 from revstore_conformance.consensus.cluster import Cluster, Member
 
 TICKS_MAX = 200
-"""The longest that a check waits for anything."""
+"""Upper bound on any wait in a check."""
 
 
 def vote_request(sender: int) -> Message:
@@ -80,7 +80,7 @@ def check_c01_vote_waits_for_disk(cluster: Cluster) -> None:
 
 def check_c01_own_vote_waits_for_disk(cluster: Cluster) -> None:
     """C-01: a candidate requests votes only after its own vote is durable."""
-    cluster = Cluster(cluster.plugin, 1)  # Grow to three members instead.
+    cluster = Cluster(cluster.plugin, 1)  # Start with one member and grow to three.
     for id in (2, 3):
         cluster.add(id)
     cluster.elect(1)

@@ -202,7 +202,7 @@ class Member:
     def start(self, conf_state: ConfState = NO_MEMBERS) -> None:
         """Start the member from its disk."""
         if conf_state != NO_MEMBERS:
-            # Put the initial membership in a snapshot so that later members get it.
+            # Put the initial membership in a snapshot so that new members receive it.
             self.flushed = State(1, 1, b"", conf_state)
             image = Image(HardState(1, 0, 1), SnapshotMeta(1, 1, conf_state))
             self.disk.live, self.disk.durable = image, image.copy()

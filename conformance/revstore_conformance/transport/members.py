@@ -1,4 +1,4 @@
-"""Test members for the peer checks."""
+"""Stub cluster members for the peer checks."""
 
 from __future__ import annotations
 

@@ -150,15 +150,15 @@ async def check_p09_early_accept(cluster: Cluster) -> None:
 
 async def check_p09_two_streams(cluster: Cluster) -> None:
     """P-09: an unread stream does not block other streams."""
-    stuck, _ = await open_stream(cluster, stream_window_bytes=WINDOW)
-    fill_task = asyncio.create_task(fill(stuck, []))
+    blocked_writer, _ = await open_stream(cluster, stream_window_bytes=WINDOW)
+    fill_task = asyncio.create_task(fill(blocked_writer, []))
     await cluster.settle()
     writer, reader = await open_stream(cluster)
     sent = [make_payload(number, 50_000) for number in range(20)]
     finish_task = await transfer(writer, reader, *sent)
     reader.accept()
     await with_timeout(finish_task)
-    await abort(stuck, fill_task)
+    await abort(blocked_writer, fill_task)
 
 
 async def check_p10_aborted(cluster: Cluster) -> None:

@@ -137,7 +137,7 @@ async def check_p07_wrong_cluster(cluster: Cluster) -> None:
     """P-07: a member of a different cluster is rejected, and both sides report it."""
     first = await cluster.start(1)
     outsider = await cluster.start(2, cluster_id=OTHER_CLUSTER)
-    with captured_logs() as lines:
+    with captured_logs() as log_records:
         cluster.introduce()
         await until(lambda: first.refused and outsider.refused, "the rejections")
     member, reason = first.refused[0]
@@ -145,7 +145,7 @@ async def check_p07_wrong_cluster(cluster: Cluster) -> None:
     assert "cluster id mismatch" in reason
     assert f"{DEFAULT_CLUSTER:x}" in reason
     assert f"{OTHER_CLUSTER:x}" in reason
-    assert was_logged(lines, None, "cluster id mismatch")
+    assert was_logged(log_records, None, "cluster id mismatch")
     first.peers.send(2, Lane.CONTROL, b"x")
     outsider.peers.send(1, Lane.CONTROL, b"x")
     await cluster.settle()
@@ -157,12 +157,12 @@ async def check_p07_wrong_member(cluster: Cluster) -> None:
     """P-07: a connection that reaches the wrong member is rejected."""
     first = await cluster.start(1)
     third = await cluster.start(3)
-    with captured_logs() as lines:
+    with captured_logs() as log_records:
         first.peers.set_peer(2, third.peers.addresses())
         await until(lambda: first.refused, "the rejection")
     assert first.refused[0][0] == 2
     assert "member id mismatch" in first.refused[0][1]
-    assert was_logged(lines, None, "member id mismatch")
+    assert was_logged(log_records, None, "member id mismatch")
     assert not third.messages
 
 
@@ -282,9 +282,9 @@ async def check_p13_garbage(cluster: Cluster) -> None:
     first, second = await cluster.connected_pair()
     first.unreachable.clear()
     for data in (b"\x00" * 64, b"GET / HTTP/1.1\r\n\r\n", bytes(range(256)) * 40):
-        with captured_logs() as lines:
+        with captured_logs() as log_records:
             await _send_garbage(second.peers.addresses()[0], data)
-            await cluster.logged(lines, "connection ended", "")
+            await cluster.logged(log_records, "connection ended", "")
     await cluster.reach(first, second)
     assert first.unreachable == []
 
@@ -292,9 +292,9 @@ async def check_p13_garbage(cluster: Cluster) -> None:
 async def check_p13_over_the_limit(cluster: Cluster) -> None:
     """P-13: a message over the size limit is logged and closes only its connection."""
     first, second = await cluster.connected_pair(message_bytes_max=100_000)
-    with captured_logs() as lines:
+    with captured_logs() as log_records:
         assert first.peers.send(2, Lane.LOG, bytes(100_001))
-        await cluster.logged(lines, None, "over the limit")
+        await cluster.logged(log_records, None, "over the limit")
     await until(lambda: 2 in first.unreachable, "on_unreachable")
     await cluster.reach(first, second)
     await until(lambda: first.peers.send(2, Lane.LOG, bytes(100_000)), "lane")
@@ -305,12 +305,12 @@ async def check_p13_over_the_limit(cluster: Cluster) -> None:
 async def check_p14_exceptions(cluster: Cluster) -> None:
     """P-14: an exception in a callback is logged and has no other effect."""
     first, second = await cluster.connected_pair()
-    with captured_logs() as lines:
+    with captured_logs() as log_records:
         first.peers.send(2, Lane.CONTROL, FAILING_PAYLOAD)
         first.peers.send(2, Lane.CONTROL, b"after")
         expected = [FAILING_PAYLOAD, b"after"]
         await until(lambda: second.payloads(Lane.CONTROL) == expected, "both messages")
-    assert any(record.exc_info for record in lines)
+    assert any(record.exc_info for record in log_records)
     assert second.threads == {cluster.thread}
 
 
@@ -322,12 +322,12 @@ async def check_p15_non_member_request(cluster: Cluster) -> None:
     first, second = await cluster.pair()
     url = second.peers.addresses()[0]
     ask = cluster.transport.ask
-    with captured_logs() as lines:
+    with captured_logs() as log_records:
         assert await ask(url, b"who?", None, TIMEOUT_S) == b"2 got who?"
         assert await ask(url, FAILING_PAYLOAD, None, TIMEOUT_S) == b""
         with pytest.raises(TransportError):
             await ask(url, bytes(QUESTION_BYTES_MAX + 1), None, TIMEOUT_S)
-    assert any(record.exc_info for record in lines)
+    assert any(record.exc_info for record in log_records)
     await cluster.reach(first, second)
     await second.peers.close()
     with pytest.raises(TransportError):

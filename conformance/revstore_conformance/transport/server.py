@@ -176,12 +176,12 @@ class Producer(StreamHandler):
 
 async def check_t01_first_response_wins(harness: Harness) -> None:
     """T-01: if a handler responds several times, the client gets the first response."""
-    other = ApiError(5, "too late")
+    late_error = ApiError(5, "too late")
 
     def reply_first(call: Call, message: bytes) -> None:
         call.reply(b"first " + message)
         call.reply(b"second")
-        call.fail(other)
+        call.fail(late_error)
 
     def fail_first(call: Call, message: bytes) -> None:
         call.fail(ApiError(9, message.decode()))

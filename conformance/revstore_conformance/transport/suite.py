@@ -29,7 +29,7 @@ ETCD_EXEMPT = {
     peers.check_p13_over_the_limit,
     peers.check_p14_exceptions,
     peers.check_stats,
-    # E-02: no chunk boundaries, no window besides the socket's, and no response.
+    # E-02: no chunk boundaries, no flow control beyond TCP's, and no response.
     peer_streams.check_p09_complete_and_in_order,
     peer_streams.check_p09_writer_waits,
     peers.check_p13_garbage,  # Every HTTP request gets a response.

@@ -29,21 +29,27 @@ class WalMachine(RuleBasedStateMachine):
         back=st.integers(0, 6),
         size=st.sampled_from((0, 1, 30, 500, 2500)),
         fill=st.sampled_from((b"\0", b"\x08", b"x")),
-        terms=st.integers(0, 2),
+        term_increment=st.integers(0, 2),
         vote=st.integers(0, (1 << 64) - 1),
     )
     def append(
-        self, count: int, back: int, size: int, fill: bytes, terms: int, vote: int
+        self,
+        count: int,
+        back: int,
+        size: int,
+        fill: bytes,
+        term_increment: int,
+        vote: int,
     ) -> None:
         """Append entries, possibly replacing others or starting a new term."""
         state = self.log.state
         previous = state.hard_state
         current = previous
-        if terms:
-            current = HardState(previous.term + terms, vote, previous.commit)
+        if term_increment:
+            current = HardState(previous.term + term_increment, vote, previous.commit)
         first = max(state.last + 1 - back, self.log.first_writable())
         entries = [Entry(current.term, first + n, fill * size) for n in range(count)]
-        self.log.append(current if terms else None, entries)
+        self.log.append(current if term_increment else None, entries)
 
     @rule(by=st.integers(1, 300))
     def advance_commit(self, by: int) -> None:

@@ -1,4 +1,4 @@
-"""Makes random calls to a log, and checks recovery before every disk operation."""
+"""Makes random WAL calls, simulating a power failure before every disk operation."""
 
 from __future__ import annotations
 

@@ -77,7 +77,7 @@ def stop_at_sync(operation: Operation) -> None:
 
 
 def check_w01_appends_are_atomic(harness: SimulatedHarness) -> None:
-    """W-01: after a crash during a sync, an append is either complete or missing."""
+    """W-01: after a crash during a sync, an append is either complete or absent."""
     for seed in range(40):
         harness.reset()
         log = ModeledWal()

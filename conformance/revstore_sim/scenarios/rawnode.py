@@ -49,7 +49,7 @@ class RawNode:
         self.output = OutputCollector(self.raft, allow_unstable=not asynchronous)
 
     def receive(self, message: Message) -> None:
-        """Step a delivered message. Raises: CommandError, ProposalDropped."""
+        """Pass a delivered message to Raft. Raises: CommandError, ProposalDropped."""
         if message.sender not in LOCAL_TARGETS:
             if message.type in step.LOCAL_TYPES:
                 raise CommandError("raft: cannot step raft local message")

@@ -33,7 +33,7 @@ class StubStorage:
     def read(self, lo: int, hi: int, bytes_max: int = 0) -> list[Entry]:
         """See ``LogReader``; ``bytes_max`` is ignored."""
         if not self.first_index() <= lo <= hi <= self.last_index() + 1:
-            raise InvariantViolation(f"read [{lo}, {hi}) is outside of the log")
+            raise InvariantViolation(f"read [{lo}, {hi}) is outside the log")
         return self.entries[lo - self.first_index() : hi - self.first_index()]
 
     def append(self, entries: Sequence[Entry]) -> None:
