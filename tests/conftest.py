@@ -36,7 +36,7 @@ def pytest_configure() -> None:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Add ``--long``: many more random operations and timings, with shrinking."""
-    parser.addoption("--long", action="store_true", help="the long random runs")
+    parser.addoption("--long", action="store_true", help="run longer randomized tests")
 
 
 @pytest.fixture(scope="session")
@@ -53,10 +53,10 @@ def virtual_time() -> type[VirtualLoop]:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
-    """Run an ``async`` test on an event loop of its own.
+    """Run an ``async`` test on its own event loop.
 
     Arguments that are asynchronous context managers are entered on that loop, and the
-    test gets what they return.
+    test receives the resulting values.
     """
     if not inspect.iscoroutinefunction(pyfuncitem.obj):
         return None

@@ -323,13 +323,13 @@ class FakeMember(Closing):
     def try_call(
         self, path: str, request: Message, token: str | None = None
     ) -> ApiError | None:
-        """Call as a user; return the error, or None on success."""
+        """Make a call as a user; return the error, or None on success."""
         call = self.begin(path, request, {} if token is None else {"token": token})
         self.run()
         return call.outcome if isinstance(call.outcome, ApiError) else None
 
     def must_call(self, path: str, request: Message, token: str | None = None) -> None:
-        """Call as a user and assert that it succeeds."""
+        """Make a call as a user and assert that it succeeds."""
         assert self.try_call(path, request, token) is None
 
     def add_user(
@@ -361,7 +361,7 @@ class FakeMember(Closing):
         return self.log_in("root", "rp")
 
     def log_in(self, name: str, password: str) -> str:
-        """Return a token."""
+        """Authenticate and return the token."""
         return str(self.rpc("Auth/Authenticate", name=name, password=password).token)
 
     def info(self, name: str) -> AuthInfo:

@@ -92,7 +92,7 @@ def test_calls_open_to_any_user(
 
 
 def test_user_sees_only_own_account(member: FakeMember, tokens: dict[str, str]) -> None:
-    """Users can look up their own account and roles, but no others."""
+    """Users can look up their own account and roles, but no one else's."""
     user = {"token": tokens["u"]}
     member.rpc("Auth/UserGet", user, name="u")
     member.rpc("Auth/RoleGet", user, role="a")

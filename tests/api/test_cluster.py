@@ -27,7 +27,7 @@ def test_list(member: FakeMember) -> None:
 
 
 def test_linearizable_list_waits(member: FakeMember) -> None:
-    """A linearizable list waits for a read barrier."""
+    """A linearizable MemberList waits for a read barrier."""
     member.held_reads = []
     call = member.begin("Cluster/MemberList", r.MemberListRequest(linearizable=True))
     assert call.outcome is None

@@ -24,8 +24,8 @@ def test_learner_restrictions(member: FakeMember) -> None:
     """A learner serves only Status, Snapshot and serializable Range calls."""
     member.is_learner = True
     member.rpc("Maintenance/Status")
-    local = r.RangeRequest(key=b"a", serializable=True)
-    member.call("KV/Range", local, r.RangeResponse)
+    serializable = r.RangeRequest(key=b"a", serializable=True)
+    member.call("KV/Range", serializable, r.RangeResponse)
     rejected = errors.NOT_SUPPORTED_FOR_LEARNER
     assert member.rpc_error("KV/Range", key=b"a") == rejected
     assert member.error("KV/Range", b"\x0a\xff") == rejected
@@ -33,7 +33,7 @@ def test_learner_restrictions(member: FakeMember) -> None:
     health = invoke(member.services, "/grpc.health.v1.Health/Check", b"")
     assert health.outcome == rejected
     assert open_stream(member.services, WATCH).error == rejected
-    stream = member.stream("KV/RangeStream", local)
+    stream = member.stream("KV/RangeStream", serializable)
     assert stream.error == rejected
     stream = member.stream("Maintenance/Snapshot", r.SnapshotRequest())
     member.run()
@@ -71,7 +71,7 @@ def test_clients_that_require_a_leader(member: FakeMember) -> None:
 
 
 def test_leader_loss_fails_hasleader_streams(member: FakeMember) -> None:
-    """When the leader is lost, streams with hasleader end and others continue."""
+    """When the leader is lost, only streams that set hasleader are closed."""
     create = r.WatchRequest(create_request=r.WatchCreateRequest(key=b"a"))
     strict = member.stream(WATCH, create, {"hasleader": "true"})
     lenient = member.stream(WATCH, create)
@@ -89,13 +89,13 @@ def test_closed_streams_are_unregistered(member: FakeMember) -> None:
     stream = open_stream(member.services, WATCH, metadata)
     stream.cancel()
     request = r.RangeRequest(key=b"a")
-    done = member.stream("KV/RangeStream", request, metadata)
+    finished_stream = member.stream("KV/RangeStream", request, metadata)
     rejected = member.stream("KV/RangeStream", r.RangeRequest(), metadata)
     assert rejected.error == errors.EMPTY_KEY
     assert member.services.leader_streams == set()
     member.services.leader_lost()
     assert stream.error is None
-    assert done.error is None
+    assert finished_stream.error is None
 
 
 def test_check_order(member: FakeMember) -> None:

@@ -63,7 +63,7 @@ class Client:
 
 
 def test_large_messages(member: FakeMember) -> None:
-    """Large messages are converted off the loop; the size limit still applies."""
+    """Large messages are converted in the background; the size limit still applies."""
     client = Client(member)
     value = "QUFB" * (INLINE_BYTES_MAX // 4 + 1)
     client.begin("/v3/kv/put", json.dumps({"key": "YQ==", "value": value}))

@@ -63,7 +63,7 @@ def test_large_response_is_joined_in_steps(member: FakeMember) -> None:
 def test_apply_error_does_not_retain_request(member: FakeMember) -> None:
     """Apply errors carry no traceback.
 
-    Regression: tracebacks of rejected 1 MB puts held 1 GB until the next GC run.
+    Regression: tracebacks from rejected 1 MB puts held 1 GB until the next GC run.
     """
     request = r.PutRequest(key=b"a", value=b"1", lease=999)
     result = member.machine.apply(int(Tag.PUT), request, None)
@@ -78,8 +78,8 @@ def test_read_waits_for_its_barrier(member: FakeMember) -> None:
     member.held_reads = []
     waiting = member.begin("KV/Range", r.RangeRequest(key=b"a"))
     assert waiting.outcome is None
-    local = member.begin("KV/Range", r.RangeRequest(key=b"a", serializable=True))
-    assert local.outcome is not None
+    serializable = member.begin("KV/Range", r.RangeRequest(key=b"a", serializable=True))
+    assert serializable.outcome is not None
     member.put(b"a", b"2")
     member.release_reads()
     assert r.RangeResponse.FromString(waiting.result()).kvs[0].value == b"2"
@@ -98,7 +98,7 @@ def test_failed_barrier_fails_the_read(member: FakeMember) -> None:
 def test_read_only_txn_is_not_proposed(member: FakeMember) -> None:
     """A transaction with only ranges is served as a read, unless it is nested.
 
-    It does not need a quorum if all ranges are serializable.
+    Such a read needs no quorum if all its ranges are serializable.
     """
     member.put(b"a", b"1")
     del member.proposals[:]
@@ -123,8 +123,8 @@ def test_quota_is_checked_before_validation(member: FakeMember) -> None:
     member.put(b"b")
     delete = r.DeleteRangeRequest(key=b"a")
     assert member.call("KV/DeleteRange", delete, r.DeleteRangeResponse).deleted == 1
-    drop = r.RequestOp(request_delete_range=delete)
-    member.rpc("KV/Txn", success=[drop] * 3)
+    delete_op = r.RequestOp(request_delete_range=delete)
+    member.rpc("KV/Txn", success=[delete_op] * 3)
 
 
 @pytest.mark.parametrize(
@@ -153,8 +153,8 @@ def test_permissions(
     del member.proposals[:]
     assert member.error(path, allowed) == errors.USER_EMPTY
     assert member.error(path, denied, ann) == errors.PERMISSION_DENIED
-    wrong = {"token": "nonsense.1"}
-    assert member.error(path, allowed, wrong) == errors.INVALID_AUTH_TOKEN
+    bad_token = {"token": "nonsense.1"}
+    assert member.error(path, allowed, bad_token) == errors.INVALID_AUTH_TOKEN
     assert member.proposals == []
     member.begin(path, denied, root).result()
 
@@ -175,7 +175,7 @@ def test_auth_change_during_read(member: FakeMember) -> None:
 def test_large_range_is_read_in_steps(
     member: FakeMember, count: int, keys_only: bool
 ) -> None:
-    """A range of any size returns the right rows, a bounded number per step."""
+    """Ranges of any size return the right rows, and each step reads a bounded batch."""
     fill(member, count, 10)
     request = r.RangeRequest(**EVERYTHING, keys_only=keys_only)
     call = member.begin("KV/Range", request)
@@ -190,7 +190,7 @@ def test_large_range_is_read_in_steps(
 
 
 def test_large_range_with_a_limit(member: FakeMember) -> None:
-    """A large limit truncates the rows but not the count."""
+    """A limit truncates the rows, but the count still covers the whole range."""
     fill(member, 2500)
     response = member.rpc("KV/Range", **EVERYTHING, limit=1500)
     assert (len(response.kvs), response.more, response.count) == (1500, True, 2500)
@@ -268,7 +268,7 @@ def test_stream_matches_unary_range(member: FakeMember, count: int) -> None:
 
 
 def test_stream_messages_stay_near_the_limit(member: FakeMember) -> None:
-    """A message is sent when it reaches the request limit, regardless of row count."""
+    """A message is sent once it reaches the size limit, regardless of row count."""
     member.max_request_bytes = 10_000
     fill(member, 200, 900)
     responses = read_stream(member, **EVERYTHING)
@@ -282,10 +282,10 @@ def test_stream_with_limit_and_count(member: FakeMember) -> None:
     responses = read_stream(member, **EVERYTHING, limit=25)
     assert sum(len(message.kvs) for message in responses) == 25
     assert (responses[-1].more, responses[-1].count) == (True, 100)
-    (only,) = read_stream(member, **EVERYTHING, count_only=True)
-    assert (len(only.kvs), only.count) == (0, 100)
-    (point,) = read_stream(member, key=b"key000007", keys_only=True)
-    assert (len(point.kvs), point.count) == (1, 1)
+    (count_response,) = read_stream(member, **EVERYTHING, count_only=True)
+    assert (len(count_response.kvs), count_response.count) == (0, 100)
+    (key_response,) = read_stream(member, key=b"key000007", keys_only=True)
+    assert (len(key_response.kvs), key_response.count) == (1, 1)
 
 
 def test_stream_waits_for_a_slow_client(member: FakeMember) -> None:
@@ -329,9 +329,9 @@ def test_stream_rejections(
 def test_stream_needs_permission(member: FakeMember) -> None:
     """With auth enabled, a stream needs read permission on its range."""
     ann, _ = set_up_auth(member)
-    wide = r.RangeRequest(**EVERYTHING)
-    assert member.stream("KV/RangeStream", wide).error == errors.USER_EMPTY
-    stream = member.stream("KV/RangeStream", wide, ann)
+    all_keys = r.RangeRequest(**EVERYTHING)
+    assert member.stream("KV/RangeStream", all_keys).error == errors.USER_EMPTY
+    stream = member.stream("KV/RangeStream", all_keys, ann)
     assert stream.error == errors.PERMISSION_DENIED
     stream = member.stream(
         "KV/RangeStream", r.RangeRequest(key=b"a", range_end=b"c"), ann

@@ -92,7 +92,7 @@ def test_renewal_waits_for_pending_grants(member: FakeMember) -> None:
 
 
 def test_revoked_lease_is_not_renewed(member: FakeMember) -> None:
-    """A lease revoked mid-renewal gets TTL 0 and the earlier header (etcd 20615)."""
+    """Revoking mid-renewal yields TTL 0 and a pre-revocation header (etcd 20615)."""
     grant(member, 10, 1)
     member.put(b"a", lease=1)
     stream = open_keep_alive(member)

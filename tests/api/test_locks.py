@@ -56,7 +56,7 @@ def queue_length(member: FakeMember) -> int:
 def test_single_holder_in_fifo_order(
     path: str, actions: list[tuple[int, bool]]
 ) -> None:
-    """Only the oldest client holds the lock, in any sequence of joins and leaves."""
+    """After any sequence of joins and leaves, only the first in line holds the lock."""
     with FakeMember() as member:
         sessions = [Session(member, path, 16 + client) for client in range(CLIENTS)]
         queue: list[Session] = []

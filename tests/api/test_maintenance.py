@@ -134,28 +134,28 @@ def test_hash_covers_everything(member: FakeMember) -> None:
         return replica.rpc("Maintenance/Hash").hash
 
     with FakeMember() as other:
-        seen = [get_hash(member)]
-        assert get_hash(other) == seen[0]
+        hashes = [get_hash(member)]
+        assert get_hash(other) == hashes[0]
         for replica in (member, other):
             replica.put(b"a", b"1")
         # Apply a no-op entry, so that only the applied index differs.
         other.rpc("KV/DeleteRange", key=b"x")
-        seen.append(get_hash(member))
-        assert get_hash(other) == seen[1]
+        hashes.append(get_hash(member))
+        assert get_hash(other) == hashes[1]
         member.rpc("Lease/LeaseGrant", ID=7, TTL=60)
-        seen.append(get_hash(member))
+        hashes.append(get_hash(member))
         alarm(member, ACTIVATE, NO_SPACE)
-        seen.append(get_hash(member))
-        assert len(set(seen)) == 4
+        hashes.append(get_hash(member))
+        assert len(set(hashes)) == 4
 
 
 def test_move_leader(member: FakeMember) -> None:
     """Only the leader can transfer leadership, and only to a voting member."""
     member.member_list += [r.Member(ID=2), r.Member(ID=3, isLearner=True)]
-    bad = errors.BAD_LEADER_TRANSFEREE
+    bad_transferee = errors.BAD_LEADER_TRANSFEREE
     path = "Maintenance/MoveLeader"
     for target in (0, 5, 3):
-        assert member.rpc_error(path, targetID=target) == bad
+        assert member.rpc_error(path, targetID=target) == bad_transferee
     for target in (MEMBER, 2):
         call = member.begin(path, r.MoveLeaderRequest(targetID=target))
         assert call.result() == b""

@@ -61,7 +61,7 @@ def test_snapshot_is_point_in_time(member: FakeMember, tmp_path: Path) -> None:
 
 
 def test_slow_client_uses_bounded_memory(member: FakeMember) -> None:
-    """Only a few blobs are queued for a stalled client; a disconnect frees the rest."""
+    """A stalled client has only a few blobs queued; disconnecting ends the transfer."""
     fill(member, 5000, 1000)
     stream = member.stream(PATH, REQUEST, capacity=4)
     member.run()

@@ -1,9 +1,9 @@
 """Replays sessions recorded against etcd 3.4.23.
 
 Each block has a request and its response in protobuf text format, without IDs or
-terms; streams may have several of each. ``USER>`` sends that user's latest token. Where
-newer etcd versions or revstore behave differently, ``differs`` refers to an entry in
-docs/compatibility.md.
+terms; streams may have several of each. A ``USER>`` prefix sends that user's latest
+token. Where newer etcd versions or revstore behave differently, ``differs`` refers to
+an entry in docs/compatibility.md.
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ def replay(
     """Send a block's requests and return the responses in session format."""
     user, service, name, fields = requests[0].groups()
     method = rpc_pb2.DESCRIPTOR.services_by_name[service].methods_by_name[name]
-    kind = GetMessageClass(method.input_type)
-    messages = [Parse(item[4], kind()).SerializeToString() for item in requests]
+    request_type = GetMessageClass(method.input_type)
+    messages = [Parse(item[4], request_type()).SerializeToString() for item in requests]
     metadata = {"token": tokens.get(user, user)} if user else {}
     member.clock.time += 0.001
     if method.server_streaming:

@@ -68,23 +68,28 @@ class MemberPair:
     def write(self) -> None:
         requests, revision = self.requests, self.eager.store.revision
         lease = self.random.choice(LEASES)
-        leased = requests.puts()
-        for op in leased.success:
+        leased_puts = requests.puts()
+        for op in leased_puts.success:
             op.request_put.lease = lease
-        wide = requests.delete()
-        wide.range_end = b"\0"
+        range_delete = requests.delete()
+        range_delete.range_end = b"\0"
         # Unvalidated, like some transactions in etcd's log.
-        mixed = requests.any_txn(revision)
+        mixed_txn = requests.any_txn(revision)
         for _ in range(2):
-            at = self.random.randint(0, len(mixed.success))
-            mixed.success.insert(at, rpc_pb2.RequestOp(request_delete_range=wide))
-            wide.key = requests.key()
+            position = self.random.randint(0, len(mixed_txn.success))
+            mixed_txn.success.insert(
+                position, rpc_pb2.RequestOp(request_delete_range=range_delete)
+            )
+            range_delete.key = requests.key()
         choices: list[tuple[Tag, Any]] = [
             (Tag.PUT, requests.put()),
-            (Tag.DELETE_RANGE, wide),
+            (Tag.DELETE_RANGE, range_delete),
             (Tag.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease)),
             *[(Tag.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=lease, TTL=9))] * 2,
-            *[(Tag.TXN, t) for t in (leased, leased, mixed, requests.txn(revision))],
+            *[
+                (Tag.TXN, t)
+                for t in (leased_puts, leased_puts, mixed_txn, requests.txn(revision))
+            ],
             (Tag.TXN, requests.puts()),
         ]
         self.apply(*self.random.choice(choices))
@@ -164,8 +169,8 @@ def test_deferred_work(
     monkeypatch.setattr(write, "INDEX_MASK", 1)
     monkeypatch.setattr(txn, "YIELD_AFTER_ROWS", 2)
     pair = MemberPair(seed)
-    rare = pair.compact if compacts else pair.observe
-    actions = [pair.write, pair.resume, pair.read, pair.begin_or_end_flush, rare]
+    rare_action = pair.compact if compacts else pair.observe
+    actions = [pair.write, pair.resume, pair.read, pair.begin_or_end_flush, rare_action]
     for action in pair.random.choices(actions, [30, 30, 15, 10, 2], k=800):
         action()
     pair.finish()

@@ -202,14 +202,14 @@ def test_largest_request() -> None:
 @given(PUTS, st.integers(0, 12), st.none() | st.integers(0, 255))
 @example(rpc_pb2.PutRequest(key=b"k", value=b"v" * 128), 3, 0x80)
 def test_fast_path_matches_parser(
-    put: rpc_pb2.PutRequest, at: int, byte: int | None
+    put: rpc_pb2.PutRequest, offset: int, byte: int | None
 ) -> None:
-    """For any request or entry, the fast path matches the parser or defers to it."""
+    """For any input, the fast path agrees with the parser or falls back to it."""
     in_txn = ops.txn(rpc_pb2.RequestOp(request_put=put))
     for tag, request in ((Tag.PUT, put), (Tag.TXN, in_txn)):
         data = request.SerializeToString()
-        if byte is not None and at < len(data):
-            data = data[:at] + bytes([byte]) + data[at + 1 :]
+        if byte is not None and offset < len(data):
+            data = data[:offset] + bytes([byte]) + data[offset + 1 :]
         decoded = READERS[tag](data)
         assert decoded is None or decoded.message() == type(request).FromString(data)
         plain = 0 < len(put.key) < 128 and put.value and not (put.lease or put.prev_kv)
@@ -217,7 +217,7 @@ def test_fast_path_matches_parser(
         entry = entries.RequestEncoder(1).encode(tag, data)
         assert read_entry_put(entry) == decoded
         assert read_entry_put(entry + b"\x08\x01") is None
-        assert read_entry_put(entry[:at]) is None
+        assert read_entry_put(entry[:offset]) is None
 
 
 def propose_fast(shell: VirtualShell, tag: Tag, request: Any) -> list[Any]:

@@ -26,7 +26,7 @@ def cluster() -> Cluster:
 
 
 def test_outgoing_voter_is_kept_during_joint_consensus(cluster: Cluster) -> None:
-    """A removed voter is no longer a member, but keeps its URLs until it has left."""
+    """A removed voter is no longer a member, but keeps its URLs until it leaves."""
     cluster.set_conf_state(ConfState(voters=(1,), voters_outgoing=(1, 2)))
     assert [member.ID for member in cluster.members()] == [1]
     assert [m.raft_attributes.peer_urls[0] for m in cluster.leaving()] == ["http://m2"]

@@ -128,8 +128,8 @@ def test_negative_revisions(
 def test_put_fast_path_matches_general_path(store: Store) -> None:
     """Both paths return identical bytes for a list of plain puts."""
     twin, puts = make_store(), [put(b"a", b"x"), put(b"n", b"x"), put(b"o")]
-    always = rpc_pb2.Compare(key=b"a", target=rpc_pb2.Compare.VALUE, value=b"1")
-    assert apply(store, txn(*puts)) == apply(twin, txn(*puts, compare=[always]))
+    always_true = rpc_pb2.Compare(key=b"a", target=rpc_pb2.Compare.VALUE, value=b"1")
+    assert apply(store, txn(*puts)) == apply(twin, txn(*puts, compare=[always_true]))
     assert state(store) == state(twin)
     for items in ([(b"a", b"2", 0), (b"p", b"3", 0)], []):
         request = txn(*(put(key, value) for key, value, _ in items))
@@ -145,8 +145,8 @@ def test_read_only_means_top_level_ranges(store: Store) -> None:
     for op in (put(b"a"), delete(b"a"), nested(get(b"a")), rpc_pb2.RequestOp()):
         assert not is_read_only(txn(failure=[op]))
     assert not is_serializable(reads)
-    local = get(b"a", serializable=True)
-    assert is_serializable(txn(local, failure=[local]))
+    serializable = get(b"a", serializable=True)
+    assert is_serializable(txn(serializable, failure=[serializable]))
     parts = finish(store.read(lambda reader: read_txn(reader, reads)))
     assert b"".join(parts) == apply(store, reads).body
 
@@ -236,11 +236,11 @@ def test_duplicate_keys(candidate: rpc_pb2.TxnRequest, rejected: bool) -> None:
 
 def test_operation_limit_spans_nesting() -> None:
     """Each level gets the budget left over from the levels above."""
-    many = [put(b"%d" % number) for number in range(5)]
+    puts = [put(b"%d" % number) for number in range(5)]
     for request, cost in (
-        (txn(*many), 5),
-        (txn(failure=many), 5),
-        (txn(nested(*many)), 6),
+        (txn(*puts), 5),
+        (txn(failure=puts), 5),
+        (txn(nested(*puts)), 6),
         (txn(nested(nested(nested(put(b"a"))))), 4),
         (txn(compare=[rpc_pb2.Compare(key=b"a")] * 3), 3),
     ):

@@ -170,7 +170,7 @@ ADMIN_ONLY = [
 
 
 def test_root_only(auth_member: FakeMember) -> None:
-    """All other request types, known or not, need root, whose identity may be stale."""
+    """All other request types, even unknown ones, need root (at any auth revision)."""
     check = auth_member.auth.check_apply
     for tag, request in ADMIN_ONLY:
         assert outcome(check, None, tag, request) == errors.USER_EMPTY, tag
@@ -188,7 +188,7 @@ def test_anonymous_requests(auth_member: FakeMember) -> None:
         assert outcome(auth.check_txn, None, request) == errors.USER_EMPTY
 
 
-def test_own_user_and_own_role(auth_member: FakeMember) -> None:
+def test_users_can_read_own_account_and_roles(auth_member: FakeMember) -> None:
     """Users may read their own account and roles."""
     check, user = auth_member.auth.check_apply, auth_member.info("u")
     check(user, Tag.AUTH_USER_GET, rpc_pb2.AuthUserGetRequest(name="u"))

@@ -22,7 +22,7 @@ POINTS = [bytes(key) for n in range(5) for key in itertools.product(range(3), re
 
 KEYS = st.binary(max_size=2).map(lambda raw: bytes(byte % 3 for byte in raw))
 ENDS = st.one_of(KEYS, st.just(OPEN_END), st.just(b""))
-NEAR_INFINITY = b"\xff" * 8
+HIGHEST_KEY = b"\xff" * 8
 
 
 def inside(point: bytes, start: bytes, end: bytes | None) -> bool:
@@ -37,7 +37,7 @@ def test_coverage_matches_pointwise_check(
     ranges = [granted_range(Permission(key=lo, range_end=hi)) for lo, hi in granted]
     spans = [span for span in ranges if span is not None]
     requested = request_range(key, end)
-    points = [*POINTS, NEAR_INFINITY]
+    points = [*POINTS, HIGHEST_KEY]
     naive = all(
         any(inside(point, *span) for span in spans)
         for point in points

@@ -29,7 +29,7 @@ def with_user(member: FakeMember) -> None:
 
 
 def start_login(member: FakeMember, name: str, password: str) -> DirectCall:
-    """Start a login, leaving its first hash pending."""
+    """Start a login, leaving its first password check pending."""
     request = rpc_pb2.AuthenticateRequest(name=name, password=password)
     return member.begin("Auth/Authenticate", request)
 
@@ -41,7 +41,7 @@ def try_login(member: FakeMember, name: str, password: str) -> object:
 
 
 def test_all_methods_are_registered(member: FakeMember) -> None:
-    """The service implements all 17 etcd methods, all unary."""
+    """The service implements all 17 of etcd's methods as unary calls."""
     methods = [m for path, m in member.services.items() if auth_api.SERVICE in path]
     assert len(methods) == 17
     assert all(method.unary is not None for method in methods)

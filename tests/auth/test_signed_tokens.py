@@ -101,14 +101,16 @@ def keys(tmp_path_factory: pytest.TempPathFactory) -> Path:
         "ed25519": ed25519.Ed25519PrivateKey.generate,
     }
     directory = tmp_path_factory.mktemp("keys")
-    pem, form = serialization.Encoding.PEM, serialization.PublicFormat
+    pem, public_format = serialization.Encoding.PEM, serialization.PublicFormat
     for kind in make_key:
         for name in (kind, f"{kind}-2"):
             key = make_key[kind]()
             private = key.private_bytes(
                 pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
             )
-            public = key.public_key().public_bytes(pem, form.SubjectPublicKeyInfo)
+            public = key.public_key().public_bytes(
+                pem, public_format.SubjectPublicKeyInfo
+            )
             (directory / f"{name}.key").write_bytes(private)
             (directory / f"{name}.pub").write_bytes(public)
     (directory / "secret.key").write_bytes(SECRET * 2)

@@ -210,7 +210,7 @@ def test_snapshot_invalidates_tokens(member: FakeMember) -> None:
     assert len(member.auth.tokens) == 0  # type: ignore[arg-type]  # SimpleTokens
 
 
-def test_cost_is_checked(member: FakeMember) -> None:
+def test_bcrypt_cost_is_validated(member: FakeMember) -> None:
     """A bcrypt cost outside 4..31 is a configuration error."""
     for cost in (3, 32):
         with pytest.raises(ConfigError, match=r"4\.\.31"):
@@ -274,7 +274,7 @@ def test_apply_is_deterministic(
 
 
 def test_role_size_limit(member: FakeMember, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A grant over the limit changes nothing, and the error states the limit."""
+    """A grant that makes a role too large has no effect; the error states the limit."""
     monkeypatch.setattr(state, "ROW_BYTES_MAX", 200)
     member.add_role("r")
     for number in range(40):

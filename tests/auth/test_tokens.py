@@ -126,7 +126,7 @@ def test_certificate_identifies_user(member: FakeMember) -> None:
 
 
 def test_token_invalidation(member: FakeMember) -> None:
-    """Changing a password, deleting a user and disabling auth invalidate tokens."""
+    """Changing a password, deleting a user or disabling auth invalidates tokens."""
     for name in ("a", "b", "c"):
         member.add_user(name, "p")
     root = member.enable_auth()

@@ -124,14 +124,14 @@ def test_deleted_data_is_reclaimed(tmp_path: Path, open_backend: OpenBackend) ->
     for _ in range(20):
         pairs = [(random.randbytes(16), random.randbytes(10_000)) for _ in range(50)]
         write_pairs(backend, "one", pairs, Durability.ORDERED)
-    full = backend.stats().size_bytes
+    size_before = backend.stats().size_bytes
     batch = WriteBatch()
     batch.delete_range("one", b"\x10", None)
     backend.write(batch, Durability.ORDERED)
     list(backend.compact())
-    assert backend.stats().size_bytes < full / 5
+    assert backend.stats().size_bytes < size_before / 5
     on_disk = sum(path.stat().st_blocks * 512 for path in tmp_path.rglob("*"))
-    assert on_disk < full / 4
+    assert on_disk < size_before / 4
     backend.close()
 
 
@@ -153,8 +153,8 @@ def test_abandoned_defragmentation_cleans_up(tmp_path: Path) -> None:
         next(steps)
 
 
-def test_map_growth_aborts_defragmentation(tmp_path: Path) -> None:
-    """Growing the map invalidates the copy's reader, but the store stays usable."""
+def test_map_resize_aborts_defragmentation(tmp_path: Path) -> None:
+    """Resizing the map invalidates the copy's reader, but the store stays usable."""
     backend = open_lmdb(tmp_path, map_bytes=1 << 20)
     steps = backend.compact()
     next(steps)
@@ -167,7 +167,7 @@ def test_map_growth_aborts_defragmentation(tmp_path: Path) -> None:
 
 
 def test_copy_needs_free_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """If the copy does not fit, the error reports the needed and free space."""
+    """If the copy does not fit, the error reports required and available space."""
     backend = open_lmdb(tmp_path)
     monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=100))
     with pytest.raises(StorageError, match=r"needs 0 MiB .* 0 MiB are free"):
@@ -180,6 +180,6 @@ def test_full_disk_is_detected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     error = lmdb.DiskError("mdb_txn_commit: Input/output error")
     vars(error)["code"] = errno.EIO  # Real LMDB errors have this attribute.
     assert lmdb_directory.describe_failure(error, tmp_path) == str(error)
-    full = Mock(side_effect=OSError(errno.ENOSPC, "No space left on device"))
-    monkeypatch.setattr(tempfile, "TemporaryFile", full)
+    raise_enospc = Mock(side_effect=OSError(errno.ENOSPC, "No space left on device"))
+    monkeypatch.setattr(tempfile, "TemporaryFile", raise_enospc)
     assert lmdb_directory.describe_failure(error, tmp_path) == "No space left on device"

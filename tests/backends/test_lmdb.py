@@ -135,7 +135,7 @@ def test_other_lmdb_version_is_rejected(tmp_path: Path) -> None:
 
 
 def test_too_many_readers_gives_a_clear_error(tmp_path: Path) -> None:
-    """MDB_READERS_FULL says which limit to raise; closing a reader frees a slot."""
+    """The error says which limit to raise; closing a reader frees a slot."""
     backend = open_lmdb(tmp_path, readers_max=3)
     held = [backend.snapshot() for _ in range(3)]
     with pytest.raises(StorageError, match="readers_max"):
@@ -145,7 +145,7 @@ def test_too_many_readers_gives_a_clear_error(tmp_path: Path) -> None:
     backend.close()
 
 
-def test_readers_survive_map_growth(tmp_path: Path) -> None:
+def test_readers_survive_map_resize(tmp_path: Path) -> None:
     """set_mapsize invalidates read transactions, but our read views stay valid."""
     backend = open_lmdb(tmp_path, map_bytes=MIB)
     write_pairs(backend, "rows", [(b"a", b"old"), (b"k" * 900, b"long")])
@@ -173,7 +173,7 @@ def test_readers_survive_map_growth(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("failure", ["disk", "address space", "map"])
-def test_readers_after_failed_growth(
+def test_readers_after_failed_resize(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failure: str
 ) -> None:
     """Readers either keep working or get an error; they never hang."""
@@ -216,8 +216,8 @@ def test_readers_after_failed_growth(
     backend.close()
 
 
-def test_growth_while_other_threads_read(tmp_path: Path) -> None:
-    """Growing the map does not disturb reads on other threads."""
+def test_resize_while_other_threads_read(tmp_path: Path) -> None:
+    """Resizing the map does not affect reads on other threads."""
     backend = open_lmdb(tmp_path, map_bytes=MIB)
     pairs = [(b"%04d" % number, b"v%d" % number) for number in range(300)]
     write_pairs(backend, "rows", pairs)
@@ -247,7 +247,7 @@ def test_growth_while_other_threads_read(tmp_path: Path) -> None:
 
 
 def test_limited_address_space(tmp_path: Path) -> None:
-    """If a 1 TiB map is not available, the backend starts smaller and grows."""
+    """If a 1 TiB map is not available, the backend maps less and resizes later."""
     limit = "resource.setrlimit(resource.RLIMIT_AS, (1 << 31, resource.RLIM_INFINITY))"
     write = """
         assert backend.stats().engine["map_bytes"] < 1 << 31
@@ -331,7 +331,7 @@ def test_unclosed_snapshot_frees_its_reader_slot(store: LmdbBackend) -> None:
 
 
 def test_stale_copies_are_removed_at_open(tmp_path: Path) -> None:
-    """Copies left by a crash during map growth are cleaned up."""
+    """Copies left by a crash during a map resize are cleaned up."""
     (tmp_path / "copy-7").mkdir()
     (tmp_path / "copy-7" / "data.mdb").write_bytes(b"x")
     with closing(open_lmdb(tmp_path)):

@@ -140,7 +140,7 @@ def test_scan_values_stops_at_any_bound(
 
 
 def test_missing_key_is_distinguished_from_failure(store: RocksdbBackend) -> None:
-    """The driver raises a bare Exception for both; we return None or raise."""
+    """Missing keys return None and I/O errors raise; the driver raises for both."""
     with store.snapshot() as snapshot:
         assert snapshot.get("rows", b"absent") is None
         reader = mock.MagicMock()
@@ -245,7 +245,7 @@ def test_unreadable_files(tmp_path: Path) -> None:
 
 
 def test_prefixes_are_stable(tmp_path: Path) -> None:
-    """A keyspace keeps its prefix when reopened with the names in another order."""
+    """Keyspaces keep their prefixes when they are reopened in a different order."""
     backend = RocksdbBackend(tmp_path, ("b", "a"), RocksdbOptions())
     write_pairs(backend, "a", [(b"k", b"in a")])
     before = dict(backend._prefixes)

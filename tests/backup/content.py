@@ -64,7 +64,7 @@ class Api(Closing):
         return revision
 
     def events(self, start: int, end: int) -> list[Event]:
-        """Return all events from ``start`` to ``end``. One must exist at ``end``."""
+        """Return the events from ``start`` to ``end``, which must have an event."""
         create = r.WatchCreateRequest(**ALL_KEYS, start_revision=start, prev_kv=True)
         request = r.WatchRequest(create_request=create).SerializeToString()
         call = self._channel.stream_stream("/etcdserverpb.Watch/Watch")
@@ -93,10 +93,12 @@ def fill(api: Api) -> None:
     api("KV/Compact", revision=revision, physical=True)
     api.put("key/06", "after the compaction")
     api.delete("key/07")
-    reads = Permission(permType=Permission.READ, key=b"key/", range_end=b"key0")
+    read_permission = Permission(
+        permType=Permission.READ, key=b"key/", range_end=b"key0"
+    )
     for role in ("root", "reader"):
         api("Auth/RoleAdd", name=role)
-    api("Auth/RoleGrantPermission", name="reader", perm=reads)
+    api("Auth/RoleGrantPermission", name="reader", perm=read_permission)
     for user, role in (("root", "root"), ("ann", "reader")):
         api("Auth/UserAdd", name=user, password="pw")
         api("Auth/UserGrantRole", user=user, role=role)

@@ -115,11 +115,11 @@ def test_bit_flips_raise_only_corruption_errors(tmp_path: Path, seed: int) -> No
     data = path.read_bytes()
     caught = 0
     for _ in range(150):
-        damaged = bytearray(data)
+        corrupted = bytearray(data)
         page = random.randrange(len(data) // PAGE_BYTES)
         # Most structural data is at the start of a page.
-        damaged[page * PAGE_BYTES + random.randrange(200)] ^= 1 << random.randrange(8)
-        path.write_bytes(damaged)
+        corrupted[page * PAGE_BYTES + random.randrange(200)] ^= 1 << random.randrange(8)
+        path.write_bytes(corrupted)
         try:
             read(path)
         except CorruptionError:

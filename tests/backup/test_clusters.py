@@ -39,14 +39,14 @@ def assert_consistent(cluster: Cluster) -> None:
 
 def change_backends(cluster: Cluster) -> None:
     """Stop all members, give each a different backend, and start them again."""
-    others = {"lmdb": "rocksdb", "rocksdb": "lmdb"}
+    other_backend = {"lmdb": "rocksdb", "rocksdb": "lmdb"}
     for member in cluster.members.values():
         member.stop()
     for member in cluster.members.values():
-        old, member.data_dir = member.data_dir, member.data_dir.with_suffix(".new")
-        member.backend = others[member.backend]
+        old_dir, member.data_dir = member.data_dir, member.data_dir.with_suffix(".new")
+        member.backend = other_backend[member.backend]
         member.command = cluster.command(member)
-        prepare(member, "migrate", old)
+        prepare(member, "migrate", old_dir)
     cluster.start()
 
 

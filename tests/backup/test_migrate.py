@@ -23,7 +23,7 @@ from tests.support.server import start_server
 
 pytestmark = pytest.mark.slow
 
-ETCDS = [
+ETCD_BINARIES = [
     pytest.param(ETCD, id="3.4", marks=needs_etcd),
     pytest.param(tool("etcd"), id="3.7", marks=needs_tools),
 ]
@@ -35,9 +35,9 @@ def migrate_to(source: Path, target: Path, backend: str) -> BuildResult:
     return migrate(source, settings, PluginManager())
 
 
-@pytest.mark.parametrize("binary", ETCDS)
+@pytest.mark.parametrize("binary", ETCD_BINARIES)
 def test_from_etcd(tmp_path: Path, binary: str) -> None:
-    """A killed etcd's identity and data are kept, including WAL-only entries."""
+    """Migrating after etcd is killed keeps its IDs and data, even WAL-only entries."""
     source = tmp_path / "etcd"
     etcd = start_etcd(source, binary=binary, bcrypt_cost=4)
     with etcd, Api(etcd.address) as api:
@@ -56,7 +56,7 @@ def test_from_etcd(tmp_path: Path, binary: str) -> None:
         assert dump_state(api.log_in()) == before
 
 
-@pytest.mark.parametrize("binary", ETCDS)
+@pytest.mark.parametrize("binary", ETCD_BINARIES)
 def test_from_etcd_killed_right_after_startup(tmp_path: Path, binary: str) -> None:
     """If the database is still almost empty, everything is replayed from the WAL."""
     # By default, etcd commits to its database every 100 ms.

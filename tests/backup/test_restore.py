@@ -89,7 +89,7 @@ def test_existing_data_is_not_overwritten(tmp_path: Path, snapshot: Path) -> Non
 
 
 def test_invalid_backup_files_are_rejected(tmp_path: Path, snapshot: Path) -> None:
-    """Each kind of bad file has its own message, and no directory is created."""
+    """Each kind of bad file gets its own error, and no directory is created."""
     data = snapshot.read_bytes()
     middle = len(data) // 2
     other = tmp_path / "other"

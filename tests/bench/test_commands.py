@@ -26,15 +26,15 @@ from revstore_bench.workload import Workload, builtin_workloads
 from tests.support.etcd import ETCD, NO_ETCD
 
 LMDB = Subject("lmdb", "lmdb")
-SMALL: dict[str, Any] = {"keys": 200, "value_bytes": 50, "clients": 4}
-TINY = 0.01
+SMALL_WORKLOAD: dict[str, Any] = {"keys": 200, "value_bytes": 50, "clients": 4}
+TINY_BUDGET = 0.01
 """A time budget so short that only the minimum number of rounds runs."""
 
 
 def run(bench: Benchmark, directory: Path, *subjects: Subject) -> list[Result]:
     """Run at most one warm-up round, then two measured rounds."""
     bench.warmups, bench.rounds_max = min(1, bench.warmups), 2
-    run_comparison(bench, subjects, directory, TINY, outcome := Run({}))
+    run_comparison(bench, subjects, directory, TINY_BUDGET, outcome := Run({}))
     return outcome.results
 
 
@@ -46,7 +46,7 @@ def test_compare_and_report(
     monkeypatch.chdir(tmp_path)
     Path("mine.toml").write_text("keys = 100\n[mix]\nget = 50\nput = 50\n")
     command = ["bench", "compare", "lmdb", "memory", "raw-sqlite"]
-    assert main([*command, "--workload=mine.toml", f"--minutes={TINY}"]) == 0
+    assert main([*command, "--workload=mine.toml", f"--minutes={TINY_BUDGET}"]) == 0
     assert "lmdb" in capsys.readouterr().out
     saved = load([Path("results.parquet")])
     assert [r.subject for r in saved.results] == ["lmdb", "memory", "raw-sqlite"]
@@ -93,8 +93,10 @@ def test_server_errors_and_metrics(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "bench",
     [
-        WorkloadBenchmark(Workload(mix={"put": 1}, **SMALL), SERVER, tls=True),
-        WorkloadBenchmark(Workload(mix={"get": 1}, **SMALL), CLUSTER, follower=True),
+        WorkloadBenchmark(Workload(mix={"put": 1}, **SMALL_WORKLOAD), SERVER, tls=True),
+        WorkloadBenchmark(
+            Workload(mix={"get": 1}, **SMALL_WORKLOAD), CLUSTER, follower=True
+        ),
         InterferenceBenchmark(10_000),
         vs_etcd.SizeBenchmark(200),
         vs_etcd.IdleBenchmark(100),

@@ -16,26 +16,26 @@ from revstore_bench.workload import Workload, builtin_workloads, find_workload, 
 def test_operations_are_valid(name: str) -> None:
     """Operations only use existing keys, and a batch never contains a key twice."""
     workload = builtin_workloads()[name]
-    generator, same = Generator(workload), Generator(workload)
-    live = {key for batch in generator.fill() for key, _ in batch}
-    assert len(live) == workload.keys
-    list(same.fill())
+    generator, twin = Generator(workload), Generator(workload)
+    live_keys = {key for batch in generator.fill() for key, _ in batch}
+    assert len(live_keys) == workload.keys
+    list(twin.fill())
     operations = generator.take(500)
-    assert operations == same.take(500)
+    assert operations == twin.take(500)
     for operation in operations:
         written = {key for key, _ in operation.pairs}
         assert len(written) == len(operation.pairs)
         if operation.kind in ("get", "take"):
-            assert operation.key in live
+            assert operation.key in live_keys
         if operation.kind == "update":
-            assert written <= live
-        live |= written
+            assert written <= live_keys
+        live_keys |= written
         if operation.kind == "take":
-            live.remove(operation.key)
+            live_keys.remove(operation.key)
     ranges = [operation for operation in operations if operation.kind == "range"]
     for operation in ranges[:20]:
-        keys_in_range = sum(key >= operation.key for key in live)
-        assert keys_in_range >= 0.8 * min(workload.rows, len(live))
+        keys_in_range = sum(key >= operation.key for key in live_keys)
+        assert keys_in_range >= 0.8 * min(workload.rows, len(live_keys))
 
 
 def test_toml_round_trip(tmp_path: Path) -> None:

@@ -22,7 +22,7 @@ for letter in {letters!r}:
 
 @pytest.mark.slow
 def test_processes_alternate(tmp_path: Path) -> None:
-    """Processes take strict turns, and one dying does not affect the others."""
+    """Processes strictly alternate; if one dies, the others are unaffected."""
     path = tmp_path / "turns"
     programs = [PROGRAM.format(letters=s, path=str(path)) for s in ("aaa", "b!", "cc")]
     first, dead, _ = run_in_turns(exec, programs)

@@ -72,7 +72,7 @@ def test_recommendation_prefers_speed_then_size(lmdb_rate: int, winner: str) -> 
 
 
 def test_recommended_configuration_has_the_right_types() -> None:
-    """Each option is written with its declared type, whatever its text looks like."""
+    """Options are written with their declared type, not one inferred from the value."""
     name = "lmdb:engine=1.0,wal.unsafe_no_fsync=true,backend-batch-limit=5"
     assert tomllib.loads(parse_subject(name).to_toml()) == {
         "server": {"backend": "lmdb", "backend-batch-limit": 5},
@@ -117,7 +117,7 @@ def test_profiles_use_the_winning_backend() -> None:
 
 
 def test_calibration_counts_false_positives() -> None:
-    """The report counts differences between identical stores and flags the slow one."""
+    """The report counts false positives and detects the store that is really slower."""
     quiet = results("a", first=100.0, second=100.0, slower=90.0)
     noisy = results("b", first=100.0, second=120.0, slower=100.0)
     text = calibration_report(Run({}, quiet + noisy))

@@ -42,7 +42,7 @@ def test_few_rounds_are_not_significant() -> None:
 
 
 def test_unpaired_ratio() -> None:
-    """Runs without common rounds can be compared."""
+    """Runs can be compared even if their rounds are not paired."""
     slow, fast = [9.8, 10, 10.2, 10.1, 9.9, 10], [19.9, 20, 20.1, 19.8, 20.2, 20]
     ratio = unpaired_ratio(fast, slow)
     assert ratio is not None

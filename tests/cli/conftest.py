@@ -16,7 +16,7 @@ from revstore.cli.main import main
 
 @dataclass
 class Cli:
-    """Runs command lines, each of which is first inserted into ``template``."""
+    """Runs command lines after substituting them into ``template``."""
 
     capsys: pytest.CaptureFixture[str]
     template: str = "{}"

@@ -160,7 +160,9 @@ def test_plugins_show(cli: Cli) -> None:
     assert "persistent = False" in out
     (detail,) = json.loads(cli.out("plugins show lmdb --json"))
     assert detail["extra"] == "lmdb"
-    assert all({"name", "type", "default"} == set(each) for each in detail["options"])
+    assert all(
+        {"name", "type", "default"} == set(option) for option in detail["options"]
+    )
     assert "did you mean 'memory'?" in cli.error("plugins show memry")
 
 
@@ -176,7 +178,7 @@ def test_plugins_doctor(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
     assert "pip install 'revstore[lmdb]'" in out
     assert "plugins cannot be used" in err
     _, out, _ = cli.run("plugins doctor --json")
-    problems = {each["name"]: each["problem"] for each in json.loads(out)}
+    problems = {report["name"]: report["problem"] for report in json.loads(out)}
     assert problems["memory"] == ""
     assert "revstore[lmdb]" in problems["lmdb"]
 

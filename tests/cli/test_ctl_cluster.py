@@ -18,14 +18,16 @@ pytestmark = [pytest.mark.slow, pytest.mark.etcd]
 def statuses(ctl: Cli) -> list[dict[str, Any]]:
     """Return the status of all members that respond."""
     _, out, _ = ctl.run("endpoint status --cluster -w json")
-    return [each for each in json.loads(out or "[]") if "error" not in each]
+    return [status for status in json.loads(out or "[]") if "error" not in status]
 
 
 def leader_id(ctl: Cli) -> str:
     """Wait for a leader and return its ID."""
 
     def find_leader() -> str | None:
-        leaders = [each["member_id"] for each in statuses(ctl) if each["is_leader"]]
+        leaders = [
+            status["member_id"] for status in statuses(ctl) if status["is_leader"]
+        ]
         return leaders[0] if len(leaders) == 1 else None
 
     return wait_for(find_leader, "one leader")
@@ -40,26 +42,26 @@ def test_cluster_administration(tmp_path: Path, cli: Cli) -> None:
         ctl.out("put k v")
         assert len(statuses(ctl)) == 3
 
-        old = leader_id(ctl)
-        new = next(m.member_id for m in members if m.member_id != old)
-        assert new in ctl.out(f"move-leader {new}")
-        wait_for(lambda: leader_id(ctl) == new, "the leadership transfer")
+        old_leader = leader_id(ctl)
+        new_leader = next(m.member_id for m in members if m.member_id != old_leader)
+        assert new_leader in ctl.out(f"move-leader {new_leader}")
+        wait_for(lambda: leader_id(ctl) == new_leader, "the leadership transfer")
 
         by_id = {member.member_id: member for member in members}
         learner = _join(cluster, ctl)
         wait_for(lambda: _try_promote(ctl, learner), "the promotion")
-        roles = {each["name"]: each["is_learner"] for each in ctl.json("member list")}
+        roles = {row["name"]: row["is_learner"] for row in ctl.json("member list")}
         assert roles == {"a": False, "b": False, "c": False, "d": False}
 
-        victim = by_id[old]
-        survivor = cli.ctl(by_id[new].client_url)
+        victim = by_id[old_leader]
+        survivor = cli.ctl(by_id[new_leader].client_url)
         victim.kill()
         code, out, _ = survivor.run("endpoint health --cluster")
         assert code == 1
         assert out.count("unhealthy") == 1
-        assert "removed; 3 remain" in survivor.out(f"member remove {old}")
+        assert "removed; 3 remain" in survivor.out(f"member remove {old_leader}")
         wait_for(lambda: survivor.run("endpoint health --cluster")[0] == 0, "recovery")
-        hashes = {each["hash"] for each in survivor.json("endpoint hashkv --cluster")}
+        hashes = {row["hash"] for row in survivor.json("endpoint hashkv --cluster")}
         assert len(hashes) == 1
         assert survivor.out("get k") == "k\nv\n"
 
@@ -71,7 +73,7 @@ def _join(cluster: Cluster, ctl: Cli) -> MemberProcess:
     assert response["member"]["is_learner"]
     cluster.members["d"] = member
     assert set(response["initial_cluster"].split(",")) == {
-        f"{each.name}={each.peer_url}" for each in cluster.members.values()
+        f"{peer.name}={peer.peer_url}" for peer in cluster.members.values()
     }
     member.command = cluster.command(member, "--initial-cluster-state=existing")
     member.start()

@@ -65,7 +65,7 @@ def test_unreachable_endpoints(cli: Cli) -> None:
 def test_flag_precedence(
     cli: Cli, connect: AsyncMock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Flags after the command override those before it, and both override variables."""
+    """The precedence is environment < flags before the command < flags after it."""
 
     def user(line: str) -> object:
         cli.run(line)

@@ -23,8 +23,8 @@ URLS = "http://127.0.0.1:0,tcp://127.0.0.1:0"
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServerProcess]:
     """Start a member that supports both transports."""
-    folder = tmp_path_factory.mktemp("ctl")
-    with start_server("memory", folder / "data", listen_client_urls=URLS) as running:
+    directory = tmp_path_factory.mktemp("ctl")
+    with start_server("memory", directory / "data", listen_client_urls=URLS) as running:
         yield running
 
 
@@ -207,7 +207,7 @@ def test_users(tmp_path: Path, cli: Cli) -> None:
 def test_output_matches_etcdctl(
     server: ServerProcess, cli: Cli, arguments: str
 ) -> None:
-    """Standard output and success or failure match etcdctl."""
+    """Each command prints what etcdctl prints, and succeeds or fails as it does."""
     if ETCDCTL is None:
         pytest.skip(NO_ETCDCTL)
     ctl = cli.ctl(server.url)

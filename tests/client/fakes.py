@@ -1,4 +1,4 @@
-"""Fake cluster members with scripted behaviour."""
+"""Fake cluster members with scripted behavior."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ class FakeStream(ChannelStream):
 
 
 class FakeMember(Channel):
-    """A member, doubling as the channel to it. Calls without a handler hang."""
+    """A fake member that also acts as its own channel. Unhandled calls hang."""
 
     def __init__(self, url: str) -> None:
         self.url = url
@@ -224,7 +224,7 @@ class WatchServer:
 
 
 class LeaseServer:
-    """Grants and renews a single lease, with id 9."""
+    """Grants and renews a single lease, with ID 9."""
 
     def __init__(self, cluster: FakeCluster, ttl_s: int = 10) -> None:
         self.ttl_s = ttl_s

@@ -23,7 +23,7 @@ def main(url: str) -> None:
     client = revstore.client.connect_sync(url, timeout_s=None)
     watcher, lease = client.watch("k"), client.lease(60, keep=True)
     loop = asyncio.new_event_loop()
-    other = loop.run_until_complete(revstore.client.connect(url, timeout_s=None))
+    async_client = loop.run_until_complete(revstore.client.connect(url, timeout_s=None))
     child = os.fork()
     if not child:
         child_loop = asyncio.new_event_loop()
@@ -36,19 +36,19 @@ def main(url: str) -> None:
             lease.revoke,
             client.maintenance.status,
             partial(client.with_options(timeout_s=1.0).get, "k"),
-            partial(child_loop.run_until_complete, other.get("k")),
+            partial(child_loop.run_until_complete, async_client.get("k")),
         )
         client.close()
-        child_loop.run_until_complete(other.close())
-        del client, watcher, lease, other
+        child_loop.run_until_complete(async_client.close())
+        del client, watcher, lease, async_client
         revstore.connect(url).close()
         os._exit(0)
     assert os.waitpid(child, 0)[1] == 0
     client.put("k", "2")
     assert watcher.next_event(10.0)
     client.close()
-    loop.run_until_complete(other.put("k", "3"))
-    loop.run_until_complete(other.close())
+    loop.run_until_complete(async_client.put("k", "3"))
+    loop.run_until_complete(async_client.close())
     loop.close()
 
 

@@ -135,7 +135,7 @@ async def test_retried_revoke(cluster: FakeCluster, client: AsyncClient) -> None
 
 
 async def test_token_renewal(cluster: FakeCluster) -> None:
-    """A rejected token is renewed once, however many calls were using it."""
+    """A rejected token is renewed only once, even if many calls were using it."""
     auth = AuthServer(cluster)
     async with cluster.connect(user="u", password="secret") as client:
         await client.put("k", "v")

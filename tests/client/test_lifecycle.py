@@ -213,7 +213,7 @@ def test_client_is_bound_to_one_loop(url: str) -> None:
 
 
 async def test_cancellation(cluster: FakeCluster) -> None:
-    """Calls and ``close`` can be cancelled at any step, and then retried."""
+    """Calls and ``close`` can be canceled at any step, and then retried."""
 
     async def finishes_within(work: Any, steps: int) -> bool:
         task = asyncio.ensure_future(work)

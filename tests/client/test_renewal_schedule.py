@@ -38,7 +38,7 @@ def test_unacknowledged_renewals_are_resent() -> None:
 
 
 def test_responses_match_renewals_in_order() -> None:
-    """Each response extends the lease from the oldest outstanding renewal."""
+    """Each response extends the lease from when the oldest pending renewal was sent."""
     schedule = lease_schedule()
     schedule.take_due(3.0)
     schedule.take_due(4.0)
@@ -70,7 +70,7 @@ def test_overdue_response() -> None:
 
 
 def test_server_can_change_the_ttl() -> None:
-    """The time to live in a response replaces the old one."""
+    """The TTL in a response replaces the old one."""
     schedule = lease_schedule(3.0)
     schedule.take_due(1.0)
     schedule.handle_response(LEASE, 30)

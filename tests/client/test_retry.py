@@ -109,7 +109,7 @@ def test_streams_are_reopened() -> None:
 
 
 def test_health_after_call() -> None:
-    """No connection means down, no leader means degraded; a timeout causes a probe."""
+    """Unreachable endpoints are down, leaderless ones degraded, slow ones probed."""
     assert health_after_call(NOT_SENT) is Health.DOWN
     assert health_after_call(CONNECTION_LOST) is Health.DOWN
     assert health_after_call(errors.STOPPED) is Health.DOWN
@@ -121,7 +121,7 @@ def test_health_after_call() -> None:
 
 
 def test_backoff() -> None:
-    """With three endpoints, every second attempt is delayed, up to a maximum."""
+    """With three endpoints, every other attempt is delayed; the delay is capped."""
     random = Random(3)
     delays = [backoff_s(attempt, 3, random) for attempt in range(1, 41)]
     assert delays[0::2] == [0.0] * 20

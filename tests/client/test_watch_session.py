@@ -1,4 +1,4 @@
-"""Tests for watch resumption, from single cases to random disconnects."""
+"""Tests for watch resumption, using both fixed scenarios and random disconnects."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def batches(watch: ClientWatch) -> list[list[int]]:
 
 
 def test_start_revision_is_pinned_on_creation() -> None:
-    """A watch that starts now gets a start revision once the server has created it."""
+    """A watch with no start revision is pinned to one when the server creates it."""
     session, _ = open_session(0)
     session.watch(0)
     assert session.reconnect() == [11, 0]
@@ -104,7 +104,7 @@ def test_fragments() -> None:
 
 
 def test_rejection_applies_to_oldest_request() -> None:
-    """Rejections carry no watch id, but arrive in request order."""
+    """Rejections carry no watch ID, but arrive in request order."""
     session = RecordingSession()
     first, second = session.watch(1), session.watch(2)
     session.handle_response(watch_rejection("denied"))
@@ -113,7 +113,7 @@ def test_rejection_applies_to_oldest_request() -> None:
 
 
 def test_remove_cancels_on_server() -> None:
-    """The watch is cancelled as soon as it has an id, and later events are dropped."""
+    """The watch is canceled as soon as it has an ID, and later events are dropped."""
     session, watch = open_session(5)
     session.remove(watch)
     assert session.sent.pop() == rpc_pb2.WatchRequest(cancel_request={"watch_id": 0})
@@ -127,7 +127,7 @@ def test_remove_cancels_on_server() -> None:
 
 
 def test_suspend() -> None:
-    """A suspended watch stays cancelled on the server until its reader catches up."""
+    """A suspended watch stays canceled on the server until its reader catches up."""
     session, watch = open_session(5)
     session.receive(9, [5])
     session.suspend(watch)
@@ -154,7 +154,7 @@ def test_rejected_token() -> None:
 
 
 def test_watch_ids_are_per_stream() -> None:
-    """Stale ids are ignored, and a failed watch does not affect one reusing its id."""
+    """Stale IDs are ignored; a failed watch does not affect another with its old ID."""
     session = RecordingSession()
     first, second = session.watch(5), session.watch(5)
     session.receive(9, watch_id=7, created=True)

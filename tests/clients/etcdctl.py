@@ -18,7 +18,7 @@ from tests.support.process import wait_for
 
 ETCDCTL = shutil.which("etcdctl")
 NO_ETCDCTL = "no etcdctl on this machine (Debian: apt-get install etcd-client)"
-RUN_S = 30.0
+RUN_TIMEOUT_S = 30.0
 ENV = {**os.environ, "ETCDCTL_API": "3"}
 
 MASKS = (
@@ -57,7 +57,7 @@ class EtcdctlTarget:
         self.name = name
         self.address = address
         self.variables = {"address": address}
-        """Server-specific values: ``{name}`` in arguments, and NAME in the output."""
+        """Values that replace ``{name}`` in arguments; masked as NAME in the output."""
 
     def start(self, *args: str) -> EtcdctlProcess:
         assert ETCDCTL is not None, NO_ETCDCTL
@@ -111,11 +111,11 @@ class EtcdctlProcess(Closing):
 
     def stop(self) -> Outcome:
         self._process.send_signal(signal.SIGINT)
-        self._process.wait(RUN_S)
+        self._process.wait(RUN_TIMEOUT_S)
         return self.wait()
 
     def wait(self, stdin: str = "") -> Outcome:
-        _, stderr = self._process.communicate(stdin.encode(), RUN_S)
+        _, stderr = self._process.communicate(stdin.encode(), RUN_TIMEOUT_S)
         lines = stderr.decode(errors="backslashreplace").splitlines()
         errors = "\n".join(line for line in lines if line and not line.startswith("{"))
         out = self.output().decode(errors="backslashreplace")

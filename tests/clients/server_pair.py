@@ -38,7 +38,7 @@ View = Callable[[str], object]
 
 @dataclass
 class ServerPair:
-    """Runs each command on both servers, which keeps their revisions in step."""
+    """Runs each command on both servers, which keeps their revisions in sync."""
 
     targets: Sequence[EtcdctlTarget]
     """revstore, then etcd."""

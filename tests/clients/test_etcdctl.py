@@ -118,7 +118,7 @@ def test_del(pair: ServerPair) -> None:
 
 def test_txn(pair: ServerPair) -> None:
     """``txn`` supports the same comparisons and operations and has the same errors."""
-    # lease(...) is missing because etcdctl 3.4.23 panics on it.
+    # lease(...) is not tested because etcdctl 3.4.23 panics on it.
     pair.grant("txn_lease", 600)
     pair.ok("put", "txn/a", "1", "--lease={txn_lease}")
     start_revision = current_revision(pair)
@@ -141,14 +141,20 @@ def test_txn(pair: ServerPair) -> None:
         pair.ok("txn", "-w", fmt, stdin=f"\n{operations}\n\n")
         pair.ok("txn", "-w", fmt, stdin=f'ver("txn/a") > "5"\n\n\n{operations}\n')
     pair.ok("txn", "--interactive", stdin=f'ver("txn/a") > "0"\n\n{operations}\n\n')
-    several = 'ver("txn/a") = "1"\nval("txn/a") = "1"\nmod("txn/d") = "0"\n'
-    assert pair.ok("txn", stdin=f"{several}\nput txn/c 1\n\n\n").startswith("SUCCESS")
-    twice = "put txn/x 1\nput txn/x 2\n"
-    pair.fails(
-        "txn", stdin=f"\n{twice}\n\n", error="duplicate key given in txn request"
+    all_compares = 'ver("txn/a") = "1"\nval("txn/a") = "1"\nmod("txn/d") = "0"\n'
+    assert pair.ok("txn", stdin=f"{all_compares}\nput txn/c 1\n\n\n").startswith(
+        "SUCCESS"
     )
-    many = "".join(f"put txn/m{number} 1\n" for number in range(129))
-    pair.fails("txn", stdin=f"\n{many}\n\n", error="too many operations in txn request")
+    duplicate_puts = "put txn/x 1\nput txn/x 2\n"
+    pair.fails(
+        "txn",
+        stdin=f"\n{duplicate_puts}\n\n",
+        error="duplicate key given in txn request",
+    )
+    many_puts = "".join(f"put txn/m{number} 1\n" for number in range(129))
+    pair.fails(
+        "txn", stdin=f"\n{many_puts}\n\n", error="too many operations in txn request"
+    )
     pair("txn", stdin='size("txn/a") = "1"\n\n\n\n')
     assert current_revision(pair) == start_revision + 2 * len(FORMATS) + 2
 

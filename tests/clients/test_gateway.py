@@ -51,7 +51,7 @@ def masked(value: Any) -> Any:
             for k, v in value.items()
         }
     if isinstance(value, list | tuple):
-        return [masked(each) for each in value]
+        return [masked(item) for item in value]
     return value
 
 
@@ -77,9 +77,9 @@ class GatewayClient:
         """Return the response's status, content type and decoded body."""
         text = body if isinstance(body, str) else json.dumps(body)
         with self.open(path, text.replace("LEASE", self.lease), method) as response:
-            kind = response.getheader("content-type") or ""
+            content_type = response.getheader("content-type") or ""
             lines = response.read().decode().splitlines()
-        return response.status, kind, [json.loads(line) for line in lines]
+        return response.status, content_type, [json.loads(line) for line in lines]
 
 
 @pytest.fixture(scope="module")
@@ -235,7 +235,7 @@ def test_curl(clients: list[GatewayClient], version: str) -> None:
 
 
 def test_authentication(tmp_path: Path) -> None:
-    """A token is sent as ``authorization``; without one, calls are rejected."""
+    """Calls need a valid token, such as one in the ``authorization`` header."""
     root = {"name": "root", "password": "r"}
     with start_servers(tmp_path) as servers:
         clients = [GatewayClient(server.address) for server in servers]

@@ -17,15 +17,15 @@ from tests.clients.server_pair import rpc
 from tests.support.server import ServerProcess, start_server
 
 pytestmark = pytest.mark.slow
-CALL_S = 30.0
+CALL_TIMEOUT_S = 30.0
 
 
 @pytest.fixture(scope="module")
 def server(
     tmp_path_factory: pytest.TempPathFactory, transport: str
 ) -> Iterator[ServerProcess]:
-    folder = tmp_path_factory.mktemp("grpcio")
-    with start_server("lmdb", folder / "data", transport=transport) as running:
+    directory = tmp_path_factory.mktemp("grpcio")
+    with start_server("lmdb", directory / "data", transport=transport) as running:
         yield running
 
 
@@ -33,7 +33,7 @@ def unary(
     channel: grpc.Channel, method: Method[Any], request: Message, **options: Any
 ) -> Any:
     call = rpc(channel, method.path, method.response)
-    return call(request, timeout=CALL_S, wait_for_ready=True, **options)
+    return call(request, timeout=CALL_TIMEOUT_S, wait_for_ready=True, **options)
 
 
 @pytest.mark.parametrize("compression", list(grpc.Compression))
@@ -70,7 +70,7 @@ def test_bidirectional_streams(server: ServerProcess) -> None:
         watch = rpc(channel, methods.WATCH, rpc_pb2.WatchResponse, "stream_stream")
         create = rpc_pb2.WatchCreateRequest(key=b"s", prev_kv=True)
         requests.put(rpc_pb2.WatchRequest(create_request=create))
-        responses = watch(iter(requests.get, None), timeout=CALL_S)
+        responses = watch(iter(requests.get, None), timeout=CALL_TIMEOUT_S)
         assert next(responses).created
         for value in (b"1", b"2"):
             unary(channel, methods.PUT, rpc_pb2.PutRequest(key=b"s", value=value))
@@ -86,5 +86,5 @@ def test_bidirectional_streams(server: ServerProcess) -> None:
             channel, methods.KEEP_ALIVE, rpc_pb2.LeaseKeepAliveResponse, "stream_stream"
         )
         renewals = [rpc_pb2.LeaseKeepAliveRequest(ID=number) for number in (9, 10, 9)]
-        responses = renew(iter(renewals), timeout=CALL_S)
+        responses = renew(iter(renewals), timeout=CALL_TIMEOUT_S)
         assert [response.TTL for response in responses] == [600, 0, 600]

@@ -61,15 +61,15 @@ class RecordingClient:
 
 
 def locks(client: RecordingClient) -> None:
-    """Waiting clients get the lock in order; a cancelled request leaves the queue."""
+    """Waiting clients get the lock in order; a canceled request leaves the queue."""
     first, second, third = client.grant(0x10, 0x11, 0x12)
     held = client.call("Lock", name=b"job", lease=first)
     assert client.call("Lock", name=b"job", lease=first)
     waiting = client.start("Lock", name=b"job", lease=second)
     client.wait_for_keys(b"job", 2)
-    cancelled = client.start("Lock", name=b"job", lease=third)
+    canceled = client.start("Lock", name=b"job", lease=third)
     client.wait_for_keys(b"job", 3)
-    cancelled.cancel()
+    canceled.cancel()
     client.wait_for_keys(b"job", 2)
     client.call("Unlock", key=held.key)
     held = client.record(waiting.result())

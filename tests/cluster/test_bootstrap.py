@@ -46,10 +46,10 @@ def test_all_members_restart(cluster: Cluster) -> None:
 
 def test_stopping_leader_transfers_leadership(cluster: Cluster) -> None:
     """The leader transfers leadership on shutdown, so the cluster stays available."""
-    old = cluster.leader()
-    assert old.stop() == 0
-    others = [m for m in cluster.members.values() if m is not old]
-    assert "leadership was not transferred" not in old.log_text
+    old_leader = cluster.leader()
+    assert old_leader.stop() == 0
+    others = [m for m in cluster.members.values() if m is not old_leader]
+    assert "leadership was not transferred" not in old_leader.log_text
     cluster.ctl("put", "after", "1", on=others)
 
 
@@ -118,17 +118,17 @@ def test_member_with_lost_data_does_not_start(cluster: Cluster) -> None:
 
 def test_member_with_stale_data_stops(cluster: Cluster) -> None:
     """A member running on a stale copy of its data stops and refuses to restart."""
-    old = cluster.followers()[0]
-    old.stop()
-    shutil.copytree(old.data_dir, cluster.path / "copy")
-    old.start()
-    others = [m for m in cluster.members.values() if m is not old]
+    stale = cluster.followers()[0]
+    stale.stop()
+    shutil.copytree(stale.data_dir, cluster.path / "copy")
+    stale.start()
+    others = [m for m in cluster.members.values() if m is not stale]
     cluster.ctl("put", "more", "1", on=others)
-    old.stop()
-    shutil.rmtree(old.data_dir)
-    (cluster.path / "copy").rename(old.data_dir)
+    stale.stop()
+    shutil.rmtree(stale.data_dir)
+    (cluster.path / "copy").rename(stale.data_dir)
     for _ in range(2):
-        assert "lost or replaced by an old copy" in start_expecting_failure(old)
+        assert "lost or replaced by an old copy" in start_expecting_failure(stale)
 
 
 def test_force_new_cluster(cluster: Cluster) -> None:

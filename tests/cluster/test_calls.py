@@ -35,9 +35,9 @@ def test_followers_forward_lease_requests(cluster: Cluster) -> None:
     text = cluster.ctl("lease", "timetolive", lease, "--keys", on=follower)
     assert "granted with TTL(30s)" in text
     assert "attached keys([k])" in text
-    old = cluster.leader()
+    old_leader = cluster.leader()
     follower = cluster.followers()[0]
-    old.kill()
+    old_leader.kill()
     text = cluster.ctl("lease", "keep-alive", "--once", lease, on=follower)
     assert "keepalived with TTL(30)" in text
 

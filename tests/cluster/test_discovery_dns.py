@@ -59,7 +59,7 @@ def resolver() -> Iterator[Any]:
 
 
 def test_srv_records_become_members(resolver: Any) -> None:
-    """Each record becomes a member, and we recognize our own by its address."""
+    """Each record becomes a member, and the local one is identified by address."""
     config = load("--name=a", "--discovery-srv=example.test")
     result = discover(config.config, resolver)
     assert result.initial_cluster == {

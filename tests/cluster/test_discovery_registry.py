@@ -48,14 +48,14 @@ def test_members_are_discovered(registry: str) -> None:
     expected = {f"m{port}": (f"http://127.0.0.1:{port}",) for port in (1, 2, 3)}
     assert [config.initial_cluster for config in configs] == [expected] * 3
     assert {config.initial_cluster_token for config in configs} == {"t"}
-    assert discover(members[0]).initial_cluster == expected  # After a crash.
+    assert discover(members[0]).initial_cluster == expected  # As after a crash.
     with pytest.raises(ConfigError, match="the cluster is full"):
         discover(member_config(registry, "m4", 4))
 
 
 @pytest.mark.parametrize("size", [b"", b"0", b"three"])
 def test_invalid_size(registry: str, size: bytes) -> None:
-    """The error for a missing or invalid size contains the key."""
+    """The error for a missing or invalid size names the key."""
     with revstore.client.connect_sync(registry) as client:
         client.put(SIZE_KEY.replace(b"/t/", b"/wrong/"), size)
     with pytest.raises(ConfigError, match="_config/size must hold the number"):

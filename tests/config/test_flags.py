@@ -32,7 +32,7 @@ VALUES = [
 
 
 def read_flag_table() -> dict[str, tuple[str, list[str]]]:
-    """Return the default and accepted values by flag."""
+    """Return each flag's default and the values it accepts."""
     flags = {}
     for line in (HERE / "etcd_flags_3_7.tsv").read_text("ascii").splitlines():
         name, default, accepted = line.split("\t")
@@ -44,7 +44,7 @@ def read_flag_table() -> dict[str, tuple[str, list[str]]]:
 FLAGS = read_flag_table()
 FLAGS_3_6 = (HERE / "etcd_flags_3_6.txt").read_text("ascii").split()
 
-STRICTER = {
+REJECTED_ONLY_BY_REVSTORE = {
     "backend-batch-limit": ["-1"],
     "bcrypt-cost": ["1", "5000", "1_000"],
     "compaction-batch-limit": ["-1"],
@@ -60,7 +60,7 @@ UNRELATED_ERRORS = re.compile(
     "|unknown cipher suite|use 'simple' or 'jwt|not of the form name="
     "|needs at least one URL|must not be empty|or a duration like|mutually exclusive"
 )
-"""Errors caused by using a flag on its own, or that etcd raises later in startup."""
+"""Errors due to a missing companion flag, and errors etcd raises later in startup."""
 
 
 def problems(name: str, value: str) -> str:
@@ -87,14 +87,14 @@ def test_flag_tables_are_disjoint() -> None:
 
 @pytest.mark.parametrize("name", FLAGS)
 def test_accepts_values_etcd_accepts(name: str) -> None:
-    """Upper case, zeros, units and octal numbers are accepted as in etcd."""
+    """Uppercase, zeros, units and octal numbers are accepted as in etcd."""
     rejected = {value: problems(name, value) for value in FLAGS[name][1]}
     unexpected = {
         value: text
         for value, text in rejected.items()
         if text and not UNRELATED_ERRORS.search(text)
     }
-    assert [*unexpected] == STRICTER.get(name, []), unexpected
+    assert [*unexpected] == REJECTED_ONLY_BY_REVSTORE.get(name, []), unexpected
 
 
 @pytest.mark.parametrize("name", sorted({*FLAGS} & {*SETTINGS}))

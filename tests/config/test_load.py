@@ -335,7 +335,7 @@ def test_unknown_variables_only_warn() -> None:
     ],
 )
 def test_retention_depends_on_mode(mode: str, text: str, expected: float) -> None:
-    """A bare number means hours or revisions."""
+    """A bare number means hours in periodic mode, and revisions in revision mode."""
     flags = [f"--auto-compaction-retention={text}", f"--auto-compaction-mode={mode}"]
     assert load(*flags).config.auto_compaction_retention == expected
 

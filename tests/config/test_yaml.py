@@ -1,4 +1,4 @@
-"""etcd's configuration file."""
+"""Loading etcd's YAML configuration file."""
 
 from __future__ import annotations
 

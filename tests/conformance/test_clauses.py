@@ -25,7 +25,7 @@ PAGE = Path(__file__).resolve().parents[2] / "docs/plugins/conformance.md"
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_clauses_have_checks_and_causes(kind: str) -> None:
-    """Every clause has at least one check and a usual failure cause."""
+    """Every clause has at least one check and a documented common cause of failure."""
     suite = load_suite(kind)
     tested = {number for check in suite.CHECKS for number in parse_docstring(check)[0]}
     assert (
@@ -35,7 +35,7 @@ def test_clauses_have_checks_and_causes(kind: str) -> None:
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_all_checks_are_run(kind: str) -> None:
-    """Every ``check_`` function is in the suite exactly once, and has a requirement."""
+    """Every ``check_`` function is in the suite once and states its requirement."""
     package, checks = (
         import_module(f"revstore_conformance.{kind}"),
         load_suite(kind).CHECKS,

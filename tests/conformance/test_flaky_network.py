@@ -112,7 +112,7 @@ async def check_messages(cluster: Cluster, random: Random) -> None:
 
 
 def check_received(member: Member, lane: Lane) -> int:
-    """Check that messages arrived unchanged, once and in order; return the count."""
+    """Check that messages arrived intact, in order, at most once; return the count."""
     received = [p for p in member.payloads(lane) if not p.startswith(b"reach")]
     numbers = [NUMBER.unpack_from(payload)[0] for payload in received]
     assert all(previous < next_number for previous, next_number in pairwise(numbers))

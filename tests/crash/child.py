@@ -65,7 +65,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Countdown:
-    """Kills the process after a number of function calls and returns, including C."""
+    """Kills the process after a given number of Python or C call and return events."""
 
     def __init__(self) -> None:
         self.calls = 0
@@ -157,10 +157,10 @@ def write(
     store: EmbeddedStore, plan: Plan, writer: int, compactable: int, pipe: FrameWriter
 ) -> None:
     """Run one writer. It compacts only revisions already reported to the parent."""
-    load = Workload(Random(plan.seed * 10 + writer), writer, plan.run)
+    workload = Workload(Random(plan.seed * 10 + writer), writer, plan.run)
     try:
         for number in range(plan.ops):
-            op = load.next(compactable, store.compact_revision)
+            op = workload.next(compactable, store.compact_revision)
             pipe.send(Begin(writer, number, op.tag, op.payload))
             pipe.send(Done(writer, number, perform(store, op)))
     except Exception:

@@ -8,14 +8,14 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-MEMORY_DISK = Path("/dev/shm")
+TMPFS_ROOT = Path("/dev/shm")
 
 
 @pytest.fixture
-def fast_path(tmp_path: Path) -> Iterator[Path]:
+def tmpfs_path(tmp_path: Path) -> Iterator[Path]:
     """A directory on tmpfs if available, for tests that need no real disk."""
-    if not MEMORY_DISK.is_dir():
+    if not TMPFS_ROOT.is_dir():
         yield tmp_path
         return
-    with TemporaryDirectory(dir=MEMORY_DISK, prefix="revstore-") as path:
+    with TemporaryDirectory(dir=TMPFS_ROOT, prefix="revstore-") as path:
         yield Path(path)

@@ -136,7 +136,7 @@ class RecordedBackend(Backend):
         self._directory = directory
         self._engine = engine
         self.writes_left: float = inf
-        """Writes that succeed before all later ones fail; negative after a failure."""
+        """Number of writes that will still succeed; negative once one has failed."""
         engine.changed(directory, synced=True)
 
     def write(self, batch: WriteBatch, durability: Durability) -> None:

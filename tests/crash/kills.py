@@ -49,12 +49,12 @@ class Zygote:
     """A context manager that forks children with all modules already imported."""
 
     def __enter__(self) -> Self:
-        self._socket, theirs = socket.socketpair()
-        with theirs:
+        self._socket, child_socket = socket.socketpair()
+        with child_socket:
             self._process = subprocess.Popen(
-                [sys.executable, "-m", "tests.crash.child", str(theirs.fileno())],
+                [sys.executable, "-m", "tests.crash.child", str(child_socket.fileno())],
                 cwd=REPOSITORY,
-                pass_fds=[theirs.fileno()],
+                pass_fds=[child_socket.fileno()],
             )
         return self
 
@@ -85,8 +85,8 @@ class Zygote:
                 break
             output += part
             if after_acks > 0 and limit < 0:
-                done = sum(type(frame) is Done for frame in split_frames(bytes(output)))
-                if done >= after_acks:
+                acks = sum(type(frame) is Done for frame in split_frames(bytes(output)))
+                if acks >= after_acks:
                     limit = len(output) + after_bytes
         os.close(reader)
         self._socket.sendall(b".")
@@ -162,13 +162,13 @@ class KillLoop:
         """Run one child, choosing at random how it ends."""
         random = self._random
         draw = random.random()
-        done, size = -1, 0
+        after_acks, after_bytes = -1, 0
         plan = self._plan()
         if draw < 0.45:
-            done = random.randint(1, OPS)
-            size = random.choice((0, random.randrange(1500)))
+            after_acks = random.randint(1, OPS)
+            after_bytes = random.choice((0, random.randrange(1500)))
         elif draw < 0.50:
-            done = 0
+            after_acks = 0
         elif draw < 0.70:
             calls = random.randint(1, self._calls_in_open)
             plan = msgspec.structs.replace(plan, kill_in_open=calls)
@@ -180,7 +180,7 @@ class KillLoop:
             plan = msgspec.structs.replace(plan, ops=ops, kill_in_close=calls)
         else:
             plan = msgspec.structs.replace(plan, ops=random.randint(0, 20))
-        self._handle_output(self._zygote.run(plan, done, size))
+        self._handle_output(self._zygote.run(plan, after_acks, after_bytes))
 
     def _handle_output(self, output: bytes) -> None:
         closed = False
@@ -221,8 +221,8 @@ class KillLoop:
                 if request.acknowledged >= 0 or _took_effect(request, opened):
                     before = model.revision
                     self._model.apply(request.tag, request.payload)
-                    text = f"writer {writer} lost acknowledged request {request}"
-                    assert model.revision == before, text
+                    message = f"writer {writer} lost acknowledged request {request}"
+                    assert model.revision == before, message
             pending.clear()
         assert self._seen <= set(opened.events), self._seen - set(opened.events)
         self._seen.clear()

@@ -43,9 +43,9 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True, array_like=True):
     rows: int
     """Checksum of all live pairs, read from the current table."""
     hashes: dict[int, int]
-    """HashKV by older revision."""
+    """HashKV at each sampled past revision."""
     past_rows: dict[int, int]
-    """Checksum of all pairs live at an older revision, read through the index."""
+    """Checksum of the live pairs at each past revision, read through the index."""
     leases: dict[int, tuple[bytes, tuple[bytes, ...]]]
     """Each lease's stored row, which includes its TTL, and its keys."""
 
@@ -86,7 +86,7 @@ def sample_revisions(store: Store, random: Random, count: int) -> list[int]:
 
 
 class Model:
-    """A store with all requests so far applied."""
+    """A store that has applied every request so far."""
 
     def __init__(self) -> None:
         self._backend = MemoryBackend(tables.KEYSPACES)

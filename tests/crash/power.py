@@ -122,7 +122,7 @@ class PowerRun:
         """Number of cuts that left the backend behind the log."""
 
     def run(self, points: int) -> None:
-        """Run until ``ACTIONS`` or ``points`` is reached, reopening periodically."""
+        """Run up to ``ACTIONS`` actions or ``points`` cuts, reopening periodically."""
         try:
             self._arm()
             self._member.serve()
@@ -250,11 +250,13 @@ class PowerRun:
         for number in range(acknowledged, len(self._states)):
             if self._states[number] == actual:
                 return number
-        near = [state for state in self._states if state.revision == actual.revision]
+        same_revision = [
+            state for state in self._states if state.revision == actual.revision
+        ]
         raise AssertionError(
             f"{where}: after {acknowledged} of {len(self._ops)} proposals were "
             f"acknowledged (revision {self._states[acknowledged].revision})\n"
-            f"found    {actual}\nexpected one of {near}"
+            f"found    {actual}\nexpected one of {same_revision}"
         )
 
     def _reopen(self) -> None:
@@ -308,12 +310,12 @@ def _must_open(where: str) -> Iterator[None]:
         raise AssertionError(f"{where}: failed to open: {error}") from error
 
 
-def _cut_at(clone: Machine, number: int, random: Random, into: list[Machine]) -> None:
+def _cut_at(clone: Machine, number: int, random: Random, clones: list[Machine]) -> None:
     """Cut a machine's power ``number`` operations from now."""
     operations = count(1)
 
     def before(operation: Operation) -> None:
         if next(operations) == number:
-            into.append(clone.power_cut(random))
+            clones.append(clone.power_cut(random))
 
     clone.files.before = before

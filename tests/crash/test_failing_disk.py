@@ -20,7 +20,9 @@ from tests.crash.model import Model, Summary, summarize_recent
 from tests.crash.power import Member
 from tests.crash.workload import Workload
 
-SMALL = SegmentOptions(segment_bytes=6000, tail_bytes_max=1500, sample_bytes=700)
+SMALL_SEGMENTS = SegmentOptions(
+    segment_bytes=6000, tail_bytes_max=1500, sample_bytes=700
+)
 SETTINGS: dict[str, Any] = {
     "snapshot_count": 5,
     "catchup_entries": 1,
@@ -45,7 +47,7 @@ class FailingRun:
     def __init__(self, kind: str, workdir: Path) -> None:
         workdir.mkdir()
         self.plugins = Plugins(kind)
-        self.machine = Machine(kind, workdir, SMALL)
+        self.machine = Machine(kind, workdir, SMALL_SEGMENTS)
         self.member = Member(self.machine, self.plugins, SETTINGS)
         self.member.shell.settle()
         self._workload = Workload(Random(5), 0, 1)
@@ -96,7 +98,7 @@ class FailingRun:
             assert str(replica.failure) in response.message
 
     def check_reopened(self, machine: Machine) -> None:
-        """Check that acknowledged writes survive; the one in flight may too."""
+        """Check that acknowledged writes survive; an in-flight write may be lost."""
         member = Member(machine, self.plugins, SETTINGS)
         member.shell.settle()
         actual = summarize_recent(member.store)
@@ -118,11 +120,11 @@ class FailingRun:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("kind", "code"), LOG_FAULTS)
-def test_wal_failure(fast_path: Path, kind: str, code: int) -> None:
+def test_wal_failure(tmpfs_path: Path, kind: str, code: int) -> None:
     """No WAL write or sync is attempted after one has failed."""
     failures = 0
     for number in (*range(1, 16), 20, 40):
-        run = FailingRun("lmdb", fast_path / str(number))
+        run = FailingRun("lmdb", tmpfs_path / str(number))
         files = run.machine.files
         files.fail(kind, count=number, code=code)
         files.trace = []
@@ -142,16 +144,16 @@ def test_wal_failure(fast_path: Path, kind: str, code: int) -> None:
 def _after_failure(trace: list[Any], kind: str, number: int) -> set[str]:
     """Return the kinds of operations that followed the failed one."""
     kinds = [operation.kind for operation in trace]
-    positions = [position for position, each in enumerate(kinds) if each == kind]
+    positions = [position for position, name in enumerate(kinds) if name == kind]
     return set(kinds[positions[number - 1] + 1 :])
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("engine", ["memory", "lmdb", "rocksdb"])
-def test_backend_failure(fast_path: Path, engine: str) -> None:
+def test_backend_failure(tmpfs_path: Path, engine: str) -> None:
     """A failed flush stops the member; acknowledged writes are in the WAL."""
     for number in range(1, 6):
-        run = FailingRun(engine, fast_path / str(number))
+        run = FailingRun(engine, tmpfs_path / str(number))
         backend = run.machine.backend
         assert backend is not None
         backend.writes_left = number - 1
@@ -168,7 +170,7 @@ def test_backend_failure(fast_path: Path, engine: str) -> None:
 def test_embedded_store_reports_failure_to_every_caller(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
-    """The first caller gets the failure, later ones PoisonedError; close() succeeds."""
+    """The first call raises the disk error, later ones PoisonedError; close() works."""
     attempts: list[int] = []
 
     def fail(*_: object) -> int:

@@ -25,11 +25,11 @@ SEEDS = range(1, 4)
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("backend", ["lmdb", "rocksdb"])
 def test_nothing_acknowledged_is_lost(
-    tmp_path: Path, fast_path: Path, backend: str, seed: int, long_run: bool
+    tmp_path: Path, tmpfs_path: Path, backend: str, seed: int, long_run: bool
 ) -> None:
     """Acknowledged writes survive each of 100 kills (300 per backend)."""
-    # The file system makes no difference to a kill; one seed uses a real disk.
-    workdir = tmp_path if seed == SEEDS[0] else fast_path
+    # A kill has the same effect on any file system, so only one seed uses a real disk.
+    workdir = tmp_path if seed == SEEDS[0] else tmpfs_path
     with Zygote() as zygote:
         loop = KillLoop(zygote, workdir / "data", backend, seed)
         loop.run(KILLS * 5 if long_run else KILLS)

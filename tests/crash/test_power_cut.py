@@ -25,13 +25,13 @@ MEMBERS = [(kind, "solo") for kind in sorted(POINTS)] + [("lmdb", "raft")]
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize(("kind", "consensus"), MEMBERS)
 def test_nothing_acknowledged_is_lost(
-    fast_path: Path, kind: str, consensus: str, seed: int, long_run: bool
+    tmpfs_path: Path, kind: str, consensus: str, seed: int, long_run: bool
 ) -> None:
     """After any power cut, a member recovers a prefix with all acknowledged writes."""
     target = POINTS[kind] * (20 if long_run else 1)
     runs: list[PowerRun] = []
     while (remaining := target - sum(run.points for run in runs)) > 0:
-        workdir = fast_path / str(len(runs))
+        workdir = tmpfs_path / str(len(runs))
         workdir.mkdir()
         runs.append(PowerRun(kind, workdir, seed + len(runs), consensus))
         runs[-1].run(remaining)

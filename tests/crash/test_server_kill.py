@@ -1,4 +1,4 @@
-"""SIGKILL of ``revstore serve`` while clients write over real connections."""
+"""Send SIGKILL to ``revstore serve`` while clients write over real connections."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ ALLOWED_CODES = {grpc.StatusCode.UNAVAILABLE}
 
 
 class Client(Api):
-    """The calls that the writers and the checks use."""
+    """The gRPC client used by the writers and the checks."""
 
     def write(self, writer: int, number: int) -> int:
         """Put a number under two keys atomically, and return the revision."""
@@ -35,7 +35,7 @@ class Client(Api):
         return [int(kv.value) for kv in response.kvs], int(response.header.revision)
 
     def hash_at(self, revision: int) -> int:
-        """HashKV at a revision."""
+        """Return the HashKV result at a revision."""
         response = self("Maintenance/HashKV", revision=revision)
         assert response.hash_revision == revision
         return int(response.hash)
@@ -119,7 +119,7 @@ def test_killed_server_keeps_acknowledged_writes(tmp_path: Path, backend: str) -
             with Client(server.address) as client:
                 _, revision = client.read(0)
                 assert revision >= acknowledged, "the revision went backwards"
-                rehashed = {at: client.hash_at(at) for at in hashes}
+                rehashed = {past: client.hash_at(past) for past in hashes}
                 assert rehashed == hashes
         assert server.stop() == 0
     assert sum(counts) + 1 == revision

@@ -141,9 +141,9 @@ def _states(frames: list[Frame]) -> list[Summary]:
 
 
 @pytest.mark.parametrize("backend", sorted(BACKEND_OPTIONS))
-def test_nothing_acknowledged_is_lost(fast_path: Path, backend: str) -> None:
+def test_nothing_acknowledged_is_lost(tmpfs_path: Path, backend: str) -> None:
     """Acknowledged writes survive a power cut between any two system calls."""
-    recording = Recording(fast_path / "root", backend, seed=3)
+    recording = Recording(tmpfs_path / "root", backend, seed=3)
     random = Random(3)
     replay = Replay(recording.root)
     points = 0
@@ -154,17 +154,17 @@ def test_nothing_acknowledged_is_lost(fast_path: Path, backend: str) -> None:
             continue
         points += 1
         try:
-            recording.check_cut(replay, random, fast_path / "cut")
+            recording.check_cut(replay, random, tmpfs_path / "cut")
         except Exception as error:
             raise AssertionError(f"cut after {call.name}, {points}: {error}") from error
     assert points >= POINTS_MIN
 
 
-def test_no_gap_between_rocksdb_logs(fast_path: Path) -> None:
+def test_no_gap_between_rocksdb_logs(tmpfs_path: Path) -> None:
     """RocksDB rotates logs without syncing, and would replay past a resulting gap."""
-    recording = Recording(fast_path / "root", "rocksdb", seed=3)
+    recording = Recording(tmpfs_path / "root", "rocksdb", seed=3)
     replay = Replay(recording.root)
     for call in parse_trace(recording.trace):
         replay.apply(call)
         if call.name in ("write", "pwrite64"):
-            recording.check_gap(replay, fast_path / "cut")
+            recording.check_gap(replay, tmpfs_path / "cut")

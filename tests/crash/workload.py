@@ -43,7 +43,7 @@ class Workload:
         self._leases: list[int] = []
 
     def next(self, compactable: int, compacted: int) -> Op:
-        """Return the next request; it may compact up to ``compactable`` (0: never)."""
+        """Return the next request, compacting at most to ``compactable`` (0: never)."""
         self._number += 1
         draw = self._random.random()
         if draw < 0.35:
@@ -96,9 +96,9 @@ class Workload:
         """Set ``a`` and ``b`` to opposite amounts, plus one random operation."""
         random = self._random
         amount = random.randint(-99, 99)
-        name = b"%d/" % self._writer
+        prefix = b"%d/" % self._writer
         request = rpc_pb2.TxnRequest()
-        compare = request.compare.add(key=name + b"k0")
+        compare = request.compare.add(key=prefix + b"k0")
         compare.target = rpc_pb2.Compare.VERSION
         compare.result = random.choice((rpc_pb2.Compare.EQUAL, rpc_pb2.Compare.GREATER))
         compare.version = random.randint(0, 2)
@@ -106,14 +106,14 @@ class Workload:
             tail = b" %d.%d" % (self.run, self._number)
             for key, value in ((b"a", sign * amount), (b"b", -sign * amount)):
                 put = branch.add().request_put
-                put.key, put.value = name + key, b"%d" % value + tail
+                put.key, put.value = prefix + key, b"%d" % value + tail
             extra = branch.add()
             if random.random() < 0.3:
                 extra.request_delete_range.CopyFrom(self._delete())
             elif random.random() < 0.5:
                 extra.request_put.CopyFrom(self._put(self._key()))
             else:
-                extra.request_range.key = name + b"k1"
+                extra.request_range.key = prefix + b"k1"
         return _op(Tag.TXN, request)
 
     def _plain_puts(self) -> Op:
@@ -132,8 +132,8 @@ def _op(tag: Tag, request: Message) -> Op:
 def check_sums(pairs: dict[bytes, bytes]) -> None:
     """Assert that each writer's ``a`` and ``b`` sum to zero and share a transaction."""
     for key, value in pairs.items():
-        name, _, rest = key.partition(b"/")
+        prefix, _, rest = key.partition(b"/")
         if rest == b"a":
-            first, second = value.split(), pairs[name + b"/b"].split()
+            first, second = value.split(), pairs[prefix + b"/b"].split()
             assert int(first[0]) + int(second[0]) == 0, (key, first, second)
             assert first[1] == second[1], (key, first, second)

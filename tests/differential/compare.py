@@ -88,7 +88,7 @@ def normalize_ties(request: rpc.RangeRequest, expected: Any, actual: Any) -> Non
 
 
 def _ignore_order(expected: Any, actual: Any) -> None:
-    """Handle a sort by values that the response does not include."""
+    """Ignore row order, for a keys-only response that is sorted by value."""
     if expected.more and len(expected.kvs) == len(actual.kvs):
         del expected.kvs[:], actual.kvs[:]
     for response in (expected, actual):

@@ -95,10 +95,10 @@ class Differences:
         if not valid_sort(request):
             return errors.INVALID_SORT_OPTION
         order, target = request.sort_order, request.sort_target
-        custom = order and (order, target) != (request.ASCEND, request.KEY)
-        if custom or any(getattr(request, name) for name in REVISION_FILTERS):
+        custom_sort = order and (order, target) != (request.ASCEND, request.KEY)
+        if custom_sort or any(getattr(request, name) for name in REVISION_FILTERS):
             self.use("range stream sort")
-            message = SORT_UNSUPPORTED if custom else FILTERS_UNSUPPORTED
+            message = SORT_UNSUPPORTED if custom_sort else FILTERS_UNSUPPORTED
             return ApiError(errors.Code.UNIMPLEMENTED, message)
         return response
 
@@ -132,7 +132,7 @@ def ranges(request: Message) -> Iterable[rpc.RangeRequest]:
 
 
 def well_formed(txn: rpc.TxnRequest, ops_max: int) -> bool:
-    """Return whether a transaction passes the checks before the duplicate key check."""
+    """Return whether a transaction passes all checks up to the duplicate key check."""
     ops = max(len(txn.compare), len(txn.success), len(txn.failure))
     if ops > ops_max or not all(compare.key for compare in txn.compare):
         return False

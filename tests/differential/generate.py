@@ -95,7 +95,7 @@ class Generator:
         return key, ends[form] if form < len(ends) else self.key()
 
     def pick_revision(self) -> int:
-        """Mostly current, but sometimes historical, compacted, future or negative."""
+        """A revision: usually current, else past, compacted, future or negative."""
         draw = self.random.random()
         if draw < 0.55:
             return 0
@@ -159,7 +159,7 @@ class Generator:
         return request
 
     def delete(self) -> rpc.DeleteRangeRequest:
-        """A delete of one key or a range."""
+        """A request to delete one key or a range."""
         key, end = self.span() if self.random.random() < 0.5 else (self.key(), b"")
         return rpc.DeleteRangeRequest(
             key=key, range_end=end, prev_kv=self.random.random() < 0.4
@@ -190,7 +190,7 @@ class Generator:
         return compare
 
     def txn(self, depth: int = 0) -> rpc.TxnRequest:
-        """A transaction, nested up to three deep."""
+        """A transaction, nested up to three levels deep."""
         random = self.random
         request = rpc.TxnRequest()
         for _ in range(random.choice([0, 1, 1, 1, 2, 3])):
@@ -236,7 +236,7 @@ class Generator:
         return make_txn(txn) if self.random.random() < 0.5 else txn
 
     def twice_in_one_revision(self) -> rpc.TxnRequest:
-        """A put and a delete of one key that etcd's interval check overlooks."""
+        """A conflicting put and delete that etcd's interval check misses."""
         if self.random.random() < 0.5:
             delete = rpc.DeleteRangeRequest(key=b"b", range_end=b"\x00")
             return make_txn(delete, REJECTED_PUT)
@@ -338,7 +338,7 @@ class Generator:
             return Unary("Alarm", request)
 
         get = Unary("Alarm", rpc.AlarmRequest())
-        between: list[Op] = [
+        writes: list[Op] = [
             Unary("Put", self.put()),
             Unary("DeleteRange", self.delete()),
             Unary("Txn", self.txn(depth=DEPTH_MAX)),
@@ -346,23 +346,24 @@ class Generator:
             Unary("LeaseGrant", rpc.LeaseGrantRequest(ID=7, TTL=5000)),
         ]
         activate, clear = alarm("ACTIVATE"), alarm("DEACTIVATE")
-        return [activate, get, activate, *between, clear, clear, get]
+        return [activate, get, activate, *writes, clear, clear, get]
 
     def compacted_deletion(self) -> list[Op]:
         """Delete a key, then compact at that revision and watch from it."""
         put = rpc.PutRequest(key=b"h", value=b"short-lived")
         deleted = self.revision + 2
         compact = rpc.CompactionRequest(revision=deleted, physical=True)
-        reused = WATCH_IDS[0]
+        reused_id = WATCH_IDS[0]
         return [
             Unary("Put", put),
             Unary("DeleteRange", rpc.DeleteRangeRequest(key=b"h")),
             Unary("Compact", compact),
             Watch(0, create_watch(key=b"h", start_revision=deleted, prev_kv=True)),
             Watch(
-                1, create_watch(key=b"h", start_revision=deleted - 1, watch_id=reused)
+                1,
+                create_watch(key=b"h", start_revision=deleted - 1, watch_id=reused_id),
             ),
-            Watch(1, create_watch(key=b"g", watch_id=reused)),
+            Watch(1, create_watch(key=b"g", watch_id=reused_id)),
         ]
 
     def next(self) -> list[Op]:
@@ -410,12 +411,12 @@ class Generator:
             oversized = rpc.PutRequest(key=b"a", value=bytes(1_600_000))
             return [Unary("Put", oversized)]
         if draw < 10:
-            everything = rpc.CompactionRequest(revision=self.revision, physical=True)
+            compact_all = rpc.CompactionRequest(revision=self.revision, physical=True)
             hash_kv = rpc.HashKVRequest(revision=self.revision)
-            return [Unary("Compact", everything), Unary("HashKV", hash_kv)]
+            return [Unary("Compact", compact_all), Unary("HashKV", hash_kv)]
         return self.alarm_ops()
 
-    def each_difference(self) -> list[Op]:
+    def all_differences(self) -> list[Op]:
         """Operations that together exercise every known difference."""
         return [
             CloseWatches(2),

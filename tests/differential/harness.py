@@ -42,7 +42,7 @@ class Run:
         asyncio.run(self._run_in_lockstep(iter(ops), None))
 
     def reproduces(self, ops: Sequence[Op]) -> bool:
-        """Return whether these operations make fresh servers differ."""
+        """Return whether these operations cause a mismatch on fresh servers."""
         try:
             Run(self.backend, Path(mkdtemp(dir=self.directory))).replay(ops)
         except FAILURES:
@@ -59,15 +59,17 @@ class Run:
         self, generator: Generator, op_count: int, restarts: int
     ) -> Iterable[Op]:
         interval = op_count // (restarts + 1)
-        done = 0
+        restarts_done = 0
         while len(self.ops) < op_count:
             ops = generator.next()
-            if done < restarts and len(self.ops) >= interval * (done + 1):
-                ops = generator.restart(kill=done % 2 == 0)
-                if done == 0:
-                    yield from generator.each_difference()
+            if restarts_done < restarts and len(self.ops) >= interval * (
+                restarts_done + 1
+            ):
+                ops = generator.restart(kill=restarts_done % 2 == 0)
+                if restarts_done == 0:
+                    yield from generator.all_differences()
                     yield from generator.compacted_deletion()
-                done += 1
+                restarts_done += 1
             yield from ops
 
     async def _run_in_lockstep(
@@ -103,10 +105,10 @@ def shrink(
     while size and runs < runs_max:
         start = 0
         while start < len(best) and runs < runs_max:
-            fewer = best[:start] + best[start + size :]
+            candidate = best[:start] + best[start + size :]
             runs += 1
-            if differs(fewer):
-                best = fewer
+            if differs(candidate):
+                best = candidate
             else:
                 start += size
         size //= 2

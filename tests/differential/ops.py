@@ -75,7 +75,7 @@ class Watch(Op, frozen=True):
 
 
 class NegativeWatch(Op, frozen=True):
-    """A watch from a negative revision, on a stream of its own."""
+    """A watch from a negative revision, on a separate stream."""
 
     request: rpc.WatchRequest
 

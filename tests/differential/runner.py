@@ -137,12 +137,12 @@ class Runner:
         if not self.compacted < revision <= self.revision or revision == 0:
             return
         request = rpc.HashKVRequest(revision=revision)
-        known = await self._hash(op, request)
+        etcd_hash = await self._hash(op, request)
         everything = rpc.RangeRequest(
             key=b"\0", range_end=b"\0", revision=revision, count_only=True
         )
-        alive = await self.etcd.call("Range", everything)
-        self._hashes[revision] = known if alive.count else None
+        live_keys = await self.etcd.call("Range", everything)
+        self._hashes[revision] = etcd_hash if live_keys.count else None
 
     async def _unary(self, op: Unary) -> None:
         request = op.request
@@ -169,10 +169,10 @@ class Runner:
         actual = normalize(await self.revstore.call("HashKV", request))
         if request.revision < 0:
             self.differences.use("negative hash revision")
-        for_etcd = rpc.HashKVRequest(revision=max(request.revision, 0))
+        etcd_request = rpc.HashKVRequest(revision=max(request.revision, 0))
         deadline = time.monotonic() + HASH_RETRY_S
         while True:
-            response = normalize(await self.etcd.call("HashKV", for_etcd))
+            response = normalize(await self.etcd.call("HashKV", etcd_request))
             if response == errors.COMPACTED:
                 self._check_compacted_hash(op, request.revision, actual)
                 return response
@@ -185,8 +185,8 @@ class Runner:
         if revision not in self._hashes:
             self._assert_equal(op, None, errors.COMPACTED, actual)
             return
-        known = self._hashes[revision]
-        if known is None:
+        etcd_hash = self._hashes[revision]
+        if etcd_hash is None:
             return  # With no live keys, only 3.6 computes a compaction hash.
         self.differences.use("hash at the compact revision")
         # Compaction hashes are cached for a while. On a miss, the compact revision
@@ -196,8 +196,8 @@ class Runner:
         else:
             is_miss = revision == self.compacted == actual.compact_revision
         if not is_miss:
-            known.header.revision = self.revision
-            self._assert_equal(op, None, known, actual)
+            etcd_hash.header.revision = self.revision
+            self._assert_equal(op, None, etcd_hash, actual)
 
     def _track_state(self, op: Unary, actual: Any) -> None:
         if isinstance(actual, ApiError) or op.name in READS:
@@ -229,18 +229,18 @@ class Runner:
         granted = await side.call("LeaseGrant", rpc.LeaseGrantRequest(TTL=ttl))
         assert not isinstance(granted, ApiError), granted
         lease = granted.ID
-        alive = (await side.keep_alive((lease,)))[0]
+        renewal = (await side.keep_alive((lease,)))[0]
         listed = await side.call("LeaseLeases", rpc.LeaseLeasesRequest())
         ids = {status.ID for status in listed.leases}
         revoked = await side.call("LeaseRevoke", rpc.LeaseRevokeRequest(ID=lease))
-        again = await side.call("LeaseRevoke", rpc.LeaseRevokeRequest(ID=lease))
+        second_revoke = await side.call("LeaseRevoke", rpc.LeaseRevokeRequest(ID=lease))
         return [
             f"positive {lease > 0}",
             f"ttl {granted.TTL} at {granted.header.revision}",
-            f"alive {alive.TTL} {lease == alive.ID}",
+            f"alive {renewal.TTL} {lease == renewal.ID}",
             f"listed {lease in ids}",
             f"revoked {normalize(revoked)}",
-            f"again {again}",
+            f"again {second_revoke}",
         ]
 
     async def _watch(self, op: Watch) -> None:

@@ -66,7 +66,7 @@ def wide_range(random: Random, revision: int) -> rpc.RangeRequest:
 
 
 def ranges(random: Random, revision: int) -> Iterator[Op]:
-    """Wide ranges, plain and streamed."""
+    """Yield wide range requests, both unary and streamed."""
     for number in range(RANGES):
         request = wide_range(random, revision)
         yield RangeStream(request) if number % 5 == 0 else Unary("Range", request)
@@ -74,24 +74,24 @@ def ranges(random: Random, revision: int) -> Iterator[Op]:
 
 def session(random: Random) -> Iterator[Op]:
     """Load, delete half, compact, restart and delete the rest, reading in between."""
-    loaded = 1 + KEYS // TXN_OPS_MAX
+    loaded_revision = 1 + KEYS // TXN_OPS_MAX
     yield from load(random)
-    yield from ranges(random, loaded)
+    yield from ranges(random, loaded_revision)
     span = rpc.DeleteRangeRequest(key=key(1000), range_end=key(2500), prev_kv=True)
     yield Unary("DeleteRange", span)
     history = create_watch(key=b"n", range_end=b"o", start_revision=2, prev_kv=True)
     yield Watch(0, history)
     yield Watch(0, PROGRESS)
-    yield from ranges(random, loaded + 1)
+    yield from ranges(random, loaded_revision + 1)
     yield CompareHistory()
-    compact = rpc.CompactionRequest(revision=loaded - 20, physical=True)
+    compact = rpc.CompactionRequest(revision=loaded_revision - 20, physical=True)
     yield Unary("Compact", compact)
-    yield from ranges(random, loaded + 1)
+    yield from ranges(random, loaded_revision + 1)
     yield Restart(kill=True)
-    yield from ranges(random, loaded + 1)
+    yield from ranges(random, loaded_revision + 1)
     rest = rpc.DeleteRangeRequest(key=b"\0", range_end=b"\0")
     yield Unary("DeleteRange", rest)
-    yield from ranges(random, loaded + 2)
+    yield from ranges(random, loaded_revision + 2)
 
 
 @pytest.mark.etcd

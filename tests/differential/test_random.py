@@ -31,7 +31,7 @@ needs_etcd = pytest.mark.skipif(ETCD is None, reason=NO_ETCD)
 def test_random_operations_match_etcd(
     tmp_path: Path, backend: str, default_seed: int, long_run: bool
 ) -> None:
-    """Responses, events and hashes match etcd across restarts, except as listed."""
+    """Responses, events and hashes match etcd across restarts, except as documented."""
     seed = get_seed(default_seed + 10 * len(backend))
     run = Run(backend, tmp_path)
     count, restarts = (OPS_LONG, RESTARTS_LONG) if long_run else (OPS, RESTARTS)

@@ -107,8 +107,8 @@ def test_compacted_watcher_id_can_be_reused(run_on_both: RunOnBoth) -> None:
         stream = await side.watch(0)
         await create(stream, key=b"a", watch_id=7, start_revision=2)
         await until(lambda: stream.records[0].canceled, "cancellation", stream)
-        again = await create(stream, key=b"a", watch_id=7)
-        return again.canceled
+        recreated = await create(stream, key=b"a", watch_id=7)
+        return recreated.canceled
 
     assert run_on_both(scenario) == [True, False]
 
@@ -146,11 +146,17 @@ def test_lease_expiry_deletes_its_keys(run_on_both: RunOnBoth) -> None:
         span = {"key": b"a", "range_end": b"z", "start_revision": revisions[0]}
         record = await create(stream, **span, prev_kv=True)
         await until(lambda: len(record.events) == 7, "the deletions", stream)
-        live = await side.call(
+        ttl_info = await side.call(
             "LeaseTimeToLive", rpc.LeaseTimeToLiveRequest(ID=5, keys=True)
         )
         hashed = await side.call("HashKV", rpc.HashKVRequest())
-        return [granted.TTL, record.events, live.TTL, live.grantedTTL, hashed.hash]
+        return [
+            granted.TTL,
+            record.events,
+            ttl_info.TTL,
+            ttl_info.grantedTTL,
+            hashed.hash,
+        ]
 
     etcd, revstore = run_on_both(scenario)
     assert etcd == revstore

@@ -1,4 +1,4 @@
-"""Changes the working directory under an open store; run by ``test_paths``.
+"""Changes the working directory while a store is open; run by ``test_paths``.
 
 Run ``python -m tests.directory.chdir BACKEND`` in an empty directory. Fails if Python
 opens, renames or removes anything by a relative path after the store is open.
@@ -13,7 +13,7 @@ from typing import Any
 
 from tests.replica.virtual import VirtualShell
 
-PATHS = {
+PATH_ARGUMENT_COUNTS = {
     "open": 1,
     "os.listdir": 1,
     "os.mkdir": 1,
@@ -29,10 +29,10 @@ watching = False
 
 
 def reject_relative(event: str, arguments: tuple[Any, ...]) -> None:
-    """The audit hook."""
+    """Audit hook that fails on any relative path."""
     if not watching:
         return
-    for path in arguments[: PATHS.get(event, 0)]:
+    for path in arguments[: PATH_ARGUMENT_COUNTS.get(event, 0)]:
         if isinstance(path, str | bytes | os.PathLike):
             assert os.path.isabs(path), f"{event} of {path!r}"
 

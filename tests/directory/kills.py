@@ -1,4 +1,4 @@
-"""Kill the first open of a directory at many source lines, and reopen it each time.
+"""Kill a process at many points while it creates a data directory, then reopen it.
 
 This forks, so it runs as a separate program: ``python -m tests.directory.kills BACKEND
 STRIDE WORKDIR`` tries a kill every STRIDE lines. It prints the number of kills, or the
@@ -48,7 +48,7 @@ def put_once(path: Path, **settings: Any) -> int:
 
 
 def open_and_die(path: Path, backend: str, at: int) -> str:
-    """Open in a child, kill it after ``at`` lines, and return where, or ""."""
+    """Kill a child ``at`` lines into open(); return that line, or "" if it finishes."""
     reader, writer = os.pipe()
     child = os.fork()
     if not child:
@@ -77,7 +77,7 @@ def open_and_die(path: Path, backend: str, at: int) -> str:
 
 
 def main(backend: str, stride: int, workdir: Path) -> None:
-    """Kill at successive lines until an open completes."""
+    """Kill the child at successive lines until it manages to open the directory."""
     # Warm up, so that imports are not traced.
     open_and_close(workdir / "warm", backend=backend)
     for at in count(1, stride):

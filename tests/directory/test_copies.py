@@ -15,7 +15,7 @@ from revstore.errors import CorruptionError
 from revstore.replica.startup import open_marker
 from tests.support.process import run_command
 
-CRASH = """
+CRASH_SCRIPT = """
 import os, signal, sys
 import revstore
 store = revstore.open(sys.argv[1])
@@ -46,7 +46,9 @@ def test_copy_of_an_open_directory_is_rejected(tmp_path: Path) -> None:
 
 def test_killed_store_is_not_mistaken_for_a_copy(tmp_path: Path) -> None:
     """A killed store opens after mv or chown; a copy needs its marker removed."""
-    run_command(sys.executable, "-c", CRASH, tmp_path / "data", status=-signal.SIGKILL)
+    run_command(
+        sys.executable, "-c", CRASH_SCRIPT, tmp_path / "data", status=-signal.SIGKILL
+    )
     shutil.copytree(tmp_path / "data", tmp_path / "copy")
     (tmp_path / "data").rename(tmp_path / "moved")
     os.chown(tmp_path / "moved" / open_marker.NAME, os.getuid(), os.getgid())

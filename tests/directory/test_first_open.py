@@ -117,7 +117,7 @@ def test_kill_at_any_line_of_the_first_open(
 
 
 def test_etcd_directory_is_left_alone(tmp_path: Path) -> None:
-    """Data that is not ours is neither opened nor removed."""
+    """Data that revstore did not create is neither opened nor removed."""
     (tmp_path / "member" / "snap").mkdir(parents=True)
     before = listing(tmp_path)
     with pytest.raises(ConfigError, match="not created by revstore"):
@@ -125,7 +125,7 @@ def test_etcd_directory_is_left_alone(tmp_path: Path) -> None:
     assert listing(tmp_path) == before
 
 
-def test_cleanup_spares_another_stores_wal(tmp_path: Path) -> None:
+def test_cleanup_preserves_another_stores_wal(tmp_path: Path) -> None:
     """After an interrupted creation, another store may have taken the WAL path."""
     first, second, log = (tmp_path / name for name in ("one", "two", "log"))
     open_and_close(first, wal_dir=log)

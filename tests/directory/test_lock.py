@@ -1,4 +1,4 @@
-"""A directory lock has one owner and dies with it, even if the owner has forked."""
+"""A directory lock is exclusive and freed when its owner exits, even after a fork."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ import pytest
 from revstore.common.directory_lock import DirectoryLock
 from revstore.errors import LockedError
 
-OWNER = """
+OWNER_SCRIPT = """
 import os, signal, sys
 from pathlib import Path
 from revstore.common.directory_lock import DirectoryLock
@@ -59,7 +59,7 @@ def test_only_one_thread_gets_the_lock(tmp_path: Path) -> None:
 def test_children_do_not_inherit_the_lock(tmp_path: Path) -> None:
     """The lock is released when its owner dies, even if a forked child lives on."""
     file = tmp_path / "lock"
-    command = [sys.executable, "-c", OWNER, str(file)]
+    command = [sys.executable, "-c", OWNER_SCRIPT, str(file)]
     pipe = subprocess.PIPE
     with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True) as owner:
         assert owner.stdout is not None
@@ -78,11 +78,11 @@ def test_lock_file_removed_during_acquire(
     """If the owner removes the file after we open it, we lock a new file."""
     file = tmp_path / "lock"
     first = DirectoryLock(file)
-    real = os.open
+    real_open = os.open
 
     def open_late(*args: object, **kwargs: object) -> int:
-        handle = real(*args, **kwargs)  # type: ignore[arg-type]  # passed through
-        monkeypatch.setattr(os, "open", real)
+        handle = real_open(*args, **kwargs)  # type: ignore[arg-type]  # passed through
+        monkeypatch.setattr(os, "open", real_open)
         first.release(remove=True)
         return handle
 

@@ -22,7 +22,9 @@ from revstore_net.addresses import parse_url
 from tests.support.process import run_command
 
 REPOSITORY = Path(__file__).resolve().parents[2]
-PATHS = [name for name, setting in SETTINGS.items() if setting.format is Format.PATH]
+PATH_SETTINGS = [
+    name for name, setting in SETTINGS.items() if setting.format is Format.PATH
+]
 
 
 @pytest.fixture(autouse=True)
@@ -74,12 +76,12 @@ def test_path_settings_are_declared_as_paths() -> None:
     """A setting has Format.PATH if and only if its name suggests a path."""
     suffixes = ("-dir", "-file", "-cert", "-key", "-cacert")
     named = [name for name in SETTINGS if name.endswith(suffixes)]
-    assert named == PATHS
+    assert named == PATH_SETTINGS
 
 
-@pytest.mark.parametrize("name", PATHS)
+@pytest.mark.parametrize("name", PATH_SETTINGS)
 def test_server_settings(tmp_path: Path, name: str) -> None:
-    """A path is absolute, whether from a flag, a variable, TOML or YAML."""
+    """Paths are made absolute, whether from a flag, a variable, TOML or YAML."""
     config = ConfigBuilder()
     for parse in (parse_value, convert_toml):
         config.add(name, "some/file", "here", parse)

@@ -16,7 +16,7 @@ from tests.support.process import run_command
 
 F_FULLFSYNC = 51
 
-WINDOWS = """
+WINDOWS_SCRIPT = """
 import os, sys
 from pathlib import Path
 sys.modules["fcntl"] = None
@@ -75,7 +75,7 @@ def test_file_system_without_fallocate(
 def test_windows(tmp_path: Path) -> None:
     """open() fails cleanly and creates no files; the client is still importable."""
     (tmp_path / "old").mkdir()
-    lines = run_command(sys.executable, "-c", WINDOWS, tmp_path).splitlines()
+    lines = run_command(sys.executable, "-c", WINDOWS_SCRIPT, tmp_path).splitlines()
     assert len(lines) == 2
     assert all("on Linux and macOS" in line for line in lines)
     assert [entry.name for entry in tmp_path.rglob("*")] == ["old"]

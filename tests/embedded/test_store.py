@@ -117,7 +117,7 @@ async def test_async_store_releases_closed_watchers(tmp_path: Path) -> None:
 
 
 def test_unreadable_entry_does_not_prevent_startup(tmp_path: Path) -> None:
-    """The entry is skipped, and the entries around it are applied."""
+    """An unreadable entry is skipped, and the entries around it are applied."""
     with revstore.open(tmp_path / "data") as store:
         store.put(b"k", b"v")
     wal = SegmentWal(tmp_path / "data" / "member" / "wal", b"", threaded=False)
@@ -145,15 +145,15 @@ def test_open_fails_if_replay_fails(
 
 
 def test_feed_is_limited_by_count_and_bytes() -> None:
-    """Each limit applies independently."""
-    many = WatchFeed(rpc_pb2.WatchCreateRequest())
+    """The message count limit and the byte limit apply independently."""
+    count_limited = WatchFeed(rpc_pb2.WatchCreateRequest())
     for _ in range(QUEUE_MAX):
-        assert many.writable()
-        many.send(1, b"")
-    assert not many.writable()
-    large = WatchFeed(rpc_pb2.WatchCreateRequest())
-    large.send(1, bytes(QUEUE_BYTES_MAX))
-    assert not large.writable()
+        assert count_limited.writable()
+        count_limited.send(1, b"")
+    assert not count_limited.writable()
+    size_limited = WatchFeed(rpc_pb2.WatchCreateRequest())
+    size_limited.send(1, bytes(QUEUE_BYTES_MAX))
+    assert not size_limited.writable()
 
 
 def test_long_history_uses_bounded_memory(tmp_path: Path) -> None:

@@ -77,7 +77,7 @@ class Load:
         self._tasks: list[asyncio.Task[None]] = []
 
     def random(self, name: str) -> Random:
-        """Return a seeded generator for one component."""
+        """Return a seeded random number generator for one component."""
         return Random(f"{self.seed}/{name}")
 
     def open(self, url: str) -> Channel:

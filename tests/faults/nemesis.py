@@ -1,4 +1,4 @@
-"""Each coroutine here injects a fault, lets the load run, and then heals it."""
+"""Each coroutine injects a fault, lets the load run, and then undoes the fault."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Nemesis:
 
     @property
     def network(self) -> Network:
-        """The network; network faults run only if there is one."""
+        """The test network, which network faults require."""
         assert self._network is not None
         return self._network
 

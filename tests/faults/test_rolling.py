@@ -34,8 +34,8 @@ def replace(cluster: Cluster, old: MemberProcess, name: str) -> MemberProcess:
     wait_for(promoted, "the promotion")
     if cluster.leader() is old:
         cluster.ctl("move-leader", new.member_id, on=old)
-    rest = [member for member in cluster.members.values() if member is not old]
-    cluster.ctl("member", "remove", old.member_id, on=rest)
+    remaining = [member for member in cluster.members.values() if member is not old]
+    cluster.ctl("member", "remove", old.member_id, on=remaining)
     wait_for(lambda: old.returncode is not None, "the removed member to exit")
     del cluster.members[old.name]
     return new

@@ -29,15 +29,15 @@ SETTLE_TIMEOUT_S = 60.0
 async def verify_history(load: Load) -> None:
     """Stop the load and run all checks. Raises: AssertionError."""
     await load.stop()
-    replay = f"(seed {load.seed}, {dict(load.counts)}, failures {dict(load.failures)})"
-    assert not load.unexpected, f"unexpected errors: {load.unexpected[:5]} {replay}"
+    context = f"(seed {load.seed}, {dict(load.counts)}, failures {dict(load.failures)})"
+    assert not load.unexpected, f"unexpected errors: {load.unexpected[:5]} {context}"
     response = await _call(load, load.urls[0], RANGE, rpc_pb2.RangeRequest(key=b"k"))
     revision = rpc_pb2.RangeResponse.FromString(response).header.revision
     history = await _history(load, revision)
     _check_acknowledged(load, history)
     for group in partitions(load.operations):
         verdict = check(group)
-        assert verdict.linearizable, f"{verdict.text}\n{replay}"
+        assert verdict.linearizable, f"{verdict.text}\n{context}"
     await _check_watchers(load, history)
     await load.close()
     await _check_hashes(load, revision)

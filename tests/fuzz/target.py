@@ -1,4 +1,4 @@
-"""The fuzz target: raw calls to a server, and checks that failures change nothing."""
+"""The fuzz target: makes raw calls and checks that failed calls change nothing."""
 
 from __future__ import annotations
 

@@ -111,10 +111,10 @@ class ClusterFuzzer:
         member = random.choice(self.cluster.up)
         metadata = {":client-common-name": random.choice(IDENTITIES)}
         if random.random() < 0.05:
-            path, kind = random.choice(STREAMS)
+            path, descriptor = random.choice(STREAMS)
             stream = member.stream(path, metadata)
             for _ in range(3):
-                stream.push(self.requests.request(kind))
+                stream.push(self.requests.request(descriptor))
             return stream
         method: Rpc = random.choice(self._methods)
         raw = self.requests.request(method.request.DESCRIPTOR)

@@ -21,10 +21,10 @@ KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
 SENTINEL_ID = 987_654_321
 
 
-def check_failure(error: Any, kind: type[Any], sent: Sequence[bytes]) -> None:
+def check_failure(error: Any, request_type: type[Any], sent: Sequence[bytes]) -> None:
     """Assert that a "malformed" error is reported iff a request was invalid."""
     assert error.code() not in FORBIDDEN_CODES, (sent, error)
-    malformed = not all(parses(kind, raw) for raw in sent)
+    malformed = not all(parses(request_type, raw) for raw in sent)
     assert malformed == error.details().startswith(MALFORMED), (sent, error)
 
 
@@ -33,10 +33,10 @@ def test_watch(shared_target: Target, long_run: bool) -> None:
     for index, key in enumerate([b"a", b"b", b"c"] * 10):
         shared_target.must_call("Put", key=key, value=bytes([index]))
     before = shared_target.state()
-    last = rpc.WatchCreateRequest(
+    sentinel = rpc.WatchCreateRequest(
         key=b"zz", watch_id=SENTINEL_ID, start_revision=10**12
     )
-    marker = rpc.WatchRequest(create_request=last).SerializeToString()
+    marker = rpc.WatchRequest(create_request=sentinel).SerializeToString()
 
     def body(random: Random) -> None:
         sent = [_watch_request(random) for _ in range(random.randint(0, 8))]
@@ -71,17 +71,17 @@ def test_keep_alive(shared_target: Target, long_run: bool) -> None:
     for lease_id in (1, 2, 777, -5):
         shared_target.must_call("LeaseGrant", ID=lease_id, TTL=3600)
     before = shared_target.state()
-    kind = rpc.LeaseKeepAliveRequest
+    request_type = rpc.LeaseKeepAliveRequest
 
     def body(random: Random) -> None:
         generate = RequestGenerator(random).request
-        sent = [generate(kind.DESCRIPTOR) for _ in range(random.randint(0, 12))]
+        sent = [generate(request_type.DESCRIPTOR) for _ in range(random.randint(0, 12))]
         try:
             with shared_target.stream(KEEP_ALIVE, *sent, None) as call:
                 ids = [rpc.LeaseKeepAliveResponse.FromString(raw).ID for raw in call]
-            assert ids == [kind.FromString(raw).ID for raw in sent]
+            assert ids == [request_type.FromString(raw).ID for raw in sent]
         except grpc.RpcError as error:
-            check_failure(error, kind, sent)
+            check_failure(error, request_type, sent)
 
     run(body, 100, long_run)
     assert shared_target.state() == before

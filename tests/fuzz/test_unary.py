@@ -57,7 +57,7 @@ def test_deep_transactions(shared_target: Target, long_run: bool) -> None:
 
 
 def test_lease_maintenance_and_cluster(target: Target, long_run: bool) -> None:
-    """These requests never crash the server, and have no effect when rejected."""
+    """Lease and admin calls never crash the server, and have no effect if rejected."""
 
     def body(random: Random) -> None:
         method, raw = random_call(random, "Lease", "Maintenance", "Cluster", "Health")

@@ -1,6 +1,6 @@
 """A generator for valid, unusual and malformed requests.
 
-These are encoded by hand, because protobuf libraries will not produce unknown enum
+They are encoded by hand, because protobuf libraries will not produce unknown enum
 values, invalid UTF-8, wrong wire types, several members of a oneof, or unknown fields.
 """
 

@@ -15,7 +15,7 @@ WAIT_S = 20
 
 
 def fields(kv: Any) -> list[Any]:
-    """Return a pair's fields, except for the random lease id."""
+    """Return a key-value pair's fields, except for the random lease ID."""
     return [kv.key, kv.value, kv.create_revision, kv.mod_revision, kv.version]
 
 

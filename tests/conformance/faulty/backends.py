@@ -54,7 +54,7 @@ class SplitBatch(SqliteBackend):
 
 
 class RangesLast(SqliteBackend):
-    """Applies the range deletes of a batch after its puts."""
+    """Applies a batch's range deletes after its puts."""
 
     def _apply(self, batch: WriteBatch) -> None:
         super()._apply(batch)

@@ -27,30 +27,32 @@ class ForgetsVote(DefaultRaft):
     """Persists the term but not the vote, and votes twice after a crash."""
 
     def ready(self) -> Ready:
-        out = super().ready()
-        if out.persist is None or out.persist.hard_state is None:
-            return out
-        state = replace(out.persist.hard_state, vote=0)
-        return replace(out, persist=replace(out.persist, hard_state=state))
+        ready_batch = super().ready()
+        if ready_batch.persist is None or ready_batch.persist.hard_state is None:
+            return ready_batch
+        state = replace(ready_batch.persist.hard_state, vote=0)
+        return replace(
+            ready_batch, persist=replace(ready_batch.persist, hard_state=state)
+        )
 
 
 class SendsBeforeSync(DefaultRaft):
     """Sends votes and acknowledgements during the write instead of after it."""
 
     def ready(self) -> Ready:
-        out = super().ready()
-        messages = (*out.messages, *out.messages_after_persist)
-        return replace(out, messages=messages, messages_after_persist=())
+        ready_batch = super().ready()
+        messages = (*ready_batch.messages, *ready_batch.messages_after_persist)
+        return replace(ready_batch, messages=messages, messages_after_persist=())
 
 
 class CommitsBeforeSync(DefaultRaft):
     """Treats its entries as durable too early, so it commits before writing them."""
 
     def ready(self) -> Ready:
-        out = super().ready()
-        if out.persist is not None:
-            super().persisted(out.persist.sequence)
-        return out
+        ready_batch = super().ready()
+        if ready_batch.persist is not None:
+            super().persisted(ready_batch.persist.sequence)
+        return ready_batch
 
     def persisted(self, sequence: int) -> None:
         pass
@@ -73,11 +75,11 @@ class SkipsReadQuorum(DefaultRaft):
         return bool(self._contexts) or super().has_ready()
 
     def ready(self) -> Ready:
-        out = super().ready()
+        ready_batch = super().ready()
         index = self.status().commit
         reads = tuple(ReadState(index, context) for context in self._contexts)
         self._contexts.clear()
-        return replace(out, read_states=(*out.read_states, *reads))
+        return replace(ready_batch, read_states=(*ready_batch.read_states, *reads))
 
 
 class Nondeterministic(DefaultRaft):

@@ -17,7 +17,7 @@ from revstore_conformance.wal.model import LogState
 
 
 class Record(msgspec.Struct, frozen=True):
-    """A call, or the metadata and the initial state at the start of a file."""
+    """An append, a snapshot marker, or the file header (metadata and initial state)."""
 
     hard_state: HardState | None = None
     entries: tuple[Entry, ...] = ()
@@ -94,11 +94,11 @@ class FileWal(Wal):
         file.write(len(body).to_bytes(4) + crc32(body).to_bytes(4) + body)
 
     def _rewrite(self) -> None:
-        new = self.path.with_name("new")
-        with new.open("wb", buffering=0) as file:
+        new_path = self.path.with_name("new")
+        with new_path.open("wb", buffering=0) as file:
             self._write(file, Record(metadata=self.metadata, state=self.state))
             self.sync_copy(file)
-        new.rename(self.path)
+        new_path.rename(self.path)
         sync_directory(self.path.parent)
 
     def recovery(self) -> WalRecovery:
@@ -128,9 +128,11 @@ class FileWal(Wal):
 
     def purge_to(self, index: int) -> None:
         self.sync()
-        kept = max(index + 1, self.state.first)
-        entries = self.state.entries[kept - self.state.first :]
-        self.state = msgspec.structs.replace(self.state, first=kept, entries=entries)
+        first_kept = max(index + 1, self.state.first)
+        entries = self.state.entries[first_kept - self.state.first :]
+        self.state = msgspec.structs.replace(
+            self.state, first=first_kept, entries=entries
+        )
         self._rewrite()
         self._file.close()
         self._file = self.path.open("ab", buffering=0)

@@ -48,7 +48,7 @@ class IgnoresSyncErrors(SqliteWal):
 
 
 class VoteInMemory(SqliteWal):
-    """Writes the hard state with the next entries, so a vote can be lost."""
+    """Defers writing the hard state until entries arrive, so a vote can be lost."""
 
     def append(
         self,
@@ -67,7 +67,7 @@ class VoteInMemory(SqliteWal):
 
 
 class KeepsTail(SqliteWal):
-    """Keeps old entries after the ones that an append replaces."""
+    """Fails to truncate the stale tail when an append overwrites entries."""
 
     def append(
         self,
@@ -123,7 +123,7 @@ class RejectsTornTail(FileWal):
     """Reports a torn tail as corruption if it is followed by an intact record."""
 
     def check_tail(self, tail: bytes) -> None:
-        if any(self.record_at(tail, at) for at in range(1, len(tail))):
+        if any(self.record_at(tail, offset) for offset in range(1, len(tail))):
             raise CorruptionError(f"{self.path}: corruption at offset {self.size}")
 
 

@@ -124,7 +124,7 @@ class AbruptServer(percall.PerCallServer):
 
 
 class IgnoresGracePeriod(PerCall):
-    """Closes all connections as soon as it drains, so in-flight calls fail."""
+    """Closes all connections when draining starts, so in-flight calls fail."""
 
     server = AbruptServer
 
