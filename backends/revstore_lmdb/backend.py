@@ -10,7 +10,7 @@ Invariants:
 2. A write transaction begins and ends within one call, on one thread.
 3. A failed write is not retried; it poisons the backend (B-11). A full map is not a
    failure: nothing was written, so the map is enlarged and the batch is retried.
-4. No other process has the directory open (``DirectoryLock``), so while ``_growing`` is
+4. No other process has the directory open (``DirectoryLock``), so while ``_resize_lock`` is
    held and no write is running, the data cannot change.
 """
 
@@ -84,13 +84,13 @@ class LmdbBackend(Backend):
         self._names = tuple(keyspaces)
         self._options = options
         self._closed_reason = ""
-        self._poison = ""
+        self._poison_reason = ""
         self._copy_numbers = count(1)
         self._copies: dict[Path, lmdb.Environment] = {}
         self._rewrite: Rewrite | None = None
         self._snapshots: weakref.WeakSet[LmdbSnapshot] = weakref.WeakSet()
-        self._writing = threading.RLock()
-        self._growing = threading.RLock()
+        self._write_lock = threading.RLock()
+        self._resize_lock = threading.RLock()
         self._lock = DirectoryLock(directory / LOCK_FILE)
         try:
             for stale in directory.glob(COPY_PREFIX + "*"):
@@ -140,7 +140,7 @@ class LmdbBackend(Backend):
 
     def write(self, batch: WriteBatch, durability: Durability) -> None:
         """See ``Backend.write``."""
-        with self._writing:
+        with self._write_lock:
             self._check_usable()
             check_batch(batch, durability, self._spaces, self.capabilities)
             try:
@@ -185,7 +185,7 @@ class LmdbBackend(Backend):
 
     def sync(self) -> None:
         """See ``Backend.sync``."""
-        with self._writing:
+        with self._write_lock:
             self._check_usable()
             try:
                 self._env.sync(True)
@@ -194,13 +194,13 @@ class LmdbBackend(Backend):
 
     def _poisoned(self, operation: str, exc: Exception) -> StorageError:
         reason = describe_failure(exc, self._directory)
-        self._poison = (
+        self._poison_reason = (
             f"{operation} to {self._directory} failed ({reason}); reopen the backend "
             "after fixing the cause"
         )
-        return StorageError(self._poison)
+        return StorageError(self._poison_reason)
 
-    # -- growth ----------------------------------------------------------------------
+    # -- resizing --------------------------------------------------------------------
 
     def _double_map_size(self) -> int:
         self._map_bytes *= 2
@@ -213,7 +213,7 @@ class LmdbBackend(Backend):
         simply restarted, since no write can happen in between. Older ones are first
         moved to a copy of the data they see.
         """
-        with self._growing:
+        with self._resize_lock:
             # LMDB unmaps the old map before it maps the new one, so check first.
             _check_address_space(2 * self._map_bytes)
             if self._rewrite is not None:
@@ -298,16 +298,16 @@ class LmdbBackend(Backend):
             copy.close()
             shutil.rmtree(path, ignore_errors=True)
 
-    def wait_for_growth(self) -> None:
+    def wait_for_resize(self) -> None:
         """Block while the map is being resized."""
-        with self._growing:
+        with self._resize_lock:
             pass
 
     # -- reading ---------------------------------------------------------------------
 
     def snapshot(self) -> Snapshot:
         """See ``Backend.snapshot``."""
-        with self._growing:
+        with self._resize_lock:
             self._check_usable()
             try:
                 snapshot = LmdbSnapshot(self, self._env.begin(), self._spaces)
@@ -323,14 +323,14 @@ class LmdbBackend(Backend):
 
     def release(self, snapshot: LmdbSnapshot, reason: str) -> None:
         """Close a read view, waiting for any read or resize in progress."""
-        with self._growing:
+        with self._resize_lock:
             self._snapshots.discard(snapshot)
             _freeze_all([snapshot])
             snapshot.end(reason)
 
     def stats(self) -> BackendStats:
         """See ``Backend.stats``."""
-        with self._growing:
+        with self._resize_lock:
             self._check_open()
             try:
                 with self._env.begin() as txn:
@@ -391,7 +391,7 @@ class LmdbBackend(Backend):
             raise StorageError(f"{self._directory} is already being defragmented")
         check_free_space(self._directory, self.stats().size_in_use_bytes)
         try:
-            with self._growing:
+            with self._resize_lock:
                 self._rewrite = Rewrite(
                     self._env, self._spaces, self._copy_path(), self._open_copy
                 )
@@ -414,7 +414,7 @@ class LmdbBackend(Backend):
 
     def _switch_to(self, rewrite: Rewrite) -> None:
         """Swap in the new data file; open read views keep using the old one."""
-        with self._writing, self._growing:
+        with self._write_lock, self._resize_lock:
             rewrite.replace(self._directory)
             # The old file is now unlinked, so nothing more may be written to it.
             old = self._env
@@ -430,7 +430,7 @@ class LmdbBackend(Backend):
         """See ``Backend.verify``; blocks writes while it runs."""
         from revstore_lmdb.verify import find_problems
 
-        with self._writing:
+        with self._write_lock:
             self._check_usable()
             try:
                 self._env.sync(True)
@@ -443,7 +443,7 @@ class LmdbBackend(Backend):
         """See ``Backend.close``."""
         if self._closed_reason:
             return
-        with self._writing, self._growing:
+        with self._write_lock, self._resize_lock:
             self._closed_reason = CLOSED
             if self._rewrite is not None:
                 self._rewrite.discard()
@@ -454,7 +454,7 @@ class LmdbBackend(Backend):
             for path in list(self._copies):
                 self._drop_copy(path)
             try:
-                if not self._poison:
+                if not self._poison_reason:
                     self._env.sync(True)
             except lmdb.Error as exc:
                 raise StorageError(f"the final sync failed: {exc}") from exc
@@ -466,8 +466,8 @@ class LmdbBackend(Backend):
         """Reject further use in a forked child (B-13); the parent is unaffected."""
         if not self._closed_reason:
             self._closed_reason = FORKED
-        self._writing = threading.RLock()
-        self._growing = threading.RLock()
+        self._write_lock = threading.RLock()
+        self._resize_lock = threading.RLock()
         for snapshot in list(self._snapshots):
             snapshot.disown(FORKED)
 
@@ -477,8 +477,8 @@ class LmdbBackend(Backend):
 
     def _check_usable(self) -> None:
         self._check_open()
-        if self._poison:
-            raise PoisonedError(self._poison)
+        if self._poison_reason:
+            raise PoisonedError(self._poison_reason)
 
 
 def _check_address_space(size: int) -> None:

@@ -62,8 +62,8 @@ class Rewrite:
         self._detached = False
         self._copy, self._copy_spaces = open_copy(path)
         self._txn = env.begin()
-        known = 2 * len(spaces)
-        if self._txn.stat()["entries"] != known:
+        expected_databases = 2 * len(spaces)
+        if self._txn.stat()["entries"] != expected_databases:
             self.discard()
             raise StorageError(
                 "the store has keyspaces that were not declared when it was opened"
@@ -149,7 +149,7 @@ class Rewrite:
         """Atomically rename the copy over the data file.
 
         Raises:
-            OSError: the data file is unchanged.
+            OSError: the rename failed; the data file is unchanged.
         """
         (self._path / DATA_FILE).rename(directory / DATA_FILE)
         with suppress(OSError):
@@ -172,9 +172,9 @@ class Rewrite:
 
 def _step_rows(rows: Iterator[Pair]) -> Iterator[Pair]:
     """Yield one step's worth of rows."""
-    room = STEP_BYTES
+    bytes_left = STEP_BYTES
     for pair in rows:
         yield pair
-        room -= len(pair[0]) + len(pair[1]) + ROW_COST
-        if room < 0:
+        bytes_left -= len(pair[0]) + len(pair[1]) + ROW_COST
+        if bytes_left < 0:
             return

@@ -18,8 +18,8 @@ Invariants:
    the last row of a layer also deletes its marker, up to the root.
 4. IDs start at 1 and are never reused. ID 0 is reserved for two rows: the next ID, and
    the value of the empty key, which LMDB does not support.
-5. A keyspace without long keys has no rows except for ID 0, and reading it has no
-   per-row overhead.
+5. A keyspace without long keys has only the ID 0 rows in ``layers``, so reading it
+   has no per-row overhead.
 """
 
 from __future__ import annotations
@@ -82,17 +82,17 @@ def put(txn: Transaction[bytes], space: Keyspace, key: bytes, value: bytes) -> N
     if not key:
         txn.put(EMPTY_KEY_ROW, value, db=space.layers)
         return
-    database, prefix, at = space.rows, b"", 0
-    room = DIRECT_BYTES_MAX
-    while len(key) - at > room:
-        marker = prefix + key[at : at + room] + b"\0"
+    database, prefix, offset = space.rows, b"", 0
+    capacity = DIRECT_BYTES_MAX
+    while len(key) - offset > capacity:
+        marker = prefix + key[offset : offset + capacity] + b"\0"
         layer = txn.get(marker, None, database)
         if layer is None:
             layer = _new_layer(txn, space)
             txn.put(marker, layer, db=database)
-        at += room
-        database, prefix, room = space.layers, layer, LAYER_KEY_BYTES_MAX
-    txn.put(prefix + key[at:], value, db=database)
+        offset += capacity
+        database, prefix, capacity = space.layers, layer, LAYER_KEY_BYTES_MAX
+    txn.put(prefix + key[offset:], value, db=database)
 
 
 def delete(txn: Transaction[bytes], space: Keyspace, key: bytes) -> None:
@@ -122,17 +122,17 @@ def _find(
 
     Each marker visited is appended to ``trail``, along with its layer.
     """
-    database, prefix, at = space.rows, b"", 0
-    room = DIRECT_BYTES_MAX
-    while len(key) - at > room:
-        marker = prefix + key[at : at + room] + b"\0"
+    database, prefix, offset = space.rows, b"", 0
+    capacity = DIRECT_BYTES_MAX
+    while len(key) - offset > capacity:
+        marker = prefix + key[offset : offset + capacity] + b"\0"
         layer = txn.get(marker, None, database)
         if layer is None:
             return None
         trail.append((database, marker, layer))
-        at += room
-        database, prefix, room = space.layers, layer, LAYER_KEY_BYTES_MAX
-    return database, prefix + key[at:]
+        offset += capacity
+        database, prefix, capacity = space.layers, layer, LAYER_KEY_BYTES_MAX
+    return database, prefix + key[offset:]
 
 
 def _new_layer(txn: Transaction[bytes], space: Keyspace) -> bytes:
@@ -143,22 +143,22 @@ def _new_layer(txn: Transaction[bytes], space: Keyspace) -> bytes:
 
 
 def seek_forward(
-    cursor: Cursor[bytes], lo: bytes, prefix: bytes = b"", at: int = 0
+    cursor: Cursor[bytes], lo: bytes, prefix: bytes = b"", offset: int = 0
 ) -> Iterator[Pair]:
-    """Yield rows starting at ``prefix + lo[at:]``, including markers."""
-    found = cursor.set_range(row_bound(prefix, lo, at))
+    """Yield rows starting at ``prefix + lo[offset:]``, including markers."""
+    found = cursor.set_range(row_bound(prefix, lo, offset))
     return cursor.iternext(True, True) if found else iter(())
 
 
 def seek_reverse(
-    cursor: Cursor[bytes], hi: bytes | None, prefix: bytes = b"", at: int = 0
+    cursor: Cursor[bytes], hi: bytes | None, prefix: bytes = b"", offset: int = 0
 ) -> Iterator[Pair]:
-    """Yield the rows before ``prefix + hi[at:]`` in reverse, including markers.
+    """Yield the rows before ``prefix + hi[offset:]`` in reverse, including markers.
 
     If a marker covers ``hi`` itself, it is yielded first.
     """
     if hi is not None:
-        bound = row_bound(prefix, hi, at)
+        bound = row_bound(prefix, hi, offset)
     elif prefix:
         bound = (int.from_bytes(prefix, "big") + 1).to_bytes(ID_BYTES, "big")
     else:
@@ -172,12 +172,12 @@ def seek_reverse(
     return cursor.iterprev(True, True) if found else iter(())
 
 
-def row_bound(prefix: bytes, bound: bytes, at: int = 0) -> bytes:
+def row_bound(prefix: bytes, bound: bytes, offset: int = 0) -> bytes:
     """Return the row key for ``bound``, or the marker that covers it."""
-    room = DIRECT_BYTES_MAX - len(prefix)
-    if len(bound) - at > room:
-        return prefix + bound[at : at + room] + b"\0"
-    return prefix + bound[at:]
+    capacity = DIRECT_BYTES_MAX - len(prefix)
+    if len(bound) - offset > capacity:
+        return prefix + bound[offset : offset + capacity] + b"\0"
+    return prefix + bound[offset:]
 
 
 def count(
@@ -233,8 +233,8 @@ class _Level:
     def bound_continues_in(self, marker: bytes) -> bool:
         """Return True if the bound continues in the layer of ``marker``."""
         bound = self.bound
-        room = DIRECT_BYTES_MAX - len(self.prefix)
-        if bound is None or len(bound) - self.path_bytes <= room:
+        capacity = DIRECT_BYTES_MAX - len(self.prefix)
+        if bound is None or len(bound) - self.path_bytes <= capacity:
             return False
         return marker == row_bound(self.prefix, bound, self.path_bytes)
 

@@ -25,7 +25,7 @@ CAPABILITIES = BackendCapabilities(
 
 
 class LmdbOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Options for the "lmdb" backend; the defaults suit all stores."""
+    """Options for the "lmdb" backend; the defaults work for any store."""
 
     map_bytes: int = 1 << 40
     """Reserved address space in bytes; uses neither memory nor disk. If the system
@@ -66,7 +66,7 @@ def revstore_register_backend(register: Callable[[BackendPlugin], None]) -> None
     register(
         BackendPlugin(
             name="lmdb",
-            summary="a B+tree in a memory map: fast reads, one synced write a batch",
+            summary="a memory-mapped B+tree: fast reads, one synced write per batch",
             capabilities=CAPABILITIES,
             factory=make_backend,
             options=LmdbOptions,

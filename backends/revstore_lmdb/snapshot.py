@@ -109,7 +109,7 @@ class LmdbSnapshot(Snapshot):
             self.busy -= 1
             if self.closed_reason:
                 raise StorageError(self.closed_reason)
-            self._backend.wait_for_growth()
+            self._backend.wait_for_resize()
 
     def get(self, keyspace: str, key: bytes) -> bytes | None:
         """See ``Snapshot.get``."""
@@ -187,27 +187,27 @@ class LmdbSnapshot(Snapshot):
     def _scan_forward(
         self, keyspace: str, lo: bytes, hi: bytes | None, limit: int, chunk: int
     ) -> Iterator[list[Pair]]:
-        left = limit or sys.maxsize
+        remaining = limit or sys.maxsize
         size = min(chunk, INITIAL_BLOCK_ROWS)
         rows: Iterator[Pair] = iter(())
         txn: lmdb.Transaction[bytes] | None = None
-        while left:
+        while remaining:
             self._begin_read()
             try:
                 if txn is not self.txn:
                     txn = self.txn
                     rows = self._rows_from(txn, keyspace, lo)
-                block = list(islice(rows, min(size, left)))
+                block = list(islice(rows, min(size, remaining)))
             except lmdb.Error as exc:
                 raise StorageError(f"lmdb: {exc}") from exc
             finally:
                 self.busy -= 1
             if hi is not None and block and block[-1][0] >= hi:
                 block = block[: bisect_left(block, hi, key=_get_key)]
-                left = len(block)
+                remaining = len(block)
             if not block:
                 return
-            left -= len(block)
+            remaining -= len(block)
             lo = block[-1][0] + b"\0"
             size = _next_size(block, size, chunk)
             yield block
@@ -215,27 +215,27 @@ class LmdbSnapshot(Snapshot):
     def _scan_reverse(
         self, keyspace: str, lo: bytes, hi: bytes | None, limit: int, chunk: int
     ) -> Iterator[list[Pair]]:
-        left = limit or sys.maxsize
+        remaining = limit or sys.maxsize
         size = min(chunk, INITIAL_BLOCK_ROWS)
         rows: Iterator[Pair] = iter(())
         txn: lmdb.Transaction[bytes] | None = None
-        while left:
+        while remaining:
             self._begin_read()
             try:
                 if txn is not self.txn:
                     txn = self.txn
                     rows = self._rows_below(txn, keyspace, lo, hi)
-                block = list(islice(rows, min(size, left)))
+                block = list(islice(rows, min(size, remaining)))
             except lmdb.Error as exc:
                 raise StorageError(f"lmdb: {exc}") from exc
             finally:
                 self.busy -= 1
             if block and block[-1][0] < lo:
                 block = [pair for pair in block if pair[0] >= lo]
-                left = len(block)
+                remaining = len(block)
             if not block:
                 return
-            left -= len(block)
+            remaining -= len(block)
             hi = block[-1][0]
             size = _next_size(block, size, chunk)
             yield block
@@ -277,10 +277,10 @@ class LmdbSnapshot(Snapshot):
     def _is_layered(
         self, txn: lmdb.Transaction[bytes], keyspace: str, space: Keyspace
     ) -> bool:
-        known = self._layered.get(keyspace)
-        if known is None:
-            known = self._layered[keyspace] = long_keys.has_layers(txn, space)
-        return known
+        is_layered = self._layered.get(keyspace)
+        if is_layered is None:
+            is_layered = self._layered[keyspace] = long_keys.has_layers(txn, space)
+        return is_layered
 
     def _space(self, keyspace: str) -> Keyspace:
         if self.closed_reason:

@@ -44,7 +44,7 @@ def _layer_problems(txn: lmdb.Transaction[bytes], space: Keyspace) -> list[str]:
         with txn.cursor(database) as cursor:
             for row, value in cursor.iternext(True, True):
                 if len(row) > MARKER_BYTES:
-                    problems.append(f"a row of {len(row)} bytes")
+                    problems.append(f"a row key is too long ({len(row)} bytes)")
                 elif len(row) > DIRECT_BYTES_MAX:
                     referenced.append(value)
     stored: set[bytes] = set()

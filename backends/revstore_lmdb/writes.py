@@ -115,16 +115,16 @@ def _delete_range_layered(
 ) -> None:
     """Delete key by key, since each delete may remove layers."""
     while True:
-        doomed: list[bytes] = []
-        room = DELETE_BYTES_MAX
+        to_delete: list[bytes] = []
+        bytes_left = DELETE_BYTES_MAX
         for key, _ in long_keys.walk(txn, space, lo, reverse=False):
             if hi is not None and key >= hi:
                 break
-            doomed.append(key)
-            room -= len(key)
-            if len(doomed) == DELETE_ROWS_MAX or room < 0:
+            to_delete.append(key)
+            bytes_left -= len(key)
+            if len(to_delete) == DELETE_ROWS_MAX or bytes_left < 0:
                 break
-        if not doomed:
+        if not to_delete:
             return
-        for key in doomed:
+        for key in to_delete:
             long_keys.delete(txn, space, key)

@@ -9,7 +9,7 @@ Invariants:
    are never reused.
 3. Writes are synced by ``flush_wal`` after RocksDB's write call, and never stall inside
    it. Otherwise they would block every thread in the process.
-4. Batches are written, and iterators are pinned, while holding ``_gate``, so no write
+4. Batches are written, and iterators are pinned, while holding ``_view_lock``, so no write
    can land between a read view's snapshot and its iterator.
 5. Each batch is synced before the next one is written. RocksDB starts a new log file
    when a memtable is full. If a power failure truncated the old file at a record
@@ -87,15 +87,15 @@ class RocksdbBackend(Backend):
         self._directory = directory
         self._options = options
         self._closed_reason = ""
-        self._poison = ""
+        self._poison_reason = ""
         self._snapshots: weakref.WeakSet[RocksdbSnapshot] = weakref.WeakSet()
-        self._writing = threading.RLock()
-        self._gate = threading.RLock()
+        self._write_lock = threading.RLock()
+        self._view_lock = threading.RLock()
         self._stalls = 0
         self._writes = 0
-        """Number of batches written; protected by ``_gate``."""
+        """Number of batches written; protected by ``_view_lock``."""
         self._is_synced = True
-        """False until the last batch has been synced; protected by ``_writing``."""
+        """False until the last batch has been synced; protected by ``_write_lock``."""
         self._write_options = rocksdict.WriteOptions()
         self._write_options.no_slowdown = True
         self._db = open_database(directory, options)
@@ -138,7 +138,7 @@ class RocksdbBackend(Backend):
 
     def write(self, batch: WriteBatch, durability: Durability) -> None:
         """See ``Backend.write``."""
-        with self._writing:
+        with self._write_lock:
             self._check_usable()
             check_batch(batch, durability, self._prefixes, self.capabilities)
             if not self._is_synced:
@@ -166,7 +166,7 @@ class RocksdbBackend(Backend):
         except Exception as exc:
             raise self._poisoned("a read before a write", exc) from exc
         try:
-            with self._gate:
+            with self._view_lock:
                 # Increment first: even a failed write may have changed something.
                 self._writes += 1
                 self._db.write(prepared, self._write_options)
@@ -234,29 +234,29 @@ class RocksdbBackend(Backend):
 
     def sync(self) -> None:
         """See ``Backend.sync``."""
-        with self._writing:
+        with self._write_lock:
             self._check_usable()
             self._sync("a sync")
 
-    def _sync(self, what: str) -> None:
+    def _sync(self, operation: str) -> None:
         try:
             self._db.flush_wal(True)
         except Exception as exc:
-            raise self._poisoned(what, exc) from exc
+            raise self._poisoned(operation, exc) from exc
         self._is_synced = True
 
-    def _poisoned(self, what: str, cause: object) -> StorageError:
-        self._poison = (
-            f"{what} to {self._directory} failed ({cause}); reopen the backend "
+    def _poisoned(self, operation: str, cause: object) -> StorageError:
+        self._poison_reason = (
+            f"{operation} to {self._directory} failed ({cause}); reopen the backend "
             "after fixing the cause"
         )
-        return StorageError(self._poison)
+        return StorageError(self._poison_reason)
 
     # -- reading ---------------------------------------------------------------------
 
     def snapshot(self) -> Snapshot:
         """See ``Backend.snapshot``."""
-        with self._gate:
+        with self._view_lock:
             self._check_usable()
             try:
                 reader, cursor = self._db.snapshot(), self._db.iter()
@@ -274,8 +274,8 @@ class RocksdbBackend(Backend):
         Returns None if there have been further writes or RocksDB reports an error. The
         caller then falls back to point reads, which report the error in detail.
         """
-        with self._gate:
-            if self._writes != writes or self._closed_reason or self._poison:
+        with self._view_lock:
+            if self._writes != writes or self._closed_reason or self._poison_reason:
                 return None
             try:
                 values: Any = self._db.get(rows)
@@ -289,7 +289,7 @@ class RocksdbBackend(Backend):
 
     def stats(self) -> BackendStats:
         """See ``Backend.stats``."""
-        with self._gate:
+        with self._view_lock:
             self._check_open()
             size = 0
             try:
@@ -314,7 +314,7 @@ class RocksdbBackend(Backend):
 
     def checkpoint(self, path: Path) -> None:
         """See ``Backend.checkpoint``; uses hard links where possible."""
-        with self._writing:
+        with self._write_lock:
             self._check_usable()
             if path.exists():
                 raise UsageError(f"{path} already exists; choose a different path")
@@ -373,12 +373,12 @@ class RocksdbBackend(Backend):
         """See ``Backend.close``."""
         if self._closed_reason:
             return
-        with self._writing, self._gate:
+        with self._write_lock, self._view_lock:
             self._closed_reason = CLOSED
             for snapshot in list(self._snapshots):
                 snapshot.end(CLOSED)
             try:
-                if not self._poison:
+                if not self._poison_reason:
                     self._db.flush_wal(True)
                     # Otherwise RocksDB has to replay its log when it is opened again.
                     self._db.flush()
@@ -392,7 +392,7 @@ class RocksdbBackend(Backend):
             self._db.close()
         except Exception as exc:
             # RocksDB re-raises background errors here that we have already reported.
-            if not self._poison:
+            if not self._poison_reason:
                 raise storage_error("failed to close the database", exc) from exc
 
     def after_fork_in_child(self) -> None:
@@ -400,8 +400,8 @@ class RocksdbBackend(Backend):
         make_immortal(self._db)
         if not self._closed_reason:
             self._closed_reason = FORKED
-        self._writing = threading.RLock()
-        self._gate = threading.RLock()
+        self._write_lock = threading.RLock()
+        self._view_lock = threading.RLock()
         for snapshot in list(self._snapshots):
             snapshot.disown(FORKED)
 
@@ -411,8 +411,8 @@ class RocksdbBackend(Backend):
 
     def _check_usable(self) -> None:
         self._check_open()
-        if self._poison:
-            raise PoisonedError(self._poison)
+        if self._poison_reason:
+            raise PoisonedError(self._poison_reason)
 
 
 def _scan_prefix(db: rocksdict.Rdict, prefix: bytes) -> list[tuple[bytes, bytes]]:
@@ -436,19 +436,19 @@ def _find_problems(db: rocksdict.Rdict) -> list[str]:
     problems = []
     cursor = db.iter()
     cursor.seek_to_first()
-    before = b""
+    previous = b""
     row = cursor.key()
     while row is not None:
-        if row <= before or row[0] not in known:
-            problems.append(f"unexpected row {row[:40]!r} after {before[:40]!r}")
+        if row <= previous or row[0] not in known:
+            problems.append(f"unexpected row {row[:40]!r} after {previous[:40]!r}")
         cursor.value()
-        before = row
+        previous = row
         cursor.next()
         row = cursor.key()
     try:
         cursor.status()
     except Exception as exc:
-        problems.append(f"after {before[:40]!r}: {exc}")
+        problems.append(f"after {previous[:40]!r}: {exc}")
     return problems
 
 

@@ -9,8 +9,8 @@
   has a ``status``, which must be checked at the end of every iteration.
 - ``ReadOptions`` does not keep its upper bound alive, and setting the lower bound sets
   the upper one, so we set no bounds and compare keys ourselves.
-- ``write`` holds the GIL, even during a stall or a sync; ``flush_wal`` does not. Writes
-  are therefore never synced or allowed to stall.
+- ``write`` holds the GIL, even during a stall or a sync; ``flush_wal`` does not. We
+  therefore never let ``write`` itself sync or stall.
 - A range delete whose end is before its start corrupts the open database.
 - The database stays locked while one of its iterators or snapshots exists, and none of
   these objects can be destroyed in a forked child.
@@ -112,14 +112,14 @@ def is_stall(exc: Exception) -> bool:
     return "Write stall" in str(exc)
 
 
-def storage_error(what: str, exc: Exception) -> StorageError:
+def storage_error(context: str, exc: Exception) -> StorageError:
     """Translate a RocksDB exception.
 
     Clears the traceback frames: an iterator in one of them would keep the
     database locked as long as the caller keeps the exception.
     """
     traceback.clear_frames(exc.__traceback__)
-    text = f"{what}: {exc}"
+    text = f"{context}: {exc}"
     if "Corruption" in text:
         return CorruptionError(text)
     return StorageError(text)

@@ -25,8 +25,8 @@ class RocksdbOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Options for the "rocksdb" backend; sizes in bytes.
 
     Memory use is about ``write_buffer_bytes`` * ``write_buffers`` +
-    ``block_cache_bytes``, plus the write buffers again for each old read view that is
-    open.
+    ``block_cache_bytes``, plus another set of write buffers for each old read view that
+    is still open.
     """
 
     write_buffer_bytes: int = 32 * 1024 * 1024

@@ -3,7 +3,7 @@
 Invariants:
 
 1. Point reads use the snapshot; scans use an iterator created at the same time. Both
-   see the same sequence number (see ``engine`` for the reason).
+   see the same sequence number (``engine`` explains why both are needed).
 2. All scans on a read view share that iterator. A scan that was interrupted by another
    one seeks first. Scans keep no reference to the iterator between blocks, so that
    closing the read view always releases the database.
@@ -65,7 +65,7 @@ class RocksdbSnapshot(Snapshot):
         self._prefixes = prefixes
         self._writes = writes
         """The backend's write count when this view was opened."""
-        self._cursor_user: _Scan | None = None
+        self._cursor_owner: _Scan | None = None
         self.closed_reason = ""
 
     def get(self, keyspace: str, key: bytes) -> bytes | None:
@@ -154,16 +154,16 @@ class RocksdbSnapshot(Snapshot):
         stop = scan.stop
         at = scan.at
         block: list[bytes] = []
-        room = BLOCK_BYTES_MAX
-        while room >= 0 and len(block) + STRIDE < rows_max:
+        bytes_left = BLOCK_BYTES_MAX
+        while bytes_left >= 0 and len(block) + STRIDE < rows_max:
             confirmed = len(block)
             for _ in range(STRIDE):
                 data = value()
-                if data is None or room < 0:
+                if data is None or bytes_left < 0:
                     break
                 block.append(data)
                 step()
-                room -= len(data)
+                bytes_left -= len(data)
             row = key()
             if row is None or row >= stop:
                 del block[confirmed:]
@@ -171,7 +171,9 @@ class RocksdbSnapshot(Snapshot):
                 break
             at = row
         # There is at least one more row, and its key is needed.
-        last, rest = self._read_values(scan, rows_max - len(block) if room >= 0 else 1)
+        last, rest = self._read_values(
+            scan, rows_max - len(block) if bytes_left >= 0 else 1
+        )
         block += rest
         return last, block
 
@@ -181,21 +183,21 @@ class RocksdbSnapshot(Snapshot):
         stop = scan.stop
         last = b""
         block: list[bytes] = []
-        room = BLOCK_BYTES_MAX
+        bytes_left = BLOCK_BYTES_MAX
         for _ in range(rows_max):
             row = key()
             if row is None or row >= stop:
                 if row is None:
                     cursor.status()
                 scan.at = stop
-                self._cursor_user = None
+                self._cursor_owner = None
                 return last, block
             last = row
             data = value()
             block.append(data)
             step()
-            room -= len(data)
-            if room < 0:
+            bytes_left -= len(data)
+            if bytes_left < 0:
                 break
         scan.at = last + b"\0"
         return last, block
@@ -203,9 +205,9 @@ class RocksdbSnapshot(Snapshot):
     def _cursor_at(self, scan: _Scan) -> Any:
         """Return the iterator, positioned at the next row of a forward scan."""
         cursor = self._cursor
-        if self._cursor_user is not scan:
+        if self._cursor_owner is not scan:
             cursor.seek(scan.at)
-            self._cursor_user = scan
+            self._cursor_owner = scan
         return cursor
 
     def _scan(self, scan: _Scan, chunk: int, *, reverse: bool) -> Iterator[list[Pair]]:
@@ -227,50 +229,50 @@ class RocksdbSnapshot(Snapshot):
         key, value, step = cursor.key, cursor.value, cursor.next
         stop = scan.stop
         block: list[Pair] = []
-        room = BLOCK_BYTES_MAX
+        bytes_left = BLOCK_BYTES_MAX
         row = key()
         while row is not None and row < stop:
             data = value()
             block.append((row[1:], data))
             step()
-            room -= len(data)
-            if len(block) == rows_max or room < 0:
+            bytes_left -= len(data)
+            if len(block) == rows_max or bytes_left < 0:
                 scan.at = row + b"\0"
                 return block
             row = key()
         if row is None:
             cursor.status()
         scan.at = stop
-        self._cursor_user = None
+        self._cursor_owner = None
         return block
 
     def _read_reverse(self, scan: _Scan, rows_max: int) -> list[Pair]:
         cursor = self._cursor
         if scan.at == scan.stop:
             return []
-        if self._cursor_user is not scan:
+        if self._cursor_owner is not scan:
             cursor.seek_for_prev(scan.at)
             if cursor.key() == scan.at:
                 cursor.prev()
-            self._cursor_user = scan
+            self._cursor_owner = scan
         key, value, step = cursor.key, cursor.value, cursor.prev
         stop = scan.stop
         block: list[Pair] = []
-        room = BLOCK_BYTES_MAX
+        bytes_left = BLOCK_BYTES_MAX
         row = key()
         while row is not None and row >= stop:
             data = value()
             block.append((row[1:], data))
             step()
-            room -= len(data)
-            if len(block) == rows_max or room < 0:
+            bytes_left -= len(data)
+            if len(block) == rows_max or bytes_left < 0:
                 scan.at = row
                 return block
             row = key()
         if row is None:
             cursor.status()
         scan.at = stop
-        self._cursor_user = None
+        self._cursor_owner = None
         return block
 
     def _prefix(self, keyspace: str) -> bytes:

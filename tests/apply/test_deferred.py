@@ -185,7 +185,7 @@ def test_deferred_work(
 def test_prescans_agree_with_scans(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """A prescan stays valid across writes, range tombstones and compactions."""
     monkeypatch.setattr(write, "PAGE_ROWS", 2)
-    monkeypatch.setattr(comparisons, "_CHANGES_LIMITS", (4, 1000))
+    monkeypatch.setattr(comparisons, "_RESCAN_THRESHOLDS", (4, 1000))
     random, member = Random(seed), FakeMember()
     requests, store, machine = Generator(random), member.store, member.machine
     store.uses_range_tombstones = True

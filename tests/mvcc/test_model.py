@@ -58,7 +58,7 @@ def test_random_history_matches_model(
         # Index every other version, and keep no deleted rows in events.
         monkeypatch.setattr(write, "INDEX_MASK", 1)
         monkeypatch.setattr(write, "_PREV_BYTES_MAX", -1)
-        monkeypatch.setattr(flush, "_AHEAD_BYTES", 20)
+        monkeypatch.setattr(flush, "_PREWRITE_BYTES", 20)
         # Use tiny steps, so that every range needs several.
         monkeypatch.setattr(layers, "COUNT_KEYS", 2)
         monkeypatch.setattr(counts, "BLOCK_KEYS", 1)

@@ -11,7 +11,11 @@ import pytest
 from revstore.errors import StorageError
 from revstore.interfaces.consensus import Persist
 from revstore.interfaces.wal import Wal
-from revstore.replica.log_appender import LOOP_SYNC_MAX_S, LOOP_SYNC_PAUSE, LogAppender
+from revstore.replica.log_appender import (
+    LOOP_SYNC_BACKOFF_FACTOR,
+    LOOP_SYNC_MAX_S,
+    LogAppender,
+)
 from revstore.replica.shell_interface import Shell
 from revstore.types import Entry
 from tests.support.clock import ManualClock
@@ -93,7 +97,7 @@ def test_slow_sync_pauses_loop_syncs() -> None:
     assert log.add() == "loop"
     assert log.add() == "thread"
     log.wal.pending.pop()(None)
-    log.shell.clock.time += LOOP_SYNC_PAUSE * slow_s
+    log.shell.clock.time += LOOP_SYNC_BACKOFF_FACTOR * slow_s
     assert log.add() == "loop"
 
 

@@ -220,11 +220,11 @@ def test_membership_change_survives_a_power_failure(sim: StableCluster) -> None:
 def test_read_contexts_differ_between_restarts(sim: StableCluster) -> None:
     """A late response to a read from before a restart must not confirm a newer read."""
     node = sim.follower()
-    previous = node.replica.reads._number
+    previous = node.replica.reads._sequence
     node.crash(power=False)
     sim.run_for(2.0)
     assert node.up
-    assert abs(node.replica.reads._number - previous) > 1_000_000
+    assert abs(node.replica.reads._sequence - previous) > 1_000_000
 
 
 # Introductions tell unknown peers how to reach a member.

@@ -127,7 +127,7 @@ def test_every_truncation_is_detected() -> None:
     """A snapshot truncated at any offset is rejected."""
     data = encode({CURRENT: [(b"key", b"value" * 9)]}, None)
     for end in range(len(data)):
-        with pytest.raises(CorruptionError, match=r"truncated|damaged"):
+        with pytest.raises(CorruptionError, match=r"truncated|corrupt"):
             verify_snapshot(BytesIO(data[:end]))
 
 

@@ -217,7 +217,7 @@ def test_failed_transfer_is_retried(cluster: LaggingCluster, fault: str) -> None
     incoming = cluster.accept()
     if fault == "corrupted":
         incoming.write(flip_bit(b"".join(iter(cluster.outgoing.read, None))))
-        with pytest.raises(CorruptionError, match="damaged"):
+        with pytest.raises(CorruptionError, match="corrupt"):
             incoming.finish()
     else:
         incoming.write(next(iter(cluster.outgoing.read, None)))

@@ -66,7 +66,7 @@ class AsyncMember(AsyncConnection):
             raise
 
     @property
-    def forked(self) -> bool:  # type: ignore[override]  # it changes
+    def forked(self) -> bool:  # type: ignore[override]  # computed on each access
         return self.shell.forked
 
     @property
@@ -105,9 +105,9 @@ class AsyncMember(AsyncConnection):
         )
         if (
             self.shell.make_error is None
-            and (small := self.head.rows(query)) is not None
+            and (small_range := self.head.rows(query)) is not None
         ):
-            yield decode_pairs(small)
+            yield decode_pairs(small_range)
             return
         feed = RangeFeed(self.shell, query)
         rows, more = await self.run_job(self.head.with_fresh_view(feed.read))

@@ -32,7 +32,7 @@ SNAPSHOTS_MAX = 64
 """Maximum number of threads with a read view."""
 ROWS_MAX = 100
 """Largest range, in rows, to read on the caller's thread."""
-RECORDS_MAX = 200
+UNFLUSHED_KEYS_MAX = 200
 """Maximum number of unflushed keys to check against such a range."""
 
 
@@ -92,7 +92,7 @@ class HeadReader:
             return None
         for layer in (layers.active, layers.flushing):
             if layer is not None and layer.records:
-                if len(layer.records) > RECORDS_MAX:
+                if len(layer.records) > UNFLUSHED_KEYS_MAX:
                     return None
                 for key in list(layer.records):
                     if lo <= key and (hi is None or key < hi):

@@ -42,7 +42,7 @@ def wait_until_released(new_store: EmbeddedShell) -> None:
 
 
 def add_open_location(error: LockedError, new_store: EmbeddedShell) -> LockedError:
-    """If this process holds the lock, add where it was opened to the error."""
+    """If we hold the lock, note in the error where the store was opened."""
     older = _find(new_store)
     if older is None:
         return error

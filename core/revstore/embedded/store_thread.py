@@ -344,9 +344,9 @@ class EmbeddedShell:
         jobs = self._jobs
         try:
             self._run_job(replica, *jobs.get(True, wait_s))
-            left = JOBS_PER_ITERATION
-            while left and not jobs.empty():
-                left -= 1
+            jobs_left = JOBS_PER_ITERATION
+            while jobs_left and not jobs.empty():
+                jobs_left -= 1
                 self._run_job(replica, *jobs.get())
         except Empty:
             pass
@@ -395,9 +395,9 @@ class EmbeddedShell:
         if len(ready) == 1:
             ready[0].notify()
             return
-        kinds: set[type[Promise]] = {type(pending) for pending in ready}
+        kinds: set[type[Promise]] = {type(promise) for promise in ready}
         for kind in kinds:
-            kind.notify_all([pending for pending in ready if type(pending) is kind])
+            kind.notify_all([promise for promise in ready if type(promise) is kind])
 
     # ----- closing
 

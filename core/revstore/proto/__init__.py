@@ -1,1 +1,1 @@
-"""Generated etcd messages, in a descriptor pool of their own."""
+"""Generated etcd messages, registered in a private descriptor pool."""

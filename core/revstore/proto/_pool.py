@@ -1,8 +1,8 @@
-"""A descriptor pool of our own.
+"""A private descriptor pool.
 
 The messages keep etcd's names (``etcdserverpb.PutRequest``), so in protobuf's
 default pool they would clash with the generated code of any other etcd client
-that lives in the same process.
+loaded in the same process.
 """
 
 from __future__ import annotations

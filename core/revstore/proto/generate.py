@@ -1,9 +1,9 @@
-"""Makes the ``*_pb2.py`` and ``*_pb2.pyi`` files from the ``.proto`` files.
+"""Generates the ``*_pb2.py`` and ``*_pb2.pyi`` files from the ``.proto`` files.
 
-Run by ``make proto``, which installs the one compiler version that the committed
-code was made with.
+Run by ``make proto``, which installs the exact compiler version used to generate the
+committed code.
 The generated modules are moved from protobuf's default descriptor pool into the
-pool of ``_pool.py``; see there for the reason.
+pool defined in ``_pool.py``, which explains why.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from pathlib import Path
 
 DEFAULT_POOL = "_descriptor_pool.Default()"
 POOL_IMPORT = "from google.protobuf import descriptor_pool as _descriptor_pool\n"
-OWN_POOL_IMPORT = "from revstore.proto._pool import POOL as _POOL\n"
+PRIVATE_POOL_IMPORT = "from revstore.proto._pool import POOL as _POOL\n"
 
 
 def main() -> None:
-    """Regenerate every module beside this file."""
+    """Regenerate every protobuf module in this directory."""
     here = Path(__file__).resolve().parent
     root = here.parent.parent
     protos = sorted(here.glob("*.proto"))
@@ -28,7 +28,9 @@ def main() -> None:
     for proto in protos:
         module = proto.with_name(f"{proto.stem}_pb2.py")
         text = module.read_text()
-        text = text.replace(POOL_IMPORT, OWN_POOL_IMPORT).replace(DEFAULT_POOL, "_POOL")
+        text = text.replace(POOL_IMPORT, PRIVATE_POOL_IMPORT).replace(
+            DEFAULT_POOL, "_POOL"
+        )
         module.write_text(text)
 
 

@@ -11,21 +11,25 @@ from google.protobuf.message_factory import GetMessageClass
 from revstore.proto._pool import POOL
 
 
-def make_opaque(kinds: Sequence[Any], unparsed: Collection[str]) -> Any:
-    """Return the class for ``kinds[0]``, with the ``unparsed`` fields as bytes.
+def make_opaque(descriptors: Sequence[Any], unparsed: Collection[str]) -> Any:
+    """Return a class for ``descriptors[0]`` with the ``unparsed`` fields as bytes.
 
-    The kinds refer to one another's new forms, and to all other messages as they are.
+    References among ``descriptors`` point to the rewritten types. References to other
+    message types are unchanged.
     """
-    # In proto2 a field that is there and empty differs from one that is not.
+    # Use proto2, which distinguishes an empty field from a missing one.
     file = FileDescriptorProto(
-        name=f"revstore/opaque/{kinds[0].name}.proto",
+        name=f"revstore/opaque/{descriptors[0].name}.proto",
         package="revstore.opaque",
-        dependency=[kinds[0].file.name],
+        dependency=[descriptors[0].file.name],
     )
-    renamed = {f".{kind.full_name}": f".revstore.opaque.{kind.name}" for kind in kinds}
-    for kind in kinds:
+    renamed = {
+        f".{descriptor.full_name}": f".revstore.opaque.{descriptor.name}"
+        for descriptor in descriptors
+    }
+    for descriptor in descriptors:
         message = file.message_type.add()
-        kind.CopyToProto(message)
+        descriptor.CopyToProto(message)
         for field in message.field:
             if field.name in unparsed:
                 field.type = field.TYPE_BYTES
@@ -33,5 +37,5 @@ def make_opaque(kinds: Sequence[Any], unparsed: Collection[str]) -> Any:
             elif field.type_name in renamed:
                 field.type_name = renamed[field.type_name]
     POOL.AddSerializedFile(file.SerializeToString())
-    name = f"revstore.opaque.{kinds[0].name}"
+    name = f"revstore.opaque.{descriptors[0].name}"
     return GetMessageClass(POOL.FindMessageTypeByName(name))

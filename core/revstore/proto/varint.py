@@ -7,7 +7,7 @@ _SMALL = [bytes([number]) for number in range(128)] + [
 ]
 
 _PAIRS = [bytes([0x80 | low & 0x7F, 0x80 | low >> 7]) for low in range(16384)]
-"""The first two bytes of a longer number."""
+"""The first two bytes of a varint of three or more bytes, by its low 14 bits."""
 
 
 def varint(number: int) -> bytes:

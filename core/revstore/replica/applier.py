@@ -5,8 +5,8 @@ Invariants:
 1. An entry's result is returned only after the whole entry is in the store.
 2. After ``use_steps``, a long request is applied in steps. Meanwhile, later entries
    wait, reads return the previous revision, and peer messages are still processed.
-3. Later entries do not wait for deferred results or for range tombstones, within the
-   limits of ``_must_wait``.
+3. Later entries do not wait for deferred results or for range tombstones, except as
+   required by ``_must_wait``.
 4. After an internal error, no more entries are applied.
 """
 
@@ -78,7 +78,7 @@ class Applier:
         self._read_scheduler = read_scheduler
         self.deferred: dict[Proposal, None] = {}
         """Applied proposals whose result is still being read."""
-        self._in_steps = False
+        self._incremental = False
         self._expansion_overdue = False
         """True if a slow entry has held up range tombstone expansion."""
         self._expansion_scheduled = False
@@ -93,7 +93,7 @@ class Applier:
 
     def use_steps(self) -> None:
         """Apply long requests incrementally, so that the loop stays responsive."""
-        self._in_steps = self._replica.store.uses_range_tombstones = True
+        self._incremental = self._replica.store.uses_range_tombstones = True
 
     def run(self) -> None:
         """Apply a bounded number of entries, then notify the watchers."""
@@ -105,7 +105,7 @@ class Applier:
         replica.apply_sequence += 1
         started_at = perf_counter()
         while entries and count < BATCH_MAX and not store.overloaded():
-            if self._in_steps and self._must_wait(entries[0]):
+            if self._incremental and self._must_wait(entries[0]):
                 break
             applied = self._apply_puts(started_at)
             count += applied or 1
@@ -144,17 +144,17 @@ class Applier:
         puts, proposals = pending.plain_puts(
             islice(self.entries, GROUP_MAX), GROUP_BYTES_MAX
         )
-        first = machine.put_each(puts) if puts else 0
-        if not first:
+        first_revision = machine.put_each(puts) if puts else 0
+        if not first_revision:
             return 0
         last = [self.entries.popleft() for _ in puts][-1]
         pending.remove(last.index - len(puts) + 1, len(puts))
         self._replica.store.set_applied(last.index, last.term)
         self._replica.applied = last.index
-        for revision, proposal in enumerate(proposals, first):
+        for revision, proposal in enumerate(proposals, first_revision):
             if proposal is not None:
                 _complete(proposal, proposal.request.result(revision))
-        self._check_time(proposals[0], last.index, started_at)
+        self._log_if_slow(proposals[0], last.index, started_at)
         return len(puts)
 
     def _apply(self, entry: Entry, started_at: float) -> bool:
@@ -176,7 +176,7 @@ class Applier:
                 proposal = self._pending.pop_forwarded(request_id)
             else:
                 self._on_new_term(entry)
-            if not self._in_steps:
+            if not self._incremental:
                 outcome = self._machine.finish(outcome)
             elif isinstance(outcome, InProgress):
                 self._partial = _PartialEntry(outcome, entry, proposal, started_at)
@@ -236,7 +236,7 @@ class Applier:
             self._read_result(proposal, outcome)
         elif proposal is not None:
             _complete(proposal, outcome)
-        self._check_time(proposal, entry.index, started_at)
+        self._log_if_slow(proposal, entry.index, started_at)
         self._schedule_expansion()
 
     def _read_result(self, proposal: Proposal | None, result: DeferredResult) -> None:
@@ -269,9 +269,9 @@ class Applier:
             self._expansion_overdue = True
             return
         try:
-            before = store.history_revision
+            previous_revision = store.history_revision
             store.expand_step()
-            if store.history_revision != before:
+            if store.history_revision != previous_revision:
                 self._publish()
         except Exception as exc:
             replica.fail(exc)
@@ -284,7 +284,7 @@ class Applier:
         for proposal in deferred:
             _complete(proposal, error)
 
-    def _check_time(
+    def _log_if_slow(
         self, proposal: Proposal | None, index: int, started_at: float
     ) -> None:
         duration_s, expected_s = perf_counter() - started_at, self._slow_s

@@ -213,9 +213,11 @@ class Corruption:
             if isinstance(outcome, ApiError):
                 LOG.warn("failed to raise the CORRUPT alarm", error=outcome.message)
 
-        known = {row.memberID for row in self._replica.alarms.members(rpc_pb2.CORRUPT)}
+        already_raised = {
+            row.memberID for row in self._replica.alarms.members(rpc_pb2.CORRUPT)
+        }
         fields = result.log_fields()
-        for member in sorted(corrupt - known):
+        for member in sorted(corrupt - already_raised):
             LOG.error("found hash mismatch", corrupt=f"{member:x}", **fields)
             alarm = rpc_pb2.AlarmRequest(
                 action="ACTIVATE", memberID=member, alarm="CORRUPT"
@@ -259,8 +261,8 @@ class Corruption:
         def on_finished(member: int) -> None:
             waiting.remove(member)
             if not waiting and not replica.stopped:
-                own = reports.pop(local_id)
-                done(ComparisonResult(revision, local_id, own, reports, len(members)))
+                local = reports.pop(local_id)
+                done(ComparisonResult(revision, local_id, local, reports, len(members)))
 
         def on_response(peer: int, response: bytes | ApiError) -> None:
             try:

@@ -26,7 +26,7 @@ FREE_INLINE_MAX = 30_000
 
 
 class Flusher:
-    """Runs the flushes of one replica."""
+    """Runs a replica's flushes."""
 
     def __init__(
         self,

@@ -46,7 +46,7 @@ RETRYABLE = NOT_EXECUTED | {
 
 INVALID_RESPONSE = ApiError(errors.Code.INTERNAL, "revstore: invalid peer response")
 
-ATTEMPT_TIMEOUTS = 2
+ATTEMPT_ELECTION_TIMEOUTS = 2
 """Per-attempt timeout for lease requests, in election timeouts."""
 PENDING_REQUESTS_MAX = 100_000
 BATCH_REQUESTS_MAX = 1_000
@@ -160,7 +160,9 @@ class Forwarding:
 
     def _flush(self) -> None:
         outbox, self._outbox = self._outbox, []
-        timeout_s = ATTEMPT_TIMEOUTS * self._replica.settings.election_timeout_s
+        timeout_s = (
+            ATTEMPT_ELECTION_TIMEOUTS * self._replica.settings.election_timeout_s
+        )
         # Skip attempts that a leader change has superseded.
         current = [item for item in outbox if item[0].attempt == item[1]]
         for start in range(0, len(current), BATCH_REQUESTS_MAX):

@@ -63,7 +63,7 @@ class Leadership:
         return errors.TIMEOUT
 
     def _is_disconnected(self) -> bool:
-        """Return whether we are cut off from the leader or, as leader, a quorum."""
+        """Return whether we cannot reach the leader (or a quorum, if we are leader)."""
         replica = self._replica
         is_reachable = replica.is_reachable
         if is_reachable is None or not replica.leader:

@@ -2,8 +2,8 @@
 
 Invariants:
 
-1. Everything runs on the loop except the log's callback, which records a number and
-   wakes the loop.
+1. Everything runs on the loop except the log's callback, which records a sequence
+   number and wakes the loop.
 2. A batch is synced on the loop itself only if it contains a single request, no other
    request or member is waiting, and the last sync was fast. This saves two context
    switches, which dominate the latency of a lone put.
@@ -19,8 +19,8 @@ from revstore.interfaces.wal import Wal
 from revstore.replica.shell_interface import Shell
 
 LOOP_SYNC_MAX_S = 0.002
-LOOP_SYNC_PAUSE = 20
-"""After a slow sync, avoid syncing on the loop for this many times its duration."""
+LOOP_SYNC_BACKOFF_FACTOR = 20
+"""After a slow sync, stop syncing on the loop for its duration times this factor."""
 
 
 class LogAppender:
@@ -38,7 +38,7 @@ class LogAppender:
         self.loop_sync_max_s = LOOP_SYNC_MAX_S
         """A sync slower than this temporarily disables syncing on the loop."""
         self.durable_changed = False
-        """True if ``durable`` has changed since the last call."""
+        """True if the result of ``durable`` has changed since it was last called."""
         self.synced_on_loop = False
         """True if the last batch was synced on the loop."""
         self._appended = 0
@@ -97,7 +97,7 @@ class LogAppender:
         if duration_s > self.loop_sync_max_s:
             # The disk is slow, so stop blocking the loop on it for a while.
             self._loop_sync_paused_until = (
-                now + duration_s + LOOP_SYNC_PAUSE * duration_s
+                now + duration_s + LOOP_SYNC_BACKOFF_FACTOR * duration_s
             )
 
     def _on_synced(self, sequence: int, error: StorageError | None) -> None:

@@ -144,8 +144,8 @@ class Proposals:
     def expire(self, now: float, make_error: Callable[[float], ApiError]) -> None:
         """Time out the proposals whose deadline has passed.
 
-        Their entries may still be applied later. ``make_error`` returns the error for a
-        deadline.
+        Their entries may still be applied later. ``make_error`` builds the error from a
+        proposal's deadline.
         """
         for table in (self._by_index, self._forwarded):
             expired = []
@@ -264,7 +264,7 @@ class Proposer:
         return AuthInfo(ROOT, auth.revision) if auth.enabled else None
 
     def _is_due(self) -> bool:
-        """Return whether to propose the queue now.
+        """Return whether to submit the queued proposals now.
 
         During a sync it is better to wait: the log wakes the shell after the sync, and
         all proposals that were queued by then go into one batch, on both the leader and
@@ -278,7 +278,7 @@ class Proposer:
         )
 
     def flush(self) -> None:
-        """Propose the queue if it is due."""
+        """Submit the queued proposals if the batch is due."""
         if not self.queue or not self._is_due():
             return
         replica = self._replica

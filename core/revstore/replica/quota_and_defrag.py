@@ -43,8 +43,10 @@ class Space:
         """Update the size. Raises: StorageError."""
         replica = self._replica
         stats = replica.backend.stats()
-        reuses = replica.backend.capabilities.reuses_space
-        self._flushed_bytes = stats.size_in_use_bytes if reuses else stats.size_bytes
+        reuses_space = replica.backend.capabilities.reuses_space
+        self._flushed_bytes = (
+            stats.size_in_use_bytes if reuses_space else stats.size_bytes
+        )
 
     def has_space(self, size: int) -> bool:
         """Return whether ``size`` more bytes fit within the quota."""

@@ -15,7 +15,7 @@ from revstore.interfaces.consensus import ProposalDropped, ReadState
 from revstore.replica.shared_state import ReplicaView
 from revstore.requests import OnFinished
 
-NUMBER_MAX = (1 << 64) - 1
+SEQUENCE_MAX = (1 << 64) - 1
 
 
 class Reads:
@@ -30,7 +30,7 @@ class Reads:
         self._unconfirmed: dict[bytes, tuple[list[OnFinished], float]] = {}
         self._unapplied: deque[tuple[int, OnFinished]] = deque()
         self._index_waits: list[tuple[int, float, OnFinished]] = []
-        self._number = seed & NUMBER_MAX
+        self._sequence = seed & SEQUENCE_MAX
         self.failed = 0
         """Number of batches that timed out without a confirmation."""
 
@@ -74,8 +74,8 @@ class Reads:
         if not self.queue:
             return
         batch, self.queue = self.queue, []
-        self._number = self._number + 1 & NUMBER_MAX
-        context = pack(">QQ", self._replica.member_id, self._number)
+        self._sequence = self._sequence + 1 & SEQUENCE_MAX
+        context = pack(">QQ", self._replica.member_id, self._sequence)
         try:
             self._replica.consensus.read_index(context)
         except ProposalDropped:

@@ -130,8 +130,8 @@ class ReplicaView(ABC):
         """Return whether this member has no peers, either configured or stored."""
         settings = self.settings
         others = set(settings.initial_cluster) - {settings.name}
-        joins = settings.initial_cluster_state == "existing"
-        return not others and not joins and len(self.cluster.members()) < 2
+        is_joining = settings.initial_cluster_state == "existing"
+        return not others and not is_joining and len(self.cluster.members()) < 2
 
     @property
     def cluster_version(self) -> str:

@@ -43,7 +43,7 @@ class SlowRequestLogger:
     def tick(self, now: float) -> None:
         """Log each slow request once."""
         expected_s = self._settings.slow_request_s
-        fresh_deadline = now + self._settings.request_timeout_s
+        new_request_deadline = now + self._settings.request_timeout_s
         writes = (
             (proposal.deadline, _request_type(proposal))
             for proposal in self._proposals.by_deadline()
@@ -51,7 +51,7 @@ class SlowRequestLogger:
         reads = ((deadline, "read") for deadline in self._reads.deadlines())
         slow = []
         for deadline, name in merge(writes, reads):
-            if deadline >= fresh_deadline - expected_s:
+            if deadline >= new_request_deadline - expected_s:
                 break
             if deadline > self._last_logged_deadline:
                 slow.append((deadline, name))
@@ -61,7 +61,7 @@ class SlowRequestLogger:
             LOG.warn(
                 "request stats",  # etcd's message for slow requests
                 count=len(slow),
-                took=format_seconds(fresh_deadline - oldest),
+                took=format_seconds(new_request_deadline - oldest),
                 expected_duration=format_seconds(expected_s),
                 oldest=name,
             )

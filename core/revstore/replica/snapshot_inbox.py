@@ -19,7 +19,7 @@ from revstore.common.platform import sync_directory, sync_file
 from revstore.errors import StorageError
 
 SYNC_BYTES = 32 << 20
-"""A spool is synced at this interval to keep the final sync short."""
+"""Bytes written to a spool between syncs, to keep the final sync short."""
 
 
 class Spool(Protocol):

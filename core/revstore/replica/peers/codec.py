@@ -122,9 +122,9 @@ class MessageEncoder:
 
     def _encode_entries(self, entries: Sequence[Entry]) -> bytes:
         first, last = entries[0], entries[-1]
-        same_ends = first is self._first and last is self._last
+        same_bounds = first is self._first and last is self._last
         # Forwarded proposals (index 0) are not in the log, so they never match.
-        if not same_ends or len(entries) != self._count or not last.index:
+        if not same_bounds or len(entries) != self._count or not last.index:
             self._blob = encode_entries(entries)
             self._first, self._last, self._count = first, last, len(entries)
         return self._blob

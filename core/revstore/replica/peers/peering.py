@@ -75,7 +75,7 @@ class Peering(PeerHandler):
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
-        self._known: set[int] = set()
+        self._known_members: set[int] = set()
         self._unknown_members: dict[int, Sequence[str]] = {}
         """URLs announced by members that are not in the applied membership."""
         self._introduce_at: dict[int, float] = {}
@@ -147,14 +147,14 @@ class Peering(PeerHandler):
     def update_links(self) -> None:
         """Bring the links in line with the applied membership (invariant 1)."""
         peer_urls = self._peer_urls()
-        if self._known - peer_urls.keys():
+        if self._known_members - peer_urls.keys():
             # The removed member may not know yet that its removal is committed.
             delay = self._replica.settings.election_timeout_s
             self._replica.shell.schedule(self._disconnect_removed, delay)
         for member, urls in peer_urls.items():
             try:
                 self.peers.set_peer(member, urls)
-                self._known.add(member)
+                self._known_members.add(member)
             except ConfigError as exc:
                 # The address is committed, so raising here would stop every member.
                 LOG.error(
@@ -179,9 +179,9 @@ class Peering(PeerHandler):
             delay = self._replica.settings.heartbeat_s
             self._replica.shell.schedule(self._disconnect_removed, delay)
             return
-        for member in sorted(self._known - self._peer_urls().keys()):
+        for member in sorted(self._known_members - self._peer_urls().keys()):
             self.peers.remove_peer(member)
-            self._known.discard(member)
+            self._known_members.discard(member)
 
     # ----- sending
 
@@ -254,7 +254,7 @@ class Peering(PeerHandler):
         """See ``PeerHandler``. Announcements from known members are ignored."""
         if (
             urls
-            and member not in self._known
+            and member not in self._known_members
             and len(self._unknown_members) < UNKNOWN_MEMBERS_MAX
         ):
             LOG.info("discovered a member", member=f"{member:x}", urls=urls)

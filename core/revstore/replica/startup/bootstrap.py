@@ -335,8 +335,8 @@ def _check_owner(
     if cluster.is_outdated() and not settings.force_new_cluster:
         raise OutdatedError(f"data directory {settings.data_dir} is outdated")
     urls = set(settings.peer_urls)
-    # As in etcd, --initial-cluster is ignored once there are members. The ID of a
-    # member that joined later cannot be computed from its URLs.
+    # As in etcd, --initial-cluster is ignored once a membership is stored. The ID of
+    # a member that joined later cannot be computed from its URLs.
     for member in cluster.members() or initial:
         if local_id != member.ID and urls.intersection(
             member.raft_attributes.peer_urls

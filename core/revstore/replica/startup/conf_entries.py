@@ -48,8 +48,7 @@ def force_new_cluster(
     """Remove all other members, for disaster recovery (``--force-new-cluster``).
 
     Unlike etcd, this keeps entries that are not known to be committed, since they may
-    have been acknowledged. If they were not, it is equally correct to keep or drop
-    them.
+    have been acknowledged. If they were not, keeping them is as safe as dropping them.
     """
     state = wal.recovery().hard_state
     is_voter, joint = _latest_membership(wal, store)

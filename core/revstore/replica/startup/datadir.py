@@ -99,8 +99,8 @@ class DataDir:
                     f"keep that setting, or use a new directory for {expected!r}"
                 )
         self._check_ids(manifest)
-        for part in (self.backend_path, self.wal_path):
-            make_durable(part)
+        for subdir in (self.backend_path, self.wal_path):
+            make_durable(subdir)
         self._mark_open()
 
     def _mark_open(self) -> None:
@@ -164,9 +164,9 @@ class DataDir:
             "wal_dir": str(self.wal_path),
         }
         _write(self.path / UNFINISHED, json.dumps(manifest, indent=2))
-        for part in (self.backend_path, self.wal_path):
-            make_durable(part)
-            _write(part / ID_FILE, directory_id)
+        for subdir in (self.backend_path, self.wal_path):
+            make_durable(subdir)
+            _write(subdir / ID_FILE, directory_id)
 
     def complete(self) -> None:
         """Finish creating the directory, if it is new. Raises: StorageError.
@@ -216,12 +216,12 @@ def read_manifest(path: Path, name: str = MANIFEST) -> dict[str, Any]:
     """Read a manifest. Raises: FormatError if it is corrupt or too new."""
     try:
         manifest = json.loads((path / name).read_text())
-        number = int(manifest["format"])
+        format_version = int(manifest["format"])
     except (ValueError, KeyError, TypeError) as exc:
-        raise FormatError(f"{path / name} is damaged: {exc}") from exc
-    if number > DATA_FORMAT:
+        raise FormatError(f"{path / name} is corrupt: {exc}") from exc
+    if format_version > DATA_FORMAT:
         raise FormatError(
-            f"data directory {path} has format {number}, but this version supports up "
+            f"data directory {path} has format {format_version}, but this version supports up "
             f"to {DATA_FORMAT}; upgrade revstore (the data was written by "
             f"{manifest.get('revstore', 'a newer version')})"
         )

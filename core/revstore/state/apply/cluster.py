@@ -94,14 +94,14 @@ def encode_conf_change(change: ConfChange) -> tuple[EntryType, bytes]:
     """Encode a membership change as a log entry, as V1 if it is a single step."""
     if len(change.changes) == 1 and change.transition == ConfChangeTransition.AUTO:
         step = change.changes[0]
-        single = raft_pb2.ConfChange(
+        v1_change = raft_pb2.ConfChange(
             id=0,
             type=int(step.type),  # type: ignore[arg-type] # open enum
             node_id=step.node_id,
             context=change.context,
         )
-        return EntryType.CONF_CHANGE, single.SerializeToString()
-    many = raft_pb2.ConfChangeV2(
+        return EntryType.CONF_CHANGE, v1_change.SerializeToString()
+    v2_change = raft_pb2.ConfChangeV2(
         transition=int(change.transition),  # type: ignore[arg-type] # open enum
         changes=[
             raft_pb2.ConfChangeSingle(type=int(step.type), node_id=step.node_id)  # type: ignore[arg-type] # open enum
@@ -109,7 +109,7 @@ def encode_conf_change(change: ConfChange) -> tuple[EntryType, bytes]:
         ],
         context=change.context,
     )
-    return EntryType.CONF_CHANGE_V2, many.SerializeToString()
+    return EntryType.CONF_CHANGE_V2, v2_change.SerializeToString()
 
 
 def decode_conf_change(entry: Entry) -> ConfChange:
@@ -127,17 +127,17 @@ def decode_conf_change(entry: Entry) -> ConfChange:
 
 def _decode_conf_change(entry: Entry) -> ConfChange:
     if entry.type == EntryType.CONF_CHANGE:
-        single = raft_pb2.ConfChange.FromString(entry.data)
-        step = ConfChangeSingle(ConfChangeType(single.type), single.node_id)
-        return ConfChange((step,), context=single.context)
-    many = raft_pb2.ConfChangeV2.FromString(entry.data)
+        v1_change = raft_pb2.ConfChange.FromString(entry.data)
+        step = ConfChangeSingle(ConfChangeType(v1_change.type), v1_change.node_id)
+        return ConfChange((step,), context=v1_change.context)
+    v2_change = raft_pb2.ConfChangeV2.FromString(entry.data)
     return ConfChange(
         tuple(
             ConfChangeSingle(ConfChangeType(step.type), step.node_id)
-            for step in many.changes
+            for step in v2_change.changes
         ),
-        ConfChangeTransition(many.transition),
-        many.context,
+        ConfChangeTransition(v2_change.transition),
+        v2_change.context,
     )
 
 
@@ -256,21 +256,24 @@ class Cluster:
                 existing.raft_attributes.is_learner and proposed is None
             ):
                 return errors.MEMBER_EXIST
-            elif step.type == ConfChangeType.ADD_LEARNER_NODE and self._is_full():
+            elif (
+                step.type == ConfChangeType.ADD_LEARNER_NODE
+                and self._at_learner_limit()
+            ):
                 return errors.TOO_MANY_LEARNERS
             if proposed is not None and self._urls_in_use(proposed):
                 return errors.PEER_URL_EXIST
         return None
 
-    def _is_full(self) -> bool:
+    def _at_learner_limit(self) -> bool:
         """Return whether the learner limit has been reached."""
         learners = [m for m in self.members() if m.raft_attributes.is_learner]
         return self.max_learners is not None and len(learners) >= self.max_learners
 
     def _urls_in_use(self, proposed: membership_pb2.Member) -> bool:
-        wanted = set(proposed.raft_attributes.peer_urls)
+        proposed_urls = set(proposed.raft_attributes.peer_urls)
         return any(
-            wanted & set(member.raft_attributes.peer_urls)
+            proposed_urls & set(member.raft_attributes.peer_urls)
             for member in self.members()
             if member.ID != proposed.ID
         )

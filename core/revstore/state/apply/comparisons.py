@@ -26,7 +26,7 @@ YIELD_AFTER_ROWS = 64
 PRESCANS_MAX = 256
 _COMPARE_BYTES_MAX = 4096
 """Scan results are only cached for comparisons up to this size."""
-_CHANGES_LIMITS = 20 * PAGE_ROWS, 1 << 20
+_RESCAN_THRESHOLDS = 20 * PAGE_ROWS, 1 << 20
 """Rescan the range if the changes since the prescan exceed (revisions, bytes)."""
 
 _Compare = rpc_pb2.Compare
@@ -69,7 +69,7 @@ class Prescans:
                 yield from self.scan(op.request_txn, txn)
 
     def decide(self, view: View, compare: rpc_pb2.Compare) -> Steps[bool | None]:
-        """Evaluate a comparison at the current revision, or None if it needs a scan."""
+        """Evaluate at the current revision; return None if a scan is needed."""
         store, span = self._store, bounds(compare.key, compare.range_end)
         name = compare.SerializeToString()
         revision, witness, held = self._results.get(name, (0, b"", False))
@@ -80,7 +80,7 @@ class Prescans:
             return False
         if not held or revision < store.compact_revision:
             return None
-        events, end = yield from store.read_events(revision + 1, *_CHANGES_LIMITS)
+        events, end = yield from store.read_events(revision + 1, *_RESCAN_THRESHOLDS)
         if end <= store.revision:
             return None
         newest = {event.key: event for event in events if contains(*span, event.key)}
@@ -148,7 +148,7 @@ def _holds_for(compare: rpc_pb2.Compare, rows: Iterable[bytes]) -> bool:
 
 
 def _holds_if_absent(compare: rpc_pb2.Compare) -> bool:
-    """Evaluate a comparison for a missing key, which has no value and zero fields."""
+    """Evaluate a comparison for a missing key: no value, and all other fields 0."""
     if compare.target == _Compare.VALUE:
         return False
     return _holds_for(compare, [b""])

@@ -21,7 +21,7 @@ Parts = list[bytes | Steps[list[bytes]]]
 
 
 class DeferredResult(msgspec.Struct, frozen=True):
-    """An applied request's pending result. Its steps must be run or closed."""
+    """An applied request's pending result. ``steps`` must be exhausted or closed."""
 
     steps: Steps[ApplyResult]
 

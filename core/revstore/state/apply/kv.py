@@ -60,7 +60,8 @@ def apply_put(store: Store, request: rpc_pb2.PutRequest) -> ApplyResult:
     """Execute a Put.
 
     Raises:
-        ApiError: LEASE_NOT_FOUND, or KEY_NOT_FOUND for an ignore flag on an absent key.
+        ApiError: LEASE_NOT_FOUND, or KEY_NOT_FOUND if ``ignore_value`` or
+            ``ignore_lease`` is set and the key does not exist.
         StorageError: the backend failed.
     """
     txn = store.begin()

@@ -97,7 +97,7 @@ _READERS = {
 def read_entry_put(data: bytes) -> PlainPut | None:
     """Parse a log entry that holds a plain put; otherwise return None.
 
-    The entry's header is skipped.
+    The entry's header is ignored.
     """
     reader = _READERS.get(data[:1])
     if reader is None:

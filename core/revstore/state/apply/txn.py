@@ -7,8 +7,8 @@ Invariants:
    run them. An error therefore leaves nothing changed, and all members get the same
    result.
 2. Ranges see the transaction's earlier writes, unless they request a revision.
-3. Inner headers have only a revision: the previous one until the transaction has
-   changed something. A nested transaction's header is present but empty.
+3. Inner headers contain only a revision, which advances with the transaction's first
+   change. A nested transaction's header is present but empty.
 """
 
 from __future__ import annotations
@@ -158,7 +158,7 @@ class _Execution:
         self._revisions_to_check: list[int] = []
         self._ops = 0
         self._deferring = False
-        """True after the first long range."""
+        """True once a range read has needed more than one step."""
 
     @cached_property
     def _may_hide(self) -> bool:

@@ -7,9 +7,9 @@ Invariants:
 3. A branch may put a key only once, and may not put a key in a range that it deletes,
    nested branches included. The two branches of one transaction may have keys in
    common. Both count toward the enclosing branch.
-4. Deviation from etcd: a delete to the end of the key space (range_end ``00``) covers
-   the keys that it deletes. etcd's interval tree treats it as an empty range, and lets
-   a key be put and deleted in one revision.
+4. Deviation from etcd: an open-ended delete (range_end ``00``) conflicts with any put
+   in its range. etcd's interval tree treats it as an empty range, which allows a key to
+   be put and deleted in the same revision.
 """
 
 from __future__ import annotations

@@ -56,8 +56,8 @@ NEVER = math.inf
 class Lease:
     """A lease's in-memory state.
 
-    On the primary, a lease that is not ``revoking`` is queued exactly once, no later
-    than its ``deadline``.
+    On the primary, a lease that is not ``revoking`` has exactly one queue entry, which
+    is due no later than its ``deadline``.
     """
 
     lease_id: int
@@ -207,7 +207,7 @@ class Lessor:
         return lease.ttl
 
     def must_checkpoint(self, lease_id: int) -> bool:
-        """Return whether a renewal has to wait for a checkpoint of 0 to be applied.
+        """Return whether a renewal must first reset the lease's checkpoint to 0.
 
         Otherwise, the next primary would use the remaining TTL from an earlier
         checkpoint, which might even be applied after the renewal.

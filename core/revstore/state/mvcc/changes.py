@@ -4,7 +4,7 @@ Invariants:
 
 1. A page ends on a revision boundary, unless the revision deletes more keys than fit,
    in which case it ends between two deletions. A revision's puts are always read
-   together, because their rows are sorted by key and not by sub.
+   together, because their rows are sorted by key rather than by sub revision.
 2. A key is put at most once in a revision, so the revision and key identify a put.
    Compaction uses this to delete a superseded change without searching for it.
 """
@@ -60,11 +60,11 @@ def decode_change(row_key: bytes, value: bytes) -> Change:
     main = number >> 1
     if not value:
         return Change(main, 0, False, row_key[size:], 0, False)
-    replaced, at = read_varint(value, 0)
+    replaced, offset = read_varint(value, 0)
     if number & 1:
         sub = int.from_bytes(row_key[size:], "big")
-        return Change(main, sub, True, value[at:], replaced, True)
-    packed, _ = read_varint(value, at)
+        return Change(main, sub, True, value[offset:], replaced, True)
+    packed, _ = read_varint(value, offset)
     return Change(main, packed >> 1, False, row_key[size:], replaced, bool(packed & 1))
 
 
@@ -102,8 +102,8 @@ def _read_revision(
 ) -> tuple[list[Change], Position | None]:
     """Return one revision's changes: all its puts and about ``rows`` deletions."""
     main, sub = start
-    middle = revision_prefix(main, True)
-    changes = _scan(snapshot, revision_prefix(main, False), middle, 0)
+    deletions_start = revision_prefix(main, True)
+    changes = _scan(snapshot, revision_prefix(main, False), deletions_start, 0)
     hi = revision_prefix(main + 1, False)
     deletions = _scan(snapshot, deletion_key(main, sub), hi, rows)
     changes = [change for change in changes if change.sub >= sub]

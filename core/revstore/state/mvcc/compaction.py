@@ -95,9 +95,9 @@ class Compactor:
         """Return whether compaction is waiting for a flush."""
         if not self._pending:
             return False
-        return self._layers.base < self._pending[0][1] or self._backlog()
+        return self._layers.base < self._pending[0][1] or self._is_backlogged()
 
-    def _backlog(self) -> bool:
+    def _is_backlogged(self) -> bool:
         return len(self._layers.active.compacted.get(CHANGES, ())) >= _BACKLOG_MAX
 
     @contextmanager
@@ -130,7 +130,7 @@ class Compactor:
             return False
         previous, target = self._pending[0]
         # Wait for a flush (invariant 2).
-        if self._layers.base < target or self._backlog():
+        if self._layers.base < target or self._is_backlogged():
             return False
         if self._with_hashes and not self._started and target not in self.hashes:
             self._hash_step(previous, target)
@@ -170,7 +170,8 @@ class Compactor:
         if goal <= self._finished:
             return False
         self._goal = goal
-        # Deletions at the last goal were kept for watchers; delete them now.
+        # Deletions at the previous pass's last revision were kept for watchers; remove
+        # them now.
         self._position = (max(self._finished, 0), 0)
         self._started = True
         return True

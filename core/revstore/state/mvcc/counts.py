@@ -29,7 +29,9 @@ class CountCache:
     def count_some(
         self, lo: bytes, hi: bytes | None, budget: int
     ) -> tuple[int, bytes | None]:
-        """Count keys in [lo, hi), reading about ``budget``; also return a resume key.
+        """Count keys in [lo, hi); return the count and a resume key.
+
+        Reads roughly ``budget`` keys at most.
 
         Raises: StorageError.
         """
@@ -51,15 +53,15 @@ class CountCache:
     ) -> tuple[int, bytes | None]:
         """Count up to one block of keys, stopping at the next cached block."""
         starts = self._starts
-        at = bisect_right(starts, lo)
-        if at < len(starts) and (hi is None or starts[at] < hi):
-            hi = starts[at]
+        index = bisect_right(starts, lo)
+        if index < len(starts) and (hi is None or starts[index] < hi):
+            hi = starts[index]
         count, resume = self.snapshot.count_some(CURRENT, lo, hi, BLOCK_KEYS)
         end = hi if resume is None else resume
         # Don't cache the fragment before the first known block; it varies by range.
         is_new = (follows_block or resume is not None) and lo not in self._blocks
         if is_new and end is not None and self._bytes < CACHE_BYTES_MAX:
             self._blocks[lo] = count, end
-            starts.insert(at, lo)
+            starts.insert(index, lo)
             self._bytes += len(lo) + len(end) + _BLOCK_OVERHEAD_BYTES
         return count, end

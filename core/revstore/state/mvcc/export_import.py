@@ -39,7 +39,7 @@ from revstore.state.mvcc.tables import (
 from revstore.types import Event
 
 _FLUSH_EVENTS = 50_000
-_ROWS = 256
+_READ_ROWS = 256
 """Number of changes to read at a time. Pages are also bounded by size."""
 
 
@@ -68,7 +68,7 @@ class StoreView:
         Raises:
             StorageError: the backend failed.
         """
-        return log_rows(self._layers, _ROWS)
+        return log_rows(self._layers, _READ_ROWS)
 
     def system_get(self, keyspace: str, key: bytes) -> bytes | None:
         """See ``Store.system_get``."""
@@ -96,16 +96,16 @@ class LogLoader:
     def __init__(self, backend: Backend) -> None:
         """Start with an empty backend. Raises: StorageError."""
         self._backend = backend
-        self._last = b""
+        self._last_row_key = b""
         self._changed: set[bytes] = set()
         """Keys that the last revision changed."""
-        self._level = min(Durability.ORDERED, backend.capabilities.durability_max)
+        self._durability = min(Durability.ORDERED, backend.capabilities.durability_max)
         self._layers = Layers(backend.snapshot(), 0)
 
     @property
     def revision(self) -> int:
         """Main revision of the last row, or 0 if there is none."""
-        return int.from_bytes(self._last[:8], "big")
+        return int.from_bytes(self._last_row_key[:8], "big")
 
     def add(self, rows: list[Pair]) -> None:
         """Add the next rows.
@@ -115,47 +115,47 @@ class LogLoader:
             StorageError: the backend failed.
         """
         # Never split a revision across flushes: its changes may supersede each other.
-        if self._is_full() and rows[0][0][:8] != self._last[:8]:
+        if self._is_full() and rows[0][0][:8] != self._last_row_key[:8]:
             self._flush(StoreState(revision=self.revision))
         overlay = self._layers.active
         records = overlay.records
         keys = [decode_key(row) for _, row in rows]
         lower_rows = self._layers.prepare_puts(keys)
         for key, (row_key, row) in zip(keys, rows, strict=True):
-            if row_key <= self._last or len(row_key) not in (17, 18):
+            if row_key <= self._last_row_key or len(row_key) not in (17, 18):
                 raise CorruptionError(
-                    f"unexpected log row {row_key.hex()} after {self._last.hex()}"
+                    f"unexpected log row {row_key.hex()} after {self._last_row_key.hex()}"
                 )
             main, sub, deleted = split_log_key(row_key)
-            if row_key[:8] != self._last[:8]:
+            if row_key[:8] != self._last_row_key[:8]:
                 self._changed = set()
-            self._last = row_key
-            before = records.get(key, MISSING)
-            if before is MISSING:
-                before = lower_rows[key]
+            self._last_row_key = row_key
+            prev_row = records.get(key, MISSING)
+            if prev_row is MISSING:
+                prev_row = lower_rows[key]
                 overlay.new_keys.append(key)
-                if before is None:
+                if prev_row is None:
                     overlay.fresh.add(key)
             if not row:
                 # etcd writes an empty row when a restore bumps the revision. We store
                 # it under the empty key, which users cannot write.
                 row = encode_kv(b"", main, main, 1, b"", 0)
-            _move_lease(overlay, key, before, None if deleted else row)
+            _move_lease(overlay, key, prev_row, None if deleted else row)
             records[key] = None if deleted else row
-            pred = varint(decode_mod_revision(before, key)) if before else b"\x00"
+            pred = varint(decode_mod_revision(prev_row, key)) if prev_row else b"\x00"
             if key in self._changed:
                 # See invariant 2 of ``write``.
                 event, pred = overlay.pop_change(key, main)
                 superseded = overlay.system.setdefault(SUPERSEDED, {})
                 superseded[log_key(main, event.sub, event.deleted)] = event.kv
-                before = event.prev
+                prev_row = event.prev
             self._changed.add(key)
-            if before and not deleted and not decode_version(row) % INDEX_EVERY:
+            if prev_row and not deleted and not decode_version(row) % INDEX_EVERY:
                 overlay.indexed.append(len(overlay.events))
-            overlay.events.append(Event(main, sub, key, row, deleted, before))
+            overlay.events.append(Event(main, sub, key, row, deleted, prev_row))
             overlay.preds.append(pred)
             overlay.size += len(row)
-            overlay.moved += len(before or b"")
+            overlay.moved += len(prev_row or b"")
 
     def _is_full(self) -> bool:
         overlay = self._layers.active
@@ -178,7 +178,7 @@ class LogLoader:
         self._layers.snapshot.close()
 
     def _flush(self, state: StoreState) -> None:
-        job = FlushJob(self._backend, self._layers.active, state, self._level)
+        job = FlushJob(self._backend, self._layers.active, state, self._durability)
         job.run()
         if job.error is not None:
             raise job.error
@@ -187,9 +187,9 @@ class LogLoader:
 
 
 def _move_lease(
-    overlay: Overlay, key: bytes, before: bytes | None, row: bytes | None
+    overlay: Overlay, key: bytes, prev_row: bytes | None, row: bytes | None
 ) -> None:
-    old = decode_lease(before) if before else 0
+    old = decode_lease(prev_row) if prev_row else 0
     new = decode_lease(row) if row else 0
     if old != new:
         rows = overlay.system.setdefault(LEASE_KEY, {})

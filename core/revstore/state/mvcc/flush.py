@@ -40,10 +40,10 @@ from revstore.types import Event
 _GIL_YIELD_INTERVAL = 256
 """Yield the GIL after this many changes. On its own, Python only switches threads every
 5 ms, which would delay every stage of a concurrent write."""
-_PART_KEYS = 512
+_SORT_CHUNK_KEYS = 512
 """Approximate number of keys per sort, because a sort never releases the GIL."""
-_AHEAD_ROWS = 256
-_AHEAD_BYTES = 1 << 20
+_PREWRITE_ROWS = 256
+_PREWRITE_BYTES = 1 << 20
 """Size limits for each REPLACED write that precedes the main batch."""
 
 
@@ -81,7 +81,7 @@ class FlushJob:
     def run(self) -> None:
         """Write the batch, storing any exception in ``error``."""
         try:
-            self._write_ahead()
+            self._prewrite_replaced()
             batch = self._batch()
             started = perf_counter()
             self._backend.write(batch, self.durability)
@@ -161,17 +161,17 @@ class FlushJob:
 
     # ----- large range deletions
 
-    def _write_ahead(self) -> None:
+    def _prewrite_replaced(self) -> None:
         """Write the rows replaced by large deletions, whose events omit them.
 
         They could add up to the whole store, too much for one batch (invariant 3).
         """
         events = self.overlay.events
-        large = [events[position] for position in self.overlay.without_prev]
-        if not large:
+        deletions = [events[position] for position in self.overlay.without_prev]
+        if not deletions:
             return
         level = min(Durability.ORDERED, self.durability)
-        for pairs in self._replaced_rows(large):
+        for pairs in self._replaced_rows(deletions):
             batch = WriteBatch()
             batch.keyspace(REPLACED).puts = pairs
             self._backend.write(batch, level)
@@ -190,18 +190,18 @@ class FlushJob:
         pairs: list[Pair] = []
         size = 0
         with self._backend.snapshot() as snapshot:
-            for start in range(0, len(deletions), _AHEAD_ROWS):
-                part = deletions[start : start + _AHEAD_ROWS]
-                below = snapshot.get_many(CURRENT, [event.key for event in part])
+            for start in range(0, len(deletions), _PREWRITE_ROWS):
+                part = deletions[start : start + _PREWRITE_ROWS]
+                stored_rows = snapshot.get_many(CURRENT, [event.key for event in part])
                 for offset, event in enumerate(part):
-                    row = unflushed[start + offset] or below[offset]
+                    row = unflushed[start + offset] or stored_rows[offset]
                     if row is None:
                         raise CorruptionError(
                             f"the deleted row for key {event.key!r} is missing"
                         )
                     pairs.append((put_key(event.revision, event.key), row))
                     size += len(row)
-                    if size >= _AHEAD_BYTES:
+                    if size >= _PREWRITE_BYTES:
                         yield pairs
                         pairs, size = [], 0
         if pairs:
@@ -216,7 +216,7 @@ def _sorted_keys(keys: list[bytes]) -> list[bytes]:
     """Sort and deduplicate keys without holding the GIL for long."""
     if _is_ascending(keys):
         return keys
-    boundaries = sorted(keys[::_PART_KEYS])
+    boundaries = sorted(keys[::_SORT_CHUNK_KEYS])
     parts: list[set[bytes]] = [set() for _ in range(len(boundaries) + 1)]
     for key in keys:
         parts[bisect(boundaries, key)].add(key)

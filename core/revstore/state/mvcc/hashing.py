@@ -11,7 +11,7 @@ Invariants:
 
 1. Memory is bounded, because the log records the revision at which each row was
    replaced.
-2. If no key is alive at R, etcd does not apply the "newest change" rule: all changes
+2. If no key is live at R, etcd does not apply the "newest change" rule: all changes
    that survived compaction are included. This module does the same (``_bound``).
 3. A job reads the log in pages, and the store may change between them. The rows that it
    needs are protected by a pin at C.

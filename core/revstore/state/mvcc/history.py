@@ -168,7 +168,7 @@ def find_written_rows(snapshot: Snapshot, changes: Sequence[Change]) -> list[Ver
 def live_page(
     snapshot: Snapshot, lo: bytes, hi: bytes | None, revision: int, rows: int
 ) -> tuple[list[Pair], bytes | None]:
-    """Return the keys in [lo, hi) that were alive at a revision, with their rows.
+    """Return the keys in [lo, hi) that were live at a revision, with their rows.
 
     A page covers the next ``rows`` rows of CURRENT and of VERSIONS, or about
     ``PAGE_BYTES``. Also returns the key to resume from, or None when done.
@@ -200,8 +200,8 @@ def live_page(
             searches.append((key, revision, mod))
     if indexed:
         # Keys that have since been deleted appear only in VERSIONS.
-        now = {key for key, _ in pairs}
-        searches += [(key, revision, 0) for key in indexed if key not in now]
+        current_keys = {key for key, _ in pairs}
+        searches += [(key, revision, 0) for key in indexed if key not in current_keys]
     if searches:
         versions = _search(snapshot, searches, lambda key, _: indexed.get(key, 0))
         for (key, _, _), (old, _, _) in zip(searches, versions, strict=True):

@@ -169,7 +169,7 @@ class Layers:
     ) -> Page:
         if revision is not None and revision < self.base:
             return self._page_below_base(lo, hi, revision, limit)
-        if self._touched(lo, hi):
+        if self._has_changes(lo, hi):
             return self._page_merged(lo, hi, revision, limit, bytes_max)
         rows: list[bytes] = []
         size = 0
@@ -186,12 +186,12 @@ class Layers:
     def count_some(
         self, lo: bytes, hi: bytes | None, revision: int | None
     ) -> tuple[int, bytes | None]:
-        """Count the next live keys in [lo, hi), with a resume key (invariant 5)."""
+        """Count a bounded number of live keys in [lo, hi); also return a resume key."""
         is_old = revision is not None and revision < self.base
         if is_old or self.has_tombstones(revision):
             rows, resume = self.page(lo, hi, revision, PAGE_ROWS)
             return len(rows), resume
-        stop = self._cut(lo, hi, COUNT_KEYS)
+        stop = self._clamp_end(lo, hi, COUNT_KEYS)
         if self._counts.snapshot is not self.snapshot:
             self._counts = CountCache(self.snapshot)
         total, resume = self._counts.count_some(lo, stop, COUNT_KEYS)
@@ -208,7 +208,7 @@ class Layers:
                 total += (row is not None) - (key not in lowest.fresh)
         return total, None if end == hi else end
 
-    def _cut(self, lo: bytes, hi: bytes | None, changes_max: int) -> bytes | None:
+    def _clamp_end(self, lo: bytes, hi: bytes | None, changes_max: int) -> bytes | None:
         """Return ``hi``, lowered if necessary to bound the changes in the range."""
         hi = self.active.cut(lo, hi, changes_max)
         return hi if self.flushing is None else self.flushing.cut(lo, hi, changes_max)
@@ -245,7 +245,7 @@ class Layers:
                     merged[key] = None if event.deleted else event.kv
         return sorted(merged.items())
 
-    def _touched(self, lo: bytes, hi: bytes | None) -> bool:
+    def _has_changes(self, lo: bytes, hi: bytes | None) -> bool:
         """Return whether an overlay has changes in the range."""
         flushing = self.flushing
         return self.active.touches(lo, hi) or (
@@ -286,7 +286,7 @@ class Layers:
         self, lo: bytes, hi: bytes | None, revision: int | None, chunk_rows: int
     ) -> Page:
         """Merge up to ``chunk_rows`` CURRENT rows with about as many changes."""
-        end = self._cut(lo, hi, chunk_rows)
+        end = self._clamp_end(lo, hi, chunk_rows)
         rows: dict[bytes, bytes | None] = {}
         size = 0
         for pairs in self.snapshot.scan(

@@ -61,7 +61,7 @@ def decode_state(row: bytes) -> StoreState:
         if version > FORMAT:
             raise FormatError(
                 f"the store has data format {version}, but this version reads up to"
-                f" {FORMAT}: use the revstore that wrote it, or a newer one"
+                f" {FORMAT}: use the version that wrote it, or a newer one"
             )
         return _decode(row)
     except msgspec.MsgspecError as exc:

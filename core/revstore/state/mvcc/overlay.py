@@ -177,10 +177,10 @@ class Overlay:
         Returns False if the key already has a change at that revision.
         """
         changes = self.history(event.key)
-        at = bisect_left(changes, event.revision, key=_get_revision)
-        if at < len(changes) and changes[at].revision == event.revision:
+        index = bisect_left(changes, event.revision, key=_get_revision)
+        if index < len(changes) and changes[index].revision == event.revision:
             return False
-        changes.insert(at, event)
+        changes.insert(index, event)
         self._history[event.key] = changes if len(changes) > 1 else event
         return True
 

@@ -145,8 +145,8 @@ def read_plain(
         emit(rows)
         if position is not None:
             yield
-    rest = yield from _count(view, position, hi)
-    return Totals(rest.keys > 0, emitted + rest.keys)
+    remaining = yield from _count(view, position, hi)
+    return Totals(remaining.keys > 0, emitted + remaining.keys)
 
 
 def _read_filtered(
@@ -189,17 +189,17 @@ def _read_first_sorted(
 ) -> Steps[Totals]:
     """Sort only the first limit + 1 keys (invariant 1)."""
     sorter = _Sorter(query, view.page_rows)
-    wanted = query.limit + 1 if query.limit > 0 else 0
+    rows_needed = query.limit + 1 if query.limit > 0 else 0
     emitted = 0
-    while lo is not None and not (wanted and emitted == wanted):
-        rows, lo = view.page(lo, hi, wanted - emitted if wanted else 0)
+    while lo is not None and not (rows_needed and emitted == rows_needed):
+        rows, lo = view.page(lo, hi, rows_needed - emitted if rows_needed else 0)
         emitted += len(rows)
         sorter.add(rows)
         if lo is not None:
             yield
     yield from sorter.emit_sorted(emit)
-    rest = yield from _count(view, lo, hi)
-    return Totals(sorter.more, emitted + rest.keys)
+    remaining = yield from _count(view, lo, hi)
+    return Totals(sorter.more, emitted + remaining.keys)
 
 
 class _Sorter:

@@ -6,7 +6,7 @@ Invariants:
    omitted. HashKV covers the rows, so every byte matters.
 2. A live row always has a key (unless empty), create_revision, mod_revision and
    version, in that order; value and lease may be absent. A tombstone has only the key.
-3. ``FIELDS`` matches the three numbers in one step; it must start at ``fields_at``.
+3. ``FIELDS`` matches the three numeric fields at once, starting at ``fields_at``.
 """
 
 from __future__ import annotations

@@ -74,7 +74,7 @@ class Store:
         self._backend = backend
         self._options = options = options or StoreOptions()
         self._flush_bytes = options.flush_bytes or backend.capabilities.flush_bytes
-        self._level = min(Durability.SYNC, backend.capabilities.durability_max)
+        self._durability = min(Durability.SYNC, backend.capabilities.durability_max)
         self._events_max = max(options.flush_events, options.overlay_events_max)
         self._closed = False
         self.uses_range_tombstones = False
@@ -222,8 +222,8 @@ class Store:
             steps = read_range(self.view(query.revision), query, emit)
         else:
             limit = query.limit
-            room = limit if 0 < limit < FIRST_ROWS else FIRST_ROWS
-            rows, resume = self._layers.page(span[0], span[1], resolved, room)
+            page_limit = limit if 0 < limit < FIRST_ROWS else FIRST_ROWS
+            rows, resume = self._layers.page(span[0], span[1], resolved, page_limit)
             emit(rows)
             if resume is None:
                 return Totals(False, len(rows))
@@ -289,24 +289,26 @@ class Store:
             StorageError: the backend failed.
         """
         view = self.view(query.revision, rows)
-        found: list[bytes] = []
+        pending_rows: list[bytes] = []
         emitted = 0
         with self.pin(query.revision if query.revision > 0 else self.revision):
-            steps = read_range(view, query, found.extend)
+            steps = read_range(view, query, pending_rows.extend)
             while True:
                 try:
                     next(steps)
                 except StopIteration as end:
                     totals: Totals = end.value
-                    yield RangeResult(found, totals.more, totals.keys, self.revision)
+                    yield RangeResult(
+                        pending_rows, totals.more, totals.keys, self.revision
+                    )
                     return
-                emitted += len(found)
+                emitted += len(pending_rows)
                 if not count and emitted == query.limit:
-                    yield RangeResult(found, True, emitted, self.revision)
+                    yield RangeResult(pending_rows, True, emitted, self.revision)
                     return
-                if found:
-                    yield RangeResult(found.copy(), True, 0, self.revision)
-                    found.clear()
+                if pending_rows:
+                    yield RangeResult(pending_rows.copy(), True, 0, self.revision)
+                    pending_rows.clear()
 
     def _resolve_revision(self, revision: int, *, readable: bool = False) -> int | None:
         """Return the revision as ``Layers`` expects it: None for the current one.
@@ -539,7 +541,7 @@ class Store:
         )
         level = Durability.SYNC if sync else Durability.ORDERED
         self._job = job = FlushJob(
-            self._backend, overlay, state, min(level, self._level)
+            self._backend, overlay, state, min(level, self._durability)
         )
         self._undrained += overlay.events[self._drained :]
         self._drained = 0
@@ -599,7 +601,10 @@ class Store:
             self.end_flush(job)
         elif sync and self.durable_index < self.applied_index:
             self._backend.sync()
-            if self._backend.capabilities.persistent and self._level >= Durability.SYNC:
+            if (
+                self._backend.capabilities.persistent
+                and self._durability >= Durability.SYNC
+            ):
                 self.durable_index = self.applied_index
 
     # ----- system keyspaces
@@ -647,7 +652,7 @@ class Store:
         """
         if self._suspended:
             raise errors.INSTALLING.fresh()
-        # Keys behind a range tombstone are still listed under their lease.
+        # Keys hidden by a range tombstone are still listed under their lease.
         view = self.view() if self.expanding else None
         count = 0
         with self.pin(self.revision):

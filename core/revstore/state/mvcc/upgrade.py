@@ -10,7 +10,7 @@ Invariants:
 1. The old keyspaces are not changed until the last batch, which deletes them and sets
    the new format. An interrupted conversion restarts from scratch. Until it is
    complete, older versions can still open the store.
-2. Memory is limited to one batch.
+2. Only one batch is held in memory at a time.
 """
 
 from __future__ import annotations
@@ -75,19 +75,21 @@ def upgrade(backend: Backend) -> None:
             return
         LOG.info("converting the store", format=state.format, to=FORMAT)
         level = min(Durability.ORDERED, backend.capabilities.durability_max)
-        first = WriteBatch()
+        cleanup_batch = WriteBatch()
         for keyspace in (CHANGES, REPLACED, VERSIONS):
             # Delete any rows left over from an interrupted conversion.
-            first.delete_range(keyspace, b"", None)
-        backend.write(first, level)
+            cleanup_batch.delete_range(keyspace, b"", None)
+        backend.write(cleanup_batch, level)
         for batch in _batches(snapshot, state):
             backend.write(batch, level)
-    last = WriteBatch()
+    final_batch = WriteBatch()
     for keyspace in (FORMAT_1_LOG, FORMAT_1_INDEX):
-        last.delete_range(keyspace, b"", None)
+        final_batch.delete_range(keyspace, b"", None)
     converted = msgspec.structs.replace(state, format=FORMAT)
-    last.put(META, STATE_KEY, encode_state(converted))
-    backend.write(last, min(Durability.SYNC, backend.capabilities.durability_max))
+    final_batch.put(META, STATE_KEY, encode_state(converted))
+    backend.write(
+        final_batch, min(Durability.SYNC, backend.capabilities.durability_max)
+    )
     LOG.info("finished converting the store")
 
 
@@ -120,15 +122,15 @@ def _convert(
         snapshot, keys, [index[0] for index in positions], finished
     )
     size = 0
-    for key, (main, sub, deleted), (_, row), (pred, before) in zip(
+    for key, (main, sub, deleted), (_, row), (pred, prev_row) in zip(
         keys, positions, pairs, previous_rows, strict=True
     ):
         indexed = deleted or (pred and not decode_version(row) % INDEX_EVERY)
         if main > finished and indexed:
             versions.append((version_key(key, main), b""))
-        if before is not None:
-            replaced.append((put_key(main, key), before))
-            size += len(before)
+        if prev_row is not None:
+            replaced.append((put_key(main, key), prev_row))
+            size += len(prev_row)
         value = FIRST_PUT
         if deleted:
             changes.append((deletion_key(main, sub), deletion_value(varint(pred), key)))
@@ -140,17 +142,19 @@ def _convert(
 
 
 def _replaced_rows(
-    snapshot: Snapshot, keys: Sequence[bytes], mains: Sequence[int], finished: int
+    snapshot: Snapshot, keys: Sequence[bytes], revisions: Sequence[int], finished: int
 ) -> list[tuple[int, bytes | None]]:
     """Return the (revision, row) that each change replaced.
 
     Raises:
         CorruptionError: a change is missing from the index.
     """
-    row_keys = [version_key(key, main) for key, main in zip(keys, mains, strict=True)]
+    row_keys = [
+        version_key(key, main) for key, main in zip(keys, revisions, strict=True)
+    ]
     preds: list[int] = []
     for key, main, value in zip(
-        keys, mains, snapshot.get_many(FORMAT_1_INDEX, row_keys), strict=True
+        keys, revisions, snapshot.get_many(FORMAT_1_INDEX, row_keys), strict=True
     ):
         if value is None:
             raise CorruptionError(
@@ -163,13 +167,13 @@ def _replaced_rows(
         FORMAT_1_INDEX, [version_key(keys[index], preds[index]) for index in with_pred]
     )
     # A compaction in progress may have deleted some of them.
-    left = [
+    surviving = [
         (index, log_key(preds[index], _decode_sub(value), False))
         for index, value in zip(with_pred, values, strict=True)
         if value is not None
     ]
-    rows = snapshot.get_many(FORMAT_1_LOG, [row_key for _, row_key in left])
-    for (index, _), row in zip(left, rows, strict=True):
+    rows = snapshot.get_many(FORMAT_1_LOG, [row_key for _, row_key in surviving])
+    for (index, _), row in zip(surviving, rows, strict=True):
         results[index] = preds[index], row
     return results
 

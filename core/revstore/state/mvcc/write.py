@@ -69,16 +69,16 @@ class WriteTxn:
     """A transaction from ``Store.begin``, finished by ``commit`` or ``abort``."""
 
     __slots__ = (
-        "_deletes",
         "_frozen_events",
+        "_has_deletes",
+        "_last_pause",
         "_layers",
         "_lease_keys",
         "_main",
-        "_paused",
         "_start",
         "_store",
+        "_sub_base",
         "_superseded",
-        "_zero",
         "changed",
         "revision",
     )
@@ -93,22 +93,22 @@ class WriteTxn:
         """Main revision of the transaction if it changes anything."""
         self.changed = False
         self._start = len(layers.active.events) if start is None else start
-        self._zero = self._start
+        self._sub_base = self._start
         """An event's position minus its sub revision; shifts when one is superseded."""
         self._superseded: dict[bytes, bytes | None] = {}
         self._main = varint(revision)
-        self._deletes = False
+        self._has_deletes = False
         self._lease_keys: dict[bytes, bytes | None] | None = None
         """Pending LEASE_KEY changes, which stay private until ``commit``."""
-        self._paused = self._start
+        self._last_pause = self._start
         self._frozen_events = 0
 
     def pause_due(self) -> bool:
         """Return True every ``PAGE_ROWS`` changes, when the caller should yield."""
         changes = len(self._layers.active.events)
-        if changes - self._paused < PAGE_ROWS:
+        if changes - self._last_pause < PAGE_ROWS:
             return False
-        self._paused = changes
+        self._last_pause = changes
         return True
 
     def get(self, key: bytes) -> bytes | None:
@@ -160,7 +160,7 @@ class WriteTxn:
         layers = self._layers
         overlay = layers.active
         records, events = overlay.records, overlay.events
-        revision, main, zero = self.revision, self._main, self._zero
+        revision, main, base = self.revision, self._main, self._sub_base
         lower_rows = layers.prepare_puts([item[0] for item in items])
         before: list[bytes | None] = []
         for key, value, lease in items:
@@ -176,7 +176,7 @@ class WriteTxn:
             old_lease = 0
             if prev is None:
                 # Only etcd-logged requests put a key after deleting it (invariant 2).
-                if self._deletes and self._put_again(key, value, lease):
+                if self._has_deletes and self._recreate(key, value, lease):
                     before.append(None)
                     continue
                 head = KEY_HEAD[size] if size < HEADS else key_tag(size)
@@ -206,12 +206,12 @@ class WriteTxn:
             if lease or old_lease:
                 row = self._with_lease(key, row, old_lease, lease)
             records[key] = row
-            events.append(Event(revision, len(events) - zero, key, row, False, prev))
+            events.append(Event(revision, len(events) - base, key, row, False, prev))
             overlay.preds.append(pred)
             overlay.size += len(row)
             before.append(prev)
             if split:
-                zero, revision = zero + 1, revision + 1
+                base, revision = base + 1, revision + 1
                 main = varint(revision)
         self.changed = self.changed or bool(items)
         if split:
@@ -223,7 +223,7 @@ class WriteTxn:
             self._move_lease(key, old, new)
         return row + b"\x30" + varint(new) if new else row
 
-    def _put_again(self, key: bytes, value: bytes, lease: int) -> bool:
+    def _recreate(self, key: bytes, value: bytes, lease: int) -> bool:
         """Recreate a key if this transaction deleted it; otherwise return False."""
         overlay = self._layers.active
         event = overlay.at(key, self.revision)
@@ -232,7 +232,7 @@ class WriteTxn:
         prev, pred = self._supersede(key)
         row = encode_kv(key, self.revision, self.revision, 1, value, 0)
         row = overlay.records[key] = self._with_lease(key, row, 0, lease)
-        sub = len(overlay.events) - self._zero
+        sub = len(overlay.events) - self._sub_base
         overlay.events.append(Event(self.revision, sub, key, row, False, prev))
         overlay.preds.append(pred)
         overlay.size += len(row)
@@ -247,7 +247,7 @@ class WriteTxn:
         event, pred = layers.active.pop_change(key, self.revision)
         row_key = log_key(event.revision, event.sub, event.deleted)
         self._superseded[row_key] = event.kv
-        self._zero -= 1
+        self._sub_base -= 1
         return layers.get_at(key, self.revision - 1), pred
 
     def _move_lease(self, key: bytes, old: int, new: int) -> None:
@@ -333,17 +333,17 @@ class WriteTxn:
         """Delete a lease's keys. This must be the transaction's only change."""
         layers, before = self._layers, self.revision - 1
         keys: list[bytes] = []
-        reading = self._store.read_lease_keys(lease, keys.extend)
+        read_steps = self._store.read_lease_keys(lease, keys.extend)
 
         def pages() -> Pages:
-            for _ in reading:
+            for _ in read_steps:
                 yield []
             keys.sort()
             for first in range(0, len(keys), BLOCK_ROWS):
                 part = keys[first : first + BLOCK_ROWS]
                 yield [row for key in part if (row := layers.get_at(key, before))]
 
-        for _ in reading:
+        for _ in read_steps:
             if len(keys) >= PAGE_ROWS and self._may_hide():
                 self._hide(lambda _, row: decode_lease(row) == lease, pages())
                 return
@@ -362,7 +362,7 @@ class WriteTxn:
         self._layers.active.tombstones_added += 1
         self.changed = True
 
-    def _delete_rows(self, rows: list[bytes], keep: bool) -> None:
+    def _delete_rows(self, rows: list[bytes], keep_prev: bool) -> None:
         if not rows:
             return
         overlay = self._layers.active
@@ -379,16 +379,16 @@ class WriteTxn:
             if lease:
                 self._move_lease(key, lease, 0)
             records[key] = None
-            if keep or superseded:
+            if keep_prev or superseded:
                 overlay.moved += len(row)
             else:
                 prev = None
                 overlay.without_prev.append(len(events))
-            sub = len(events) - self._zero
+            sub = len(events) - self._sub_base
             events.append(Event(revision, sub, key, tombstone, True, prev))
             preds.append(pred)
             overlay.size += len(tombstone)
-        self._deletes = self.changed = True
+        self._has_deletes = self.changed = True
 
     def commit(self) -> int:
         """Publish the changes as the newest revision; return the current revision."""

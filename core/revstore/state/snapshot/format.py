@@ -95,11 +95,11 @@ class _Version(msgspec.Struct):
 def decode_header(data: bytes) -> SnapshotHeader:
     """Decode a header. Raises: CorruptionError, or FormatError if it is too new."""
     try:
-        written = msgspec.json.decode(data, type=_Version)
-        if written.format > FORMAT:
+        stored = msgspec.json.decode(data, type=_Version)
+        if stored.format > FORMAT:
             raise FormatError(
-                f"snapshot format {written.format} is newer than {FORMAT}; run the "
-                f"same version on all members ({written.version} wrote it)"
+                f"snapshot format {stored.format} is newer than {FORMAT}; run the "
+                f"same version on all members (written by version {stored.version})"
             )
         header = msgspec.json.decode(data, type=SnapshotHeader)
     except msgspec.MsgspecError as exc:
@@ -108,7 +108,7 @@ def decode_header(data: bytes) -> SnapshotHeader:
     if unknown:
         raise FormatError(
             f"the snapshot has unknown keyspaces {unknown}; "
-            f"run the same version on all members ({header.version} wrote it)"
+            f"run the same version on all members (written by version {header.version})"
         )
     return header
 
@@ -143,7 +143,7 @@ class ChecksumVerifier:
         actual_crc = google_crc32c.extend(self._crc, self._tail[:-CRC_BYTES])
         if crc != actual_crc:
             raise CorruptionError(
-                f"the snapshot ({self.size} bytes) is damaged: its checksum is "
-                f"{actual_crc:08x} instead of {crc:08x}"
+                f"the snapshot ({self.size} bytes) is corrupt: checksum is "
+                f"{actual_crc:08x}, expected {crc:08x}"
             )
         return int(rows)

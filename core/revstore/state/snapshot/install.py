@@ -68,11 +68,11 @@ class Installation:
             batch.delete_range(keyspace, b"", None)
             backend.write(batch, self._ordered)
             yield False
-        last = WriteBatch()
+        final_batch = WriteBatch()
         batch, size = WriteBatch(), 0
         for keyspace, pairs in self._reader.batches():
             if keyspace == META:
-                last.keyspace(META).puts.extend(pairs)
+                final_batch.keyspace(META).puts.extend(pairs)
                 continue
             batch.keyspace(keyspace).puts.extend(pairs)
             size += self._reader.batch_bytes
@@ -80,21 +80,21 @@ class Installation:
                 backend.write(batch, self._ordered)
                 batch, size = WriteBatch(), 0
                 yield False
-        self._check_rows(last)
+        self._check_rows(final_batch)
         if batch.keyspaces:
             backend.write(batch, self._ordered)
             yield False
-        backend.write(last, self._sync)
+        backend.write(final_batch, self._sync)
         # The sender may be running an older version of revstore.
         upgrade(backend)
 
-    def _check_rows(self, last: WriteBatch) -> None:
+    def _check_rows(self, final_batch: WriteBatch) -> None:
         rows_read = self._reader.rows
         if rows_read != self._expected_rows:
             raise CorruptionError(
                 f"the snapshot has {rows_read} rows instead of {self._expected_rows}"
             )
-        rows = dict(last.keyspace(META).puts)
+        rows = dict(final_batch.keyspace(META).puts)
         state = decode_state(rows.get(STATE_KEY, b""))
         if state.applied_index != self.header.index:
             raise CorruptionError(

@@ -65,16 +65,18 @@ class SnapshotReader:
             if dict(metadata or {}).get(layout.CHECKSUM) != batch_checksum(batch):
                 raise self._bad_batch("checksum mismatch")
             keyspaces, keys, values = batch.columns
-            numbers = keyspaces.unique().to_pylist()
-            if len(numbers) != 1 or any(column.null_count for column in batch.columns):
+            keyspace_ids = keyspaces.unique().to_pylist()
+            if len(keyspace_ids) != 1 or any(
+                column.null_count for column in batch.columns
+            ):
                 raise self._bad_batch("expected exactly one keyspace and no nulls")
-            if not previous <= numbers[0] < len(names):
-                raise self._bad_batch(f"unexpected keyspace {numbers[0]}")
-            previous = numbers[0]
+            if not previous <= keyspace_ids[0] < len(names):
+                raise self._bad_batch(f"unexpected keyspace {keyspace_ids[0]}")
+            previous = keyspace_ids[0]
             pairs = list(zip(keys.to_pylist(), values.to_pylist(), strict=True))
             self.rows += len(pairs)
             self.batch_bytes = batch.nbytes
-            yield names[numbers[0]], pairs
+            yield names[keyspace_ids[0]], pairs
 
     def _bad_batch(self, reason: str) -> CorruptionError:
         return CorruptionError(f"bad snapshot batch after row {self.rows}: {reason}")

@@ -197,8 +197,8 @@ class WatchHub:
                 if watcher.selection is selection:
                     unsent = pieces
                     if watcher.next_revision > first:
-                        rest = batch.since(positions, watcher.next_revision)
-                        unsent = self._pieces(batch, rest, spec)
+                        remaining = batch.since(positions, watcher.next_revision)
+                        unsent = self._pieces(batch, remaining, spec)
                     self._push(watcher, unsent, head)
             return
         # Fast path: every watcher gets the same single message.
@@ -457,11 +457,11 @@ class WatchHub:
 
     def _notify(self, stream: WatchStream) -> None:
         head = self._head
-        current = head == self.store.revision
+        is_current = head == self.store.revision
         for watcher in list(stream.watchers.values()):
             if not watcher.spec.notify:
                 continue
-            synced = watcher.state is WatcherState.LIVE and current
+            synced = watcher.state is WatcherState.LIVE and is_current
             if watcher.idle and synced and stream.writable():
                 stream.send_progress(watcher.watch_id, head)
             watcher.idle = True

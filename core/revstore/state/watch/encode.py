@@ -153,8 +153,8 @@ class Batch:
         pieces = []
         start = 0
         while start < len(fields):
-            full = bisect_left(offsets, offsets[start] + piece_bytes, start + 1)
-            last = revisions[positions[min(full, len(fields)) - 1]]
+            cutoff = bisect_left(offsets, offsets[start] + piece_bytes, start + 1)
+            last = revisions[positions[min(cutoff, len(fields)) - 1]]
             end = bisect_right(positions, last, key=revisions.__getitem__)
             part = fields[start:end]
             body = b"".join(part)
@@ -171,8 +171,8 @@ def _predecessors(events: Sequence[Event]) -> list[int]:
     before: list[int] = []
     for position, event in enumerate(events):
         last = newest.get(event.key, -1)
-        same = last >= 0 and events[last].revision == event.revision
-        before.append(before[last] if same else last)
+        same_revision = last >= 0 and events[last].revision == event.revision
+        before.append(before[last] if same_revision else last)
         newest[event.key] = position
     return before
 
