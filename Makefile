@@ -1,4 +1,4 @@
-# Everything needs only Python 3.11 or newer, make and the network.
+# Requires only Python 3.11 or newer, make and network access.
 PYTHON ?= python3
 VENV ?= .venv
 BIN := $(VENV)/bin
@@ -8,7 +8,7 @@ STAMP := $(VENV)/.installed
 
 .PHONY: help setup tools serve test check fix bench targets vs-etcd bench-docs choose soak proto lock build clean
 
-help: ## list the verbs
+help: ## list the available targets
 	@grep -E '^[a-z-]+:.*##' Makefile | sed -E 's/:.*## /\t/' | expand -t 10
 
 $(STAMP): pyproject.toml constraints.txt
@@ -18,7 +18,7 @@ $(STAMP): pyproject.toml constraints.txt
 	$(BIN)/python -m pip install -q -e '.[all]' --group dev -c constraints.txt
 	touch $@
 
-setup: $(STAMP) ## make the virtual environment
+setup: $(STAMP) ## create the virtual environment
 
 TOOLS := $(CURDIR)/.tools/bin
 
@@ -34,13 +34,13 @@ serve: $(STAMP) ## start a single-member server (ARGS="--backend rocksdb ...")
 test: $(STAMP) ## run the whole suite in parallel (ARGS="-k lease ...")
 	$(BIN)/pytest -n auto --dist worksteal $(ARGS)
 
-check: $(STAMP) ## format, lint, types and import contracts; writes nothing
+check: $(STAMP) ## check formatting, lint, types and import contracts without changing files
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/lint-imports
 	$(BIN)/mypy
 
-fix: $(STAMP) ## format, mend what the linter can, make the synchronous library
+fix: $(STAMP) ## format the code, fix lint errors and regenerate the synchronous library
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 	$(BIN)/python -m revstore.library.make_sync
@@ -48,19 +48,19 @@ fix: $(STAMP) ## format, mend what the linter can, make the synchronous library
 bench: $(STAMP) ## compare LMDB and RocksDB in 5 minutes (ARGS="--workload queue")
 	$(BIN)/revstore bench compare lmdb rocksdb --minutes 5 $(ARGS)
 
-targets: $(STAMP) ## judge the figures that the project wants to reach (ARGS="--only get")
+targets: $(STAMP) ## check the project's performance targets (ARGS="--only get")
 	$(BIN)/revstore bench targets --out targets.parquet $(ARGS)
 
-vs-etcd: $(STAMP) ## the same loads on revstore and etcd 3.7 (ARGS="--minutes 5 --small")
+vs-etcd: $(STAMP) ## run the same benchmarks on revstore and etcd 3.7 (ARGS="--minutes 5 --small")
 	@test -x $(TOOLS)/etcd || ! command -v go >/dev/null || $(MAKE) tools
-	@test -x $(TOOLS)/etcd || echo "Go is missing: the etcd on the PATH is used, not 3.7"
+	@test -x $(TOOLS)/etcd || echo "Go is not installed; using etcd from PATH instead of building 3.7"
 	PATH="$(TOOLS):$$PATH" $(BIN)/revstore bench vs-etcd --out vs-etcd.parquet $(ARGS)
 
 RUNS := docs/runs
 LONG ?= 12
 LARGE_BATCHES := backend-batch-limit=100000,backend-batch-interval=2s
 
-bench-docs: $(STAMP) ## measure for docs/choosing-a-backend.md, on an idle machine (LONG=minutes)
+bench-docs: $(STAMP) ## rerun the benchmarks for docs/choosing-a-backend.md; needs an idle machine (LONG=minutes)
 	$(BIN)/revstore bench compare lmdb rocksdb memory raw-lmdb raw-rocksdb raw-sqlite \
 	  --minutes $(LONG) --out $(RUNS)/embedded.parquet
 	$(BIN)/revstore bench compare raw-file lmdb rocksdb lmdb:wal.unsafe_no_fsync=true \
@@ -71,14 +71,14 @@ bench-docs: $(STAMP) ## measure for docs/choosing-a-backend.md, on an idle machi
 	  --workload bulk-load --minutes 1.5 --out $(RUNS)/profiles.parquet
 	$(MAKE) choose
 
-choose: $(STAMP) ## write docs/choosing-a-backend.md from the runs in docs/runs
+choose: $(STAMP) ## generate docs/choosing-a-backend.md from the results in docs/runs
 	$(BIN)/revstore bench report $(addprefix $(RUNS)/,embedded.parquet sync.parquet server.parquet) \
 	  --guide docs/choosing-a-backend.md
 
-soak: $(STAMP) ## the long crash, fault, fuzz and differential runs
+soak: $(STAMP) ## run the long crash, fault, fuzz and differential tests
 	$(BIN)/pytest -n auto --dist worksteal tests/crash tests/differential tests/faults tests/fuzz --long $(ARGS)
 
-proto: ## regenerate the protobuf code with the compiler it was made with
+proto: ## regenerate the protobuf code with the pinned compiler version
 	$(PYTHON) -m venv .proto-venv
 	.proto-venv/bin/pip install -q 'grpcio-tools==1.74.0' setuptools
 	PYTHONPATH=core .proto-venv/bin/python core/revstore/proto/generate.py
@@ -93,5 +93,5 @@ build: $(STAMP) ## build sdist and wheel into dist/ and check the wheel
 	$(BIN)/python -m build -q
 	$(BIN)/check-wheel-contents dist/*.whl
 
-clean: ## remove what the other verbs made, but not data
+clean: ## remove the virtual environment, build output and caches; keeps the data directory
 	rm -rf $(VENV) dist .mypy_cache .ruff_cache .pytest_cache .hypothesis

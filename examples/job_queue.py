@@ -32,7 +32,7 @@ def open_store(location: str) -> revstore.TypedStore[Task]:
 
 
 def work(queue: Queue[Task, Task], idle_s: float) -> int:
-    """Process jobs until the queue is empty for ``idle_s``; return the count."""
+    """Process jobs until the queue has been empty for ``idle_s``; return the count."""
     count = 0
     for job in queue.jobs(timeout_s=idle_s):
         # After an exception, or if this process dies, another worker gets the job.

@@ -28,7 +28,7 @@ DIFFERENCES = (
     "progress with a future watch",
     "kept tombstone",
     "watch id reuse",
-    "nested puts without space",
+    "nested puts under NOSPACE",
     "alarm header",
     "range stream",
     "range stream sort",
@@ -68,7 +68,7 @@ class Differences:
             return errors.INVALID_SORT_OPTION
         if isinstance(request, rpc.TxnRequest):
             if self.no_space and not has_put(request) and has_put(request, nested=True):
-                self.use("nested puts without space")
+                self.use("nested puts under NOSPACE")
                 return errors.NO_SPACE
             conflicts = not is_disjoint(request, etcd=False)
             etcd_misses_it = conflicts and is_disjoint(request, etcd=True)

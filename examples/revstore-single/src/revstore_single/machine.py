@@ -1,4 +1,4 @@
-"""Consensus for one member: an entry is committed as soon as it is durable.
+"""Single-member consensus: an entry is committed as soon as it is durable.
 
 The member becomes the leader of a new term when it starts, and appends an empty entry.
 Older entries in the log are durable, so they are committed together with that entry.
@@ -27,7 +27,7 @@ CAPABILITIES = ConsensusCapabilities(multi_member=False)
 COMMITTED_MAX = 10_000
 """Maximum number of committed entries in one Ready."""
 SINGLE_MEMBER_ONLY = (
-    "this consensus plugin supports only one member; use 'raft' for more"
+    "this consensus plugin supports only one member; use 'raft' instead"
 )
 
 

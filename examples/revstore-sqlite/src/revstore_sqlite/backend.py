@@ -50,7 +50,7 @@ class SqliteSnapshot(Snapshot):
         self.closed = False
 
     def rows(self, keyspace: str, query: str, *values: object) -> list[Any]:
-        """Run a query and return its rows; ``{}`` is replaced by the table."""
+        """Run a query and return its rows; ``{}`` is replaced by the table name."""
         if self._owner.forked:
             raise StorageError(FORKED)
         with self._lock:
@@ -123,7 +123,7 @@ class SqliteBackend(Backend):
         Durability.ORDERED: "NORMAL",
         Durability.SYNC: "FULL",
     }
-    """SQLite's ``synchronous`` for each level."""
+    """SQLite's ``synchronous`` setting for each durability level."""
     same_thread = False
 
     def __init__(self, directory: Path, keyspaces: Sequence[str]) -> None:

@@ -183,7 +183,7 @@ class SqliteWal(Wal):
             self.db.execute("COMMIT")
 
     def _sync_loop(self) -> None:
-        # The callbacks have already received the error.
+        # Errors are suppressed because the callbacks have already received them.
         with self._mutex, suppress(StorageError):
             while not self._closed:
                 if self._callbacks:
@@ -235,7 +235,7 @@ class SqliteWal(Wal):
     def read(self, lo: int, hi: int, bytes_max: int = 0) -> list[Entry]:
         with self._mutex:
             if not self._header.first <= lo <= hi <= self._header.last + 1:
-                raise UsageError(f"{lo} to {hi} is not within the log")
+                raise UsageError(f"range [{lo}, {hi}) is outside the log")
             query = "SELECT k, v FROM rows WHERE k >= ? AND k < ? ORDER BY k"
             entries, size = [], 0
             for key, row in self.db.execute(query, (_key(lo), _key(hi))):
