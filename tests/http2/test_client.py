@@ -317,7 +317,7 @@ def test_invalid_metadata(pair: tuple[str, str | bytes]) -> None:
 
 
 def test_server_shrinks_header_table(wire: ClientWire) -> None:
-    """A smaller table is acknowledged in the next block (4.3.1)."""
+    """A reduced table size is signaled in the next header block (4.3.1)."""
     wire.configure((Setting.HEADER_TABLE_SIZE, 0))
     wire.decoder.max_allowed_table_size = 0
     for _ in range(2):

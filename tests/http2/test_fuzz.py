@@ -232,14 +232,15 @@ def test_server_with_mutated_traffic(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", range(40))
 def test_server_with_fixed_seeds(seed: int) -> None:
-    """The server survives fixed seeds, which can be replayed by test id."""
+    """The server passes the fuzz test for fixed seeds, reproducible by test id."""
     _fuzz_server(seed)
 
 
 def _check_retry_safety(out: bytes, started: set[int]) -> None:
     """Assert that no started call is reported as safe to retry.
 
-    Clients retry after CANCEL or REFUSED_STREAM, and above GOAWAY's last stream id.
+    Clients retry a call that gets CANCEL or REFUSED_STREAM, or whose stream id is
+    higher than the last stream id in GOAWAY.
     """
     last_stream = 2**31
     for f in parse_frames(out):

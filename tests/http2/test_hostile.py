@@ -82,7 +82,7 @@ def test_continuation_flood(part: bytes) -> None:
 
 
 def test_header_bomb() -> None:
-    """A small block that repeats a large field is rejected for its decoded size."""
+    """A small block that repeats a large field exceeds the decoded size limit."""
     wire = ServerWire(header_list_bytes_max=16_384)
     large = ("x", "y" * 3000)
     wire.feed(wire.head(wire.next_id(), call_fields(STREAM, large)))
@@ -185,7 +185,7 @@ def test_stalled_response_times_out() -> None:
 
 
 def test_excess_streams_before_limit_is_known() -> None:
-    """A client unaware of the stream limit loses calls, but not its connection."""
+    """If a client does not know the stream limit yet, only its excess calls fail."""
     wire = ServerWire(streams_max=10, errors_burst=5, errors_per_s=1)
     sent = [wire.call(UNARY)[1] for _ in range(500)]
     wire.feed(*sent)

@@ -53,7 +53,8 @@ def decode(decoder: Decoder, block: bytes) -> Fields:
 def compare_decoders(blocks: list[bytes]) -> None:
     """Assert that both decoders agree, up to the first block that either rejects.
 
-    We are stricter about integer and list sizes, the library about table size updates.
+    Our decoder is stricter about integer and list sizes, while the library is stricter
+    about table size updates.
     """
     ours, reference = Decoder(), hpack.Decoder()
     with suppress(HpackError, hpack.HPACKError):
@@ -145,8 +146,8 @@ def test_mutated_blocks(
     blocks = [encoder.encode(pairs), encoder.encode(pairs)]
     for extra in garbage:
         mutated = bytearray(encoder.encode(pairs))
-        at = data.draw(st.integers(0, len(mutated)))
-        mutated[at : at + data.draw(st.integers(0, 3))] = extra
+        offset = data.draw(st.integers(0, len(mutated)))
+        mutated[offset : offset + data.draw(st.integers(0, 3))] = extra
         blocks.append(bytes(mutated))
     compare_decoders(blocks)
 
@@ -289,11 +290,11 @@ def test_cached_block_restores_deadline() -> None:
     """A cache hit sets that block's deadline and clears the previous one."""
     decoder = Decoder()
     with_deadline = encode_plain([*REQUEST, (b"grpc-timeout", b"5S")])
-    without = encode_plain(REQUEST)
+    without_deadline = encode_plain(REQUEST)
     for _ in range(2):
         decoder.decode(with_deadline)
         assert decoder.timeout == b"5S"
-        decoder.decode(without)
+        decoder.decode(without_deadline)
         assert decoder.timeout is None
 
 

@@ -300,7 +300,7 @@ def test_5_3_1_priorities_are_ignored() -> None:
 
 
 def test_4_2_blocks_larger_than_a_frame(wire: ServerWire) -> None:
-    """4.2, 6.10: a block over the client's frame size is sent with CONTINUATION."""
+    """4.2, 6.10: a block larger than the client's frame size uses CONTINUATION."""
     stream_id = wire.request()
     text = "why" * 10_000
     wire.connection.fail(stream_id, 9, "x" * 10_000, pairs=[("large", text)])

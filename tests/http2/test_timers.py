@@ -113,7 +113,7 @@ def test_keepalive_before_handshake() -> None:
 
 
 def test_client_keepalive() -> None:
-    """A client pings a silent server."""
+    """A client pings the server after a period of inactivity."""
     client = ClientWire(keepalive_interval_s=20)
     client.connection.call(UNARY)
     client.output()

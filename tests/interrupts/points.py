@@ -50,7 +50,7 @@ class Tracer:
 
 
 def interrupted(call: Callable[[], Any], at: int, *, lines: bool = False) -> str:
-    """Interrupt a call and return the location; empty if the call finished first."""
+    """Interrupt a call and return the location, or "" if the call finished first."""
     tracer = Tracer(at, lines=lines)
     tracer.start()
     try:

@@ -14,14 +14,14 @@ from random import Random
 import revstore
 
 DELAY_MAX_S = 0.004
-HANG_S = 60.0
+HANG_TIMEOUT_S = 60.0
 
 
 def main() -> None:
     """Write while being interrupted, and verify the acknowledged writes."""
     path, backend, seed, total = sys.argv[1], sys.argv[2], *map(int, sys.argv[3:5])
     random = Random(seed)
-    faulthandler.dump_traceback_later(HANG_S + total / 10, exit=True)
+    faulthandler.dump_traceback_later(HANG_TIMEOUT_S + total / 10, exit=True)
     signal.signal(signal.SIGALRM, signal.default_int_handler)
     store = revstore.open(path, backend=backend)
     acknowledged = interrupts = 0

@@ -87,7 +87,7 @@ def check_durable(path: Path, number: int, location: str = "") -> None:
 
 
 def points(backend: str, long_run: bool) -> Iterator[int]:
-    """Select all points, or a different sample per backend for slow calls."""
+    """Return every point in a long run, otherwise a different sample per backend."""
     if long_run:
         return count(1)
     return count(1 + BACKENDS.index(backend), 11)

@@ -35,7 +35,7 @@ def test_dropped_store_is_closed(tmp_path: Path) -> None:
 
 
 def test_open_closes_store_in_unreachable_cycle(tmp_path: Path) -> None:
-    """``open`` closes a store that only a cycle, such as a traceback, keeps alive."""
+    """``open`` closes a store kept alive only by a cycle, such as a traceback."""
     gc.disable()
     try:
         cycle: list[object] = [revstore.open(tmp_path / "data")]

@@ -99,7 +99,7 @@ def test_minimum_ttl(leases: Leases, requested: int) -> None:
 
 
 def test_negative_ids(leases: Leases) -> None:
-    """Negative IDs work in rows, keys and responses (etcd 14239)."""
+    """Negative IDs work in rows, attached keys and responses (etcd #14239)."""
     assert leases.grant(-3, 100) == 100
     leases.put(b"a", -3)
     assert leases.store.lease_keys(-3) == [b"a"]
@@ -127,7 +127,7 @@ def test_rejected_grants_change_nothing(leases: Leases) -> None:
 def test_revocation_deletes_its_keys_in_order(leases: Leases) -> None:
     """All keys are deleted in order in one revision, together with the lease row.
 
-    etcd 13205: leases leaked when the row and keys were not changed atomically.
+    etcd #13205: leases leaked when the row and keys were not changed atomically.
     """
     leases.grant_many(2, 100)
     for key in (b"c", b"a", b"b"):
@@ -159,7 +159,7 @@ def test_revoking_empty_lease_keeps_revision(leases: Leases) -> None:
 def test_checkpoint_is_stored(leases: Leases) -> None:
     """The remaining TTL survives a restart and is used by a new primary.
 
-    A value of 0 clears it, and unknown leases are skipped. See etcd 13508, 13491.
+    A value of 0 clears it, and unknown leases are skipped. See etcd #13508, #13491.
     """
     leases.grant(1, 1000)
     for remaining, expected in ((400, 400), (0, 1000)):
@@ -234,7 +234,7 @@ def test_renewal_resets_ttl(leases: Leases) -> None:
 def test_expired_lease_cannot_be_renewed(leases: Leases) -> None:
     """Renewing an expired lease returns 0, even after a failed revocation.
 
-    etcd 20615: success was reported for a lease that was being revoked.
+    etcd #20615: success was reported for a lease that was being revoked.
     """
     assert leases.lessor.renew(1) == 0
     leases.grant(1, 10)
@@ -314,7 +314,7 @@ def test_lease_churn_does_not_fill_queue(leases: Leases) -> None:
 
 
 def test_only_primary_expires_leases(leases: Leases) -> None:
-    """A demoted member drops its revocations and stops renewing (etcd 15247)."""
+    """A demoted member drops its revocations and stops renewing (etcd #15247)."""
     leases.grant_many(2, 10)
     leases.advance(10)
     assert leases.lessor.expired(1) == [1]
@@ -449,7 +449,7 @@ def test_checkpoints_are_batched() -> None:
 
 
 def test_renewal_waits_for_its_checkpoint() -> None:
-    """A renewal waits until a checkpoint of 0 is applied.
+    """A renewal waits until the lease's checkpoint has been reset to 0.
 
     Otherwise an older checkpoint, applied or in flight, would shorten the renewed lease
     on the next primary.
@@ -472,7 +472,7 @@ def test_leases_expire_on_time(seed: int) -> None:
     random = Random(seed)
     leases = Leases(checkpoints=random.random() < 0.5)
     lessor = leases.lessor
-    earliest: dict[int, float] = {}
+    earliest_expiry: dict[int, float] = {}
     ttls: dict[int, int] = {}
     for next_id in range(1, 601):
         now = leases.clock.time
@@ -480,15 +480,17 @@ def test_leases_expire_on_time(seed: int) -> None:
         if action < 0.25:
             ttl = random.choice((2, 5, 30, 400, 1000))
             leases.grant(next_id, ttl)
-            ttls[next_id], earliest[next_id] = ttl, now + ttl
+            ttls[next_id], earliest_expiry[next_id] = ttl, now + ttl
         elif action < 0.55 and ttls:
             lease_id = random.choice(list(ttls))
             if lessor.must_checkpoint(lease_id):
                 leases.checkpoint((lease_id, 0))
             renewed = lessor.renew(lease_id)
-            assert bool(renewed) == (now < earliest[lease_id])
+            assert bool(renewed) == (now < earliest_expiry[lease_id])
             if renewed:
-                earliest[lease_id] = max(earliest[lease_id], now + ttls[lease_id])
+                earliest_expiry[lease_id] = max(
+                    earliest_expiry[lease_id], now + ttls[lease_id]
+                )
         elif action < 0.6:
             leases.checkpoint(*leases.checkpoints_after(0))
         elif action < 0.62:
@@ -496,17 +498,17 @@ def test_leases_expire_on_time(seed: int) -> None:
             lessor.promote(1.0)
             for lease_id, ttl in ttls.items():
                 deadline = now + 1.0 + (remaining[lease_id] or ttl)
-                assert deadline >= earliest[lease_id] - 1e-9
-                earliest[lease_id] = deadline
+                assert deadline >= earliest_expiry[lease_id] - 1e-9
+                earliest_expiry[lease_id] = deadline
         else:
             leases.advance(random.choice((0.1, 1.0, 5.0, 100.0)))
         expired = lessor.expired()
         assert len(set(expired)) == len(expired)
         for lease_id in expired:
-            assert leases.clock.time >= earliest[lease_id]
+            assert leases.clock.time >= earliest_expiry[lease_id]
             if random.random() < 0.5:
                 leases.revoke(lease_id)
-                del ttls[lease_id], earliest[lease_id]
+                del ttls[lease_id], earliest_expiry[lease_id]
             else:
                 lessor.revoke_failed(lease_id)
     assert leases.checkpoints_after(10_000) == []

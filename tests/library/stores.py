@@ -86,7 +86,7 @@ class AsyncAdapter:
 
 
 def make_recipe(name: str, store: Any, *args: Any, **kwargs: Any) -> Any:
-    """Create a synchronous or asynchronous recipe, as the store requires."""
+    """Create a synchronous or asynchronous recipe, whichever matches the store."""
     if isinstance(store, AsyncAdapter):
         return as_async(getattr(recipes, name)(store.inner, *args, **kwargs))
     return getattr(recipes, f"Async{name}")(store, *args, **kwargs)

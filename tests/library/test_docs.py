@@ -171,7 +171,7 @@ def test_import_is_lazy() -> None:
 def test_example_programs(
     tmp_path: Path, remote: bool, server_urls: dict[str, str]
 ) -> None:
-    """The job queue and the configuration service work embedded and with a server."""
+    """Both example apps work with an embedded store and with a server."""
     url = server_urls["http"]
     with revstore.connect(url) as client:
         client.delete(prefix="")

@@ -23,7 +23,7 @@ WAIT_S = 20.0
 
 
 async def test_counters(store: AsyncStore) -> None:
-    """Concurrent additions are not lost."""
+    """Concurrent increments are not lost."""
     counter = make_recipe("Counter", store, "hits")
     assert await counter.get() == 0
     await asyncio.gather(*(counter.add() for _ in range(10)))
@@ -142,7 +142,7 @@ async def test_close_wakes_waiters(store: AsyncStore) -> None:
 
 
 class Interrupt(BaseException):
-    """An exception like KeyboardInterrupt."""
+    """A stand-in for KeyboardInterrupt."""
 
 
 async def test_interrupted_workers(store: AsyncStore) -> None:

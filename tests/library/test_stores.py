@@ -66,9 +66,9 @@ async def test_key_selections_work_in_all_calls(store: AsyncStore) -> None:
         history = store.history(**selection, since=first)
         assert key_names([event.kv async for event in history]) == expected
         assert (await store.to_arrow(**selection)).num_rows == len(expected)
-        (got,) = (await store.txn(success=[Get(**selection)])).results
-        assert isinstance(got, revstore.RangeResult)
-        assert key_names(got.kvs) == expected
+        (range_result,) = (await store.txn(success=[Get(**selection)])).results
+        assert isinstance(range_result, revstore.RangeResult)
+        assert key_names(range_result.kvs) == expected
         async with store.watch(**selection) as watcher:
             deleted = await store.delete(**selection, prev_kv=True)
             assert key_names(deleted.prev) == expected
@@ -163,10 +163,10 @@ async def test_transactions_run_one_branch(store: AsyncStore) -> None:
     steps: list[revstore.Operation] = [Put("a", "1"), Get("a"), inner]
     result = await store.txn([Compare.version("a", "=", 0)], steps, [Get("a")])
     assert result.succeeded
-    put, got, nested = result.results
+    put, range_result, nested = result.results
     assert put == revstore.PutResult(result.revision)
-    assert isinstance(got, revstore.RangeResult)
-    assert got.kvs[0].value == b"1"
+    assert isinstance(range_result, revstore.RangeResult)
+    assert range_result.kvs[0].value == b"1"
     assert isinstance(nested, revstore.TxnResult)
     pair = await store.get("a")
     assert pair is not None
@@ -230,7 +230,7 @@ async def test_codecs_convert_all_values(store: AsyncStore) -> None:
 
 
 async def test_views_read_one_revision(store: AsyncStore) -> None:
-    """``at`` returns a view with all read methods."""
+    """``at`` returns a view that supports every read method."""
     await store.put("a", "1")
     revision = (await store.put_many({"a": "2", "b": "2"})).revision
     await store.delete("b")
@@ -243,7 +243,7 @@ async def test_views_read_one_revision(store: AsyncStore) -> None:
 
 
 async def test_compaction_discards_history(store: AsyncStore) -> None:
-    """Reading compacted or future revisions raises specific errors with advice."""
+    """Reading compacted or future revisions raises specific, actionable errors."""
     old = (await store.put("a", "1")).revision
     await store.delete("a")
     newest = (await store.put("a", "2")).revision
@@ -316,17 +316,17 @@ async def test_watches_resume_after_any_event(store: AsyncStore) -> None:
     await store.put("d", "3")
     everything = [event.position async for event in store.history(since=first)]
     assert len(everything) == 3 + 1 + 3 + 1
-    for cut in range(len(everything) + 1):
+    for consumed in range(len(everything) + 1):
         async with store.watch(start_revision=first) as watcher:
-            await next_events(watcher, cut)
+            await next_events(watcher, consumed)
             after = watcher.position
-            last = everything[cut - 1] if cut else Position(first - 1)
+            last = everything[consumed - 1] if consumed else Position(first - 1)
             assert after in (last, Position(after.revision))
             assert watcher.revision == after.revision - bool(after.key)
         async with store.watch(after=Position.parse(str(after))) as watcher:
             assert watcher.position == after
-            remaining = await next_events(watcher, len(everything) - cut)
-            assert [event.position for event in remaining] == everything[cut:]
+            remaining = await next_events(watcher, len(everything) - consumed)
+            assert [event.position for event in remaining] == everything[consumed:]
             assert await watcher.next_event(0.0) is None
     with pytest.raises(UsageError, match="not both"):
         store.watch(after=after, start_revision=1)

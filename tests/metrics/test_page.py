@@ -1,4 +1,4 @@
-"""Compares ``/metrics`` from a real member and a real etcd."""
+"""Compares ``/metrics`` from live revstore and etcd servers."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def pages(
 
 
 def test_names_types_and_labels_match_etcd(pages: tuple[Families, Families]) -> None:
-    """A metric with an etcd name has the same type and labels as in etcd."""
+    """Every metric shared with etcd has the same type and labels."""
     ours, theirs = pages
     for name, family in ours.items():
         if name.startswith("revstore_"):

@@ -26,18 +26,18 @@ pytest.importorskip("prometheus_client")
 jsonnet = pytest.importorskip("_jsonnet")
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(PROMETHEUS is None, reason="Debian package prometheus"),
+    pytest.mark.skipif(PROMETHEUS is None, reason="needs Debian's prometheus package"),
 ]
 
 ALERTS = "alerts/alerts.libsonnet"
 EXTENSIVE = {"grpc_server_handling_seconds_bucket"}
-"""etcd has these only with ``--metrics=extensive``."""
+"""etcd exports these metrics only with ``--metrics=extensive``."""
 
 
 def mixin_rules() -> dict[str, Any]:
     """Return the alert rules from the etcd release that ``make tools`` built."""
     if GO is None:
-        pytest.skip("etcd's mixin comes with its source, which needs Go")
+        pytest.skip("needs Go to locate the mixin in etcd's source")
     command = [GO, "list", "-m", "-f", "{{.Dir}}", "go.etcd.io/etcd/v3"]
     result = subprocess.run(command, cwd=TOOLS, capture_output=True, text=True)
     mixin = Path(result.stdout.strip()) / "contrib" / "mixin"
@@ -60,7 +60,7 @@ def dashboard_queries() -> list[str]:
 
 
 class Prometheus(LoggingProcess):
-    """A server that scrapes and evaluates once a second."""
+    """A server that scrapes its targets and evaluates its rules once a second."""
 
     def __init__(self, path: Path, targets: list[str], rules: dict[str, Any]) -> None:
         self.host = free_host()
@@ -100,7 +100,7 @@ class Prometheus(LoggingProcess):
         return len(data["result"]) if data else 0
 
     def has(self, name: str, count: int) -> bool:
-        """Return True if a metric has the given number of series."""
+        """Return True if a metric has at least the given number of series."""
         return self.count(name) >= count
 
     def alerts(self) -> list[dict[str, Any]]:
@@ -114,7 +114,7 @@ class Prometheus(LoggingProcess):
 
 
 def test_etcd_alert_rules(tmp_path: Path) -> None:
-    """All rule and dashboard metrics exist, and quorum loss fires its alerts."""
+    """All rule and dashboard metrics exist, and alerts fire on quorum loss."""
     rules = mixin_rules()
     text = json.dumps(rules)
     names = set(re.findall(r"\b(?:etcd|grpc)_\w+(?={)", text)) - EXTENSIVE

@@ -66,7 +66,7 @@ class Harness:
         self.job: FlushJob | None = None
         self.drained: list[tuple[int, int, bool, bytes]] = []
         self.readers: list[Steps[None]] = []
-        """Ranges and hashes in progress; each one checks its own result."""
+        """Range reads and hash jobs in progress; each one checks its own result."""
 
     def close(self) -> None:
         self.readers.clear()
@@ -74,7 +74,7 @@ class Harness:
         self.backend.close()
 
     def apply(self, request: Any) -> None:
-        """Apply a request to both and compare the responses."""
+        """Apply a request to the store and the model, and compare the responses."""
         expected = outcome(self.model.apply, request)
         actual = self._apply(len(self.log) + 1, request)
         self.log.append((request, actual))

@@ -91,10 +91,13 @@ class Model:
         if request.count_only:
             return response
         min_mod, max_mod = request.min_mod_revision, request.max_mod_revision
-        min_new, max_new = request.min_create_revision, request.max_create_revision
+        min_create, max_create = (
+            request.min_create_revision,
+            request.max_create_revision,
+        )
         limit, filtered = (
             max(request.limit, 0),
-            min_mod or max_mod or min_new or max_new,
+            min_mod or max_mod or min_create or max_create,
         )
         if limit and request.sort_order == 0 and not filtered:
             matched = matched[: limit + 1]
@@ -102,7 +105,7 @@ class Model:
             kv
             for kv in matched
             if min_mod <= kv.mod_revision <= (max_mod or current)
-            and min_new <= kv.create_revision <= (max_new or current)
+            and min_create <= kv.create_revision <= (max_create or current)
         ]
         name = ["key", "version", "create_revision", "mod_revision", "value"]
         field = name[request.sort_target]

@@ -134,7 +134,7 @@ def test_compaction_resumes_after_crash(tmp_path: Path) -> None:
 
 
 def test_work_is_proportional_to_changes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Compaction reads only what changed since the last one, not the whole store."""
+    """Compaction reads only the rows changed since the previous compaction."""
     backend, options = memory_backend(), StoreOptions(compaction_hashes=False)
     store = Store(backend, options)
     for number in range(3000):

@@ -59,7 +59,7 @@ def write_history(store: Store) -> None:
 
 @pytest.mark.parametrize("flush", [False, True])
 def test_hashes_match_etcd(backend: Backend, flush: bool) -> None:
-    """All vectors match, in memory and on each backend, before and after compaction."""
+    """Hashes match etcd's, flushed or not, both before and after compaction."""
     store = Store(backend)
     write_history(store)
     if flush:

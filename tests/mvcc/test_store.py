@@ -1,4 +1,4 @@
-"""Store guarantees: revisions, transactions, flushing, recovery."""
+"""Store guarantees: revisions, transactions, flushing and recovery."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ def test_cached_counts(backend: Backend, monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 def test_overlay_sorts_its_keys() -> None:
-    """Single, adjacent and scattered keys all end up sorted."""
+    """Keys end up sorted, whether added singly, in runs or in random order."""
     random = Random(1)
     overlay = Overlay()
     remaining = [b"%05d" % number for number in range(5000)]
@@ -118,7 +118,7 @@ def test_overlay_sorts_its_keys() -> None:
 
 
 def test_flush_writes_each_key_once_in_order(store: Store) -> None:
-    """A flush sorts and deduplicates keys, since backends write those fastest."""
+    """A flush sorts and deduplicates keys, which speeds up backend writes."""
     random = Random(1)
     for _ in range(3000):
         put(store, b"%d" % random.randrange(2000))
@@ -345,7 +345,7 @@ def test_durable_index(backend: Backend) -> None:
 
 
 def test_failed_flush_poisons_the_store(store: Store) -> None:
-    """After a failed write, reads still work but writes stop until a reopen."""
+    """After a failed write, reads still work but writing requires a reopen."""
     put(store, b"a")
     disk_full = patch.object(store._backend, "write", side_effect=StorageError("full"))
     with disk_full, pytest.raises(StorageError, match="full"):

@@ -26,7 +26,7 @@ from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import FORMAT_1_INDEX, FORMAT_1_LOG, log_key
 from revstore_conformance.backend.harness import contents, write_pairs
 
-OLD = json.loads(Path(__file__).with_name("format_1.json").read_bytes())
+FORMAT_1_FIXTURE = json.loads(Path(__file__).with_name("format_1.json").read_bytes())
 
 
 def test_key_changed_twice_in_one_revision(backend: Backend) -> None:
@@ -63,22 +63,26 @@ def test_rows_out_of_order_are_rejected() -> None:
 
 
 def load_format_1(backend: Backend) -> None:
-    for keyspace, pairs in OLD["rows"].items():
+    for keyspace, pairs in FORMAT_1_FIXTURE["rows"].items():
         rows = [(bytes.fromhex(key), bytes.fromhex(value)) for key, value in pairs]
         write_pairs(backend, keyspace, rows)
 
 
 def check_contents(store: Store) -> None:
-    first, current = OLD["compact_revision"], OLD["revision"]
+    first, current = FORMAT_1_FIXTURE["compact_revision"], FORMAT_1_FIXTURE["revision"]
     assert (store.compact_revision, store.revision) == (first, current)
     for revision in range(first, current + 1):
         result = store.range(all_keys(revision))
-        assert crc32(b"".join(result.kvs)) == OLD["ranges"][str(revision)], revision
+        assert (
+            crc32(b"".join(result.kvs)) == FORMAT_1_FIXTURE["ranges"][str(revision)]
+        ), revision
     for revision in range(first + 1, current + 1):
-        assert store.hash_kv(revision).hash == OLD["hashes"][str(revision)], revision
+        assert (
+            store.hash_kv(revision).hash == FORMAT_1_FIXTURE["hashes"][str(revision)]
+        ), revision
     events, _ = store.events(first, 10**6, 10**9)
     lines = (b"%d %d %d %s" % (e.revision, e.sub, e.deleted, e.kv) for e in events)
-    assert crc32(b"".join(lines)) == OLD["events"]
+    assert crc32(b"".join(lines)) == FORMAT_1_FIXTURE["events"]
 
 
 def test_upgrade_preserves_contents(backend: Backend) -> None:

@@ -52,7 +52,7 @@ def test_command_is_imported_lazily(site: Any, capsys: Any) -> None:
 
 
 def test_missing_command_names_what_to_install(site: Any, capsys: Any) -> None:
-    """A command whose module cannot be imported names its distribution."""
+    """If a command cannot be imported, the error names the distribution to install."""
     add(site, "one", "fake_absent:greet")
     assert command_line.main(["greet"]) == 1
     assert "install it with: pip install 'one'" in capsys.readouterr().err

@@ -60,14 +60,14 @@ def test_hook_examples_register_and_report_missing_driver(
     assert f"revstore_register_{report.kind}(" in example
     assert "some_driver" not in sys.modules
     start: Any = None
-    make: dict[str, Callable[[], object]] = {
+    factories: dict[str, Callable[[], object]] = {
         "backend": lambda: manager.make_backend("mine", tmp_path, []),
         "wal": lambda: manager.make_wal("mine", tmp_path, b"", False),
         "consensus": lambda: manager.make_consensus("mine", start),
         "transport": lambda: manager.make_transport("mine"),
     }
     with pytest.raises(PluginError, match=r"pip install 'mine-dist\[driver\]'"):
-        make[report.kind]()
+        factories[report.kind]()
 
 
 def test_interfaces_page_is_up_to_date() -> None:

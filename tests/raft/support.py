@@ -61,7 +61,7 @@ def make_snapshot(index: int, term: int, *voters: int) -> Snapshot:
 
 
 def make_append(term: int, after: tuple[int, int], *terms: int) -> Message:
-    """Return an append from member 2 that follows the entry at (term, index)."""
+    """Return an append from member 2 whose entries follow (term, index)."""
     return Message(T.APP, 1, 2, term, *after, make_entries(after[1], *terms))
 
 

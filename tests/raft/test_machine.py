@@ -103,8 +103,8 @@ def test_responses_for_durable_entries_do_not_wait() -> None:
     assert acknowledged(ready.messages_after_persist) == [1]
 
 
-def test_reports_about_replaced_entries_are_ignored() -> None:
-    """ABA: syncing an entry says nothing about a copy that was appended later."""
+def test_sync_reports_for_replaced_entries_are_ignored() -> None:
+    """Syncing an entry does not make a re-appended copy durable (the ABA problem)."""
     machine = Machine(Entry(1, 1), commit=1, applied=1)
     original = machine.append(1, (1, 1), 1)
     replaced = machine.append(2, (1, 1), 2)
@@ -226,7 +226,7 @@ def test_forwarded_invalid_changes_become_empty_entries(
 
 
 def test_changes_to_member_0_are_ignored() -> None:
-    """A shell rejects a committed change by applying it to member 0."""
+    """A shell rejects a committed change by applying it with a member ID of 0."""
     machine = Machine()
     before = machine.status().conf_state
     change = make_change((REMOVE, 0))
@@ -236,7 +236,10 @@ def test_changes_to_member_0_are_ignored() -> None:
 
 
 def test_invalid_messages_are_ignored() -> None:
-    """Local, misaddressed and empty messages are ignored, as are unknown responders."""
+    """Local, misaddressed and empty messages are ignored.
+
+    So are responses from unknown members.
+    """
     machine = Machine()
     before = machine.status()
     for message in (
@@ -286,7 +289,7 @@ def test_lost_read_requests_are_retried() -> None:
 
 
 def test_reads_are_dropped_when_the_leader_changes() -> None:
-    """Pending reads are dropped, but later ones are not."""
+    """A leader change drops pending reads, but not reads requested afterwards."""
     machine = Machine()
     machine.receive(T.HEARTBEAT, term=1)
     machine.ready()

@@ -395,7 +395,7 @@ def test_promise_is_valid_in_later_terms() -> None:
 
 
 def test_restarted_member_does_not_vote_immediately() -> None:
-    """6.4.1: a member may have confirmed a lease before its restart."""
+    """6.4.1: a member may have confirmed a lease before it restarted."""
     raft = make_member(term=1, check_quorum=True, lease_reads=True)
     for _ in range(ELECTION_TICKS):
         assert request_vote(raft, 2) == []
@@ -414,7 +414,7 @@ def test_reads_are_dropped_when_leadership_ends() -> None:
     assert raft.reads.size() == 0
 
 
-# ---- Thesis chapter 3 and 4: transfer and membership ----
+# ---- Thesis chapters 3 and 4: transfer and membership ----
 
 
 def test_transfer_requests_a_campaign() -> None:
@@ -524,7 +524,7 @@ def test_unapplied_change_prevents_a_campaign() -> None:
 
 @pytest.mark.parametrize("pre_vote", [True, False])
 def test_candidate_that_discovers_a_change_steps_down(pre_vote: bool) -> None:
-    """4.1: a rejection can show a candidate that its membership is stale (seed 782)."""
+    """4.1: a rejection can reveal that a candidate's membership is stale (seed 782)."""
     raft = make_member(1, 1, 1, term=1, commit=1, pre_vote=pre_vote)
     stub_storage(raft).append([change_entry(2, REMOVE, 1), Entry(1, 3)])
     raft.log.applied_to(1, 0)

@@ -61,7 +61,7 @@ def test_majority_commit(acked: list[int]) -> None:
 
 @given(st.lists(INDEXES, max_size=6), st.lists(INDEXES, max_size=6))
 def test_joint_commit(incoming: list[int], outgoing: list[int]) -> None:
-    """An index must be committed in both configurations. An empty one is ignored."""
+    """An index must be committed in every non-empty configuration."""
     index = joint_committed(incoming, outgoing)
     assert index == min(model_committed(incoming), model_committed(outgoing))
     assert index == joint_committed(outgoing, incoming)
@@ -102,7 +102,7 @@ def test_majority_vote(voters: set[int], votes: dict[int, bool]) -> None:
 def test_joint_vote(
     incoming: set[int], outgoing: set[int], votes: dict[int, bool]
 ) -> None:
-    """A joint vote must be won in both configurations, and fails if lost in either."""
+    """A joint vote succeeds only with a majority in both configurations."""
     expected = model_vote(votes, incoming, outgoing)
     assert joint_vote(incoming, outgoing, votes) is expected
     assert joint_vote(outgoing, incoming, votes) is expected

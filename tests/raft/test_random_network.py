@@ -199,7 +199,7 @@ class RandomRun:
                 continue
             conf = leader.state.conf_state
             if leader.id not in (*conf.voters, *conf.voters_outgoing):
-                # A removed leader stops, and a demoted one restarts.
+                # Stop a leader that was removed, and restart one that was demoted.
                 leader.crash()
                 if leader.id in conf.learners:
                     leader.start()

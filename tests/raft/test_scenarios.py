@@ -65,7 +65,7 @@ def test_rewrite_replaces_outputs(tmp_path: Path) -> None:
 
 
 def test_log_lines_are_ignored(tmp_path: Path) -> None:
-    """Log lines and a single "ok" are ignored in comparisons."""
+    """Log lines and a lone "ok" are ignored in comparisons."""
     path = tmp_path / "a.txt"
     path.write_text(
         "add-nodes 1 voters=(1) index=2\n----\nINFO 1 switched to configuration\n\n"

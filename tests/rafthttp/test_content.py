@@ -18,7 +18,7 @@ SHORT_LOG = ("--snapshot-count=20", "--snapshot-catchup-entries=5")
 
 
 def assert_converged(writer: Api, reader: Api) -> None:
-    """Wait for both to reach the same revision, then compare client-visible state."""
+    """Wait for the reader to catch up, then compare client-visible state."""
     revision = writer.put("key/last", "x")
     wait_for(lambda: reader.revision() >= revision, f"revision {revision}")
     assert dump_state(writer) == dump_state(reader)
@@ -33,7 +33,7 @@ def test_members_converge(
 ) -> None:
     """A new member gets history, leases, users and roles from the log or a snapshot.
 
-    Both members still agree after it becomes the leader.
+    Both members still agree after the new one becomes the leader.
     """
     with MixedCluster(tmp_path, (first,), "--bcrypt-cost=4", *flags) as cluster:
         cluster.start()

@@ -18,7 +18,7 @@ RESPONSES = 100
 
 
 async def replace(cluster: MixedCluster, load: Load, backend: str, names: str) -> None:
-    """Replace the oldest members, one at a time, with members on ``backend``."""
+    """Replace the oldest members, one at a time, with members using ``backend``."""
     for name in names:
         old = cluster.members[next(iter(cluster.members))]
         member = await asyncio.to_thread(cluster.join, name, backend)

@@ -24,7 +24,7 @@ ROUNDS = 4
 
 
 def test_every_request_has_the_same_effect(tmp_path: Path, long_run: bool) -> None:
-    """Data, leases, events and all revision hashes match on both members.
+    """Data, leases, events and the hash at every revision match on both members.
 
     This holds whichever member leads or receives the request, and even for requests
     that only etcd accepts.

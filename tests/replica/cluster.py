@@ -210,7 +210,7 @@ class VirtualCluster(Closing):
         return [member for member in self.up if member.replica.is_leader]
 
     def elect(self, name: str) -> VirtualMember:
-        """Make a member the leader, and wait until everyone agrees."""
+        """Make a member the leader, and wait until all members recognize it."""
         leader = self[name]
         leader.replica.consensus.campaign()
         self.until(lambda: all(m.replica.leader == leader.id for m in self.up))

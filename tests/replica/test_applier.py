@@ -25,7 +25,7 @@ ALL_KEYS: dict[str, Any] = {"key": b"\0", "range_end": b"\0"}
 
 @pytest.fixture
 def shell(shell: VirtualShell, request: pytest.FixtureRequest) -> VirtualShell:
-    """Return a member with incremental apply on and many keys under one lease."""
+    """Return a member that applies in steps and has many keys on one lease."""
     shell.serve(backend=getattr(request, "param", "memory"))
     shell.replica.applier.use_steps()
     shell.propose(Tag.LEASE_GRANT, r.LeaseGrantRequest(ID=7, TTL=1000))

@@ -61,7 +61,7 @@ def test_every_batch_requests_a_pump_without_a_log_thread(shell: VirtualShell) -
 
 @pytest.fixture
 def delay() -> BatchDelay:
-    """Return a delay for a transport that delivers calls one at a time."""
+    """Return a ``BatchDelay`` for a transport that delivers calls one at a time."""
     delay = BatchDelay()
     delay.calls_arrive_singly = True
     return delay
@@ -96,11 +96,13 @@ def test_delay_is_capped(delay: BatchDelay) -> None:
     assert total_s <= SLEEP_TOTAL_MAX_S + 2 * SLEEP_S
 
 
-@pytest.mark.parametrize("alone", [True, False])
-def test_full_batch_ends_delay(delay: BatchDelay, alone: bool) -> None:
+@pytest.mark.parametrize("single_member", [True, False])
+def test_full_batch_ends_delay(delay: BatchDelay, single_member: bool) -> None:
     """A full batch is proposed at once. The threshold is higher in a cluster."""
-    full_batch = FULL_BATCH if alone else FULL_BATCH_WITH_PEERS
-    assert delay.begin(0.0, full_batch - 1, 1000, is_only_member=alone) == SLEEP_S
+    full_batch = FULL_BATCH if single_member else FULL_BATCH_WITH_PEERS
+    assert (
+        delay.begin(0.0, full_batch - 1, 1000, is_only_member=single_member) == SLEEP_S
+    )
     assert delay.next(0.0, full_batch) is None
 
 
@@ -168,9 +170,9 @@ def test_sleep_delays_only_proposals() -> None:
 
 
 @pytest.mark.parametrize(
-    ("pause_s", "awake"), [(BUSY_WAIT_S / 2, True), (BUSY_WAIT_S, False)]
+    ("pause_s", "spins"), [(BUSY_WAIT_S / 2, True), (BUSY_WAIT_S, False)]
 )
-def test_busy_wait_for_fast_client(pause_s: float, awake: bool) -> None:
+def test_busy_wait_for_fast_client(pause_s: float, spins: bool) -> None:
     """The loop spins briefly if a client sends its requests back to back."""
     shell, replica, pump = make_pump()
     replica.has_background_work = True
@@ -184,5 +186,5 @@ def test_busy_wait_for_fast_client(pause_s: float, awake: bool) -> None:
         iterations += 1
         shell.clock.time += BUSY_WAIT_S / 10
         shell.run_next()
-    assert (iterations > 0) is awake
+    assert (iterations > 0) is spins
     assert iterations < 10

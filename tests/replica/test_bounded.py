@@ -18,7 +18,7 @@ from tests.api.member import FakeMember
 
 KEYS = 10_000
 ROWS_PER_ITERATION_MAX = 6 * PAGE_ROWS
-"""The last step of one read and the first step of the next, with their lookups."""
+"""Covers one read's last step and the next read's first step, including lookups."""
 
 ALL: dict[str, Any] = {"key": b"\0", "range_end": b"\0"}
 LEASE = 7
@@ -52,7 +52,7 @@ READS: list[tuple[str, Message]] = [
 
 
 class RowCounter:
-    """Counts the rows that read views return."""
+    """Counts the rows returned by backend snapshots."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.read = 0
@@ -73,7 +73,7 @@ class RowCounter:
         monkeypatch.setattr(MemorySnapshot, "get_many", counting_get_many)
 
     def take(self) -> int:
-        """Return the number of rows since the last call."""
+        """Return the number of rows read since the last call."""
         read, self.read = self.read, 0
         return read
 

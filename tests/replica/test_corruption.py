@@ -76,7 +76,7 @@ def test_no_false_alarms(cluster: VirtualCluster) -> None:
 
 @pytest.mark.parametrize("name", ["a", "b"])
 def test_diverged_member(cluster: VirtualCluster, name: str) -> None:
-    """Any diverged member, even the leader, is flagged. Only writes then fail."""
+    """Any diverged member, even the leader, is flagged. Writes fail; reads work."""
     corrupt_puts(cluster[name].replica)
     put(cluster)
     assert alarms_after(cluster, 0) == []
@@ -142,7 +142,7 @@ def test_only_leader_starts_checks(cluster: VirtualCluster) -> None:
 
 
 def test_compaction_hash_check(make_cluster: MakeCluster) -> None:
-    """A matching compaction is compared only once; a mismatch raises the alarm."""
+    """A matching compaction hash is checked only once; a mismatch raises the alarm."""
     cluster = make_cluster(compact_hash_check_s=5.0, **FAST_COMPACTION)
     store, calls = cluster["a"].replica.store, cluster.record_calls()
     put(cluster, 5)
@@ -189,7 +189,7 @@ def test_startup_check_without_peers(cluster: VirtualCluster) -> None:
 
 
 def test_hashing_is_incremental(cluster: VirtualCluster) -> None:
-    """A large hash spans loop iterations, and is canceled if the member stops."""
+    """Hashing spans several loop iterations, and is canceled if the member stops."""
     for number in range(300):
         cluster["a"].put(b"k%d" % number)
     cluster.advance(0.2)
@@ -253,7 +253,10 @@ SAME, OTHER = HashReport(7, 4, 9), HashReport(8, 4, 9)
     ],
 )
 def test_majority_wins(peers: list[HashReport], size: int, corrupt: set[int]) -> None:
-    """The minority is deemed corrupt; other compact revisions are not compared."""
+    """The minority is deemed corrupt.
+
+    Members with a different compact revision are left out of the comparison.
+    """
     result = ComparisonResult(9, 1, SAME, dict(enumerate(peers, start=2)), size)
     assert result.corrupt_members() == corrupt
 

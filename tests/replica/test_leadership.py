@@ -11,7 +11,7 @@ from revstore.replica.leadership import Leadership
 
 
 def make_replica(member_id: int) -> Mock:
-    """Return one of three members at time 100. Member 1 is the leader."""
+    """Return a mock replica at time 100, in a three-member cluster led by member 1."""
     replica = Mock(leader=1, member_id=member_id, is_leader=member_id == 1)
     replica.settings.election_timeout_s = 1.0
     replica.clock.now.return_value = 100.0
@@ -43,7 +43,7 @@ def test_timeout_error(
 
 
 def test_leader_loss_is_reported_once() -> None:
-    """The callback does not fire again until there has been another leader."""
+    """The callback does not fire again until another leader is elected and lost."""
     replica = make_replica(2)
     leadership = Leadership(replica)
     for start, leader, calls in ((200, 0, 1), (300, 3, 1), (400, 0, 2)):

@@ -1,4 +1,4 @@
-"""The log is synced on the loop or by its own thread."""
+"""The log is synced either on the event loop or on its own thread."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def test_single_request_syncs_on_loop() -> None:
 
 
 def test_other_batches_sync_on_thread() -> None:
-    """Syncing on the loop must be enabled, and needs an idle log and one entry."""
+    """The loop syncs only if enabled, the log is idle and the batch has one entry."""
     log = AppenderHarness()
     log.log_appender.may_sync_on_loop = False
     assert log.add() == "thread"

@@ -24,7 +24,7 @@ def cluster(make_cluster: MakeCluster) -> VirtualCluster:
 
 
 def test_wiped_member_cannot_vote(cluster: VirtualCluster) -> None:
-    """A wiped member cannot help elect a stale leader, and stops once it finds out."""
+    """A wiped member cannot help elect a stale leader, and later shuts down."""
     cluster["a"].write(b"x", b"0")
     cluster.partition("b")
     cluster["a"].write(b"x", b"1")

@@ -128,7 +128,7 @@ def test_completing_a_call_early(network: FakeNetwork) -> None:
 
 
 def test_missing_or_failing_handler(network: FakeNetwork) -> None:
-    """An unknown call is UNIMPLEMENTED, and an exception is INTERNAL."""
+    """An unknown call fails with UNIMPLEMENTED, and a handler error with INTERNAL."""
     network.callee.serve("fail", Mock(side_effect=ValueError("odd")))
     unknown, failed = network.call("new"), network.call("fail")
     network.deliver()

@@ -40,7 +40,7 @@ def test_quorum(
 
 
 def test_learners_and_failed_members() -> None:
-    """Adding a learner needs connected voters too, but a dead voter can be removed."""
+    """Voters must be connected to add a learner, but a dead voter can be removed."""
     three, two = {1, 2, 3}, {1, 2}
     learner = MemberChange(ADD, is_learner=True)
     assert quorum_error(learner, three, three, two) == UNHEALTHY

@@ -22,7 +22,7 @@ from tests.support.clock import ManualClock
 
 
 class FakeLoop:
-    """A loop with a scheduler, which records the steps and results of its reads."""
+    """A fake event loop that records the steps and results of scheduled reads."""
 
     def __init__(self) -> None:
         self.scheduled: deque[Callable[[], None]] = deque()
@@ -68,7 +68,7 @@ def loop() -> FakeLoop:
 
 
 def test_pause_after_a_slow_step(loop: FakeLoop) -> None:
-    """The iteration after a slow step is left to other requests."""
+    """The iteration after a slow step is reserved for other requests."""
 
     def slow() -> Steps[None]:
         loop.clock.time += 2 * SLOW_STEP_S

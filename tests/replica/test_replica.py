@@ -59,7 +59,7 @@ def test_reads_wait_for_log_replay(shell: VirtualShell) -> None:
 
 @pytest.mark.parametrize("backend", ["memory", "lmdb", "rocksdb"])
 def test_acknowledged_writes_survive_a_crash(shell: VirtualShell, backend: str) -> None:
-    """All acknowledged writes exist after a crash, whether or not they were flushed."""
+    """All acknowledged writes survive a crash, whether or not they were flushed."""
     shell.serve(backend=backend)
     for number in range(50):
         shell.wait(shell.put(b"k%d" % number, b"v"))
@@ -119,7 +119,7 @@ def test_expired_lease_is_revoked(shell: VirtualShell) -> None:
 
 
 def test_leases_are_extended_after_a_restart(shell: VirtualShell) -> None:
-    """After a restart, each lease is extended by its full TTL."""
+    """After a restart, each lease gets its full TTL again."""
     shell.serve()
     shell.wait(shell.propose(Tag.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(TTL=5, ID=7)))
     shell.advance(4.0)

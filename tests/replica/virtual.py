@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 
 class VirtualShell:
-    """A ``Shell`` that runs callbacks only when the test says so."""
+    """A ``Shell`` that runs callbacks only when the test asks it to."""
 
     def __init__(self, path: Path = Path()) -> None:
         self.path = path

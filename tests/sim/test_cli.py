@@ -1,4 +1,4 @@
-"""Options, output and exit codes of ``revstore sim``."""
+"""Options, output and exit codes for ``revstore sim``."""
 
 from __future__ import annotations
 

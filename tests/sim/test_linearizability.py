@@ -86,7 +86,7 @@ def _is_valid(order: tuple[Operation, ...]) -> bool:
 
 @st.composite
 def histories(draw: st.DrawFn) -> list[Operation]:
-    """Generate a few puts and gets of one key, which may overlap."""
+    """Generate a few possibly overlapping puts and gets on one key."""
     history: list[Operation] = []
     values = [b"1", b"2", b"3"]
     for number in range(draw(st.integers(1, 5))):

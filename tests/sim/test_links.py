@@ -95,14 +95,16 @@ def test_connection_preserves_order_without_duplicates(seed: int, framing: str) 
         net.link.send(Lane.CONTROL, b"%d" % number)
         net.send(b"%d" % number, wait_s=0.05)
     for lane in (Lane.LOG, Lane.CONTROL):
-        numbers = [int(payload) for on, payload in net.received if on is lane]
+        numbers = [
+            int(payload) for used_lane, payload in net.received if used_lane is lane
+        ]
         assert numbers == sorted(set(numbers))
         assert len(numbers) > 200
     assert net.world.counters["connections opened"] > 2
 
 
 def test_only_raft_messages_are_duplicated() -> None:
-    """Forwarded proposals and calls have no ID by which to detect duplicates."""
+    """Forwarded proposals and calls have no ID, so they cannot be deduplicated."""
     for payload, times in ((HEARTBEAT, 2), (PROPOSAL, 1), (CALL + b"x", 1)):
         net = Harness("none", replace(CALM, duplicates=1.0))
         net.send(payload)

@@ -94,7 +94,7 @@ def sim() -> Iterator[StableCluster]:
 
 
 def test_deposed_leader_cannot_revoke_leases(sim: StableCluster) -> None:
-    """A thawed leader made its successor revoke a lease that was renewed (seed 163)."""
+    """A paused leader resumed and made its successor revoke a live lease (seed 163)."""
     results: list[ApplyResult | ApiError] = []
     sent = sim.world.counters["messages sent"]
     request = rpc_pb2.LeaseRevokeRequest(ID=7)
@@ -229,7 +229,7 @@ def test_read_contexts_differ_between_restarts(sim: StableCluster) -> None:
 
 # Introductions tell unknown peers how to reach a member.
 
-STRANGER = 0xABCDEF
+UNKNOWN_MEMBER = 0xABCDEF
 PAYLOAD = CALL + b"x"
 
 
@@ -243,9 +243,11 @@ def introduction(member: int, *urls: str) -> bytes:
 def test_introduction_creates_a_link(sim: StableCluster) -> None:
     """Payloads to an unknown member are dropped until it introduces itself."""
     peers = sim.follower_peers()
-    assert not peers.send(STRANGER, Lane.CONTROL, PAYLOAD)
-    peers.on_payload(STRANGER, Lane.CONTROL, introduction(STRANGER, "http://x:1"))
-    assert peers.send(STRANGER, Lane.CONTROL, PAYLOAD)
+    assert not peers.send(UNKNOWN_MEMBER, Lane.CONTROL, PAYLOAD)
+    peers.on_payload(
+        UNKNOWN_MEMBER, Lane.CONTROL, introduction(UNKNOWN_MEMBER, "http://x:1")
+    )
+    assert peers.send(UNKNOWN_MEMBER, Lane.CONTROL, PAYLOAD)
 
 
 @pytest.mark.parametrize(
@@ -253,17 +255,17 @@ def test_introduction_creates_a_link(sim: StableCluster) -> None:
     [
         INTRODUCTION + b"\xff\xff",
         INTRODUCTION,
-        introduction(STRANGER),
-        introduction(STRANGER + 1, "http://x:1"),
+        introduction(UNKNOWN_MEMBER),
+        introduction(UNKNOWN_MEMBER + 1, "http://x:1"),
     ],
     ids=["unreadable", "empty", "without URLs", "wrong sender"],
 )
 def test_invalid_introductions_are_ignored(sim: StableCluster, payload: bytes) -> None:
     """A member can only introduce itself, with at least one URL."""
     peers = sim.follower_peers()
-    peers.on_payload(STRANGER, Lane.CONTROL, payload)
-    assert not peers.send(STRANGER, Lane.CONTROL, PAYLOAD)
-    assert not peers.send(STRANGER + 1, Lane.CONTROL, PAYLOAD)
+    peers.on_payload(UNKNOWN_MEMBER, Lane.CONTROL, payload)
+    assert not peers.send(UNKNOWN_MEMBER, Lane.CONTROL, PAYLOAD)
+    assert not peers.send(UNKNOWN_MEMBER + 1, Lane.CONTROL, PAYLOAD)
 
 
 def test_number_of_unknown_peers_is_limited(

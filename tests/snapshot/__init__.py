@@ -1,1 +1,1 @@
-"""Snapshots between members: format, inbox, installation, streams."""
+"""Tests for snapshot transfer: format, inbox, installation and streams."""

@@ -83,8 +83,12 @@ def test_round_trip(tmp_path: Path, compression: str | None) -> None:
 @pytest.mark.parametrize("compression", [None, "lz4"])
 def test_unusual_rows(compression: str | None) -> None:
     """Empty, long and binary keys and values round-trip."""
-    odd = [(b"", b""), (b"\x00", b"\xff" * 3_000_000), (b"\xff" * 2000, b"\x00")]
-    rows: dict[str, Sequence[Pair]] = {CURRENT: odd, META: [(b"state", b"{}")]}
+    unusual_rows = [
+        (b"", b""),
+        (b"\x00", b"\xff" * 3_000_000),
+        (b"\xff" * 2000, b"\x00"),
+    ]
+    rows: dict[str, Sequence[Pair]] = {CURRENT: unusual_rows, META: [(b"state", b"{}")]}
     decoded = decode(encode(rows, compression))
     assert {name: pairs for name, pairs in decoded.items() if pairs} == rows
 
@@ -117,10 +121,10 @@ def test_every_bit_flip_is_detected(compression: str | None) -> None:
     """Corrupting any byte fails verification."""
     data = encode({CURRENT: [(b"key", b"value" * 9)]}, compression)
     for offset in range(len(data)):
-        damaged = bytearray(data)
-        damaged[offset] ^= 1 << offset % 8
+        corrupted = bytearray(data)
+        corrupted[offset] ^= 1 << offset % 8
         with pytest.raises(CorruptionError):
-            verify_snapshot(BytesIO(bytes(damaged)))
+            verify_snapshot(BytesIO(bytes(corrupted)))
 
 
 def test_every_truncation_is_detected() -> None:

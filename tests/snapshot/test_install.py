@@ -1,4 +1,4 @@
-"""Installing a snapshot: between any backends, and with a crash at any step."""
+"""Snapshot installation across backends, and recovery from a crash at any step."""
 
 from __future__ import annotations
 

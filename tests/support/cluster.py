@@ -51,7 +51,7 @@ class MemberProcess(ServerProcess):
 
 
 class Cluster:
-    """Members by name; a context manager that kills them on exit."""
+    """A set of named members, which are killed when the ``with`` block exits."""
 
     def __init__(
         self,
@@ -60,7 +60,7 @@ class Cluster:
         flags: Sequence[str] = (),
         hosts: Callable[[], str] = free_host,
     ) -> None:
-        """``hosts`` allocates each member's address, including later additions."""
+        """``hosts`` allocates each member's address, including members added later."""
         self.path = path
         self.hosts = hosts
         self.flags = tuple(flags)

@@ -1,4 +1,4 @@
-"""Run a real single-member etcd."""
+"""Run a real single-member etcd cluster."""
 
 from __future__ import annotations
 

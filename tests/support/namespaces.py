@@ -34,7 +34,7 @@ def namespaces_supported() -> bool:
 
 
 class Network:
-    """The bridge and the namespaces; a context manager that removes them."""
+    """A bridge and its namespaces, which are removed when the ``with`` block exits."""
 
     def __init__(self) -> None:
         pid = os.getpid()

@@ -1,4 +1,4 @@
-"""``revstore serve`` as a real process."""
+"""Run ``revstore serve`` as a real process."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class ServerProcess(LoggingProcess):
 
     clean_exits: tuple[int, ...] = (0,)
     url: str = ""
-    """Where the current run listens, like ``http://127.0.0.1:45678``."""
+    """The current run's client URL, such as ``http://127.0.0.1:45678``."""
     ready: Mapping[str, Any] = {}
     """The fields from the current run's "ready" log line."""
 

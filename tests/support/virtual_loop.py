@@ -1,4 +1,4 @@
-"""An event loop on virtual time."""
+"""An event loop that runs in virtual time."""
 
 from __future__ import annotations
 
@@ -29,5 +29,5 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         super().__init__(self.virtual)
 
     def time(self) -> float:
-        """Virtual seconds."""
+        """Return the virtual time in seconds."""
         return self.virtual.now

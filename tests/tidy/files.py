@@ -31,13 +31,13 @@ def _walk(root: str) -> list[Path]:
 
 
 def relative(path: Path) -> str:
-    """The path within the repository."""
+    """Return the path relative to the repository root."""
     return path.relative_to(REPOSITORY).as_posix()
 
 
 @cache
 def python_files() -> tuple[Path, ...]:
-    """Hand-written Python files."""
+    """Return all hand-written Python files."""
     return tuple(
         path
         for path in tracked()
@@ -47,7 +47,7 @@ def python_files() -> tuple[Path, ...]:
 
 @cache
 def source_files() -> tuple[Path, ...]:
-    """Hand-written Python files in the packages, excluding tests."""
+    """Return the hand-written Python files in the packages, excluding tests."""
     return tuple(path for path in python_files() if relative(path).startswith(ROOTS))
 
 
@@ -58,7 +58,7 @@ def tree(path: Path) -> ast.Module:
 
 
 def packages() -> list[Path]:
-    """The importable packages in the source roots."""
+    """Return the importable packages in the source roots."""
     return sorted(
         directory
         for root in ROOTS

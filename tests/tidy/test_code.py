@@ -30,34 +30,34 @@ def _grep(pattern: str, paths: Iterable[Path]) -> list[str]:
 
 def test_modules_are_short() -> None:
     """No module exceeds the line limit."""
-    long = [
+    too_long = [
         f"{relative(path)}: {lines} lines"
         for path in python_files()
         if (lines := len(path.read_text().splitlines())) > MODULE_LINES_MAX
     ]
-    assert not long, long
+    assert not too_long, too_long
 
 
 def test_functions_are_short() -> None:
     """No function exceeds the line limit."""
-    long = [
+    too_long = [
         f"{relative(path)}:{node.lineno} {node.name}"
         for path in source_files()
         for node in _functions(path)
         if (node.end_lineno or 0) - node.lineno + 1 > FUNCTION_LINES_MAX
     ]
-    assert not long, long
+    assert not too_long, too_long
 
 
 def test_source_is_ascii() -> None:
     """Source files are ASCII, except for the error hierarchy diagram."""
     allowed = {"core/revstore/errors.py"}
-    bad = [
+    non_ascii = [
         relative(path)
         for path in source_files()
         if relative(path) not in allowed and not path.read_text().isascii()
     ]
-    assert not bad, bad
+    assert not non_ascii, non_ascii
 
 
 def test_modules_have_docstrings() -> None:

@@ -2,7 +2,7 @@
 
     python tests/tools/tutorial.py WHEEL REPOSITORY
 
-Each server that the page starts must serve a request before it is stopped.
+Each server that the tutorial starts must serve a request before it is stopped.
 """
 
 from __future__ import annotations

@@ -143,9 +143,9 @@ async def assert_echoes(channel: Channel, message: bytes = b"x") -> None:
 
 async def stable_length(items: list[int]) -> int:
     """Wait until the list stops growing and return its length."""
-    quiet, before = 0, -1
-    while quiet < 50:
-        quiet = quiet + 1 if len(items) == before else 0
+    unchanged_polls, before = 0, -1
+    while unchanged_polls < 50:
+        unchanged_polls = unchanged_polls + 1 if len(items) == before else 0
         before = len(items)
         await asyncio.sleep(0.001)
     return before

@@ -1,4 +1,4 @@
-"""The transport contract, in process and across different plugins.
+"""Contract tests for the in-process transport and for mixed client/server plugins.
 
 ``tests/conformance`` tests each plugin against its own client.
 """

@@ -137,7 +137,7 @@ async def test_wrong_identity(
 
 
 async def test_client_calls_peer_url(cluster: Cluster) -> None:
-    """A client that calls a peer URL gets an error that says so."""
+    """A client that calls a peer URL gets an error explaining the mistake."""
     m2 = await cluster.start(2)
     async with GrpcioClient(m2.peers.addresses()[0]) as client:
         with pytest.raises(ApiError, match="this is a peer URL"):

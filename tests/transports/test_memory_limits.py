@@ -54,7 +54,7 @@ async def test_unread_responses_share_a_limit(kind: str) -> None:
 
 @grpc_and_tcp
 async def test_single_response_may_exceed_limit(kind: str) -> None:
-    """An empty backlog accepts a response of any size."""
+    """A response of any size is accepted if the backlog is empty."""
     server = VirtualServer(kind)
     await server.fetch(HUGE_BYTES)
     await server.call_and_stall(SIZED, HUGE_BYTES)

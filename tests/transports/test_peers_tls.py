@@ -27,7 +27,7 @@ REJECTED = "rejected connection on peer endpoint"
 
 @pytest.fixture(params=["etcd", "grpc", "tcp"])
 def kind(request: pytest.FixtureRequest) -> str:
-    """Each peer transport. Query tests skip "etcd", which tests/rafthttp covers."""
+    """Return each peer transport. Queries over "etcd" are tested in tests/rafthttp."""
     return str(request.param)
 
 

@@ -131,11 +131,11 @@ def test_bit_flip_is_detected(data: st.DataObject) -> None:
     encoded = b"".join(encode_frames(batch) for batch in batches)
     expected = read(FrameReader(), encoded)
     position = data.draw(st.integers(0, len(encoded) * 8 - 1))
-    broken = bytearray(encoded)
-    broken[position // 8] ^= 1 << position % 8
+    corrupted = bytearray(encoded)
+    corrupted[position // 8] ^= 1 << position % 8
     reader = FrameReader()
     try:
-        decoded = read(reader, bytes(broken))
+        decoded = read(reader, bytes(corrupted))
     except ProtocolError:
         assert reader.failed
     else:

@@ -39,7 +39,7 @@ def whoami(call: Call, message: bytes) -> None:
 async def authenticate(
     kind: str, ca: Authority, client: ChannelTls, **rules: Any
 ) -> str:
-    """Return the user that the service sees. Raises: ApiError."""
+    """Return the user name seen by the service. Raises: ApiError."""
     tls = ca.server_tls(trusted_ca_file=ca.path("ca.crt"), **rules)
     async with LocalServer(kind, unary("/t.S/Who", whoami), tls=tls) as server:
         return (await server.channel(tls=client).unary("/t.S/Who", b"")).decode()

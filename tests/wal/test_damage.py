@@ -67,7 +67,9 @@ def test_truncated_file_keeps_complete_batches(log: SmallLog) -> None:
     """Truncating the file at any byte leaves exactly the complete batches."""
     for size in range(log.ends[0], log.ends[-1] + 1):
         count = log.counts[log.batch_at(size) - 1]
-        assert log.read(log.content[:size]) == log.entries[:count], f"cut at {size}"
+        assert log.read(log.content[:size]) == log.entries[:count], (
+            f"truncated at {size}"
+        )
 
 
 def test_truncated_preamble_is_corrupt(log: SmallLog) -> None:

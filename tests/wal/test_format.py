@@ -100,7 +100,7 @@ def test_snapshot_markers_match_protobuf(
 
 
 def test_file_preamble() -> None:
-    """A file starts with the running checksum and state, so it is self-contained."""
+    """A file starts with the rolling checksum and state, so it is self-contained."""
     preamble, crc = encode.encode_preamble(
         77, b"meta", HardState(3, 2, 1), SnapshotMeta(9, 2, ConfState((1,)))
     )

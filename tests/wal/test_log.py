@@ -63,7 +63,7 @@ def test_appends_share_a_write_and_a_sync(files: SimulatedFiles) -> None:
 
 
 def test_commit_index_alone_is_not_synced(files: SimulatedFiles) -> None:
-    """A new commit index is only written; entries and votes are also synced."""
+    """A new commit index is written without a sync, unlike entries and votes."""
     with closing(open_wal(files)) as wal:
         take_operations(files)
         for state, entries, operations in (
@@ -217,7 +217,7 @@ def test_recovery_rewrites_pages_after_a_failed_sync(files: SimulatedFiles) -> N
 
 
 def test_torn_batch_is_overwritten_with_zeros(files: SimulatedFiles) -> None:
-    """After a torn batch is removed, the rest of the file is zero."""
+    """After a torn batch is removed, the rest of the file is zero-filled."""
     wal = open_wal(files)
     wal.append(None, make_entries(1, 1))
     wal.sync()
@@ -268,10 +268,10 @@ def test_missing_segment_is_detected(files: SimulatedFiles) -> None:
     wal.close()
     assert len(segment_paths(files)) == 4
     for path in segment_paths(files)[:2]:
-        damaged = files.crashed(Random(1), keep=1.0)
-        damaged.remove(path)
+        crashed_files = files.crashed(Random(1), keep=1.0)
+        crashed_files.remove(path)
         with pytest.raises(CorruptionError, match="missing"):
-            open_wal(damaged)
+            open_wal(crashed_files)
 
 
 def test_file_permissions(tmp_path: Path) -> None:
@@ -285,7 +285,7 @@ def test_file_permissions(tmp_path: Path) -> None:
 
 
 def test_invalid_options_are_rejected(files: SimulatedFiles) -> None:
-    """The error names the option and its range."""
+    """The error names the option and its valid range."""
     invalid = {"segment_bytes": 100, "tail_bytes_max": -1, "sample_bytes": 0}
     for name, value in invalid.items():
         with pytest.raises(ConfigError, match=f"{name} must be between"):

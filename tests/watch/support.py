@@ -1,4 +1,4 @@
-"""A hub over a store, with manually controlled stream capacity."""
+"""A watch hub backed by a store, with manually controlled stream capacity."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ class RecordingStore(Store):
 
 
 class Sink:
-    """Records responses. It is full while ``capacity`` of them are unread."""
+    """Records responses, and is not writable while ``capacity`` of them are unread."""
 
     def __init__(self, capacity: int | None = None) -> None:
         self.capacity = capacity

@@ -35,7 +35,7 @@ def test_auto_ids_start_at_zero_and_skip_used_ids(member: Member) -> None:
 
 
 def test_negative_ids_are_kept(member: Member) -> None:
-    """A client may choose any nonzero ID, even a negative one (compare etcd 14239)."""
+    """A client may choose any nonzero ID, even a negative one (see etcd #14239)."""
     stream, sink = member.open()
     assert stream.create(create(b"a", watch_id=-7)) == -7
     member.put(b"a")
@@ -64,10 +64,10 @@ def test_empty_range_is_rejected(member: Member, end: bytes) -> None:
 
 
 def test_negative_start_is_rejected(member: Member) -> None:
-    """A negative start revision is reported as compacted, with ID -1 (etcd 20707).
+    """A negative start revision is reported as compacted, with ID -1 (etcd #20707).
 
-    This matches current patch releases of etcd 3.4 to 3.7. 3.4.23 instead creates the
-    watcher and then cancels it with compact_revision.
+    This matches current patch releases of etcd 3.4 to 3.7. Version 3.4.23 instead
+    creates the watcher and then cancels it with compact_revision.
     """
     stream, sink = member.open()
     assert stream.create(create(b"a", start=-1)) is None
@@ -89,7 +89,7 @@ def test_compacted_start_is_created_then_canceled(member: Member) -> None:
 
 
 def test_compact_revision_itself_can_be_watched(member: Member) -> None:
-    """A DELETE at the compact revision is delivered (etcd 18089, 19179)."""
+    """A DELETE at the compact revision is delivered (etcd #18089, #19179)."""
     member.put(b"a")
     member.put(b"b")
     member.delete(b"a")
@@ -186,14 +186,14 @@ def test_previous_pairs(member: Member, live: bool) -> None:
     """prev_kv is the pair before the change, and is absent for a new key."""
     writes: list[list[Op]] = [[(b"a", value)] for value in (b"1", b"2", None, b"3")]
     sink = observe(member, live, writes, {"prev_kv": True}, {})
-    with_previous, without = (item for item in sink.take() if item.events)
+    with_previous, without_previous = (item for item in sink.take() if item.events)
     values = [
         event.prev_kv.value if event.HasField("prev_kv") else None
         for event in with_previous.events
     ]
     assert values == [None, b"1", b"2", None]
     assert with_previous.events[2].prev_kv.mod_revision == 3
-    assert not any(event.HasField("prev_kv") for event in without.events)
+    assert not any(event.HasField("prev_kv") for event in without_previous.events)
 
 
 def test_compacted_previous_pair(member: Member) -> None:
@@ -220,7 +220,7 @@ def test_history_then_live(member: Member) -> None:
 
 
 def test_future_watcher_waits_for_start_revision(member: Member) -> None:
-    """etcd 20286: a watcher on a future revision must not get older events."""
+    """etcd #20286: a watcher on a future revision must not get older events."""
     _, sink = member.open(create(b"a", start=5))
     member.put(b"a", times=2)
     member.store.write([(b"a", b"")])
@@ -232,7 +232,7 @@ def test_future_watcher_waits_for_start_revision(member: Member) -> None:
 
 
 def test_next_revision_is_live_immediately(member: Member) -> None:
-    """A watch from the next revision needs no catch-up (get, then watch)."""
+    """A watch from the next revision, as is usual after a get, needs no catch-up."""
     member.put(b"a")
     stream, sink = member.open(create(b"a", start=3))
     stream.progress()
@@ -312,8 +312,8 @@ def test_slow_stream_resumes_from_history(member: Member) -> None:
 def test_compaction_cancels_slow_watcher(member: Member) -> None:
     """A slow watcher is canceled with compact_revision after the events already sent.
 
-    Watchers that can still be served continue. etcd 17529: slow watchers lost events to
-    a compaction.
+    Watchers that can still be served continue. etcd #17529: slow watchers lost events
+    to a compaction.
     """
     stream, sink = member.open(create(b"a"), create(b"b"), capacity=3)
     member.put(b"a", times=5)
@@ -330,7 +330,7 @@ def test_compaction_cancels_slow_watcher(member: Member) -> None:
 def test_catch_up_runs_in_bounded_steps() -> None:
     """Each step reads a bounded amount, and no watcher waits for another's history.
 
-    etcd 22264: catching up one lagging watcher stalled everything else.
+    etcd #22264: catching up one lagging watcher stalled everything else.
     """
     member = Member(chunk_revisions=10)
     member.put(b"a", times=100)
@@ -360,7 +360,7 @@ def test_watchers_share_history_reads() -> None:
 
 
 def test_revision_jump_is_read_from_history(member: Member) -> None:
-    """A watcher neither repeats nor skips events after a snapshot (etcd 15271).
+    """A watcher neither repeats nor skips events after a snapshot (etcd #15271).
 
     The same mechanism recovers events that never reached the hub.
     """

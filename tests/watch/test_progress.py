@@ -17,7 +17,7 @@ def test_progress_is_immediate_without_watchers(member: Member) -> None:
 def test_progress_waits_for_history(member: Member) -> None:
     """Progress is deferred until all of the stream's watchers have caught up.
 
-    etcd 15220: progress overtook undelivered events.
+    etcd #15220: a progress notification overtook undelivered events.
     """
     member.put(b"a", times=3)
     stream, sink = member.open(create(b"a", start=2), create(b"b"))
@@ -32,7 +32,7 @@ def test_progress_waits_for_history(member: Member) -> None:
 def test_progress_is_sent_without_events(member: Member) -> None:
     """Progress is sent even if the history has no matching events.
 
-    etcd 17507, 17557: a watcher without events never got a response.
+    etcd #17507, #17557: a watcher without events never got a response.
     """
     member.put(b"a", times=3)
     stream, sink = member.open(create(b"z", start=2))
@@ -77,7 +77,7 @@ def test_progress_waits_for_pending_events(member: Member) -> None:
 
 
 def test_progress_waits_for_a_future_start(member: Member) -> None:
-    """An earlier progress revision would rewind a watcher that starts in the future."""
+    """Progress is deferred so that a client never resumes before its start revision."""
     stream, sink = member.open(create(b"a", start=4))
     stream.progress()
     member.put(b"b")
