@@ -59,22 +59,22 @@ def check(raft: Raft, change: ConfChange) -> None:
 def replace_invalid_changes(raft: Raft, entries: Sequence[Entry]) -> Sequence[Entry]:
     """Replace invalid changes with empty entries.
 
-    Rejecting them at apply time would be too late: all members must get the same
-    result.
+    Rejecting them at apply time would be too late, because every member must reach
+    the same result.
     """
     if all(entry.type is EntryType.NORMAL for entry in entries):
         return entries
-    out: list[Entry] = []
+    checked: list[Entry] = []
     for index, entry in enumerate(entries, raft.log.last_index + 1):
         if entry.type is EntryType.NORMAL:
-            out.append(entry)
+            checked.append(entry)
         elif _is_invalid(raft, entry):
-            out.append(Entry(0, 0))
+            checked.append(Entry(0, 0))
         else:
             # Block further changes until this one is applied.
             raft.pending_change_index = index
-            out.append(entry)
-    return out
+            checked.append(entry)
+    return checked
 
 
 def _is_invalid(raft: Raft, entry: Entry) -> bool:

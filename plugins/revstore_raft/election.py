@@ -13,7 +13,7 @@ from revstore_raft.tracker import VoteResult
 CAMPAIGN_TRANSFER = b"CampaignTransfer"
 """Marks a vote request as part of a leadership transfer, overriding ``in_lease``."""
 
-_COMMITTED = struct.Struct(">QQ")
+_LAST_COMMITTED = struct.Struct(">QQ")
 """Index and term of the voter's last committed entry, sent with a rejection."""
 
 
@@ -62,7 +62,7 @@ def campaign(raft: Raft, kind: Campaign) -> None:
 
 
 def in_lease(raft: Raft) -> bool:
-    """Return True if the leader was seen within the last election timeout.
+    """Return True if we heard from the leader within the last election timeout.
 
     Vote requests are ignored during that time (thesis, sections 4.2.3 and 6.4.1).
     """
@@ -105,22 +105,22 @@ def handle_vote_request(raft: Raft, message: Message) -> None:
         # voter can deadlock: the removed members know it is committed but cannot lead,
         # and they reject the remaining voter because their logs are longer. etcd has no
         # field for this, so we use ``context``, which it ignores here.
-        committed = _COMMITTED.pack(log.committed, log.term(log.committed) or 0)
+        committed = _LAST_COMMITTED.pack(log.committed, log.term(log.committed) or 0)
         raft.send(
             response, message.sender, term=raft.term, reject=True, context=committed
         )
 
 
-def _maybe_commit_from(raft: Raft, message: Message) -> bool:
+def _adopt_commit_index(raft: Raft, message: Message) -> bool:
     """Adopt the commit index carried by a rejection.
 
     If the log has the same entry at that index, all earlier entries match too (log
     matching) and are therefore committed. Returns True if there is now a committed
     membership change to apply.
     """
-    if len(message.context) != _COMMITTED.size:
+    if len(message.context) != _LAST_COMMITTED.size:
         return False
-    index, term = _COMMITTED.unpack(message.context)
+    index, term = _LAST_COMMITTED.unpack(message.context)
     return raft.log.maybe_commit(term, index) and raft.log.has_unapplied_change(
         raft.config.committed_bytes_max
     )
@@ -133,7 +133,7 @@ def handle_vote_response(raft: Raft, message: Message) -> None:
     if message.type is not expected:
         return
     # Stop campaigning if our membership turns out to be stale.
-    if message.reject and _maybe_commit_from(raft, message):
+    if message.reject and _adopt_commit_index(raft, message):
         roles.become_follower(raft, raft.term, NONE)
         return
     tracker = raft.tracker

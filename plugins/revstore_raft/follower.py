@@ -24,8 +24,8 @@ def handle_append(raft: Raft, message: Message) -> None:
     if last is not None:
         raft.send(MessageType.APP_RESP, sender, index=last)
         return
-    # The logs differ at ``index``. An entry that matches cannot have a later term than
-    # the leader's entry, so skip all entries that do.
+    # The logs differ at ``index``. Skip back over entries with a later term than the
+    # leader's entry, since they cannot match.
     hint, term = log.conflict_by_term(min(index, log.last_index), message.log_term)
     raft.send(
         MessageType.APP_RESP,
@@ -38,9 +38,9 @@ def handle_append(raft: Raft, message: Message) -> None:
 
 
 def handle_heartbeat(raft: Raft, message: Message) -> None:
-    """Advance the commit index, and respond.
+    """Advance the commit index and respond.
 
-    The response does not reveal persistent state, so it can be sent before the write.
+    The response does not depend on persistent state, so it need not wait for the disk.
 
     Raises:
         OutdatedError: the log has lost entries. The leader only sends commit indexes

@@ -135,19 +135,19 @@ class RaftLog:
             return None
         stored_end = min(hi, offset)
         recent_first = self._recent_first if self._recent else stored_end
-        out: list[Entry] = []
+        entries: list[Entry] = []
         if lo < min(stored_end, recent_first):
             upper = min(stored_end, recent_first)
-            bound = 0 if bytes_max >= NO_LIMIT else bytes_max
-            out = self.storage.read(lo, upper, bound)
-            if len(out) < upper - lo:
-                return limit_size(out, bytes_max)
+            read_bytes_max = 0 if bytes_max >= NO_LIMIT else bytes_max
+            entries = self.storage.read(lo, upper, read_bytes_max)
+            if len(entries) < upper - lo:
+                return limit_size(entries, bytes_max)
         if recent_first < stored_end:
             start = max(lo, recent_first) - recent_first
-            out += self._recent[start : stored_end - recent_first]
+            entries += self._recent[start : stored_end - recent_first]
         if hi > offset:
-            out += self.unstable.slice(max(lo, offset), hi)
-        return limit_size(out, bytes_max)
+            entries += self.unstable.slice(max(lo, offset), hi)
+        return limit_size(entries, bytes_max)
 
     # ---- appending ----
 
@@ -156,7 +156,7 @@ class RaftLog:
         first = entries[0].index
         if first <= self.committed:
             raise InvariantViolation(
-                f"entry {first} would replace one that is committed ({self.committed})"
+                f"entry {first} is already committed (commit index {self.committed})"
             )
         self.unstable.replace_from(entries)
         self.last_index = entries[-1].index
@@ -231,7 +231,7 @@ class RaftLog:
         durable = self.unstable.stable_to(term, index)
         if not durable:
             return
-        # Entries that are already being applied are not needed.
+        # Entries that are already being applied need not be cached.
         skip = self.applying + 1 - durable[0].index
         if skip > 0:
             durable = durable[skip:]
@@ -273,12 +273,12 @@ class RaftLog:
         available_bytes = self.applying_bytes_max
         if available_bytes < NO_LIMIT:
             available_bytes -= self.applying_bytes
-        out = self.slice(self.applying + 1, upper + 1, available_bytes)
-        if out is None:
+        entries = self.slice(self.applying + 1, upper + 1, available_bytes)
+        if entries is None:
             raise InvariantViolation(
                 f"entry {self.applying + 1} was compacted before it was applied"
             )
-        return tuple(out)
+        return tuple(entries)
 
     def accept_applying(self, index: int, size: int, allow_unstable: bool) -> None:
         """Mark entries up to ``index``, totaling ``size`` bytes, as being applied."""
@@ -392,5 +392,5 @@ class Unstable:
         self.entries.extend(entries)
 
     def slice(self, lo: int, hi: int) -> list[Entry]:
-        """Return entries lo <= index < hi, which must not be in storage."""
+        """Return entries lo <= index < hi, all of which must be unstable."""
         return self.entries[lo - self.offset : hi - self.offset]

@@ -57,7 +57,7 @@ class _InFlight(msgspec.Struct):
     self_responses: list[Message]
     append_done: Message | None
     peer_messages: list[Message]
-    """Later messages that have no batch of their own (C-02)."""
+    """Messages produced later that must also wait for this batch (C-02)."""
 
 
 class RaftConsensus(Consensus):
@@ -100,12 +100,12 @@ class RaftConsensus(Consensus):
         self._sequence = 0
         self._persisted = 0
         self._in_flight: deque[_InFlight] = deque()
-        self._released: list[Message] = []
+        self._released_messages: list[Message] = []
         self._to_apply: deque[tuple[int, int, int]] = deque()
         """(last index, encoded bytes, payload bytes) of each batch being applied."""
         self._reads: dict[bytes, _Epoch] = {}
         """This member's pending reads, oldest first."""
-        self._dropped: list[bytes] = []
+        self._dropped_reads: list[bytes] = []
         self._epoch = self._current_epoch()
         self._last_read_request = 0
 
@@ -183,7 +183,7 @@ class RaftConsensus(Consensus):
         if len(self._reads) >= READS_MAX:
             oldest = next(iter(self._reads))
             del self._reads[oldest]
-            self._dropped.append(oldest)
+            self._dropped_reads.append(oldest)
         self._reads[context] = self._current_epoch()
         self._request_read(context)
 
@@ -215,8 +215,8 @@ class RaftConsensus(Consensus):
 
     def has_ready(self) -> bool:
         return bool(
-            self._released
-            or self._dropped
+            self._released_messages
+            or self._dropped_reads
             or self._output.pending()
             or (self._reads and self._epoch != self._current_epoch())
         )
@@ -227,7 +227,7 @@ class RaftConsensus(Consensus):
         dropped: tuple[bytes, ...] = ()
         if (
             output.read_states
-            or self._dropped
+            or self._dropped_reads
             or output.soft_state is not None
             or self._epoch[0] != self._raft.term
         ):
@@ -239,12 +239,13 @@ class RaftConsensus(Consensus):
         messages = output.messages
         after_persist: list[Message] = []
         if output.hard_state is not None and messages:
-            # Vote requests reveal the candidate's own vote, so they wait for the write
-            # too (C-01). They only occur in a new term, so this search is rare.
+            # A vote request implies that the candidate voted for itself, so it must
+            # wait for the write too (C-01). Only a new term produces vote requests, so
+            # this scan rarely runs.
             after_persist = [m for m in messages if m.type is MessageType.VOTE]
             if after_persist:
                 messages = [m for m in messages if m.type is not MessageType.VOTE]
-        released, self._released = self._released, []
+        released, self._released_messages = self._released_messages, []
         persist, waiting = self._take_persist(output, after_persist)
         soft = output.soft_state
         return Ready(
@@ -283,7 +284,7 @@ class RaftConsensus(Consensus):
             )
             return persist, tuple(after_persist)
         if not self._in_flight:
-            # No write is in progress, so everything the messages reveal is durable.
+            # No write is in progress, so the state behind these messages is durable.
             if self_responses:
                 self._step_all(self_responses)
             return None, tuple(after_persist)
@@ -301,7 +302,7 @@ class RaftConsensus(Consensus):
         in_flight = self._in_flight
         while in_flight and in_flight[0].sequence <= sequence:
             batch = in_flight.popleft()
-            self._released += batch.peer_messages
+            self._released_messages += batch.peer_messages
             self._step_all(batch.self_responses)
             if batch.append_done is not None:
                 self._finish_append(batch.append_done)
@@ -339,9 +340,9 @@ class RaftConsensus(Consensus):
 
     def status(self) -> Status:
         raft = self._raft
-        rows: tuple[MemberProgress, ...] = ()
+        member_progress: tuple[MemberProgress, ...] = ()
         if raft.role is Role.LEADER:
-            rows = tuple(
+            member_progress = tuple(
                 MemberProgress(
                     member,
                     progress.match,
@@ -363,7 +364,7 @@ class RaftConsensus(Consensus):
             raft.log.last_index,
             raft.tracker.membership.conf_state(),
             raft.transfer_target,
-            rows,
+            member_progress,
         )
 
     # ---- helpers ----
@@ -397,11 +398,11 @@ class RaftConsensus(Consensus):
         if epoch != self._epoch:
             self._epoch = epoch
             # Reads from an earlier epoch may never be confirmed.
-            outdated = [context for context in pending if pending[context] != epoch]
-            for context in outdated:
+            stale_reads = [context for context in pending if pending[context] != epoch]
+            for context in stale_reads:
                 del pending[context]
-            self._dropped += outdated
-        dropped, self._dropped = tuple(self._dropped), []
+            self._dropped_reads += stale_reads
+        dropped, self._dropped_reads = tuple(self._dropped_reads), []
         return tuple(states), dropped
 
     def _snapshot_position(self) -> Snapshot | None:

@@ -102,7 +102,7 @@ class Changer:
     def _apply(self, steps: Sequence[ConfChangeSingle]) -> None:
         for step in steps:
             member = step.node_id
-            # A shell cancels a committed change by applying it to ID 0.
+            # A shell cancels a committed change by setting its member ID to 0.
             if member == 0:
                 continue
             if step.type == ConfChangeType.ADD_NODE:
@@ -178,7 +178,7 @@ def _check_invariants(membership: Membership, progress: dict[int, Progress]) -> 
     if progress.keys() != voters | learners:
         problem = "members without progress, or progress without members"
     elif not membership.learners_next <= membership.outgoing:
-        problem = "a future learner is not an outgoing voter"
+        problem = "a pending learner is not an outgoing voter"
     elif learners & voters:
         problem = "a learner is a voter"
     elif {member for member, item in progress.items() if item.learner} != learners:

@@ -51,7 +51,7 @@ class Inflights:
         self._bytes += size
 
     def free_up_to(self, index: int) -> None:
-        """Remove the messages up to an acknowledged index."""
+        """Free all messages up to and including the acknowledged index."""
         items = self._items
         while items and items[0][0] <= index:
             self._bytes -= items.popleft()[1]

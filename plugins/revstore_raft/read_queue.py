@@ -2,7 +2,8 @@
 
 Each heartbeat broadcast is a numbered round, and a read waits for the first round that
 starts after it arrives. A response echoes the round's number and start tick, proving
-that the follower still recognized this leader then. It also confirms earlier rounds.
+that the follower still recognized this leader at that time. It also confirms all
+earlier rounds.
 """
 
 from __future__ import annotations

@@ -35,8 +35,8 @@ def append_as_leader(raft: Raft, entries: tuple[Entry, ...]) -> bool:
     raft.uncommitted_bytes = uncommitted + size
     raft.log.append(entries)
     id, last = raft.id, entries[-1].index
-    # The leader counts its own copy like a follower's: through a response that is
-    # delivered once the entries are durable.
+    # The leader acknowledges its own entries just as a follower would, with a response
+    # that is delivered once they are durable.
     raft.after_append.append(Message(_APP_RESP, id, id, raft.term, 0, last))
     return True
 
@@ -62,8 +62,8 @@ def maybe_send_append(
         return _maybe_send_snapshot(raft, to, progress)
     entries: tuple[Entry, ...] = ()
     if progress.state is not _REPLICATE or not progress.inflights.full():
-        # If the window is full, only an empty append may be sent. If all messages in
-        # the window are lost, its response frees the window.
+        # If the window is full, only an empty append may be sent. The response to it
+        # frees the window even if every in-flight message was lost.
         available = log.entries(progress.next, raft.config.message_bytes_max)
         if available is None:
             return _maybe_send_snapshot(raft, to, progress)
@@ -89,7 +89,7 @@ def _maybe_send_snapshot(raft: Raft, to: int, progress: Progress) -> bool:
     if snapshot is None:
         return False
     if snapshot.meta.index == 0:
-        raise InvariantViolation("the log is compacted, and there is no snapshot")
+        raise InvariantViolation("the log is compacted but there is no snapshot")
     # Until the follower has the snapshot, it would reject appends.
     progress.become_snapshot(snapshot.meta.index)
     raft.send(MessageType.SNAP, to, snapshot=snapshot)

@@ -100,8 +100,8 @@ def handle_snapshot_status(raft: Raft, message: Message) -> None:
         # Continue after the acknowledged index, not after the snapshot that was lost.
         progress.pending_snapshot = 0
     progress.become_probe()
-    # After a success, the follower's response resumes the appends; after a failure, the
-    # next heartbeat does.
+    # Appends resume when the follower responds or, if the snapshot failed, after the
+    # next heartbeat.
     progress.flow_paused = True
 
 

@@ -52,7 +52,7 @@ def become_pre_candidate(raft: Raft) -> None:
 
 
 def become_candidate(raft: Raft) -> None:
-    """Start a new term and vote for this member."""
+    """Start a new term and vote for ourselves."""
     _enter(raft, Role.CANDIDATE)
     _reset(raft, raft.term + 1)
     raft.vote = raft.id
@@ -65,7 +65,7 @@ def become_leader(raft: Raft) -> None:
     self_progress = raft.tracker.get(raft.id)
     if self_progress is None:
         raise InvariantViolation("a non-member was elected leader")
-    # The leader tracks its own log like a follower's.
+    # The leader tracks its own progress the same way as a follower's.
     self_progress.become_replicate()
     self_progress.recent_active = True
     # The log may contain an unapplied membership change. It is cheaper to block new
@@ -74,8 +74,8 @@ def become_leader(raft: Raft) -> None:
     raft.term_first_index = raft.log.last_index + 1
     # Older entries can only be committed along with one from this term, so append
     # one right away (paper, sections 5.4.2 and 8).
-    empty = Entry(raft.term, raft.term_first_index)
-    if not replication.append_as_leader(raft, (empty,)):
+    empty_entry = Entry(raft.term, raft.term_first_index)
+    if not replication.append_as_leader(raft, (empty_entry,)):
         raise InvariantViolation("a new leader's empty entry was rejected")
 
 

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from revstore.types import Entry
 from revstore_raft.config import NO_LIMIT
 
-_FRAME_BYTES_MAX = 32
+_ENTRY_OVERHEAD_BYTES_MAX = 32
 """Maximum overhead of an encoded entry."""
 
 
@@ -29,10 +29,10 @@ def _varint_size(number: int) -> int:
 def entry_size(entry: Entry) -> int:
     """Return the encoded size of an entry."""
     # ``_varint_size`` is inlined, because this runs for every write.
-    data = len(entry.data)
-    size = data + 4 + ((entry.term.bit_length() + 6) // 7 or 1)
+    length = len(entry.data)
+    size = length + 4 + ((entry.term.bit_length() + 6) // 7 or 1)
     size += (entry.index.bit_length() + 6) // 7 or 1
-    return size + 1 + (data.bit_length() + 6) // 7 if data else size
+    return size + 1 + (length.bit_length() + 6) // 7 if length else size
 
 
 def entries_size(entries: Sequence[Entry]) -> int:
@@ -41,16 +41,16 @@ def entries_size(entries: Sequence[Entry]) -> int:
         return entry_size(entries[0]) if entries else 0
     first, last = entries[0], entries[-1]
     lengths = [len(entry.data) for entry in entries]
-    frame = 4 + _varint_size(last.term) + _varint_size(last.index)
-    field = 1 + _varint_size(min(lengths))
+    header_bytes = 4 + _varint_size(last.term) + _varint_size(last.index)
+    prefix_bytes = 1 + _varint_size(min(lengths))
     same_overhead = (
         first.term == last.term
-        and frame == 4 + _varint_size(first.term) + _varint_size(first.index)
-        and field == 1 + _varint_size(max(lengths))
+        and header_bytes == 4 + _varint_size(first.term) + _varint_size(first.index)
+        and prefix_bytes == 1 + _varint_size(max(lengths))
         and min(lengths) > 0
     )
     if same_overhead:
-        return sum(lengths) + len(entries) * (frame + field)
+        return sum(lengths) + len(entries) * (header_bytes + prefix_bytes)
     return sum([entry_size(entry) for entry in entries])
 
 
@@ -59,7 +59,7 @@ def limit_size(entries: Sequence[Entry], bytes_max: int) -> Sequence[Entry]:
     count = len(entries)
     if bytes_max >= NO_LIMIT or count <= 1:
         return entries
-    if payload_size(entries) + count * _FRAME_BYTES_MAX <= bytes_max:
+    if payload_size(entries) + count * _ENTRY_OVERHEAD_BYTES_MAX <= bytes_max:
         return entries
     size = entry_size(entries[0])
     for position in range(1, count):

@@ -23,7 +23,7 @@ def make_raft(
     random: Random,
     snapshot_source: Callable[[], Snapshot | None],
 ) -> Raft:
-    """Create a follower in its last term, without a leader.
+    """Create a follower at the last persisted term, with no known leader.
 
     Raises:
         InvariantViolation: the disk has lost committed or applied entries.
@@ -46,7 +46,7 @@ def make_raft(
     raft.term = hard_state.term
     raft.vote = hard_state.vote
     # A crash between writing a snapshot marker and the hard state leaves the stored
-    # term behind. We cannot have voted in the newer term, because votes are durable
+    # term stale. We cannot have voted in the newer term, because votes are durable
     # before they are sent.
     if 0 < raft.term < log.last_term():
         raft.term, raft.vote = log.last_term(), NONE

@@ -23,7 +23,7 @@ from revstore_raft.read_queue import ReadQueue
 from revstore_raft.tracker import Tracker
 
 NONE = 0
-"""No member."""
+"""Sentinel ID meaning "no member"."""
 
 LOCAL_APPEND = (1 << 64) - 1
 """Target of messages to the append thread (asynchronous storage writes)."""
@@ -40,7 +40,7 @@ _CAMPAIGN_TYPES = frozenset(
     }
 )
 _TERMLESS_TYPES = frozenset({MessageType.PROP, MessageType.READ_INDEX})
-"""Requests for the current leader, in any term."""
+"""Requests that carry no term, because they go to whichever member is leader."""
 _AFTER_APPEND_TYPES = frozenset(
     {MessageType.APP_RESP, MessageType.VOTE_RESP, MessageType.PRE_VOTE_RESP}
 )
@@ -137,8 +137,8 @@ class Raft:
         ``term`` is required for vote requests and responses, and forbidden otherwise.
         ``sender`` is only needed when forwarding.
         """
-        campaign = kind in _CAMPAIGN_TYPES
-        if campaign != (term != 0):
+        is_campaign = kind in _CAMPAIGN_TYPES
+        if is_campaign != (term != 0):
             raise InvariantViolation(f"{kind.name} sent with term {term}")
         if term == 0 and kind not in _TERMLESS_TYPES:
             term = self.term
@@ -151,16 +151,16 @@ class Raft:
             index,
             entries,
             commit,
-            self.config.log_id if campaign else NONE,
+            self.config.log_id if is_campaign else NONE,
             snapshot,
             reject,
             reject_hint,
             context,
         )
-        # The term, vote and log must be durable before a response reveals them.
+        # The term, vote and log must be durable before we respond.
         if kind in _AFTER_APPEND_TYPES:
             self.after_append.append(message)
         elif to == self.id:
-            raise InvariantViolation(f"{kind.name} sent to the member itself")
+            raise InvariantViolation(f"{kind.name} must not be self-addressed")
         else:
             self.messages.append(message)

@@ -102,7 +102,7 @@ def step(raft: Raft, message: Message) -> None:
             # section 4.2.3).
             if message.term > raft.term and election.in_lease(raft):
                 return
-        # Our term is outdated (paper, section 5.1).
+        # Our term is stale (paper, section 5.1).
         if message.term > raft.term:
             _handle_higher_term(raft, message)
         elif message.term < raft.term:
@@ -121,7 +121,7 @@ def _handle_higher_term(raft: Raft, message: Message) -> None:
     if kind is MessageType.PRE_VOTE_RESP and not message.reject:
         # This is our pre-vote's future term, which only starts if a quorum grants it.
         return
-    # Only leaders send these messages.
+    # Only a leader sends appends, heartbeats and snapshots.
     leader = message.sender if kind in _FROM_LEADER else NONE
     roles.become_follower(raft, message.term, leader)
 

@@ -20,8 +20,9 @@ def handle_stale_append_done(raft: Raft, message: Message) -> None:
     """Handle a report from an older term, ignoring everything but its snapshot.
 
     The reported entry may since have been replaced and appended again with the same
-    term and index, without being written (the ABA problem). A later report will cover
-    it. A snapshot holds only committed state, so it is valid in any term.
+    term and index, and that copy may not be written yet (the ABA problem). A later
+    report will cover it. A snapshot holds only committed state, so it is valid in any
+    term.
     """
     if message.snapshot is not None:
         index = message.snapshot.meta.index

@@ -48,7 +48,7 @@ class SoloConsensus(Consensus):
         self._conf_state = start.conf_state
         self._term = start.hard_state.term + 1
         self._commit = max(start.hard_state.commit, start.applied)
-        self._last = max(start.log.last_index(), start.applied)
+        self._last_index = max(start.log.last_index(), start.applied)
         self._applying = start.applied
         self._applied = start.applied
         self._sequence = 0
@@ -57,14 +57,14 @@ class SoloConsensus(Consensus):
         self._in_flight: deque[tuple[Entry, ...]] = deque()
         """Batches that are not durable yet."""
         self._committed: tuple[Entry, ...] = ()
-        """Committed entries from this term that are not being applied yet."""
+        """Committed entries from this term that have not been handed out yet."""
         self._hard_state: HardState | None = HardState(
             self._term, self._id, self._commit
         )
         self._role_changed = True
         self._waiting_reads: list[bytes] = []
         self._read_states: list[ReadState] = []
-        self._term_first_index = self._last + 1
+        self._term_first_index = self._last_index + 1
         self.propose([b""])
 
     def tick(self) -> None:
@@ -74,8 +74,8 @@ class SoloConsensus(Consensus):
         """Ignore the message: there are no other members."""
 
     def propose(self, data: Sequence[bytes]) -> tuple[int, int]:
-        term, first = self._term, self._last + 1
-        self._last += len(data)
+        term, first = self._term, self._last_index + 1
+        self._last_index += len(data)
         self._new_entries += map(Entry, repeat(term), count(first), data)
         return term, first
 
@@ -156,7 +156,7 @@ class SoloConsensus(Consensus):
         return entries
 
     def persisted(self, sequence: int) -> None:
-        # Even a sole member must not commit entries before they are durable (etcd
+        # Even a lone member must not commit entries before they are durable (etcd
         # #14370).
         if not self._persisted <= sequence <= self._sequence:
             raise InvariantViolation(
@@ -187,6 +187,6 @@ class SoloConsensus(Consensus):
             vote=self._id,
             commit=self._commit,
             applied=self._applied,
-            last_index=self._last,
+            last_index=self._last_index,
             conf_state=self._conf_state,
         )

@@ -190,7 +190,7 @@ def read_entry(data: bytes) -> Entry:
 
 def _read_sparse_entry(data: bytes) -> Entry:
     """Decode an entry from etcd 3.7 or later, which omits zero fields."""
-    kind, term, index, content = _read_known(data, 0, 0, 0, b"")
+    kind, term, index, content = _read_known_fields(data, 0, 0, 0, b"")
     if not index or kind not in _TYPES:
         raise MalformedError("the entry has no index, or an unknown type")
     return Entry(term, index, content, _TYPES[kind])
@@ -198,10 +198,10 @@ def _read_sparse_entry(data: bytes) -> Entry:
 
 def read_state(data: bytes) -> HardState:
     """Decode a raftpb.HardState. Fields that are zero may be missing."""
-    return HardState(*_read_known(data, 0, 0, 0))
+    return HardState(*_read_known_fields(data, 0, 0, 0))
 
 
-def _read_known(data: bytes, *defaults: Any) -> list[Any]:
+def _read_known_fields(data: bytes, *defaults: Any) -> list[Any]:
     """Return the values of fields 1, 2, ..., each with the type of its default."""
     values = list(defaults)
     for number, value in read_fields(data):

@@ -37,7 +37,7 @@ _WORD = struct.Struct("<Q")
 _FIVE_BYTE_CRC_MIN = 1 << 28
 
 
-_SHORT = [bytes((n,)) for n in range(128)]
+_ONE_BYTE = [bytes((n,)) for n in range(128)]
 _PAIR = [bytes((n & 0x7F | 0x80, n >> 7 | 0x80)) for n in range(1 << 14)]
 """All pairs of varint bytes with continuation bits: the low 14 bits of a number."""
 
@@ -45,7 +45,7 @@ _PAIR = [bytes((n & 0x7F | 0x80, n >> 7 | 0x80)) for n in range(1 << 14)]
 def varint(number: int) -> bytes:
     """Encode a number from 0 to 2**64 - 1 as a base-128 varint."""
     if number < 0x80:
-        return _SHORT[number]
+        return _ONE_BYTE[number]
     if number < 0x4000:
         return bytes((number & 0x7F | 0x80, number >> 7))
     return _PAIR[number & 0x3FFF] + varint(number >> 14)
@@ -55,7 +55,7 @@ def crc_varint(crc: int) -> bytes:
     """Encode a checksum as a varint, which is usually five bytes long."""
     if crc < _FIVE_BYTE_CRC_MIN:
         return varint(crc)
-    return _PAIR[crc & 0x3FFF] + _PAIR[crc >> 14 & 0x3FFF] + _SHORT[crc >> 28]
+    return _PAIR[crc & 0x3FFF] + _PAIR[crc >> 14 & 0x3FFF] + _ONE_BYTE[crc >> 28]
 
 
 def length_word(size: int) -> tuple[bytes, bytes]:
@@ -68,7 +68,7 @@ def length_word(size: int) -> tuple[bytes, bytes]:
 
 def encode_record(kind: int, crc: int, data: bytes | None) -> bytes:
     """Encode one frame with the given checksum."""
-    payload = b"\x08" + _SHORT[kind] + b"\x10" + crc_varint(crc)
+    payload = b"\x08" + _ONE_BYTE[kind] + b"\x10" + crc_varint(crc)
     if data is not None:
         payload += b"\x1a" + varint(len(data)) + data
     word, pad = length_word(len(payload))
@@ -146,9 +146,9 @@ def _entry_frame(size: int) -> tuple[bytes, bytes, bytes]:
 
     Assumes ``size`` bytes of data and a five-byte crc varint.
     """
-    middle = b"\x1a" + varint(size)
-    word, pad = length_word(3 + 5 + len(middle) + size)
-    return word + b"\x08\x02\x10", middle, pad
+    separator = b"\x1a" + varint(size)
+    word, pad = length_word(3 + 5 + len(separator) + size)
+    return word + b"\x08\x02\x10", separator, pad
 
 
 _FRAMES = [_entry_frame(size) for size in range(_TABLE_SIZE_MAX)]
@@ -168,7 +168,7 @@ class EncodedRecords(msgspec.Struct, eq=False):
     samples: list[tuple[int, int, int]] = []
     """(index, relative offset, checksum) every ``sample_bytes``, skipping the first."""
     terms: list[tuple[int, int]] = []
-    """(index, term) for the first entry and wherever the term may change."""
+    """(index, term) for the first entry and for each change of term or type."""
 
     def add(self, kind: int, data: bytes) -> None:
         """Append one record."""
@@ -182,8 +182,8 @@ def encode_entries(
     entries: Sequence[Entry], crc: int, sample_bytes: int
 ) -> EncodedRecords:
     """Encode entries, which must have consecutive indexes."""
-    out = EncodedRecords(crc, crc)
-    pieces = out.pieces
+    encoded = EncodedRecords(crc, crc)
+    pieces = encoded.pieces
     size = data_bytes = 0
     sample_at = sample_bytes
     term = kind = high = -1
@@ -195,13 +195,13 @@ def encode_entries(
                 f"entry {entry.index} follows entry {index - 1} in one append"
             )
         if size >= sample_at:
-            out.samples.append((index, size, crc))
+            encoded.samples.append((index, size, crc))
             sample_at = size + sample_bytes
         if entry.term != term or entry.type != kind:
             term = entry.term
             kind = entry.type
             head = _entry_prefix(kind, term)
-            out.terms.append((index, term))
+            encoded.terms.append((index, term))
         if index >> 14 != high:
             high = index >> 14
             high_bytes = varint(high)
@@ -212,21 +212,21 @@ def encode_entries(
         if length >= _ZERO_COPY_MIN:
             start = head + index_bytes + b'"' + varint(length)
             crc = crc32c_extend(crc32c_extend(crc, start), payload)
-            before, pad = _long_frame(crc, len(start) + length)
-            pieces += (before, start, payload, pad)
-            size += len(before) + len(start) + length + len(pad)
+            prefix, pad = _zero_copy_frame(crc, len(start) + length)
+            pieces += (prefix, start, payload, pad)
+            size += len(prefix) + len(start) + length + len(pad)
             index += 1
             continue
         data = head + index_bytes + _DATA_PREFIXES[length] + payload
         crc = crc32c_extend(crc, data)
         if crc >= _FIVE_BYTE_CRC_MIN:
-            before, middle, pad = _FRAMES[len(data)]
+            prefix, separator, pad = _FRAMES[len(data)]
             frame = (
-                before
+                prefix
                 + _PAIR[crc & 0x3FFF]
                 + _PAIR[crc >> 14 & 0x3FFF]
-                + _SHORT[crc >> 28]
-                + middle
+                + _ONE_BYTE[crc >> 28]
+                + separator
                 + data
                 + pad
             )
@@ -235,13 +235,13 @@ def encode_entries(
         pieces.append(frame)
         size += len(frame)
         index += 1
-    out.crc = crc
-    out.size = size
-    out.data_bytes = data_bytes
-    return out
+    encoded.crc = crc
+    encoded.size = size
+    encoded.data_bytes = data_bytes
+    return encoded
 
 
-def _long_frame(crc: int, size: int) -> tuple[bytes, bytes]:
+def _zero_copy_frame(crc: int, size: int) -> tuple[bytes, bytes]:
     """Return the parts of an entry's frame before and after its data."""
     payload = b"\x08\x02\x10" + crc_varint(crc) + b"\x1a" + varint(size)
     word, pad = length_word(len(payload) + size)

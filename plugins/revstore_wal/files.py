@@ -35,7 +35,7 @@ class Files(Protocol):
     def size(self, handle: int) -> int: ...
 
     def read(self, handle: int, size: int, offset: int) -> bytes:
-        """Read ``size`` bytes at ``offset``, or fewer at the end."""
+        """Read ``size`` bytes at ``offset``, or fewer at EOF."""
 
     def pwrite(self, handle: int, data: bytes, offset: int) -> None:
         """Write all of ``data`` at ``offset``."""
@@ -55,7 +55,7 @@ class Files(Protocol):
     def remove(self, path: Path) -> None: ...
 
     def fsync_dir(self, directory: Path) -> None:
-        """Make the names in a directory durable."""
+        """Make a directory's entries durable."""
 
     def lock(self, path: Path) -> Lock:
         """Lock a file exclusively, creating it if needed. Raises: LockedError."""

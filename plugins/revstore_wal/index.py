@@ -5,10 +5,10 @@ Invariants:
 1. Memory use barely grows with the log: ``tail_bytes_max`` bounds the cache of recent
    entries, offsets are recorded only every ``sample_bytes``, and terms only when they
    change.
-2. A sample (index, segment, offset, checksum) means that the segment contains the
-   entries from ``index`` to the next sample at ``offset``, in order and with none
-   replaced. A segment's first entry, and any entry that replaces another, therefore
-   always gets a sample.
+2. A sample (index, segment, offset, checksum) means that, starting at ``offset``, the
+   segment holds the entries from ``index`` up to the next sample, in order and with
+   none replaced. A segment's first entry is therefore always sampled, as is any entry
+   that replaces another.
 3. The tail contains all entries that have not been written yet.
 """
 
@@ -104,7 +104,7 @@ class LogIndex:
         self.first = min(self.first, start)
 
     def reset(self, first: int) -> None:
-        """Remove all entries. The next one has index ``first``."""
+        """Remove all entries. The next entry will have index ``first``."""
         self.epoch += 1
         self.first = first
         self.last = first - 1
@@ -168,7 +168,7 @@ class LogIndex:
             del column[:start]
 
     def find_sample(self, index: int) -> tuple[Sample, int] | None:
-        """Return the sample for reading ``index``, and the index after its range."""
+        """Return the sample covering ``index``, and the exclusive end of its range."""
         position = bisect_right(self._sample_index, index) - 1
         if position < 0:
             return None

@@ -10,7 +10,7 @@ Invariants:
    ``_read_lock`` protects the reader. ``_drain_lock`` is held while the queue is being
    drained.
 3. A batch that only changes the commit index is written without a sync, and becomes
-   durable with the next sync. Its callbacks are called after the write. It is safe to
+   durable with the next sync. Its callbacks run after the write. The batch is safe to
    lose in a crash, because consensus recovers the commit index.
 4. After the first failure, the log is poisoned: pending callbacks receive the error,
    and nothing more is written.
@@ -147,7 +147,7 @@ class SegmentWal(Wal):
         self._metadata = scanner.metadata
         self._hard_state = scanner.hard_state
         self._crc = scanner.crc
-        self._used = end
+        self._used_bytes = end
         """Upper bound on the newest segment's length once the queue is drained."""
         self._preamble_bytes = end
         """Preamble length. A segment that holds nothing else never counts as full."""
@@ -248,13 +248,13 @@ class SegmentWal(Wal):
         if state is not None:
             self._hard_state = state
         self._crc = encoded.crc
-        self._used += size
+        self._used_bytes += size
         return encoded
 
     def _maybe_cut(self, size: int) -> bool:
         """Start a new segment and return True if ``size`` more bytes do not fit."""
-        fits = self._used + size <= self._options.segment_bytes
-        if fits or self._used <= self._preamble_bytes:
+        fits = self._used_bytes + size <= self._options.segment_bytes
+        if fits or self._used_bytes <= self._preamble_bytes:
             return False
         segment = Segment(self._segments[-1].sequence + 1, self._index.last + 1)
         preamble, crc = encode_preamble(
@@ -262,7 +262,7 @@ class SegmentWal(Wal):
         )
         item = Item(must_sync=True, cut=(segment, preamble))
         self._crc = crc
-        self._used = self._preamble_bytes = len(preamble)
+        self._used_bytes = self._preamble_bytes = len(preamble)
         with self._lock:
             self._segments.append(segment)
             self._queue.append(item)
@@ -363,7 +363,7 @@ class SegmentWal(Wal):
         encoded = EncodedRecords(self._crc, self._crc)
         encoded.add(SNAPSHOT, data)
         self._crc = encoded.crc
-        self._used += encoded.size + HEADER_BYTES_MAX
+        self._used_bytes += encoded.size + HEADER_BYTES_MAX
         return Item(must_sync=True, encoded=encoded)
 
     def purge_to(self, index: int) -> None:

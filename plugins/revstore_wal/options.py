@@ -16,7 +16,7 @@ class SegmentOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     tail_bytes_max: int = 32 * 1024 * 1024
     """Size limit for the in-memory cache of recent entries."""
     sample_bytes: int = 64 * 1024
-    """Distance between entries whose file offsets are kept in memory."""
+    """Interval, in bytes, at which entry offsets are recorded in the index."""
     unsafe_no_fsync: bool = False
     """Skip all syncs. A power failure can then lose or corrupt acknowledged data."""
 

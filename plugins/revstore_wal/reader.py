@@ -27,7 +27,7 @@ _CHUNK_BYTES = 256 * 1024
 
 
 class _Cursor(NamedTuple):
-    """The end of the previous read; valid while the log has this ``epoch``."""
+    """Where the previous read ended; valid until the log's ``epoch`` changes."""
 
     epoch: int
     position: Sample

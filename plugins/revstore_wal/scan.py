@@ -5,9 +5,9 @@ Invariants:
 1. Only the last file is truncated, and only if the removed data cannot have been
    durable. A batch of records is applied completely or not at all.
 2. Each batch starts with a header that gives its length, and is written only after the
-   previous batch is durable. An invalid batch was therefore durable if it is not the
-   last one, or if a later header says so. That is corruption: we raise CorruptionError
-   and truncate nothing.
+   previous batch is durable. An invalid batch must therefore have been durable if it is
+   not the last one, or if a later header records it as synced. That indicates
+   corruption, so we raise CorruptionError and truncate nothing.
 3. Files are zero-filled in advance, so a torn write leaves at least one 512-byte sector
    of zeros. An invalid record without such a sector is corrupt.
 4. Other records (file preambles, unsynced hard states, and anything written by etcd)
@@ -122,8 +122,10 @@ class Scanner:
                     0, frame.end, "the file does not start with a checksum"
                 )
             # Checksums do not cover the record type, so check it explicitly.
-            second = read_frame(self._data, frame.end, len(self._data), frame.crc)
-            if second.kind != METADATA:
+            metadata_frame = read_frame(
+                self._data, frame.end, len(self._data), frame.crc
+            )
+            if metadata_frame.kind != METADATA:
                 raise FrameError(frame.end, 0, "the metadata record is missing")
         except FrameError as error:
             raise self._corrupt(error.offset, error.reason) from None
@@ -305,7 +307,7 @@ class Scanner:
         return part.count(0) == len(part)
 
     def _was_durable(self, offset: int) -> bool:
-        """Return True if a header after ``offset`` proves that it was durable."""
+        """Return True if a later header proves that ``offset`` had been synced."""
         match = self._data.find(_HEADER_START, offset + 8, self.content_end)
         while match >= 0:
             start = match - 8

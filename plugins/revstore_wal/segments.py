@@ -52,6 +52,6 @@ def list_segments(files: Files, directory: Path) -> list[Segment]:
 
 def corruption_error(path: Path, offset: int, reason: str) -> CorruptionError:
     return CorruptionError(
-        f"{path} is damaged at offset {offset}: {reason}; nothing was changed; "
+        f"{path} is corrupt at offset {offset}: {reason}; nothing was changed; "
         "restore the file from a backup or remove this member and add it again"
     )

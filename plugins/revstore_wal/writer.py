@@ -138,12 +138,12 @@ class SegmentWriter:
         self._files = files
         self._directory = directory
         self._segment_bytes = segment_bytes
-        self._prepared: int | None = None
-        self._prepare_from = segment_bytes // 2
+        self._prepared_handle: int | None = None
+        self._prepare_threshold = segment_bytes // 2
         self._handle = files.open(directory / segment.name)
 
     def repair(self, synced: int) -> None:
-        """Make the end of the log durable, and truncate the file after it.
+        """Make the tail of the log durable and discard anything after it.
 
         Data after ``synced`` may only be in the page cache. After a failed sync, the
         kernel considers these pages clean and will not write them again, so we rewrite
@@ -192,8 +192,8 @@ class SegmentWriter:
         self._files.truncate(self._handle, self.offset)
         self._files.fdatasync(self._handle)
         self.prepare()
-        assert self._prepared is not None
-        handle, self._prepared = self._prepared, None
+        assert self._prepared_handle is not None
+        handle, self._prepared_handle = self._prepared_handle, None
         previous_handle, self._handle = self._handle, handle
         self._files.close(previous_handle)
         publish(self._files, self._directory, handle, segment, preamble)
@@ -201,30 +201,30 @@ class SegmentWriter:
         self.offset = self.synced = len(preamble)
 
     def needs_next_segment(self) -> bool:
-        return self._prepared is None and self.offset > self._prepare_from
+        return self._prepared_handle is None and self.offset > self._prepare_threshold
 
     def maybe_prepare(self) -> None:
         """Create the next segment if this one is half full. Never raises.
 
-        After a failure, ``cut`` retries and raises the error.
+        If this fails, ``cut`` tries again later and raises any error.
         """
         if self.needs_next_segment():
             try:
                 self.prepare()
             except OSError:
-                self._prepare_from = OFFSET_MAX
+                self._prepare_threshold = OFFSET_MAX
 
     def prepare(self) -> None:
         """Create the next segment in advance, so that ``cut`` is fast."""
-        if self._prepared is None:
-            self._prepared = preallocate_segment(
+        if self._prepared_handle is None:
+            self._prepared_handle = preallocate_segment(
                 self._files, self._directory, self._segment_bytes
             )
 
     def close(self) -> None:
         """Close the files without writing."""
-        if self._prepared is not None:
-            handle, self._prepared = self._prepared, None
+        if self._prepared_handle is not None:
+            handle, self._prepared_handle = self._prepared_handle, None
             self._files.close(handle)
             self._files.remove(self._directory / PREPARED_NAME)
         self._files.close(self._handle)

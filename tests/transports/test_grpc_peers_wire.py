@@ -15,7 +15,6 @@ from hypothesis import strategies as st
 from revstore.errors import Code
 from revstore.interfaces.peers import QUESTION_BYTES_MAX, Lane
 from revstore_grpc.peer_wire import (
-    ASK_PATH,
     BATCH_BYTES_TARGET,
     BATCH_MESSAGES_MAX,
     CHUNK_COST_BYTES,
@@ -23,6 +22,7 @@ from revstore_grpc.peer_wire import (
     PART_BYTES,
     PEER_FRAME_BYTES_MAX,
     PROTOCOL,
+    QUERY_PATH,
     REJECTION_CODES,
     STREAM_PATH,
     Accepted,
@@ -215,5 +215,5 @@ def test_documented_limits_and_paths() -> None:
     framing = PEER_FRAME_BYTES_MAX, PART_BYTES, BATCH_BYTES_TARGET, BATCH_MESSAGES_MAX
     for limit in (*framing, CHUNK_COST_BYTES, PEER_STREAMS_MAX, QUESTION_BYTES_MAX):
         assert re.search(rf"\b{limit}\b", PAGE), limit
-    for path in (LANE_PATH, STREAM_PATH, ASK_PATH):
+    for path in (LANE_PATH, STREAM_PATH, QUERY_PATH):
         assert f"`{path}`" in PAGE

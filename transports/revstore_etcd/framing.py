@@ -28,7 +28,7 @@ from revstore_net.errors import ProtocolError, size_error
 
 T = TypeVar("T")
 _Parser = Generator[int | bytes, bytes, T]
-"""Yields either a complete message or the number of bytes it needs to be sent next."""
+"""Yields either a complete message or the number of bytes it needs next."""
 
 UINT64 = Struct(">Q")
 HEARTBEAT, ENTRIES, MESSAGE = range(3)
@@ -49,7 +49,7 @@ class MessageStream:
         self._message_bytes_max = message_bytes_max
         self._buffer = bytearray()
         self._parser = self._read()
-        self._needed: int = next(self._parser)  # type: ignore[assignment] # a number
+        self._needed: int = next(self._parser)  # type: ignore[assignment] # an int
 
     @staticmethod
     def frame(payload: bytes) -> bytes:
@@ -95,7 +95,7 @@ class AppendStream(MessageStream):
     path = "/raft/stream/msgapp/"
     heartbeat = bytes((HEARTBEAT,))
 
-    _last = b""
+    _last_message = b""
     """The last type 2 message, kept until its log position is needed."""
     _term = _index = 0
     """The log position that the next type 1 message continues from."""
@@ -108,8 +108,8 @@ class AppendStream(MessageStream):
         while True:
             kind = (yield 1)[0]
             if kind == MESSAGE:
-                self._last = yield from self._read_block()
-                yield self._last
+                self._last_message = yield from self._read_block()
+                yield self._last_message
             elif kind == ENTRIES:
                 yield (yield from self._read_entries())
             elif kind != HEARTBEAT:
@@ -137,13 +137,13 @@ class AppendStream(MessageStream):
         return b"".join(parts)
 
     def _update_position(self) -> None:
-        if not self._last:
+        if not self._last_message:
             return
         try:
-            message = raft_pb2.Message.FromString(self._last)
+            message = raft_pb2.Message.FromString(self._last_message)
         except DecodeError as exc:
             raise ProtocolError(f"cannot decode message: {exc}") from exc
-        self._last = b""
+        self._last_message = b""
         self._term, self._index = message.term, message.index
         if message.entries:
             self._index = message.entries[-1].Index

@@ -75,7 +75,7 @@ class StreamLane(BaseLane):
         return self._queue.add(payload, self._limits)
 
     async def write_to(self, response: StreamResponse) -> None:
-        """Stream messages into ``response`` until a newer one replaces it."""
+        """Stream messages into ``response`` until a newer response replaces it."""
         self._writer = response
         wake(self._writer_waiter)  # Let the previous writer exit.
         interval_s = self.options.probe_timeout_s / HEARTBEATS_PER_TIMEOUT

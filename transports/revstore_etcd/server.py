@@ -89,11 +89,11 @@ class PeerServer:
             self._check_certificate(request, 0)
             return await self._call_handler(request)
         sender = self._authenticate(request)
-        prefix, _, last = path.rpartition("/")
+        prefix, _, path_id = path.rpartition("/")
         lane = STREAMS.get(f"{prefix}/")
         if lane is not None and request.method == "GET":
             return await self._send_messages(
-                request, identity.parse_id(last), lane, headers
+                request, identity.parse_id(path_id), lane, headers
             )
         if path == SNAPSHOT_PATH and request.method == "POST":
             return await self._receive_snapshot(request, sender)

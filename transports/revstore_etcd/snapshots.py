@@ -25,7 +25,7 @@ PATH = "/raft/snapshot"
 
 
 class SnapshotUpload(OutgoingStream):
-    """The sending end."""
+    """The sending end of a snapshot transfer."""
 
     def __init__(self, owner: RaftHttpPeers, member: int, meta: bytes) -> None:
         self._owner = owner
@@ -78,7 +78,7 @@ class SnapshotUpload(OutgoingStream):
 
 
 class SnapshotDownload(IncomingStream):
-    """The receiving end."""
+    """The receiving end of a snapshot transfer."""
 
     def __init__(
         self, loop: asyncio.AbstractEventLoop, sender: int, content: StreamReader

@@ -46,7 +46,7 @@ from revstore_net.channels import (
 from revstore_net.link import INTERRUPTS, close_all, dial, fail_future, wake
 
 MESSAGE_BYTES_MAX = 2**32 - 1
-"""The largest size that gRPC supports. The client trusts the server."""
+"""The largest message size that gRPC supports. The client trusts the server."""
 ALPN = ("h2",)
 
 

@@ -8,7 +8,7 @@ STREAM_QUEUE_BYTES_RESUME = STREAM_QUEUE_BYTES_FLOOR // 2
 """Low-water mark at which a blocked stream becomes writable again."""
 
 UNREAD_MESSAGE_BYTES_MAX = 256
-"""A paused stream may buffer messages up to this size without accounting for them."""
+"""Messages up to this size can be buffered on a paused stream without being counted."""
 
 UNFINISHED_BYTES_MAX = 16 * 1024 * 1024
 """Extra flow-control window shared by a connection's large requests."""

@@ -34,8 +34,8 @@ class Link(BaseLink):
     def on_event(self, event: Event) -> None:
         """Handle a protocol event. The base implementation logs errors."""
         if isinstance(event, ConnectionFailed):
-            write = _log.warn if event.hostile else _log.debug
-            write("connection ended", peer=self.peer_name, reason=event.reason)
+            log = _log.warn if event.hostile else _log.debug
+            log("connection ended", peer=self.peer_name, reason=event.reason)
         elif isinstance(event, StreamAborted):
             _log.debug("stream refused", peer=self.peer_name, reason=event.reason)
 
@@ -88,7 +88,7 @@ class Link(BaseLink):
             raise
 
     def dispatch(self, events: Iterable[Event]) -> None:
-        """Handle events raised outside ``data_received``."""
+        """Handle events emitted outside ``data_received``."""
         for event in events:
             self.on_event(event)
         self.schedule_flush()

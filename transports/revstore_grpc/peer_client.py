@@ -16,10 +16,10 @@ from revstore.interfaces.channel import NotSent
 from revstore.interfaces.peers import LaneLimits, PeerTls
 from revstore_grpc.client import ALPN, ClientLink, StreamObserver
 from revstore_grpc.peer_wire import (
-    ASK_PATH,
     CHUNK_COST_BYTES,
     LANE_PATH,
     PEER_FRAME_BYTES_MAX,
+    QUERY_PATH,
     REJECTION_CODES,
     STREAM_PATH,
     Accepted,
@@ -74,7 +74,7 @@ async def ask(url: str, query: bytes, tls: PeerTls | None, timeout_s: float) -> 
     try:
         async with query_dialer(address, query, tls, timeout_s, ALPN) as dialer:
             link = await dialer.dial(address, partial(ClientLink, address, LIMITS))
-            return await link.call(ASK_PATH, query)
+            return await link.call(QUERY_PATH, query)
     except ApiError as error:
         raise TransportError(f"{url!r}: {error.message}") from error
     finally:

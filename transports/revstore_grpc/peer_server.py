@@ -27,11 +27,11 @@ from revstore_grpc.calls import GrpcStream, UnaryCall
 from revstore_grpc.client import ALPN
 from revstore_grpc.peer_client import connect
 from revstore_grpc.peer_wire import (
-    ASK_PATH,
     CHUNK_COST_BYTES,
     LANE_PATH,
     META_BYTES_MAX,
     PEER_FRAME_BYTES_MAX,
+    QUERY_PATH,
     STREAM_PATH,
     Accepted,
     Credit,
@@ -84,7 +84,7 @@ class GrpcPeers(BasePeers):
         methods = (
             Method(LANE_PATH, bidi, stream=partial(self._accept, InboundLane)),
             Method(STREAM_PATH, bidi, stream=partial(self._accept, InboundStream)),
-            Method(ASK_PATH, MethodKind.UNARY, unary=self._on_query),
+            Method(QUERY_PATH, MethodKind.UNARY, unary=self._on_query),
         )
         limits = Limits(
             message_bytes_max=PEER_FRAME_BYTES_MAX,

@@ -21,7 +21,7 @@ from revstore_net.peers.lanes import MessageQueue
 SERVICE = "revstore.Peers"
 LANE_PATH = f"/{SERVICE}/Lane"
 STREAM_PATH = f"/{SERVICE}/Stream"
-ASK_PATH = f"/{SERVICE}/Ask"
+QUERY_PATH = f"/{SERVICE}/Ask"
 
 PROTOCOL = "1"
 

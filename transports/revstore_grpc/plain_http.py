@@ -230,14 +230,16 @@ class Http1(_Responder):
         )
         self._head_only = method == "HEAD"
         self._supports_chunks = version != "HTTP/1.0"
-        # The head is parsed again as the body arrives, but we only send 100 once.
-        expects = not rest and headers.get("expect", "").lower() == "100-continue"
+        # Headers are reparsed as the body arrives; send "100 Continue" only once.
+        expects_continue = (
+            not rest and headers.get("expect", "").lower() == "100-continue"
+        )
         if (encoding := headers.get("transfer-encoding")) is not None:
             if encoding.lower() != "chunked" or not self._supports_chunks:
                 raise HttpStatusError(501, "unsupported transfer-encoding")
             if "content-length" in headers:
                 raise HttpStatusError(400, "chunked body with content-length")
-            self._send_continue = expects
+            self._send_continue = expects_continue
             self._chunked, self._buffer = _ChunkedRequest(method, target, headers), rest
             return self._parse_request()
         length = headers.get("content-length", "0")
@@ -246,7 +248,7 @@ class Http1(_Responder):
         if len(length) > 10 or int(length) > self._body_bytes_max:
             raise HttpStatusError(413, _TOO_LARGE)
         if len(rest) < int(length):
-            self._send_continue = expects
+            self._send_continue = expects_continue
             return None
         body, self._buffer = rest[: int(length)], rest[int(length) :]
         return method, target, headers, body

@@ -172,7 +172,7 @@ class ServerLink(Link):
         self._output_full = False
         self._requests_full = False
         self._reading = True
-        self._has_partial = False
+        self._has_partial_request = False
         self._deadline_timer: asyncio.TimerHandle | None = None
         self._deadline = inf
         """When the deadline timer fires. Rounding aside, no call expires earlier."""
@@ -231,7 +231,10 @@ class ServerLink(Link):
         if self.requests.count and self.requests.should_pause():
             self._requests_full = True
             self._update_reading()
-        if self._has_partial or self.connection.buffered_bytes > SMALL_MESSAGE_BYTES:
+        if (
+            self._has_partial_request
+            or self.connection.buffered_bytes > SMALL_MESSAGE_BYTES
+        ):
             self._track_partial(self.connection.buffered_bytes)
 
     def pause_writing(self) -> None:
@@ -369,8 +372,8 @@ class ServerLink(Link):
 
     def _track_partial(self, size: int) -> None:
         """Account for the memory held by partially received requests."""
-        self._has_partial = self._reading and size > SMALL_MESSAGE_BYTES
-        self.server.partial_requests.set(self, size if self._has_partial else 0)
+        self._has_partial_request = self._reading and size > SMALL_MESSAGE_BYTES
+        self.server.partial_requests.set(self, size if self._has_partial_request else 0)
 
     def _set_deadline(self, expires: float) -> None:
         if self._deadline_timer is not None:

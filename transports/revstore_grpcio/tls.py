@@ -74,7 +74,9 @@ def _parse_certificate(pem: bytes) -> Certificate:
     x509: Any = import_x509("a certificate")
     try:
         certificate = x509.load_pem_x509_certificate(pem)
-        common = certificate.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
+        common_names = certificate.subject.get_attributes_for_oid(
+            x509.NameOID.COMMON_NAME
+        )
         names: Any = ()
         for extension in certificate.extensions:
             if isinstance(extension.value, x509.SubjectAlternativeName):
@@ -84,7 +86,7 @@ def _parse_certificate(pem: bytes) -> Certificate:
     kinds = {x509.DNSName: "DNS", x509.IPAddress: "IP Address"}
     return {
         "serialNumber": f"{certificate.serial_number:X}",
-        "subject": [[("commonName", str(cn.value))] for cn in common],
+        "subject": [[("commonName", str(cn.value))] for cn in common_names],
         "subjectAltName": [
             (kinds.get(type(name), "other"), str(name.value)) for name in names
         ],

@@ -42,11 +42,11 @@ from revstore_net.unread_responses import SMALL_MESSAGE_BYTES, TOO_SLOW, Backlog
 
 _log = logs.get(__name__)
 
-LIBRARY_RECEIVE_FACTOR = 4
+RECEIVE_LIMIT_FACTOR = 4
 """grpcio's own receive limit, as a multiple of ours.
 
-Below it we reject oversized messages ourselves, with etcd's error message. Above it
-clients get grpcio's message instead, which keeps memory bounded.
+Up to that limit, we reject oversized messages ourselves, with etcd's error message.
+Beyond it, grpcio rejects them with its own error, which keeps memory bounded.
 """
 
 _HANDLER_FACTORIES: dict[MethodKind, Callable[[Any], Any]] = {
@@ -91,7 +91,7 @@ class GrpcioServer(ClientServer, grpc.GenericRpcHandler):
     async def drain(self, grace_s: float) -> None:
         stop = asyncio.create_task(self._server.stop(grace_s))
         # Streams could run forever, so only unary calls get the grace period. Yield
-        # first so that the server is already rejecting new ones.
+        # first so that the server is already rejecting new streams.
         await asyncio.sleep(0)
         for stream in tuple(self._streams):
             stream.cancel(STOPPED)
@@ -214,7 +214,7 @@ def _status_code(context: Context) -> int:
 
 
 def _channel_options(options: ServeOptions) -> list[tuple[str, int]]:
-    receive_max = options.request_bytes_max * LIBRARY_RECEIVE_FACTOR
+    receive_max = options.request_bytes_max * RECEIVE_LIMIT_FACTOR
     arguments = [
         ("grpc.max_receive_message_length", receive_max),
         ("grpc.max_send_message_length", -1),

@@ -53,9 +53,9 @@ from revstore_http2.stream import NO_TRAILERS, Stream
 
 _DATA, _HEADERS = int(FrameType.DATA), int(FrameType.HEADERS)
 _END_STREAM = int(Flag.END_STREAM)
-_END_BOTH = _END_STREAM | int(Flag.END_HEADERS)
+_END_STREAM_AND_HEADERS = _END_STREAM | int(Flag.END_HEADERS)
 
-HEADS_MAX = 256
+CACHED_HEADS_MAX = 256
 """Maximum number of cached header blocks."""
 _HTTP_TO_STATUS = {
     400: Status.INTERNAL,
@@ -197,7 +197,7 @@ class ClientConnection(Connection):
         fields = [*self._fields, (b":path", path.encode("utf-8"))]
         fields.sort(key=lambda field: field[0][:1] != b":")
         block = encode_plain(fields + encode_pairs(pairs))
-        if len(self._heads) >= HEADS_MAX:
+        if len(self._heads) >= CACHED_HEADS_MAX:
             self._heads.clear()
         self._heads[path, pairs] = block
         return block
@@ -247,10 +247,12 @@ class ClientConnection(Connection):
             stream = streams.get(stream_id)
             if stream is not None:
                 # Fast path for typical response frames.
-                if kind == _HEADERS and flags | _END_STREAM == _END_BOTH:
+                if kind == _HEADERS and flags | _END_STREAM == _END_STREAM_AND_HEADERS:
                     headers = decode(data[start:end])
                     try:
-                        self._handle_headers(stream_id, headers, flags == _END_BOTH)
+                        self._handle_headers(
+                            stream_id, headers, flags == _END_STREAM_AND_HEADERS
+                        )
                     except StreamError as error:
                         self._on_stream_error(stream_id, error)
                     if self.closed:
@@ -306,15 +308,15 @@ class ClientConnection(Connection):
         if headers.memo is None:
             headers.memo = _parse_response(headers.pairs())
         response: _ResponseHead = headers.memo
-        started: _ResponseHead | None = stream.head
-        if response.error or (started is not None) == bool(response.http_status):
+        initial_head: _ResponseHead | None = stream.head
+        if response.error or (initial_head is not None) == bool(response.http_status):
             reason = response.error or "headers and trailers are out of order"
             raise StreamError(f"malformed response: {reason} (8.1.1)")
         if 100 <= response.http_status < 200 and not end:
             return
         if end:
             self._finish_call(stream, response)
-        elif started is not None:
+        elif initial_head is not None:
             raise StreamError("trailers without END_STREAM (8.1)")
         elif response.http_status != 200:
             self._fail_call(stream, _http_status_error(response.http_status))
@@ -378,7 +380,7 @@ class ClientConnection(Connection):
         """Fail the calls that the server will not process (6.8)."""
         self._closing = True
         unprocessed = [
-            number for number in self._streams.open if number > last_stream_id
+            stream_id for stream_id in self._streams.open if stream_id > last_stream_id
         ]
         text = f"the server is going away ({error_name(code)}) {reason}".rstrip()
         for stream_id in unprocessed:
@@ -435,13 +437,13 @@ def _parse_response(fields: Fields) -> _ResponseHead:
     encoding = values.get(b"grpc-encoding", b"identity")
     if encoding not in (b"identity", b"gzip"):
         error = f"unsupported grpc-encoding {encoding!r}"
-    number = None
+    grpc_status = None
     if code is not None:
         # An invalid status counts as UNKNOWN.
-        number = int(code) if code.isdigit() and len(code) < 10 else Status.UNKNOWN
+        grpc_status = int(code) if code.isdigit() and len(code) < 10 else Status.UNKNOWN
     return _ResponseHead(
         http_status=int(status),
-        code=number,
+        code=grpc_status,
         text=percent_decode(values.get(b"grpc-message", b"")),
         details=details,
         pairs=pairs,

@@ -450,10 +450,10 @@ class Connection(Role, ABC):
         self._blocks.close()
 
     def _write_goaway(self, last_stream_id: int, code: int, reason: str) -> None:
-        debug = reason.encode("utf-8", "replace")[:DEBUG_BYTES_MAX]
+        debug_data = reason.encode("utf-8", "replace")[:DEBUG_BYTES_MAX]
         # Clients retry calls above the last stream id, so it must never increase (6.8).
         last_stream_id = min(last_stream_id, self._accepted_id_max)
-        self._sender.out.append(frames.goaway(last_stream_id, code, debug))
+        self._sender.out.append(frames.goaway(last_stream_id, code, debug_data))
 
 
 def _strip_padding(payload: bytes) -> bytes:

@@ -93,7 +93,7 @@ class Control:
             _check_setting(key, value)
             values[key] = value
         # Acknowledge before sending DATA that uses the new window: gRPC's C core
-        # applies the old one until the acknowledgement arrives.
+        # enforces the old window until the acknowledgement arrives.
         self._send_ack(frames.SETTINGS_ACK)
         # Apply the window last: the DATA it unblocks must respect the other settings.
         window = values.pop(Setting.INITIAL_WINDOW_SIZE, None)

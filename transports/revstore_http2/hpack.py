@@ -29,7 +29,9 @@ INTEGER_BITS_MAX = 28
 """Far more than any valid length, index or size needs."""
 CLEAR_TABLE = b"\x20"
 """A size update that sets the dynamic table size to 0 (section 6.3)."""
-SECRETS = frozenset({b"authorization", b"token", b"cookie", b"proxy-authorization"})
+SENSITIVE_FIELDS = frozenset(
+    {b"authorization", b"token", b"cookie", b"proxy-authorization"}
+)
 """Fields that proxies must never index (section 7.1.3)."""
 
 # Entry count and entry size limits for the decoder's caches.
@@ -38,7 +40,8 @@ FIELDS_MAX, FIELD_BYTES_MAX = 128, 512
 LISTS_MAX, LIST_BYTES_MAX = 64, 4096
 
 # The lowest first byte for each field representation (section 6).
-_NEVER_INDEXED, _RESIZING, _INSERTING, _INDEXED, _DYNAMIC = 0x10, 0x20, 0x40, 0x80, 0xBE
+_NEVER_INDEXED, _SIZE_UPDATE, _INCREMENTAL = 0x10, 0x20, 0x40
+_INDEXED, _DYNAMIC = 0x80, 0xBE
 
 Fields = list[tuple[bytes, bytes]]
 
@@ -135,7 +138,7 @@ _TIMEOUT_PLACEHOLDER = _make_field(b"grpc-timeout", b"")
 def encode_plain(fields: Iterable[tuple[bytes, bytes]]) -> bytes:
     """Encode a block that can be cached and reused. Names must be lowercase.
 
-    Huffman coding is not used: it would save few bytes and cost time on both sides.
+    Huffman coding is not used: it saves little space and costs CPU time on both sides.
     """
     pieces = []
     for name, value in fields:
@@ -143,7 +146,7 @@ def encode_plain(fields: Iterable[tuple[bytes, bytes]]) -> bytes:
             pieces.append(_encode_integer(index, 0x7F, _INDEXED))
             continue
         index = _NAME_INDEX.get(name, 0)
-        flags = _NEVER_INDEXED if name in SECRETS else 0
+        flags = _NEVER_INDEXED if name in SENSITIVE_FIELDS else 0
         pieces.append(_encode_integer(index, 0x0F, flags))
         for text in (value,) if index else (name, value):
             pieces += _encode_integer(len(text), 0x7F, 0), text
@@ -217,7 +220,7 @@ class Decoder:
                 continue
             elif first == _INDEXED:
                 raise HpackError("invalid table index 0")
-            elif first >= _INSERTING:
+            elif first >= _INCREMENTAL:
                 changed = True
                 field, position = self._read_literal(
                     block, position, first & 0x3F, 0x3F
@@ -225,7 +228,7 @@ class Decoder:
                 entries.append(field)
                 self._size += field.size
                 self._table_changed()
-            elif first < _RESIZING:
+            elif first < _SIZE_UPDATE:
                 # A name index above 61 refers to the dynamic table.
                 dynamic |= first & 0x0F == 0x0F and block[position] > 61 - 15
                 field, position = self._read_literal(

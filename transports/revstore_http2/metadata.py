@@ -95,8 +95,8 @@ def encode_binary(value: bytes) -> bytes:
 
 def decode_binary(value: bytes) -> bytes:
     """Decode a ``-bin`` value, raising ``ValueError`` if it is not base64."""
-    bare = value.rstrip(b"=")
-    return binascii.a2b_base64(bare + b"=" * (-len(bare) % 4), strict_mode=True)
+    unpadded = value.rstrip(b"=")
+    return binascii.a2b_base64(unpadded + b"=" * (-len(unpadded) % 4), strict_mode=True)
 
 
 def decode_pairs(fields: Iterable[tuple[bytes, bytes]]) -> Pairs:

@@ -17,7 +17,7 @@ from revstore_http2.limits import Limits
 class FrameReader:
     """Buffers a partial frame until the rest arrives."""
 
-    __slots__ = ("_needed", "_size", "handshake_done", "pieces", "since")
+    __slots__ = ("_bytes_needed", "_size", "handshake_done", "pieces", "since")
 
     def __init__(self) -> None:
         self.handshake_done = False
@@ -26,7 +26,7 @@ class FrameReader:
         self.since: float | None = None
         """When the partial frame started arriving."""
         self._size = 0
-        self._needed = 0
+        self._bytes_needed = 0
         """The buffer size at which it is worth parsing again."""
 
     def join(self, data: bytes) -> bytes | None:
@@ -36,7 +36,7 @@ class FrameReader:
             return data
         pieces.append(data)
         self._size += len(data)
-        if self._size < self._needed:
+        if self._size < self._bytes_needed:
             return None
         data = b"".join(pieces)
         pieces.clear()
@@ -53,11 +53,11 @@ class FrameReader:
         rest = data[position:] if position else data
         self.pieces.append(rest)
         self._size = remaining
-        self._needed = 0
+        self._bytes_needed = 0
         if self.handshake_done:
-            self._needed = FRAME_HEADER_BYTES
+            self._bytes_needed = FRAME_HEADER_BYTES
             if remaining >= FRAME_HEADER_BYTES:
-                self._needed += int.from_bytes(rest[:3], "big")
+                self._bytes_needed += int.from_bytes(rest[:3], "big")
 
 
 def check_length(length: int, limit: int) -> None:

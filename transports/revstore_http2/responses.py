@@ -8,7 +8,7 @@ Invariants:
    the client stops sending (RFC 9113, section 8.1).
 3. ``content-type`` and ``grpc-status: 0`` are added to the client's dynamic table once,
    and take one byte each from then on. Nothing else is added, so their indexes never
-   change. We do not use the table if it is smaller than the default.
+   change. We do not use the table if its size is below the default.
 """
 
 from __future__ import annotations
@@ -101,7 +101,7 @@ class Responder:
     def send_head(self, stream_id: int, pairs: Metadata = ()) -> None:
         """Send initial metadata, unless the headers have already been sent."""
         fields = encode_pairs(pairs)
-        if (stream := self._unfinished(stream_id)) and not stream.head_sent:
+        if (stream := self._unfinished_stream(stream_id)) and not stream.head_sent:
             self.write_head(stream, fields)
 
     def finish(self, stream_id: int, pairs: Metadata = ()) -> None:
@@ -130,7 +130,7 @@ class Responder:
 
         To stream the body, pass None and then call ``send_body`` and ``end_body``.
         """
-        if not (stream := self._unfinished(stream_id)):
+        if not (stream := self._unfinished_stream(stream_id)):
             return
         fields = [(b":status", b"%d" % status)]
         for name, value in headers:
@@ -145,7 +145,7 @@ class Responder:
 
     def send_body(self, stream_id: int, chunk: bytes) -> int:
         """Send part of a response body. Returns the same values as ``send``."""
-        if not (stream := self._unfinished(stream_id)):
+        if not (stream := self._unfinished_stream(stream_id)):
             return -1
         if chunk and not self._sender.enqueue(stream, (chunk,), len(chunk)):
             self._streams.abort(stream)
@@ -193,12 +193,12 @@ class Responder:
         self._pack_end = Struct(f">5sI{len(ok_block)}s").pack
         self.update_fast_path()
 
-    def _unfinished(self, stream_id: int) -> Stream | None:
+    def _unfinished_stream(self, stream_id: int) -> Stream | None:
         stream = self._streams.find(stream_id)
         return stream if stream is not None and stream.trailers is None else None
 
     def _end(self, stream_id: int, trailers: Trailers) -> None:
-        if stream := self._unfinished(stream_id):
+        if stream := self._unfinished_stream(stream_id):
             self._sender.end(stream, trailers)
 
     def _send_end(self, stream: Stream) -> None:

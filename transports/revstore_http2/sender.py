@@ -53,7 +53,7 @@ class Sender:
     Commands do not know the current time, so they store -1 until the next tick.
     """
     send_end: Callable[[Stream], None] = field(init=False)
-    """Writes END_STREAM once a stream's queue has drained. Set by the role."""
+    """Writes END_STREAM once a stream's queue has drained. Set by client or server."""
     _ready: deque[Stream] = field(default_factory=deque)
 
     def take(self) -> list[bytes]:

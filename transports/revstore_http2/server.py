@@ -1,8 +1,8 @@
 """The server side of a connection.
 
-Nearly all calls consist of one message in one frame. They take a fast path that costs
-one event and no ``Stream`` object, and ``_read_frames`` is one long function to keep it
-fast. All other calls take the slow path, which produces the same events.
+Nearly all calls consist of one message in one frame. They take a fast path that
+allocates one event and no ``Stream`` object; ``_read_frames`` is deliberately one long
+function, for speed. All other calls take the slow path, which produces the same events.
 """
 
 from __future__ import annotations

@@ -23,13 +23,13 @@ class Timeouts:
     control: Control
     streams: Streams
     opened_at: float
-    ticked_at: float
+    last_tick_at: float
     ping_sent: float | None = None
     """When the last keepalive ping was sent, if no input has arrived since."""
 
     def deadlines(self) -> Iterator[float]:
         """Yield the times at which ``check`` is due."""
-        yield self.ticked_at + self.limits.tick_interval_s
+        yield self.last_tick_at + self.limits.tick_interval_s
         yield self._next_ping()
         yield from (deadline for deadline, _ in self._fatal_deadlines())
         since = next(iter(self.streams.sender.finishing.values()), -1)
@@ -38,7 +38,7 @@ class Timeouts:
 
     def check(self, now: float) -> None:
         """Act on expired deadlines; raise ``FatalError`` if the connection is dead."""
-        self.ticked_at = now
+        self.last_tick_at = now
         for deadline, error in self._fatal_deadlines():
             if now >= deadline:
                 raise error
@@ -56,7 +56,7 @@ class Timeouts:
             return inf
         if not self.reader.handshake_done:
             # We cannot ping yet, and a deadline in the past would make the shell spin.
-            return self.ticked_at + self.limits.keepalive_interval_s
+            return self.last_tick_at + self.limits.keepalive_interval_s
         return self.control.rates.now + self.limits.keepalive_interval_s
 
     def _fatal_deadlines(self) -> Iterator[tuple[float, FatalError]]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 REQUESTS_BYTES_MAX = 256 * 1024 * 1024
-"""Server-wide limit. Connections below the floor are exempt."""
+"""Server-wide limit. Connections below CONNECTION_BYTES_FLOOR are exempt."""
 CONNECTION_BYTES_MAX = 32 * 1024 * 1024
 CONNECTION_BYTES_FLOOR = 4 * 1024 * 1024
 

@@ -1,4 +1,4 @@
-"""The connection base class, and helpers for opening and closing connections."""
+"""Base class for connections, and helpers for opening and closing connections."""
 
 from __future__ import annotations
 

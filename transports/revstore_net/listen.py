@@ -33,7 +33,7 @@ ACCEPT_RETRY_S = 1.0
 """How long to stop accepting after running out of file descriptors."""
 REJECTION_LOG_INTERVAL_S = 10.0
 
-_EXHAUSTED = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
+_RESOURCE_ERRNOS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 
 
 ParseUrl = Callable[[str], Address]
@@ -81,10 +81,10 @@ class Listener:
 
     def __init__(self, endpoint: Literal["client", "peer"] = "client") -> None:
         self._endpoint = endpoint
-        self._reserved = open_file_limit.RESERVED
+        self._reserved_fds = open_file_limit.RESERVED
         if endpoint == "peer":
-            self._reserved = open_file_limit.UNAVAILABLE_TO_PEERS
-        self._ceiling = 0
+            self._reserved_fds = open_file_limit.UNAVAILABLE_TO_PEERS
+        self._fd_limit = 0
         self._rejected = 0
         """Connections rejected since the last log message."""
         self._last_logged = -REJECTION_LOG_INTERVAL_S
@@ -105,10 +105,12 @@ class Listener:
     ) -> None:
         """Listen on all of the addresses or none of them. Raises: ConfigError."""
         self._factory = factory
-        self._ceiling = open_file_limit.ceiling(self._reserved)
+        self._fd_limit = open_file_limit.ceiling(self._reserved_fds)
         try:
             for address in addresses:
-                self._watch(self._listen(address), context if address.tls else None)
+                self._start_accepting(
+                    self._listen(address), context if address.tls else None
+                )
         except OSError as error:
             self.close()
             reason = error.strerror or str(error)
@@ -166,7 +168,9 @@ class Listener:
         sock.listen(BACKLOG)
         return sock
 
-    def _watch(self, listener: socket.socket, context: ssl.SSLContext | None) -> None:
+    def _start_accepting(
+        self, listener: socket.socket, context: ssl.SSLContext | None
+    ) -> None:
         self._loop.add_reader(listener.fileno(), self._accept, listener, context)
 
     def _accept(self, listener: socket.socket, context: ssl.SSLContext | None) -> None:
@@ -177,10 +181,10 @@ class Listener:
                 return
             except OSError as error:
                 _log.error("cannot accept connections", reason=str(error))
-                if error.errno in _EXHAUSTED:
+                if error.errno in _RESOURCE_ERRNOS:
                     self._pause(listener, context)
                 return
-            if sock.fileno() >= self._ceiling:
+            if sock.fileno() >= self._fd_limit:
                 self._reject(sock)
                 continue
             sock.setblocking(False)
@@ -202,8 +206,8 @@ class Listener:
                 "(ulimit -n, LimitNOFILE) or close idle clients",
                 count=self._rejected,
                 last=peer,
-                connections_max=self._ceiling,
-                reserved_for_storage=self._reserved,
+                connections_max=self._fd_limit,
+                reserved_for_storage=self._reserved_fds,
             )
             self._rejected = 0
             self._last_logged = now
@@ -237,7 +241,7 @@ class Listener:
 
         def resume() -> None:
             self._timers.discard(timer)
-            self._watch(listener, context)
+            self._start_accepting(listener, context)
 
         timer = self._loop.call_later(ACCEPT_RETRY_S, resume)
         self._timers.add(timer)

@@ -29,7 +29,7 @@ SMALL_MESSAGE_BYTES = 64 * 1024
 STREAM_QUEUE_BYTES_MAX = 1024 * 1024
 """A stream stops being writable once this many bytes are queued (T-03)."""
 STREAM_QUEUE_BYTES_FLOOR = 64 * 1024
-"""The lower limit that applies while the total backlog exceeds STREAMS_BYTES_MAX."""
+"""The reduced limit that applies while the total backlog exceeds STREAMS_BYTES_MAX."""
 STREAMS_BYTES_MAX = 64 * 1024 * 1024
 STALL_S = 5.0
 
@@ -38,7 +38,7 @@ TOO_SLOW = ApiError(
     f"revstore: cannot send a large response while {BACKLOG_BYTES_MAX // 1024**2} MiB "
     "of responses are queued for slow clients; request less data or retry later",
 )
-"""The call may have run, so this code must not make etcd clients retry a write."""
+"""The call may have run, so this status must not make etcd clients retry a write."""
 
 
 _log = logs.get(__name__)

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
 _END = int(RecordType.END)
 _SMALL_REPLY_BYTES = 4096
-"""Responses up to this size skip the output check; it runs once per read anyway."""
+"""Responses up to this size skip ``check_limits``, which runs after each read anyway."""
 
 
 class TcpCall(Call):

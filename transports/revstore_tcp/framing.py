@@ -208,11 +208,11 @@ class FrameWriter:
             return frame(b"".join(records))
         frames: list[bytes] = []
         first = size = 0
-        for number, encoded in enumerate(records, 1):
+        for count, encoded in enumerate(records, 1):
             size += len(encoded)
             if size >= FRAME_BODY_TARGET:
-                frames.append(frame(b"".join(records[first:number])))
-                first, size = number, 0
+                frames.append(frame(b"".join(records[first:count])))
+                first, size = count, 0
         if first < len(records):
             frames.append(frame(b"".join(records[first:])))
         return b"".join(frames)

@@ -2,7 +2,7 @@
 
 Invariants:
 
-1. A message may start whenever the credit is positive, and is then charged in full.
+1. A message may be sent whenever credit is positive, and its full cost is deducted.
    The credit can therefore go negative, which allows messages of any size.
 2. A stream with no credit is removed from the connection's round-robin queue, so it
    never delays other streams.

@@ -105,7 +105,7 @@ class ServerLink(Link):
         self._got_hello = False
         self._last_stream = 0
         self._resume_scheduled = False
-        self._has_partial = False
+        self._has_partial_request = False
         self._backlogged = False
         self._last_ping_at = 0.0
         self._ping_strikes = 0
@@ -134,9 +134,9 @@ class ServerLink(Link):
         output_bytes = self.output_bytes()
         if output_bytes > OUTPUT_BYTES_MIN or self._backlogged:
             self.update_backlog()
-        if self._has_partial or self._assembler.reserved_bytes:
+        if self._has_partial_request or self._assembler.reserved_bytes:
             reserved = 0 if self._input_paused else self._assembler.reserved_bytes
-            self._has_partial = reserved > 0
+            self._has_partial_request = reserved > 0
             self.server.partial_requests.set(self, reserved)
         if self._input_paused or self.closing:
             return

@@ -108,7 +108,7 @@ async def check_p09_complete_and_in_order(cluster: Cluster) -> None:
     assert not finish_task.done(), "finish returned before the reader accepted"
     reader.accept(b"installed")
     assert await with_timeout(finish_task) == b"installed"
-    assert "finished already" in await error_message(writer.write(b"more"))
+    assert "already finished" in await error_message(writer.write(b"more"))
     reader.refuse("too late")
 
 

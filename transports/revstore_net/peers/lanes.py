@@ -148,7 +148,7 @@ class LaneConnection(ABC, Generic[WriterT]):
 
     @abstractmethod
     def _close_socket(self) -> Awaitable[None]:
-        """Start closing the socket. The result can be awaited until it has closed."""
+        """Start closing the socket. The awaitable resolves once it has closed."""
 
     def check_identity(self, cluster_id: int, member_id: int) -> None:
         """Raise ProtocolError unless we reached the intended member (P-07)."""
@@ -250,7 +250,7 @@ class PeerLane(BaseLane):
             self._probe_sent_at = None
 
     async def _run(self) -> None:
-        """Connect to the first address that works, and back off once it fails."""
+        """Connect to the first reachable address; back off if the connection fails."""
         error: Exception = TransportError("the member has no addresses")
         for address in self.peer.addresses:
             connection = None

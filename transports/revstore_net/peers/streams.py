@@ -100,7 +100,7 @@ class StreamWriter(OutgoingStream):
 
     def _check_open(self) -> None:
         if self._finished:
-            raise TransportError(f"{self._name} has finished already; open a new one")
+            raise TransportError(f"{self._name} has already finished; open a new one")
         if self._result.done():
             error = self._result.exception() or f"{self._name}: accepted prematurely"
             raise TransportError(str(error))
