@@ -6,7 +6,7 @@ DATA ?= data
 ARGS ?=
 STAMP := $(VENV)/.installed
 
-.PHONY: help setup tools serve test check fix bench targets vs-etcd bench-docs choose soak proto lock build clean
+.PHONY: help setup tools serve test check fix bench targets vs-etcd growth bench-docs choose soak proto lock build clean
 
 help: ## list the available targets
 	@grep -E '^[a-z-]+:.*##' Makefile | sed -E 's/:.*## /\t/' | expand -t 10
@@ -55,6 +55,9 @@ vs-etcd: $(STAMP) ## run the same benchmarks on revstore and etcd 3.7 (ARGS="--m
 	@test -x $(TOOLS)/etcd || ! command -v go >/dev/null || $(MAKE) tools
 	@test -x $(TOOLS)/etcd || echo "Go is not installed; using etcd from PATH instead of building 3.7"
 	PATH="$(TOOLS):$$PATH" $(BIN)/revstore bench vs-etcd --out vs-etcd.parquet $(ARGS)
+
+growth: $(STAMP) ## compare stores with 10,000 to 10 million keys (ARGS="--only lmdb")
+	PATH="$(TOOLS):$$PATH" $(BIN)/revstore bench growth --out growth.parquet $(ARGS)
 
 RUNS := docs/runs
 LONG ?= 12

@@ -95,7 +95,7 @@ def run_comparison(
                 bench.set_up(subject, root / re.sub(r"\W", "-", subject.name))
         for number in range(-bench.warmups, bench.rounds_max):
             start, rounds_left = time.monotonic(), max(1, ROUNDS - number)
-            # A verdict needs enough rounds, so planned rounds may exceed the budget.
+            # Let the planned rounds run over budget; too few cannot show a winner.
             grace_s = seconds / 2 if rounds_left > 1 else 0
             active = [s for s in subjects if not results[s.name].problem]
             if not active or (number >= ROUNDS_MIN and start > deadline + grace_s):

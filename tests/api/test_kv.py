@@ -235,13 +235,14 @@ def test_physical_compaction_waits(member: FakeMember) -> None:
     request = r.CompactionRequest(revision=2900, physical=True)
     call = member.begin("KV/Compact", request)
     assert call.outcome is None
+    member.store.compact(3000)
     for _ in range(1000):
         if call.outcome is not None:
             break
         member.turn()
         if member.store.needs_flush(0.0):
             member.store.flush()
-    assert not member.store.compaction_pending()
+    assert member.store.removed_revision == 2900, "later compactions do not delay it"
     response = r.CompactionResponse.FromString(call.result())
     assert response.header.revision == 3001
 

@@ -195,7 +195,7 @@ def test_prescans_agree_with_scans(seed: int, monkeypatch: pytest.MonkeyPatch) -
         outer = rpc_pb2.TxnRequest()
         inner = outer.failure.add().request_txn if seed % 2 else outer
         inner.compare.extend(compares)
-        assert comparisons.may_compare_ranges(outer)
+        assert comparisons.compares_ranges(outer)
         finish(machine.prescans.scan(outer, store.begin_read()))
         for _ in range(random.randrange(4)):
             machine.apply(Tag.TXN, requests.puts(), None)

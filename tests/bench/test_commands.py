@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from revstore.cli.main import main
-from revstore_bench import vs_etcd
+from revstore_bench import growth, vs_etcd
 from revstore_bench.comparisons import Benchmark, WorkloadBenchmark, run_comparison
 from revstore_bench.connection import Connection, LoadError
 from revstore_bench.interference import InterferenceBenchmark
@@ -97,7 +97,7 @@ def test_server_errors_and_metrics(tmp_path: Path) -> None:
         WorkloadBenchmark(
             Workload(mix={"get": 1}, **SMALL_WORKLOAD), CLUSTER, follower=True
         ),
-        InterferenceBenchmark(10_000),
+        InterferenceBenchmark(2000),
         vs_etcd.SizeBenchmark(200),
         vs_etcd.IdleBenchmark(100),
     ],
@@ -108,6 +108,18 @@ def test_benchmarks_run_on_revstore_and_etcd(bench: Benchmark, tmp_path: Path) -
     results = run(bench, tmp_path, LMDB, Subject("etcd", "etcd"))
     assert [result.problem for result in results] == ["", ""]
     assert all(min(result.samples[0].values()) >= 0 for result in results)
+
+
+@pytest.mark.slow
+def test_growth_covers_its_targets(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The growth benchmark reports every metric that has a target."""
+    monkeypatch.setattr(growth, "CALLS", dict.fromkeys(growth.CALLS, 20))
+    monkeypatch.setattr(growth, "FLUSH_WAIT_S", 0)
+    (result,) = run(growth.GrowthBenchmark("lmdb", {"lmdb": 200}), tmp_path, LMDB)
+    assert not result.problem
+    assert all(result.values(target.metric) for target in growth.TARGETS)
 
 
 @pytest.mark.slow

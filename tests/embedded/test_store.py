@@ -35,7 +35,7 @@ def test_state_survives_reopening(tmp_path: Path, backend: str) -> None:
 
 
 def test_single_member_can_switch_consensus(tmp_path: Path) -> None:
-    """A single member can switch between raft and solo at every start."""
+    """A single member can switch between raft and solo on any restart."""
     for run, consensus in enumerate(("raft", "solo", "raft", "raft", "solo")):
         with revstore.open(tmp_path / "d", consensus=consensus) as store:
             assert store.revision == 1 + 10 * run

@@ -61,6 +61,7 @@ class VirtualMember(VirtualShell):
             seed=sum(self.name.encode()),
             **options,
         )
+        replica.applier.use_steps()
         self.id = replica.member_id
         replica.send, replica.send_call = self._send, self._send_call
         self.table = build_table(replica)

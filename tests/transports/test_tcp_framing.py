@@ -258,7 +258,7 @@ def test_mismatched_parts(parts: list[tuple[int, int, bytes]], reason: str) -> N
 
 
 def test_declared_length_is_counted() -> None:
-    """The full length is counted at the first part, so limits apply up front."""
+    """The full length is reserved up front, so limits apply up front."""
     assembler = Assembler()
     (first, *_) = split(RecordType.MESSAGE, 3, bytes(500_000))
     (part,) = parse_records(first)

@@ -38,8 +38,8 @@ from revstore.interfaces.transport import Call, Method, MethodKind
 from revstore.proto import rpc_pb2
 from revstore.replica.replica import Replica
 from revstore.requests import Tag, parse
-from revstore.state.apply.comparisons import may_compare_ranges
-from revstore.state.apply.kv import apply_range, make_query, single_body
+from revstore.state.apply.comparisons import compares_ranges
+from revstore.state.apply.kv import apply_range, make_query, single_key_body
 from revstore.state.apply.put_fast_path import PlainPut, read_put, read_txn_put
 from revstore.state.apply.requests import parse_txn
 from revstore.state.apply.txn import (
@@ -166,7 +166,9 @@ class KvService:
                 # Most reads ask for one key and nothing else. Parsing and validating
                 # such a request would account for a third of its cost.
                 if replica.can_read_now():
-                    call.reply(replica.header() + single_body(replica.store.get(key)))
+                    call.reply(
+                        replica.header() + single_key_body(replica.store.get(key))
+                    )
                 else:
                     replica.read(partial(self._read_key, call, key))
                 return
@@ -197,7 +199,7 @@ class KvService:
         except ApiError as failure:
             call.fail(failure)
         else:
-            call.reply(replica.header() + single_body(row))
+            call.reply(replica.header() + single_key_body(row))
 
     def _read_range(
         self,
@@ -326,7 +328,7 @@ class KvService:
         def propose(_: object = None) -> None:
             replica.propose(TXN, message, request, partial(self._reply, call), info)
 
-        if may_compare_ranges(request):
+        if compares_ranges(request):
             # The scan is only an optimization, so its errors are ignored.
             scan = partial(replica.machine.prescans.scan, request)
             replica.read_scheduler.run(
@@ -362,17 +364,14 @@ class KvService:
 
 def _compact(context: RequestContext, request: rpc_pb2.CompactionRequest) -> None:
     replica, call, info = context.replica, context.call, context.require_admin()
-    step = _finish_compaction if request.physical else reply_with
-    done = on_success(call, partial(step, replica, call))
+
+    def reply(result: ApplyResult) -> None:
+        if not request.physical or replica.store.removed_revision >= request.revision:
+            reply_with(replica, call, result)
+        elif replica.stopped:
+            call.fail(errors.STOPPED)
+        elif not call.cancelled():
+            replica.schedule(partial(reply, result), PHYSICAL_POLL_S)
+
+    done = on_success(call, reply)
     replica.propose(Tag.COMPACTION, context.payload, request, done, info)
-
-
-def _finish_compaction(replica: Replica, call: Call, result: ApplyResult) -> None:
-    """Respond once the background compaction has finished."""
-    if replica.stopped:
-        call.fail(errors.STOPPED)
-    elif not replica.store.compaction_pending():
-        reply_with(replica, call, result)
-    elif not call.cancelled():
-        poll = partial(_finish_compaction, replica, call, result)
-        replica.schedule(poll, PHYSICAL_POLL_S)

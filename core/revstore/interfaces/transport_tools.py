@@ -22,7 +22,7 @@ INTERNAL_ERROR = ApiError(
 
 
 def services_of(paths: Iterable[str]) -> frozenset[str]:
-    """Return the service names that occur in a table's paths."""
+    """Return the service names in the given method paths."""
     return frozenset(path[1:].rpartition("/")[0] for path in paths)
 
 

@@ -87,10 +87,11 @@ class Prescans:
         return _holds_for(compare, (e.kv for e in newest.values() if not e.deleted))
 
 
-def may_compare_ranges(request: rpc_pb2.TxnRequest) -> bool:
-    """Return whether a transaction has range comparisons or nested transactions."""
+def compares_ranges(request: rpc_pb2.TxnRequest) -> bool:
+    """Return whether a transaction, or one nested in it, has a range comparison."""
     return any(compare.range_end for compare in request.compare) or any(
-        op.HasField("request_txn") for op in (*request.success, *request.failure)
+        op.HasField("request_txn") and compares_ranges(op.request_txn)
+        for op in (*request.success, *request.failure)
     )
 
 

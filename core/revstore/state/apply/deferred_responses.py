@@ -1,4 +1,4 @@
-"""Write responses whose slow reads are deferred until after the write is applied.
+"""Defers the slow reads for a write's response until the write has been applied.
 
 Later writes wait for a request's changes, but not for its response. Ranges in a
 transaction, and a deletion's count and previous values, can be read afterwards from an

@@ -32,18 +32,18 @@ def apply_range(store: Store, request: rpc_pb2.RangeRequest) -> ApplyResult:
         ApiError: COMPACTED or FUTURE_REV.
         StorageError: the backend failed.
     """
-    if request.revision <= 0 and is_single(request):
-        return ApplyResult(store.revision, single_body(store.get(request.key)))
+    if request.revision <= 0 and is_single_key_read(request):
+        return ApplyResult(store.revision, single_key_body(store.get(request.key)))
     result = store.range(make_query(request))
     return ApplyResult(result.revision, range_body(result))
 
 
-def single_body(row: bytes | None) -> bytes:
+def single_key_body(row: bytes | None) -> bytes:
     """Serialize a RangeResponse for one key; ``row`` is None if it is absent."""
     return b"" if row is None else b"\x12%b%b\x20\x01" % (varint(len(row)), row)
 
 
-def is_single(request: rpc_pb2.RangeRequest) -> bool:
+def is_single_key_read(request: rpc_pb2.RangeRequest) -> bool:
     """Return whether the request only reads the current row of one key."""
     return not (
         request.range_end
@@ -85,7 +85,9 @@ def apply_delete_range(
         StorageError: the backend failed.
     """
     txn = store.begin()
-    parts = yield from delete_range(txn, request, may_hide=bool(request.range_end))
+    parts = yield from delete_range(
+        txn, request, allow_tombstone=bool(request.range_end)
+    )
     return make_result(store, txn.commit(), parts)
 
 
@@ -167,11 +169,11 @@ def put(txn: WriteTxn, request: rpc_pb2.PutRequest) -> bytes | None:
 
 
 def delete_range(
-    txn: WriteTxn, request: rpc_pb2.DeleteRangeRequest, *, may_hide: bool
+    txn: WriteTxn, request: rpc_pb2.DeleteRangeRequest, *, allow_tombstone: bool
 ) -> Steps[Parts]:
     """Delete keys; return the serialized fields ``deleted`` and ``prev_kvs``.
 
-    With ``may_hide``, a large range is deleted with a range tombstone.
+    With ``allow_tombstone``, a large range is deleted with a range tombstone.
 
     Raises:
         StorageError: the backend failed.
@@ -189,7 +191,7 @@ def delete_range(
         query = RangeQuery(key, end, count_only=not request.prev_kv)
         return fields((yield from read_range(before, query, emit)).keys)
 
-    if may_hide and (before := txn.maybe_hide_range(key, end)):
+    if allow_tombstone and (before := txn.maybe_add_tombstone(key, end)):
         return [read_fields(before)]
     count = yield from txn.delete(key, end, emit if request.prev_kv else None)
     return [*fields(count)]

@@ -32,10 +32,10 @@ from revstore.state.apply.deferred_responses import (
 from revstore.state.apply.kv import (
     check_txn_put,
     delete_range,
-    is_single,
+    is_single_key_read,
     make_query,
     put,
-    single_body,
+    single_key_body,
 )
 from revstore.state.apply.put_fast_path import put_response
 from revstore.state.apply.validate import changes_keys_once
@@ -161,7 +161,7 @@ class _Execution:
         """True once a range read has needed more than one step."""
 
     @cached_property
-    def _may_hide(self) -> bool:
+    def _can_use_tombstone(self) -> bool:
         return changes_keys_once(self._request)
 
     def apply(self, store: Store) -> Steps[Applied]:
@@ -211,8 +211,10 @@ class _Execution:
                 parts += deferred_field(3, deferred_field(4, [_EMPTY_HEADER, *inner]))
             elif kind == "request_delete_range":
                 delete = op.request_delete_range
-                may_hide = bool(delete.range_end) and self._may_hide
-                body = yield from delete_range(txn, delete, may_hide=may_hide)
+                allow_tombstone = bool(delete.range_end) and self._can_use_tombstone
+                body = yield from delete_range(
+                    txn, delete, allow_tombstone=allow_tombstone
+                )
                 body.insert(0, _header(txn.head))
                 parts += deferred_field(3, deferred_field(3, body))
             else:
@@ -241,8 +243,8 @@ def _range(view: View, head: int, request: rpc_pb2.RangeRequest) -> Steps[list[b
     if request.revision > 0:
         view = view.at_revision(request.revision)
     parts = [_header(head)]
-    if is_single(request):
-        return field(1, [*parts, single_body(view.get(request.key))])
+    if is_single_key_read(request):
+        return field(1, [*parts, single_key_body(view.get(request.key))])
     totals = yield from read_range(
         view, make_query(request), lambda rows: parts.append(messages_field(2, rows))
     )

@@ -56,7 +56,7 @@ class Compactor:
         self._batch_limit = batch_limit
         self._with_hashes = with_hashes
         self.compact_revision = state.compact_revision
-        self._finished = state.finished
+        self.finished = state.finished
         self._pending = list(state.pending)
         self._started = state.deleting
         self._goal: int | None = None
@@ -73,7 +73,7 @@ class Compactor:
             applied_term=term,
             revision=revision,
             compact_revision=self.compact_revision,
-            finished=self._finished,
+            finished=self.finished,
             pending=tuple(self._pending),
             deleting=self._started,
         )
@@ -167,12 +167,12 @@ class Compactor:
     def _begin_pass(self, target: int) -> bool:
         # Keep the rows that pinned readers can see (invariant 3).
         goal = min([target, *self._pins])
-        if goal <= self._finished:
+        if goal <= self.finished:
             return False
         self._goal = goal
         # Deletions at the previous pass's last revision were kept for watchers; remove
         # them now.
-        self._position = (max(self._finished, 0), 0)
+        self._position = (max(self.finished, 0), 0)
         self._started = True
         return True
 
@@ -181,7 +181,7 @@ class Compactor:
         if superseded := system_scan(self._layers, SUPERSEDED, b"", end):
             rows = self._layers.active.system.setdefault(SUPERSEDED, {})
             rows.update(dict.fromkeys(key for key, _ in superseded))
-        self._finished = goal
+        self.finished = goal
         self._goal = None
         if goal >= self._pending[0][1]:
             del self._pending[0]
@@ -198,7 +198,7 @@ class Compactor:
             if change.deleted and main < goal:
                 change_deletes.append(deletion_key(main, change.sub))
             # An earlier pass kept only this deletion, not the row that it replaced.
-            if main <= self._finished:
+            if main <= self.finished:
                 continue
             if replaced:
                 change_deletes.append(put_key(replaced, key))

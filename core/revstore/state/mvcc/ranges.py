@@ -78,7 +78,7 @@ def read_range(view: View, query: RangeQuery, emit: RowCallback) -> Steps[Totals
     if query.order == SORT_NONE and not is_filtered(query):
         if query.target == TARGET_KEY:
             return read_plain(view, lo, hi, query.limit, emit)
-        return _read_first_sorted(view, query, lo, hi, emit)
+        return _truncate_then_sort(view, query, lo, hi, emit)
     if query.order != SORT_DESCEND and query.target == TARGET_KEY:
         return _read_filtered(view, query, lo, hi, emit)
     return _read_sorted(view, query, lo, hi, emit)
@@ -184,7 +184,7 @@ def _read_sorted(
     return Totals(sorter.more, count)
 
 
-def _read_first_sorted(
+def _truncate_then_sort(
     view: View, query: RangeQuery, lo: bytes | None, hi: bytes | None, emit: RowCallback
 ) -> Steps[Totals]:
     """Sort only the first limit + 1 keys (invariant 1)."""
@@ -209,7 +209,7 @@ class _Sorter:
         self._page_rows = page_rows
         self._limit = max(query.limit, 0)
         self._key = _SORT_KEYS.get(query.target)
-        self._descend = query.order == SORT_DESCEND
+        self._descending = query.order == SORT_DESCEND
         self._runs: list[list[_Keyed]] = []
         """Sorted runs; rows in earlier runs have smaller keys."""
         self._count = 0
@@ -233,15 +233,15 @@ class _Sorter:
         if 0 < self._limit <= self._page_rows:
             # Keep only the rows within the limit.
             run = [*self._runs.pop(), *run] if self._runs else run
-            run.sort(key=_sort_key, reverse=self._descend)
+            run.sort(key=_sort_key, reverse=self._descending)
             del run[self._limit :]
         else:
-            run.sort(key=_sort_key, reverse=self._descend)
+            run.sort(key=_sort_key, reverse=self._descending)
         self._runs.append(run)
 
     def emit_sorted(self, emit: RowCallback) -> Steps[None]:
         runs = map(_drain, self._runs)
-        merged: Iterator[_Keyed] = merge(*runs, key=_sort_key, reverse=self._descend)
+        merged: Iterator[_Keyed] = merge(*runs, key=_sort_key, reverse=self._descending)
         if self._limit:
             merged = islice(merged, self._limit)
         while rows := [row for _, row in islice(merged, self._page_rows)]:

@@ -25,6 +25,7 @@ from revstore.interfaces.backend import Backend, Durability, Pair
 from revstore.state.mvcc.changes_reader import read_events
 from revstore.state.mvcc.compaction import Compactor
 from revstore.state.mvcc.flush import FlushJob
+from revstore.state.mvcc.hash_steps import hash_kv
 from revstore.state.mvcc.hashing import HashJob, HashResult
 from revstore.state.mvcc.layers import MISSING, PAGE_ROWS, Layers
 from revstore.state.mvcc.meta_row import read_state
@@ -418,13 +419,7 @@ class Store:
             StorageError: the backend failed.
         """
         self._expand_all()
-        job = self.hash_kv_job(revision)
-        try:
-            while not job.step(10_000):
-                pass
-            return job.result
-        finally:
-            job.close()
+        return finish(hash_kv(self.hash_kv_job(revision)))
 
     def hash_kv_job(self, revision: int = 0) -> HashJob:
         """Compute etcd's HashKV in steps; other calls are allowed between them.
@@ -467,6 +462,11 @@ class Store:
             raise errors.FUTURE_REV.fresh()
         self._compactor.schedule(revision)
         self._layers.active.dirty = True
+
+    @property
+    def removed_revision(self) -> int:
+        """The revision up to which compacted rows have been deleted."""
+        return self._compactor.finished
 
     def compaction_pending(self) -> bool:
         """Return whether compacted rows remain to be deleted."""

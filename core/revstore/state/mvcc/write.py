@@ -303,7 +303,7 @@ class WriteTxn:
                 yield
         return count
 
-    def maybe_hide_range(self, key: bytes, end: bytes) -> View | None:
+    def maybe_add_tombstone(self, key: bytes, end: bytes) -> View | None:
         """Delete a large range with a range tombstone; return the pre-delete view.
 
         Returns None and changes nothing if the caller must use ``delete``. The
@@ -311,7 +311,7 @@ class WriteTxn:
         """
         layers, before = self._layers, self.revision - 1
         span = bounds(key, end)
-        if span is None or not self._may_hide():
+        if span is None or not self._can_use_tombstone():
             return None
         lo, hi = span
         rows, resume = layers.page(lo, hi, None, PAGE_ROWS)
@@ -344,7 +344,7 @@ class WriteTxn:
                 yield [row for key in part if (row := layers.get_at(key, before))]
 
         for _ in read_steps:
-            if len(keys) >= PAGE_ROWS and self._may_hide():
+            if len(keys) >= PAGE_ROWS and self._can_use_tombstone():
                 self._hide(lambda _, row: decode_lease(row) == lease, pages())
                 return
         for key in sorted(keys):
@@ -352,7 +352,7 @@ class WriteTxn:
             if self.pause_due():
                 yield
 
-    def _may_hide(self) -> bool:
+    def _can_use_tombstone(self) -> bool:
         has_room = self._layers.active.tombstones_added < _TOMBSTONES_MAX
         return has_room and self._store.uses_range_tombstones
 
