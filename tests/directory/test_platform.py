@@ -77,5 +77,5 @@ def test_windows(tmp_path: Path) -> None:
     (tmp_path / "old").mkdir()
     lines = run_command(sys.executable, "-c", WINDOWS_SCRIPT, tmp_path).splitlines()
     assert len(lines) == 2
-    assert all("on Linux and macOS" in line for line in lines)
+    assert all("requires Linux or macOS" in line for line in lines)
     assert [entry.name for entry in tmp_path.rglob("*")] == ["old"]

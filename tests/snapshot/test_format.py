@@ -201,7 +201,9 @@ def test_foreign_arrow_stream_is_rejected() -> None:
 def test_newer_format_is_rejected() -> None:
     """A version mismatch is reported even if the header layout has changed."""
     newer = msgspec.json.encode({"format": 2, "version": "9.9", "else": True})
-    with pytest.raises(FormatError, match=r"same version on all members \(9\.9"):
+    with pytest.raises(
+        FormatError, match=r"same version on all members \(written by version 9\.9"
+    ):
         decode_header(newer)
     unknown = msgspec.structs.replace(HEADER, keyspaces=("current", "colours"))
     with pytest.raises(FormatError, match="colours"):
