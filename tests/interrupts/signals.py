@@ -25,10 +25,14 @@ def main() -> None:
     signal.signal(signal.SIGALRM, signal.default_int_handler)
     store = revstore.open(path, backend=backend)
     acknowledged = interrupts = 0
+    # Python swallows an interrupt that lands in a destructor. End the round anyway.
+    swallowed: list[type[BaseException]] = []
+    sys.unraisablehook = lambda unraisable: swallowed.append(unraisable.exc_type)
     while interrupts < total:
+        swallowed.clear()
         try:
             signal.setitimer(signal.ITIMER_REAL, random.uniform(1e-5, DELAY_MAX_S))
-            while True:
+            while KeyboardInterrupt not in swallowed:
                 store.put("number", str(acknowledged + 1))
                 acknowledged += 1
                 store.get("number")
