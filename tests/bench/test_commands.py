@@ -23,7 +23,7 @@ from revstore_bench.results import Result, Run, load
 from revstore_bench.servers import Cluster
 from revstore_bench.subjects import CLUSTER, EMBEDDED, SERVER, Subject, parse_subject
 from revstore_bench.workload import Workload, builtin_workloads
-from tests.support.etcd import ETCD, NO_ETCD
+from tests.support.etcd import needs_etcd
 
 LMDB = Subject("lmdb", "lmdb")
 SMALL_WORKLOAD: dict[str, Any] = {"keys": 200, "value_bytes": 50, "clients": 4}
@@ -89,7 +89,7 @@ def test_server_errors_and_metrics(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.etcd
-@pytest.mark.skipif(ETCD is None, reason=NO_ETCD)
+@needs_etcd
 @pytest.mark.parametrize(
     "bench",
     [

@@ -21,7 +21,7 @@ from tests.differential.ops import (
     Watch,
     create_watch,
 )
-from tests.support.etcd import ETCD, NO_ETCD
+from tests.support.etcd import needs_etcd
 
 KEYS = 3_000
 RANGES = 150
@@ -96,7 +96,7 @@ def session(random: Random) -> Iterator[Op]:
 
 @pytest.mark.etcd
 @pytest.mark.slow
-@pytest.mark.skipif(ETCD is None, reason=NO_ETCD)
+@needs_etcd
 @pytest.mark.parametrize("backend", ["memory", "lmdb", "rocksdb"])
 def test_many_keys_match_etcd(tmp_path: Path, backend: str) -> None:
     """Ranges, events and hashes over thousands of keys match etcd."""

@@ -11,15 +11,13 @@ from tests.differential.harness import FAILURES, SEED_VARIABLE, Run, get_seed, s
 from tests.differential.ops import CloseWatches, Op, Restart
 from tests.differential.runner import MismatchError
 from tests.differential.sides import Side
-from tests.support.etcd import ETCD, NO_ETCD
+from tests.support.etcd import needs_etcd
 
 OPS, RESTARTS = 2_600, 2
 """Per run; there are two runs per backend."""
 
 OPS_LONG, RESTARTS_LONG = 20_000, 20
 SHRINK_RUNS = 60
-
-needs_etcd = pytest.mark.skipif(ETCD is None, reason=NO_ETCD)
 
 
 @needs_etcd

@@ -12,7 +12,7 @@ from revstore.proto import rpc_pb2 as rpc
 from tests.differential.ops import PROGRESS, create_watch
 from tests.differential.recorder import WatcherRecord, WatchRecorder, until
 from tests.differential.sides import Side
-from tests.support.etcd import ETCD, NO_ETCD, start_etcd
+from tests.support.etcd import needs_etcd, start_etcd
 from tests.support.server import start_server
 
 REQUEST_BYTES = 65_536
@@ -22,7 +22,7 @@ MESSAGE_BYTES = REQUEST_BYTES + 512 * 1024
 pytestmark = [
     pytest.mark.etcd,
     pytest.mark.slow,
-    pytest.mark.skipif(ETCD is None, reason=NO_ETCD),
+    needs_etcd,
 ]
 
 Scenario = Callable[[Side], Coroutine[Any, Any, Any]]

@@ -9,13 +9,13 @@ import pytest
 
 from tests.clients.etcdctl import ETCDCTL, NO_ETCDCTL
 from tests.support.cluster import Cluster, MemberProcess, free_host
-from tests.support.etcd import NO_TOOLS, READY, tool
+from tests.support.etcd import READY, needs_tools, tool
 from tests.support.process import READY_S, wait_for
 
 NEEDS_ETCD = [
     pytest.mark.slow,
     pytest.mark.etcd,
-    pytest.mark.skipif(tool("etcd") is None, reason=NO_TOOLS),
+    needs_tools,
     pytest.mark.skipif(ETCDCTL is None, reason=NO_ETCDCTL),
 ]
 
