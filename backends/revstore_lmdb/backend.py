@@ -25,10 +25,12 @@ from collections.abc import Generator, Sequence
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
+from typing import BinaryIO
 
 import lmdb
 
 from revstore.common.directory_lock import DirectoryLock
+from revstore.common.platform import free_in_background
 from revstore.errors import (
     PoisonedError,
     StorageError,
@@ -87,6 +89,8 @@ class LmdbBackend(Backend):
         self._poison_reason = ""
         self._copy_numbers = count(1)
         self._copies: dict[Path, lmdb.Environment] = {}
+        self._old_files: dict[Path, BinaryIO] = {}
+        """Replaced data files, kept open so that closing a view does not free them."""
         self._rewrite: Rewrite | None = None
         self._snapshots: weakref.WeakSet[LmdbSnapshot] = weakref.WeakSet()
         self._write_lock = threading.RLock()
@@ -297,6 +301,8 @@ class LmdbBackend(Backend):
         if copy is not None:
             copy.close()
             shutil.rmtree(path, ignore_errors=True)
+        if old_file := self._old_files.pop(path, None):
+            free_in_background(old_file.close)
 
     def wait_for_resize(self) -> None:
         """Block while the map is being resized."""
@@ -415,12 +421,18 @@ class LmdbBackend(Backend):
     def _switch_to(self, rewrite: Rewrite) -> None:
         """Swap in the new data file; open read views keep using the old one."""
         with self._write_lock, self._resize_lock:
-            rewrite.replace(self._directory)
+            path = self._copy_path()
+            self._old_files[path] = (self._directory / DATA_FILE).open("rb")
+            try:
+                rewrite.replace(self._directory)
+            except OSError:
+                self._drop_copy(path)
+                raise
             # The old file is now unlinked, so nothing more may be written to it.
             old = self._env
             views = [view for view in self._open_snapshots() if not view.on_release]
             self._env, self._spaces = rewrite.detach()
-            self._retain_until_closed(views, self._copy_path(), old)
+            self._retain_until_closed(views, path, old)
             try:
                 sync_path(self._directory)
             except OSError as exc:

@@ -16,6 +16,7 @@ from pathlib import Path
 import lmdb
 import msgspec
 
+from revstore.common.gil import CHUNK_ITEMS, pause_if_due
 from revstore.errors import StorageError
 from revstore.interfaces.backend import KeyspaceBatch, Pair, WriteBatch
 from revstore_lmdb.directory import DATA_FILE
@@ -173,7 +174,9 @@ class Rewrite:
 def _step_rows(rows: Iterator[Pair]) -> Iterator[Pair]:
     """Yield one step's worth of rows."""
     bytes_left = STEP_BYTES
-    for pair in rows:
+    for count, pair in enumerate(rows, 1):
+        if not count % CHUNK_ITEMS:
+            pause_if_due()
         yield pair
         bytes_left -= len(pair[0]) + len(pair[1]) + ROW_COST
         if bytes_left < 0:

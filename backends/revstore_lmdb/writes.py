@@ -1,6 +1,6 @@
 """Applies a keyspace's changes to a write transaction.
 
-The order is defined by B-02. All puts are passed to LMDB in one call.
+The order is defined by B-02.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from operator import itemgetter
 
 import lmdb
 
+from revstore.common.gil import chunks, paced
 from revstore.interfaces.backend import KeyspaceBatch, Pair
 from revstore_lmdb import long_keys
 from revstore_lmdb.long_keys import DIRECT_BYTES_MAX, Keyspace
@@ -34,7 +35,7 @@ def apply_changes(
         if hi is None or lo < hi:
             _delete_range(txn, space, lo, hi)
     rows = space.rows
-    for key in changes.deletes:
+    for key in paced(changes.deletes):
         if 0 < len(key) <= DIRECT_BYTES_MAX:
             txn.delete(key, db=rows)
         else:
@@ -47,7 +48,7 @@ def _put_all(
     txn: lmdb.Transaction[bytes], space: Keyspace, changes: KeyspaceBatch
 ) -> None:
     puts = changes.puts
-    if not is_appendable(map(_get_key, puts)):
+    if not is_appendable(map(_get_key, paced(puts))):
         puts = _put_special_keys(txn, space, puts)
     with txn.cursor(space.rows) as cursor:
         # Appending fills pages completely; other inserts leave them half empty. In
@@ -56,8 +57,8 @@ def _put_all(
         last = cursor.key() if cursor.last() else b""
         split = bisect_right(puts, last, key=_get_key)
         consumed = 0
-        for part, append in ((puts[:split], False), (puts[split:], True)):
-            if part:
+        for start, stop, append in ((0, split, False), (split, len(puts), True)):
+            for part in chunks(puts, start, stop):
                 consumed += cursor.putmulti(part, append=append)[0]
     if consumed != len(puts):
         raise lmdb.Error(f"only {consumed} of {len(puts)} rows were written")

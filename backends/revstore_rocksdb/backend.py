@@ -41,7 +41,7 @@ from revstore.interfaces.backend import (
     Snapshot,
     WriteBatch,
 )
-from revstore.interfaces.backend_tools import FORKED, check_batch, guard_forks
+from revstore.interfaces.backend_tools import FORKED, check_batch, guard_forks, paced
 from revstore_rocksdb.engine import (
     is_stall,
     open_database,
@@ -186,9 +186,9 @@ class RocksdbBackend(Backend):
             elif lo < hi:
                 self._add_range(prepared, prefix + lo, prefix + hi)
         delete, put = prepared.delete, prepared.put
-        for key in changes.deletes:
+        for key in paced(changes.deletes):
             delete(prefix + key)
-        for key, value in changes.puts:
+        for key, value in paced(changes.puts):
             put(prefix + key, value)
 
     def _add_range(

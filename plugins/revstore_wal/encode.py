@@ -8,6 +8,7 @@ uses lookup tables instead of the protobuf library.
 from __future__ import annotations
 
 import struct
+from array import array
 from collections.abc import Sequence
 from functools import lru_cache
 
@@ -40,6 +41,9 @@ _FIVE_BYTE_CRC_MIN = 1 << 28
 _ONE_BYTE = [bytes((n,)) for n in range(128)]
 _PAIR = [bytes((n & 0x7F | 0x80, n >> 7 | 0x80)) for n in range(1 << 14)]
 """All pairs of varint bytes with continuation bits: the low 14 bits of a number."""
+_PAIR_WORDS = array("H", [int.from_bytes(pair, "little") for pair in _PAIR])
+"""The same in 32 KB. Checksums are random, so lookups in ``_PAIR`` miss the cache."""
+_pack_crc = struct.Struct("<HHB").pack
 
 
 def varint(number: int) -> bytes:
@@ -55,7 +59,8 @@ def crc_varint(crc: int) -> bytes:
     """Encode a checksum as a varint, which is usually five bytes long."""
     if crc < _FIVE_BYTE_CRC_MIN:
         return varint(crc)
-    return _PAIR[crc & 0x3FFF] + _PAIR[crc >> 14 & 0x3FFF] + _ONE_BYTE[crc >> 28]
+    words = _PAIR_WORDS
+    return _pack_crc(words[crc & 0x3FFF], words[crc >> 14 & 0x3FFF], crc >> 28)
 
 
 def length_word(size: int) -> tuple[bytes, bytes]:
@@ -217,19 +222,11 @@ def encode_entries(
             size += len(prefix) + len(start) + length + len(pad)
             index += 1
             continue
-        data = head + index_bytes + _DATA_PREFIXES[length] + payload
+        data = b"".join((head, index_bytes, _DATA_PREFIXES[length], payload))
         crc = crc32c_extend(crc, data)
         if crc >= _FIVE_BYTE_CRC_MIN:
             prefix, separator, pad = _FRAMES[len(data)]
-            frame = (
-                prefix
-                + _PAIR[crc & 0x3FFF]
-                + _PAIR[crc >> 14 & 0x3FFF]
-                + _ONE_BYTE[crc >> 28]
-                + separator
-                + data
-                + pad
-            )
+            frame = b"".join((prefix, crc_varint(crc), separator, data, pad))
         else:
             frame = encode_record(ENTRY, crc, data)
         pieces.append(frame)

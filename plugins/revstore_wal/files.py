@@ -108,7 +108,7 @@ class OsFiles:
         os.rename(source, target)
 
     def remove(self, path: Path) -> None:
-        os.remove(path)
+        platform.remove_file(path)
 
     def fsync_dir(self, directory: Path) -> None:
         platform.sync_directory(directory)

@@ -43,11 +43,11 @@ def test_learner_restrictions(member: FakeMember) -> None:
 
 def test_pre_v3_cluster_rejects_calls(member: FakeMember) -> None:
     """Calls fail on a pre-v3 cluster, but not while the version is still unknown."""
-    member.cluster_version = "2.3.0"
+    member.cluster.version = "2.3.0"
     assert try_put(member) == errors.NOT_CAPABLE
     assert open_stream(member.services, WATCH).error == errors.NOT_CAPABLE
     for version in ("", "not_decided", "3.0.0", "10.1.0"):
-        member.cluster_version = version
+        member.cluster.version = version
         assert isinstance(try_put(member), bytes)
 
 
@@ -100,13 +100,13 @@ def test_closed_streams_are_unregistered(member: FakeMember) -> None:
 
 def test_check_order(member: FakeMember) -> None:
     """If several checks fail, the first in etcd's order is reported."""
-    member.cluster_version = "2.3.0"
+    member.cluster.version = "2.3.0"
     member.is_learner = True
     member.leader = 0
     member.stopped = True
     metadata = {"client_api_version": BAD_UTF8, "hasleader": "true"}
     assert try_put(member, **metadata) == errors.NOT_CAPABLE
-    member.cluster_version = "3.6.0"
+    member.cluster.version = "3.6.0"
     assert try_put(member, **metadata) == errors.NOT_SUPPORTED_FOR_LEARNER
     member.is_learner = False
     assert try_put(member, **metadata) == errors.INVALID_CLIENT_API_VERSION

@@ -173,7 +173,7 @@ def _guard_unary(path: str, serve: UnaryFunction, replica: Replica) -> UnaryFunc
             replica.leader
             and not replica.stopped
             and not replica.is_learner
-            and _supports_v3(replica.cluster_version)
+            and _supports_v3(replica.cluster.version)
             and metadata.get("client-api-version", "").isascii()
             and "token" not in metadata
             and "authorization" not in metadata
@@ -255,7 +255,7 @@ def _allowed_on_learner(path: str, message: bytes) -> bool:
 def _rejection(
     replica: Replica, metadata: Mapping[str, str], allow_learner: bool
 ) -> ApiError | None:
-    if not _supports_v3(replica.cluster_version):
+    if not _supports_v3(replica.cluster.version):
         return errors.NOT_CAPABLE
     if replica.is_learner and not allow_learner:
         return errors.NOT_SUPPORTED_FOR_LEARNER

@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial
+from types import MethodType
 from typing import TypeVar
 
 from google.protobuf.message import DecodeError
@@ -99,10 +100,18 @@ def methods(replica: Replica) -> list[Method]:
 
 
 class KvService:
-    __slots__ = ("_replica",)
+    __slots__ = ("_replica", "_reply")
 
     def __init__(self, replica: Replica) -> None:
+        def reply(call: Call, result: ApplyResult | ApiError) -> None:
+            if isinstance(result, ApplyResult):
+                call.reply(replica.header(result.revision) + result.body)
+            else:
+                call.fail(result)
+
         self._replica = replica
+        self._reply = reply
+        """Bound to each call with ``MethodType``, which is cheaper than ``partial``."""
 
     def put(self, call: Call, message: bytes) -> None:
         plain = read_put(message)
@@ -124,7 +133,7 @@ class KvService:
         except DecodeError as error:
             call.fail(errors.bad_request(str(error)))
         else:
-            done = partial(self._reply, call)
+            done = MethodType(self._reply, call)
             replica.propose(PUT, message, request, done, info)
 
     def _propose_plain(
@@ -134,14 +143,8 @@ class KvService:
         replica = self._replica
         if replica.auth.enabled or not replica.has_space(PUT_COST + len(message)):
             return False
-        replica.propose(tag, message, put, partial(self._reply, call))
+        replica.propose(tag, message, put, MethodType(self._reply, call))
         return True
-
-    def _reply(self, call: Call, result: ApplyResult | ApiError) -> None:
-        if isinstance(result, ApiError):
-            call.fail(result)
-        else:
-            call.reply(self._replica.header(result.revision) + result.body)
 
     def delete_range(self, call: Call, message: bytes) -> None:
         replica = self._replica
@@ -155,7 +158,7 @@ class KvService:
         except ApiError as error:
             call.fail(error)
         else:
-            done = partial(self._reply, call)
+            done = MethodType(self._reply, call)
             replica.propose(DELETE_RANGE, message, request, done, info)
 
     def range(self, call: Call, message: bytes) -> None:
@@ -326,7 +329,7 @@ class KvService:
         replica = self._replica
 
         def propose(_: object = None) -> None:
-            replica.propose(TXN, message, request, partial(self._reply, call), info)
+            replica.propose(TXN, message, request, MethodType(self._reply, call), info)
 
         if compares_ranges(request):
             # The scan is only an optimization, so its errors are ignored.

@@ -7,6 +7,9 @@ from __future__ import annotations
 
 import errno
 import os
+import threading
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from revstore.errors import ConfigError
@@ -19,6 +22,9 @@ except ModuleNotFoundError:  # Windows
 _NOT_SUPPORTED = frozenset(
     {errno.EINVAL, errno.ENOSYS, errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY}
 )
+
+
+LARGE_FILE_BYTES = 4 << 20
 
 
 def check_platform() -> None:
@@ -83,6 +89,31 @@ def reserve(handle: int, size: int) -> None:
                 raise
     if os.fstat(handle).st_size < size:
         os.ftruncate(handle, size)
+
+
+def remove_file(path: Path) -> None:
+    """Remove a file without waiting for its space to be freed. Raises: OSError.
+
+    Freeing takes about a millisecond per megabyte, and is done by the last ``close``.
+    """
+    handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    is_large = False
+    try:
+        os.remove(path)
+        is_large = os.fstat(handle).st_size >= LARGE_FILE_BYTES
+    finally:
+        if is_large:
+            free_in_background(partial(os.close, handle))
+        else:
+            os.close(handle)
+
+
+def free_in_background(close: Callable[[], None]) -> None:
+    """Run a function that closes a removed file on a new thread, if possible."""
+    try:
+        threading.Thread(target=close, name="revstore-free").start()
+    except RuntimeError:  # Python is exiting, or there are too many threads.
+        close()
 
 
 def try_lock(handle: int, *, shared: bool = False) -> bool:

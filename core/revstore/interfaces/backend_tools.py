@@ -3,6 +3,7 @@
 - ``check_batch`` validates a batch up front, so that a rejected batch has no effect.
 - ``guard_forks`` disables a backend in a forked child (B-13) without checking the PID
   on every read. ``make_immortal`` stops the child from destroying the parent's objects.
+- ``paced`` iterates over a batch's rows, pausing so that requests can get the GIL.
 - ``DirectoryLock`` gives one owner exclusive access to a directory (B-10, W-11).
 """
 
@@ -12,6 +13,7 @@ from collections.abc import Collection
 
 from revstore.common.directory_lock import DirectoryLock
 from revstore.common.fork import guard_forks, make_immortal
+from revstore.common.gil import paced
 from revstore.errors import UsageError
 from revstore.interfaces.backend import (
     KEY_BYTES_MAX,
@@ -21,7 +23,14 @@ from revstore.interfaces.backend import (
     WriteBatch,
 )
 
-__all__ = ["FORKED", "DirectoryLock", "check_batch", "guard_forks", "make_immortal"]
+__all__ = [
+    "FORKED",
+    "DirectoryLock",
+    "check_batch",
+    "guard_forks",
+    "make_immortal",
+    "paced",
+]
 
 FORKED = (
     "this backend was opened before a fork and cannot be used in the child; "
@@ -51,12 +60,12 @@ def check_batch(
         if name not in keyspaces:
             raise UsageError(f"keyspace {name!r} was not declared at open time")
         # Use a single pass: rows are scattered in memory, so cache misses dominate.
-        for key, value in changes.puts:
+        for key, value in paced(changes.puts):
             if len(key) > KEY_BYTES_MAX:
                 raise UsageError(_too_long("key", len(key), KEY_BYTES_MAX))
             if len(value) > VALUE_BYTES_MAX:
                 raise UsageError(_too_long("value", len(value), VALUE_BYTES_MAX))
-        for key in changes.deletes:
+        for key in paced(changes.deletes):
             if len(key) > KEY_BYTES_MAX:
                 raise UsageError(_too_long("key", len(key), KEY_BYTES_MAX))
 

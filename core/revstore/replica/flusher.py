@@ -16,13 +16,10 @@ from revstore.errors import ApiError, StorageError
 from revstore.replica.log_appender import LogAppender
 from revstore.replica.shared_state import ReplicaView
 from revstore.requests import OnFinished, OnSnapshot
-from revstore.state.mvcc.flush import FlushJob
+from revstore.state.mvcc.flush import FREE_INLINE_MAX, FlushJob
 from revstore.types import ConfState, SnapshotMeta
 
 LOG = logs.get(__name__)
-
-FREE_INLINE_MAX = 30_000
-"""An overlay with more changes than this is freed in steps, to avoid a stall."""
 
 
 class Flusher:

@@ -53,7 +53,7 @@ class Space:
         quota = self._replica.settings.quota_bytes
         if quota <= 0:
             return True
-        unflushed = self._replica.store.unflushed_bytes
+        unflushed = self._replica.store.unflushed_bytes()
         return self._flushed_bytes + unflushed + size <= quota
 
     def reject(self, fail: OnRejected) -> None:

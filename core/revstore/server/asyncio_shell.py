@@ -15,7 +15,7 @@ from functools import partial
 from random import Random, SystemRandom
 from typing import TypeVar
 
-from revstore.common import logs
+from revstore.common import gil, logs
 from revstore.common.histogram import NETWORK_BOUNDS_S, Histogram
 from revstore.errors import ApiError, CorruptionError, Unavailable
 from revstore.plugin.manager import PluginManager
@@ -59,7 +59,9 @@ class AsyncNode:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self.clock = LoopClock(loop)
-        self._worker = ThreadPoolExecutor(1, thread_name_prefix="revstore-flush")
+        self._worker = ThreadPoolExecutor(
+            1, thread_name_prefix="revstore-flush", initializer=gil.run_in_background
+        )
         self._thread_calls = 0
         self._thread_idle = asyncio.Event()
         self._thread_idle.set()
@@ -202,6 +204,9 @@ class AsyncNode:
             self._loop.call_later(delay_s, work)
         else:
             self._loop.call_soon(work)
+            # The loop will not sleep while there are steps, but the log needs the GIL.
+            if self._member is not None and not self.replica.log_appender.idle:
+                gil.pause_if_due()
 
     def run_in_thread(
         self, work: Callable[[], T], done: Callable[[T | Exception], None]

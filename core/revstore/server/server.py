@@ -47,7 +47,7 @@ LOG = logs.get(__name__)
 
 DRAIN_TIMEOUT_S = 5.0
 SWITCH_INTERVAL_S = 0.0005
-GC_THRESHOLD = 10_000
+GC_THRESHOLD = 50_000
 DEFAULT_QUOTA_BYTES = 2 * 1024**3
 
 
@@ -158,7 +158,7 @@ def _tune_interpreter() -> None:
     faster, and a put during a sort of 100,000 keys takes 24 ms instead of 65 ms.
     """
     gc.freeze()
-    gc.set_threshold(GC_THRESHOLD, 20, 50)
+    gc.set_threshold(GC_THRESHOLD, 4, 50)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
 
 

@@ -7,18 +7,20 @@ Invariants:
 2. The batch contains the META row, so the backend always describes its own state.
 3. Only REPLACED rows may be written before the batch. They are not read until the batch
    is written, and after a crash the same entries write the same rows again.
-4. Requests wait while this thread holds the GIL, so large lists are sorted and freed in
-   chunks.
+4. Requests wait while this thread holds the GIL, so large lists are processed, sorted
+   and freed in chunks (``common.gil``).
 """
 
 from __future__ import annotations
 
 from bisect import bisect
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from itertools import pairwise
-from time import perf_counter, sleep
+from operator import itemgetter
+from time import perf_counter
 
-from revstore.common.steps import clear, finish
+from revstore.common.gil import paced, pause_if_due
+from revstore.common.steps import clear
 from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Backend, Durability, Pair, WriteBatch
 from revstore.state.mvcc.changes import FIRST_PUT, deletion_value, put_value
@@ -37,9 +39,9 @@ from revstore.state.mvcc.tables import (
 )
 from revstore.types import Event
 
-_GIL_YIELD_INTERVAL = 256
-"""Yield the GIL after this many changes. On its own, Python only switches threads every
-5 ms, which would delay every stage of a concurrent write."""
+FREE_INLINE_MAX = 30_000
+"""A flush with more changes than this is freed in steps, to avoid a stall."""
+
 _SORT_CHUNK_KEYS = 512
 """Approximate number of keys per sort, because a sort never releases the GIL."""
 _PREWRITE_ROWS = 256
@@ -86,10 +88,12 @@ class FlushJob:
             started = perf_counter()
             self._backend.write(batch, self.durability)
             self.write_s = perf_counter() - started
-            # Invariant 4. Clear copies, since the backend may have kept the batch.
-            puts = [keyspace.puts.copy() for keyspace in batch.keyspaces.values()]
-            del batch
-            finish(clear(*puts))
+            if len(self.overlay.events) > FREE_INLINE_MAX:
+                # Invariant 4. Clear copies, since the backend may have kept the batch.
+                puts = [list(paced(part.puts)) for part in batch.keyspaces.values()]
+                del batch
+                for _ in clear(*puts):
+                    pause_if_due()
         except BaseException as exc:
             self.error = exc
 
@@ -104,13 +108,13 @@ class FlushJob:
         records = overlay.records
         current = batch.keyspace(CURRENT)
         current.puts = [
-            (key, row) for key in changed if (row := records[key]) is not None
+            (key, row) for key in paced(changed) if (row := records[key]) is not None
         ]
         if len(current.puts) < len(changed):
-            current.deletes = [key for key in changed if records[key] is None]
+            current.deletes = [key for key in paced(changed) if records[key] is None]
         for name, rows in overlay.system.items():
             keyspace = batch.keyspace(name)
-            for key in _sorted_keys(list(rows)):
+            for key in paced(_sorted_keys(list(rows))):
                 if (value := rows[key]) is None:
                     keyspace.deletes.append(key)
                 else:
@@ -131,12 +135,17 @@ class FlushJob:
         indexed = set(overlay.indexed)
         add_change, add_replaced, add_key = changes.append, replaced.append, keys.append
         revision, prefix = 0, b""
-        for event, pred in zip(overlay.events, overlay.preds, strict=True):
+        is_sorted, row_key, was_deleted = True, b"", False
+        for event, pred in zip(paced(overlay.events), overlay.preds, strict=True):
             if event.revision != revision:
                 revision = event.revision
                 prefix = revision_prefix(revision, False)
             sub, key, prev = event.sub, event.key, event.prev
-            row_key = prefix + key
+            previous_key, row_key = row_key, prefix + key
+            # Only changes within a transaction can be out of order.
+            if sub and (row_key < previous_key or (was_deleted and not event.deleted)):
+                is_sorted = False
+            was_deleted = event.deleted
             if prev is not None:
                 add_replaced((row_key, prev))
             if event.deleted:
@@ -147,16 +156,15 @@ class FlushJob:
             else:
                 add_change((row_key, put_value(pred, sub, len(keys) in indexed)))
             add_key(key)
-            if not len(keys) % _GIL_YIELD_INTERVAL:
-                sleep(0)
         deletions = len(versions) - len(overlay.indexed)
         self.puts = len(keys) - deletions
-        # Both are nearly sorted: only changes within a transaction are out of order.
         for name, pairs in ((CHANGES, changes), (REPLACED, replaced)):
-            if not _is_ascending(key for key, _ in pairs):
-                pairs.sort()
+            if not is_sorted:
+                pairs.sort(key=itemgetter(0))
             batch.keyspace(name).puts = pairs
-        batch.keyspace(VERSIONS).puts = [(key, b"") for key in _sorted_keys(versions)]
+        batch.keyspace(VERSIONS).puts = [
+            (key, b"") for key in paced(_sorted_keys(versions))
+        ]
         return keys
 
     # ----- large range deletions
@@ -167,7 +175,7 @@ class FlushJob:
         They could add up to the whole store, too much for one batch (invariant 3).
         """
         events = self.overlay.events
-        deletions = [events[position] for position in self.overlay.without_prev]
+        deletions = [events[position] for position in paced(self.overlay.without_prev)]
         if not deletions:
             return
         level = min(Durability.ORDERED, self.durability)
@@ -179,10 +187,10 @@ class FlushJob:
     def _replaced_rows(self, deletions: list[Event]) -> Iterator[list[Pair]]:
         """Yield the rows replaced by these deletions, in bounded chunks."""
         # Rows put since the last flush are in the overlay, all others in the backend.
-        without_prev = set(self.overlay.without_prev)
+        without_prev = set(paced(self.overlay.without_prev))
         newest: dict[bytes, bytes] = {}
         unflushed: list[bytes | None] = []
-        for position, event in enumerate(self.overlay.events):
+        for position, event in enumerate(paced(self.overlay.events)):
             if position in without_prev:
                 unflushed.append(newest.get(event.key))
             elif not event.deleted:
@@ -191,6 +199,7 @@ class FlushJob:
         size = 0
         with self._backend.snapshot() as snapshot:
             for start in range(0, len(deletions), _PREWRITE_ROWS):
+                pause_if_due()
                 part = deletions[start : start + _PREWRITE_ROWS]
                 stored_rows = snapshot.get_many(CURRENT, [event.key for event in part])
                 for offset, event in enumerate(part):
@@ -208,16 +217,18 @@ class FlushJob:
             yield pairs
 
 
-def _is_ascending(keys: Iterable[bytes]) -> bool:
-    return all(first < second for first, second in pairwise(keys))
-
-
 def _sorted_keys(keys: list[bytes]) -> list[bytes]:
     """Sort and deduplicate keys without holding the GIL for long."""
-    if _is_ascending(keys):
+    if all(first < second for first, second in pairwise(paced(keys))):
         return keys
     boundaries = sorted(keys[::_SORT_CHUNK_KEYS])
     parts: list[set[bytes]] = [set() for _ in range(len(boundaries) + 1)]
-    for key in keys:
+    for key in paced(keys):
         parts[bisect(boundaries, key)].add(key)
-    return [key for part in parts for key in sorted(part)]
+    ordered: list[bytes] = []
+    for part in parts:
+        if ordered:
+            pause_if_due()
+        ordered += sorted(part)
+        part.clear()
+    return ordered

@@ -668,9 +668,8 @@ class Store:
 
     # ----- sizes and closing
 
-    @property
     def unflushed_bytes(self) -> int:
-        """Estimated backend growth once everything has been flushed."""
+        """Estimate backend growth once everything has been flushed."""
         layers = self._layers
         flushing = layers.flushing
         return layers.active.size + (0 if flushing is None else flushing.size)

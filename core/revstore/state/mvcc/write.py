@@ -199,8 +199,8 @@ class WriteTxn:
                 # A varint's first byte holds its low-order bits.
                 if not version[0] & INDEX_MASK:
                     overlay.indexed.append(len(events))
-                old, fields = prev[: match.end(1)], b"\x18%b\x20%b" % (main, version)
-                row = b"".join((old, fields, value_head, value))
+                head = prev[: match.start(2)]
+                row = b"".join((head, main, b"\x20", version, value_head, value))
                 if match.end() != len(prev):
                     old_lease = lease_at(prev, match.end())
             if lease or old_lease:

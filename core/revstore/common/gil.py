@@ -1,0 +1,62 @@
+"""Shares the GIL between a background thread and the thread that serves requests.
+
+CPython's switch interval is not enough. LMDB releases the GIL for each row, which has
+two effects. A thread that scans rows loses the GIL to a busy thread again and again,
+for a whole interval each time. And each brief release restarts the timeout of a waiting
+thread, which may then never force a switch (CPython issue 52194). Sleeping avoids both.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from itertools import chain
+from time import perf_counter, sleep
+from typing import TypeVar
+
+T = TypeVar("T")
+
+CHUNK_ITEMS = 256
+TURN_S = 0.001
+"""How long a thread runs between pauses."""
+SHORT_PAUSE_S = 0.00001
+"""Long enough for a waiting thread to take the GIL."""
+BACKGROUND_PAUSE_S = 0.0005
+
+
+class _Turn(threading.local):
+    ends_at = 0.0
+    pause_s = SHORT_PAUSE_S
+
+
+_turn = _Turn()
+
+
+def run_in_background() -> None:
+    """Make the calling thread's pauses long enough for others to make progress."""
+    _turn.pause_s = BACKGROUND_PAUSE_S
+
+
+def pause_if_due() -> None:
+    """Sleep briefly, unless this thread did so within the last ``TURN_S``."""
+    if perf_counter() >= _turn.ends_at:
+        sleep(_turn.pause_s)
+        _turn.ends_at = perf_counter() + TURN_S
+
+
+def chunks(
+    items: list[T], start: int = 0, stop: int | None = None
+) -> Iterator[list[T]]:
+    """Yield ``items[start:stop]`` in chunks, with pauses in between."""
+    stop = len(items) if stop is None else stop
+    for first in range(start, stop, CHUNK_ITEMS):
+        if first > start:
+            pause_if_due()
+        yield items[first : min(first + CHUNK_ITEMS, stop)]
+
+
+def paced(items: list[T]) -> Iterator[T]:
+    """Iterate over a list that may be long, with pauses."""
+    if len(items) <= CHUNK_ITEMS:
+        return iter(items)
+    return chain.from_iterable(chunks(items))
