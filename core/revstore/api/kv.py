@@ -44,6 +44,7 @@ from revstore.state.apply.kv import apply_range, make_query, single_key_body
 from revstore.state.apply.put_fast_path import PlainPut, read_put, read_txn_put
 from revstore.state.apply.requests import parse_txn
 from revstore.state.apply.txn import (
+    is_nested,
     is_read_only,
     is_serializable,
     read_txn,
@@ -331,7 +332,10 @@ class KvService:
         def propose(_: object = None) -> None:
             replica.propose(TXN, message, request, MethodType(self._reply, call), info)
 
-        if compares_ranges(request):
+        # Searching thousands of nested operations for a comparison needs steps, too.
+        if (len(message) > LARGE_TXN_BYTES and is_nested(request)) or compares_ranges(
+            request
+        ):
             # The scan is only an optimization, so its errors are ignored.
             scan = partial(replica.machine.prescans.scan, request)
             replica.read_scheduler.run(

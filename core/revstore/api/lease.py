@@ -33,7 +33,7 @@ SERVICE = "etcdserverpb.Lease"
 KEYS_PER_STEP = 512
 """The number of keys to authorize in each step."""
 LEASES_PER_STEP = 128
-"""The number of leases to list in each step. A lease may have many keys to check."""
+"""The number of leases to list in each step. Each may need a permission check."""
 
 PENDING_RENEWALS_MAX = 65_536
 """Per-stream limit on pending or unread renewals."""

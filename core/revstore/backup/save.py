@@ -5,20 +5,18 @@ Invariants:
 1. The backup is a point-in-time copy; writes, flushes and compactions continue.
 2. Only a few rows are held in memory and nothing is written locally, so a store
    whose disk is full can still be backed up.
-3. Steps may run on any thread, one at a time. They release the GIL after each batch of
-   rows; otherwise Python would switch threads only every 5 ms, delaying every event
-   loop iteration.
+3. Steps may run on any thread, one at a time. They pause regularly (``common.gil``).
 """
 
 from __future__ import annotations
 
 import hashlib
 from collections.abc import Generator, Iterator
-from time import sleep
 
 from revstore.backup.bolt.writer import DatabaseWriter
 from revstore.backup.file import DIGEST_BYTES, new_snapshot
 from revstore.backup.schema import export_buckets
+from revstore.common.gil import pause_if_due
 from revstore.common.paths import AnyPath
 from revstore.interfaces.backend import Snapshot
 from revstore.state.mvcc.export_import import StoreView
@@ -47,14 +45,14 @@ class Backup:
         """
         database = DatabaseWriter(export_buckets(StoreView(self._snapshot)))
         for count, _ in enumerate(database.measure()):
-            sleep(0)
+            pause_if_due()
             if count % BATCHES_PER_STEP == 0:
                 yield b""
         self.size_bytes = database.size_bytes
         digest = hashlib.sha256()
         buffer = bytearray()
         for chunk in database.pieces():
-            sleep(0)
+            pause_if_due()
             buffer += chunk
             if len(buffer) >= STEP_BYTES:
                 digest.update(buffer)

@@ -94,6 +94,11 @@ def reads_single_keys(request: rpc_pb2.TxnRequest) -> bool:
     )
 
 
+def is_nested(request: rpc_pb2.TxnRequest) -> bool:
+    """Return whether a transaction contains another one."""
+    return any(op.HasField("request_txn") for op in _ops(request))
+
+
 def is_read_only(request: rpc_pb2.TxnRequest) -> bool:
     """Return whether all operations are ranges; nested transactions count as writes."""
     return all(op.HasField("request_range") for op in _ops(request))
@@ -152,8 +157,8 @@ class _Execution:
         self, txn: WriteTxn, request: rpc_pb2.TxnRequest, prescans: Prescans | None
     ) -> None:
         self._txn, self._request, self._prescans = txn, request, prescans
-        self._branches: deque[bool] = deque()
-        """The branch that each transaction takes, depth first."""
+        self._branches: deque[tuple[bool, list[Put]]] = deque()
+        """Each transaction's branch and its ``_plain_puts``, depth first."""
         self._puts_to_check: list[rpc_pb2.PutRequest] = []
         self._revisions_to_check: list[int] = []
         self._ops = 0
@@ -183,10 +188,14 @@ class _Execution:
 
     def _plan(self, request: rpc_pb2.TxnRequest) -> Steps[None]:
         succeeded = yield from all_hold(self._txn.view, request.compare, self._prescans)
-        self._branches.append(succeeded)
+        ops = request.success if succeeded else request.failure
+        items = _plain_puts(ops)
+        self._branches.append((succeeded, items))
         if not len(self._branches) % STEP_TXNS:
             yield
-        for op in request.success if succeeded else request.failure:
+        if items:
+            return  # Plain puts cannot fail.
+        for op in ops:
             kind = op.WhichOneof("request")
             if kind == "request_put":
                 self._puts_to_check.append(op.request_put)
@@ -197,12 +206,11 @@ class _Execution:
 
     def _run(self, request: rpc_pb2.TxnRequest) -> Steps[Parts]:
         """Execute one branch; return the response without its header."""
-        txn, succeeded = self._txn, self._branches.popleft()
+        txn, (succeeded, items) = self._txn, self._branches.popleft()
         parts: Parts = [_SUCCEEDED] if succeeded else []
-        ops = request.success if succeeded else request.failure
-        if items := _plain_puts(ops):
+        if items:
             return [*parts, _put_all(txn, items)]
-        for op in ops:
+        for op in request.success if succeeded else request.failure:
             kind = op.WhichOneof("request")
             if kind == "request_range":
                 parts += deferred_field(3, (yield from self._range(op.request_range)))

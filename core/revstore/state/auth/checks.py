@@ -25,6 +25,7 @@ from revstore.state.auth.permissions import (
     request_range,
 )
 from revstore.state.auth.state import AuthState
+from revstore.state.mvcc.system import has_lease_key_outside
 
 RANGE = 3
 AUTH_STATUS = 1013
@@ -118,8 +119,11 @@ class AuthChecks:
 
         ``prev_kv`` also requires read access.
         """
-        if self._state.enabled:
-            self._put(self._permissions(info), request)
+        if self._state.enabled and not (permissions := self._permissions(info)).is_root:
+            _require_put(permissions, request)
+            if request.lease:
+                # Attaching a key to a lease requires the right to revoke that lease.
+                self._require_lease(permissions.write, request.lease)
 
     def check_delete(
         self, info: AuthInfo | None, request: rpc_pb2.DeleteRangeRequest
@@ -136,36 +140,13 @@ class AuthChecks:
         if self._state.enabled and _touches_keys(request):
             permissions = self._permissions(info)
             if not permissions.is_root:
-                self._txn(permissions, request)
-
-    def _put(self, permissions: UserPermissions, request: rpc_pb2.PutRequest) -> None:
-        if permissions.is_root:
-            return
-        if not permissions.write.covers_key(request.key):
-            raise errors.PERMISSION_DENIED.fresh()
-        if request.prev_kv and not permissions.read.covers_key(request.key):
-            raise errors.PERMISSION_DENIED.fresh()
-        if request.lease:
-            # Attaching a key to a lease requires the right to revoke that lease.
-            self._require_lease(permissions.write, request.lease)
-
-    def _txn(self, permissions: UserPermissions, request: rpc_pb2.TxnRequest) -> None:
-        for compare in request.compare:
-            _require_read(permissions, compare.key, compare.range_end)
-        for op in (*request.success, *request.failure):
-            kind = op.WhichOneof("request")
-            if kind == "request_range":
-                read = op.request_range
-                _require_read(permissions, read.key, read.range_end)
-            elif kind == "request_put":
-                self._put(permissions, op.request_put)
-            elif kind == "request_delete_range":
-                _require_delete(permissions, op.request_delete_range)
-            elif kind == "request_txn":
-                self._txn(permissions, op.request_txn)
+                leases: set[int] = set()
+                _require_txn(permissions, request, leases)
+                for lease_id in leases - {0}:
+                    self._require_lease(permissions.write, lease_id)
 
     def _require_lease(self, allowed: RangeSet, lease_id: int) -> None:
-        if not all(map(allowed.covers_key, self._state.store.lease_keys(lease_id))):
+        if has_lease_key_outside(self._state.store.layers, lease_id, allowed.next_gap):
             raise errors.PERMISSION_DENIED.fresh()
 
     def check_lease_revoke(self, info: AuthInfo | None, lease_id: int) -> None:
@@ -205,6 +186,34 @@ def _touches_keys(request: rpc_pb2.TxnRequest) -> bool:
         for branch in (request.success, request.failure)
         for op in branch
     )
+
+
+def _require_txn(
+    permissions: UserPermissions, request: rpc_pb2.TxnRequest, leases: set[int]
+) -> None:
+    """Check a transaction's keys, and add the leases of its puts to ``leases``."""
+    for compare in request.compare:
+        _require_read(permissions, compare.key, compare.range_end)
+    for op in (*request.success, *request.failure):
+        kind = op.WhichOneof("request")
+        if kind == "request_range":
+            read = op.request_range
+            _require_read(permissions, read.key, read.range_end)
+        elif kind == "request_put":
+            put = op.request_put
+            _require_put(permissions, put)
+            leases.add(put.lease)
+        elif kind == "request_delete_range":
+            _require_delete(permissions, op.request_delete_range)
+        elif kind == "request_txn":
+            _require_txn(permissions, op.request_txn, leases)
+
+
+def _require_put(permissions: UserPermissions, request: rpc_pb2.PutRequest) -> None:
+    if not permissions.write.covers_key(request.key):
+        raise errors.PERMISSION_DENIED.fresh()
+    if request.prev_kv and not permissions.read.covers_key(request.key):
+        raise errors.PERMISSION_DENIED.fresh()
 
 
 def _require_read(permissions: UserPermissions, key: bytes, range_end: bytes) -> None:

@@ -77,6 +77,12 @@ class RangeSet:
         last = self._ends[position]
         return last is None or key < last
 
+    def next_gap(self, key: bytes) -> bytes | None:
+        """Return the first key from ``key`` onward that is not in the set, if any."""
+        if not self.covers_key(key):
+            return key
+        return self._ends[bisect_right(self._starts, key) - 1]
+
 
 class UserPermissions:
     """The combined permissions of a user's roles."""

@@ -2,9 +2,9 @@
 
 Invariants:
 
-1. A page ends on a revision boundary, unless the revision deletes more keys than fit,
-   in which case it ends between two deletions. A revision's puts are always read
-   together, because their rows are sorted by key rather than by sub revision.
+1. A page ends on a revision boundary, unless the revision has more changes than fit.
+   Puts are sorted by key rather than by sub revision, so such a revision is indexed
+   first. The pages are empty until then.
 2. A key is put at most once in a revision, so the revision and key identify a put.
    Compaction uses this to delete a superseded change without searching for it.
 """
@@ -16,7 +16,7 @@ import msgspec
 from revstore.interfaces.backend import Snapshot
 from revstore.proto.varint import varint
 from revstore.state.mvcc.records import read_varint
-from revstore.state.mvcc.tables import CHANGES, deletion_key, revision_prefix
+from revstore.state.mvcc.tables import CHANGES, deletion_key, put_key, revision_prefix
 
 INDEX_EVERY = 16
 """VERSIONS indexes every deletion, and every put whose version is a multiple of this
@@ -68,57 +68,87 @@ def decode_change(row_key: bytes, value: bytes) -> Change:
     return Change(main, packed >> 1, False, row_key[size:], replaced, bool(packed & 1))
 
 
-def read_changes(
-    snapshot: Snapshot, start: Position, end: int, rows: int
-) -> tuple[list[Change], Position | None]:
-    """Return about ``rows`` changes in order, from ``start`` up to revision ``end``.
+class ChangeReader:
+    """Reads changes page by page. The read view may be replaced between pages."""
 
-    ``end`` is exclusive. Also returns the position to resume from, or None when done.
+    def __init__(self) -> None:
+        self._main = -1
+        """The large revision that is being read."""
+        self._put_keys: dict[int, bytes] = {}
+        """The keys of its puts, by sub revision."""
+        self._puts_end = 0
+        """The sub revision after its last put."""
+        self._index_from: bytes | None = None
+        """The row key at which indexing continues, or None once it is complete."""
 
-    Raises:
-        StorageError: the backend failed.
-    """
-    main, sub = start
-    if main >= end:
-        return [], None
-    if sub:
-        return _read_revision(snapshot, start, end, rows)
-    lo, hi = revision_prefix(main, False), revision_prefix(end, False)
-    changes = _scan(snapshot, lo, hi, rows)
-    if len(changes) < rows:
-        changes.sort()
-        return changes, None
-    # The last revision may be incomplete.
-    last = changes[-1].main
-    complete = [change for change in changes if change.main != last]
-    if not complete:
-        return _read_revision(snapshot, (last, 0), end, rows)
-    complete.sort()
-    return complete, (last, 0)
+    def read(
+        self, snapshot: Snapshot, start: Position, end: int, rows: int
+    ) -> tuple[list[Change], Position | None]:
+        """Return up to ``rows`` changes in order, from ``start`` to revision ``end``.
 
+        ``end`` is exclusive. Also returns the position to resume from, or None at the
+        end.
 
-def _read_revision(
-    snapshot: Snapshot, start: Position, end: int, rows: int
-) -> tuple[list[Change], Position | None]:
-    """Return one revision's changes: all its puts and about ``rows`` deletions."""
-    main, sub = start
-    deletions_start = revision_prefix(main, True)
-    changes = _scan(snapshot, revision_prefix(main, False), deletions_start, 0)
-    hi = revision_prefix(main + 1, False)
-    deletions = _scan(snapshot, deletion_key(main, sub), hi, rows)
-    changes = [change for change in changes if change.sub >= sub]
-    resume: Position | None = (main + 1, 0) if main + 1 < end else None
-    if len(deletions) == rows:
-        last = deletions[-1].sub
-        changes = [change for change in changes if change.sub < last]
-        resume = main, last + 1
-    changes += deletions
-    changes.sort()
-    return changes, resume
+        Raises:
+            StorageError: the backend failed.
+        """
+        main, sub = start
+        if main >= end:
+            return [], None
+        if not sub and main != self._main:
+            lo, hi = revision_prefix(main, False), revision_prefix(end, False)
+            changes = _scan(snapshot, lo, hi, rows)
+            if len(changes) < rows:
+                return sorted(changes), None
+            # The last revision may be incomplete.
+            main = changes[-1].main
+            if complete := [change for change in changes if change.main != main]:
+                return sorted(complete), (main, 0)
+        if not self._index_puts(snapshot, main, rows):
+            return [], (main, sub)
+        changes, resume = self._read_revision(snapshot, sub, rows)
+        return changes, resume if resume[0] < end else None
+
+    def _index_puts(self, snapshot: Snapshot, main: int, rows: int) -> bool:
+        """Index another page of a revision's puts; return True if none remain."""
+        if main != self._main:
+            self._main, self._put_keys, self._puts_end = main, {}, 0
+            self._index_from = revision_prefix(main, False)
+        if self._index_from is not None:
+            hi, limit = revision_prefix(main, True), 2 * rows
+            puts = _scan(snapshot, self._index_from, hi, limit)
+            keys = {put.sub: put.key for put in puts}
+            self._put_keys |= keys
+            self._puts_end = max(self._puts_end, max(keys, default=-1) + 1)
+            self._index_from = None
+            if len(puts) == limit:
+                self._index_from = put_key(main, puts[-1].key + b"\x00")
+        return self._index_from is None
+
+    def _read_revision(
+        self, snapshot: Snapshot, sub: int, rows: int
+    ) -> tuple[list[Change], Position]:
+        """Return the next page of the indexed revision."""
+        main, stop = self._main, sub + rows
+        lo = deletion_key(main, sub)
+        if sub >= self._puts_end:
+            changes = _scan(snapshot, lo, revision_prefix(main + 1, False), rows)
+            is_last = len(changes) < rows
+            return changes, (main + 1, 0) if is_last else (main, changes[-1].sub + 1)
+        changes = _scan(snapshot, lo, deletion_key(main, stop), rows)
+        prefix, keys = put_key(main, b""), self._put_keys
+        row_keys = [prefix + keys[n] for n in range(sub, stop) if n in keys]
+        # Read the rows again, because compaction may have deleted some of them.
+        for key, value in zip(
+            row_keys, snapshot.get_many(CHANGES, row_keys), strict=True
+        ):
+            if value is not None:
+                changes.append(decode_change(key, value))
+        return sorted(changes), (main, stop)
 
 
 def _scan(snapshot: Snapshot, lo: bytes, hi: bytes, limit: int) -> list[Change]:
-    chunk = min(limit or 1000, 1000)
+    chunk = min(limit, 1000)
     return [
         decode_change(row_key, value)
         for pairs in snapshot.scan(CHANGES, lo, hi, limit=limit, chunk=chunk)

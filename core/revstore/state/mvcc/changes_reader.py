@@ -14,9 +14,10 @@ from collections.abc import Iterator
 
 import msgspec
 
+from revstore.common.gil import pause_if_due
 from revstore.common.steps import Steps
 from revstore.interfaces.backend import Pair, Snapshot
-from revstore.state.mvcc.changes import Position, read_changes
+from revstore.state.mvcc.changes import Change, ChangeReader, Position
 from revstore.state.mvcc.history import find_written_rows
 from revstore.state.mvcc.layers import Layers
 from revstore.state.mvcc.records import decode_key, encode_tombstone
@@ -42,14 +43,18 @@ class LogPage(msgspec.Struct, frozen=True):
     """The position to resume from, or None at the end."""
 
 
-def read_page(layers: Layers, start: Position, upto: int, rows: int) -> LogPage:
+def read_page(
+    layers: Layers, reader: ChangeReader, start: Position, upto: int, rows: int
+) -> LogPage:
     """Return changes from ``start`` through ``upto``, including superseded ones.
+
+    Pass the same ``reader`` for all pages.
 
     Raises:
         CorruptionError: a row is missing.
         StorageError: the backend failed.
     """
-    page = _page(layers, start, upto, rows)
+    page = _page(layers, reader, start, upto, rows)
     end = (upto + 1, 0) if page.resume is None else page.resume
     pairs = system_scan(
         layers, SUPERSEDED, log_key(*start, False), log_key(*end, False)
@@ -72,30 +77,31 @@ def read_page(layers: Layers, start: Position, upto: int, rows: int) -> LogPage:
     )
 
 
-def _page(layers: Layers, start: Position, upto: int, rows: int) -> LogPage:
+def _page(
+    layers: Layers, reader: ChangeReader, start: Position, upto: int, rows: int
+) -> LogPage:
     if start[0] > upto:
         return LogPage([], [], None)
     if start[0] > layers.base:
         return _overlay_page(layers, start, upto, rows)
     end = min(upto, layers.base) + 1
-    page = _snapshot_page(layers.snapshot, start, end, rows)
+    page = _snapshot_page(
+        layers.snapshot, *reader.read(layers.snapshot, start, end, rows)
+    )
     if page.resume is None and end <= upto:
         return LogPage(page.events, page.ends, (end, 0))
     return page
 
 
 def _snapshot_page(
-    snapshot: Snapshot, start: Position, end_revision: int, rows: int
+    snapshot: Snapshot, changes: list[Change], resume: Position | None
 ) -> LogPage:
-    changes, resume = read_changes(snapshot, start, end_revision, rows)
     events: list[Event] = []
     ends: list[int] = []
     size = 0
-    # Each page of a large revision reads all its changes, so use at most eight pages.
-    rows = max(rows, len(changes) // 8)
     for first in range(0, len(changes), _READ_BATCH_ROWS):
         part = changes[first : first + _READ_BATCH_ROWS]
-        if size >= _PAGE_BYTES_MAX or first >= rows:
+        if size >= _PAGE_BYTES_MAX:
             return LogPage(events, ends, (part[0].main, part[0].sub))
         for change, (row, _, end) in zip(
             part, find_written_rows(snapshot, part), strict=True
@@ -142,15 +148,16 @@ def read_events(
     events: list[Event] = []
     size = 0
     position: Position | None = (first, 0)
+    reader = ChangeReader()
     while position is not None:
-        page = read_page(layers, position, upto, _READ_BATCH_ROWS)
+        page = read_page(layers, reader, position, upto, _READ_BATCH_ROWS)
         position = page.resume
         for event in page.events:
             if size >= limit_bytes and event.revision != events[-1].revision:
                 return events, event.revision
             events.append(event)
             size += len(event.kv)
-        if position is not None and len(events) > _READ_BATCH_ROWS:
+        if position is not None and (len(events) > _READ_BATCH_ROWS or not page.events):
             yield
     return events, upto + 1
 
@@ -163,10 +170,13 @@ def log_rows(layers: Layers, rows: int) -> Iterator[list[Pair]]:
         StorageError: the backend failed.
     """
     position: Position | None = (0, 0)
+    reader = ChangeReader()
     while position is not None:
-        page = read_page(layers, position, layers.base, rows)
+        page = read_page(layers, reader, position, layers.base, rows)
         position = page.resume
-        if page.events:
+        if not page.events:
+            pause_if_due()
+        else:
             yield [
                 (log_key(event.revision, event.sub, event.deleted), event.kv)
                 for event in page.events

@@ -24,7 +24,7 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from revstore.state.mvcc.changes import Change, Position, read_changes
+from revstore.state.mvcc.changes import Change, ChangeReader, Position
 from revstore.state.mvcc.hashing import HashJob, HashResult
 from revstore.state.mvcc.layers import Layers
 from revstore.state.mvcc.meta_row import StoreState
@@ -61,6 +61,7 @@ class Compactor:
         self._started = state.deleting
         self._goal: int | None = None
         self._position: Position | None = None
+        self._reader = ChangeReader()
         self._job: HashJob | None = None
         self._pins: Counter[int] = Counter()
         self.hashes: dict[int, HashResult] = {}
@@ -140,7 +141,7 @@ class Compactor:
         goal, position = self._goal, self._position
         assert goal is not None
         assert position is not None
-        changes, self._position = read_changes(
+        changes, self._position = self._reader.read(
             self._layers.snapshot, position, goal + 1, self._batch_limit
         )
         self._delete(changes, goal)
@@ -182,6 +183,7 @@ class Compactor:
             rows = self._layers.active.system.setdefault(SUPERSEDED, {})
             rows.update(dict.fromkeys(key for key, _ in superseded))
         self.finished = goal
+        self._reader = ChangeReader()  # Free its index.
         self._goal = None
         if goal >= self._pending[0][1]:
             del self._pending[0]

@@ -24,7 +24,7 @@ from collections.abc import Callable, Iterator
 import google_crc32c
 import msgspec
 
-from revstore.state.mvcc.changes import Position
+from revstore.state.mvcc.changes import ChangeReader, Position
 from revstore.state.mvcc.changes_reader import LogPage, read_page
 from revstore.state.mvcc.layers import Layers
 from revstore.state.mvcc.tables import log_key
@@ -57,6 +57,7 @@ class HashJob:
         self._release: Callable[[], None] | None = release
         self._compacting = compacting
         self._search_from = b""
+        self._reader = ChangeReader()
         self._crc = google_crc32c.extend(0, _BUCKET)
         self._position: Position | None = (0, 0)
         self._bound: int | None = None if compact_revision > 0 else revision
@@ -119,11 +120,13 @@ class HashJob:
         if not self._compacting:
             return False
         # While compacting, etcd also keeps deletions at the compacted revision.
-        page = read_page(self._layers, (self._revision, 0), self._revision, 1000)
+        page = read_page(
+            self._layers, ChangeReader(), (self._revision, 0), self._revision, 1000
+        )
         return any(event.deleted for event in page.events)
 
     def _feed(self, start: Position, rows: int) -> Position | None:
-        page = read_page(self._layers, start, self._revision, rows)
+        page = read_page(self._layers, self._reader, start, self._revision, rows)
         self._crc = google_crc32c.extend(self._crc, b"".join(self._hash_inputs(page)))
         return page.resume
 

@@ -12,6 +12,8 @@ Invariants:
 from __future__ import annotations
 
 from bisect import bisect_left, insort
+from collections.abc import Iterator
+from itertools import islice
 from operator import attrgetter
 
 from msgspec.structs import replace
@@ -31,6 +33,7 @@ class Overlay:
         "_history",
         "_history_end",
         "_sorted",
+        "_sorted_system",
         "compacted",
         "dirty",
         "events",
@@ -70,6 +73,7 @@ class Overlay:
         self.dirty = False
         """True if there is anything to flush, including a new applied index."""
         self._sorted: list[bytes] = []
+        self._sorted_system: dict[str, list[bytes]] = {}
         self._history: dict[bytes, list[Event] | Event] = {}
         """Changes by key. A lone event is not wrapped in a list, because allocating
         100,000 lists causes a 50 ms GC pause."""
@@ -79,6 +83,7 @@ class Overlay:
         """Release the memory after ``Store.end_flush``."""
         yield from clear(self._history, self.records, *self.system.values())
         yield from clear(self._sorted, self.new_keys, self.preds, self.events)
+        yield from clear(*self._sorted_system.values())
 
     def keys_in(self, lo: bytes, hi: bytes | None) -> list[bytes]:
         """Return the changed keys with lo <= key < hi, sorted."""
@@ -112,15 +117,20 @@ class Overlay:
         return first < len(keys) and (hi is None or keys[first] < hi)
 
     def _sort(self) -> None:
-        new, keys = sorted(self.new_keys), self._sorted
-        # New keys are often adjacent, for example after a range deletion.
-        first, last = bisect_left(keys, new[0]), bisect_left(keys, new[-1])
-        if len(new) * _INSORT_RATIO < last - first:
-            for key in new:
-                insort(keys, key)
-        else:
-            keys[first:last] = sorted(keys[first:last] + new)
+        _merge_keys(self._sorted, sorted(self.new_keys))
         self.new_keys.clear()
+
+    def system_keys(
+        self, keyspace: str, lo: bytes, hi: bytes | None
+    ) -> Iterator[bytes]:
+        """Iterate over a system keyspace's changed keys in [lo, hi), in order."""
+        rows = self.system.get(keyspace, {})
+        keys = self._sorted_system.setdefault(keyspace, [])
+        # Keys are never removed from ``rows``, so the new ones come last.
+        if new := sorted(islice(reversed(rows), len(rows) - len(keys))):
+            _merge_keys(keys, new)
+        last = len(keys) if hi is None else bisect_left(keys, hi)
+        return map(keys.__getitem__, range(bisect_left(keys, lo), last))
 
     def count_delta(self, lo: bytes, hi: bytes | None) -> int:
         """Return the number of live keys that this layer adds to the range."""
@@ -233,3 +243,14 @@ class Overlay:
         for positions in (self.indexed, self.without_prev):
             while positions and positions[-1] >= position:
                 positions.pop()
+
+
+def _merge_keys(keys: list[bytes], new: list[bytes]) -> None:
+    """Insert sorted keys into a sorted list."""
+    # New keys are often adjacent, for example after a range deletion.
+    first, last = bisect_left(keys, new[0]), bisect_left(keys, new[-1])
+    if len(new) * _INSORT_RATIO < last - first:
+        for key in new:
+            insort(keys, key)
+    else:
+        keys[first:last] = sorted(keys[first:last] + new)

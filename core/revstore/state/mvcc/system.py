@@ -5,7 +5,8 @@ Like user keys, they are read through the overlays, but they have no history.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from heapq import merge
 
 from revstore.interfaces.backend import Backend, Pair
 from revstore.state.mvcc.layers import PAGE_ROWS, Layers
@@ -51,16 +52,46 @@ def lease_key_pages(
         yield sorted(added)
 
 
+def has_lease_key_outside(
+    layers: Layers, lease: int, next_gap: Callable[[bytes], bytes | None]
+) -> bool:
+    """Return whether a lease has a key outside a set of ranges.
+
+    ``next_gap`` returns the first key from its argument onward that is outside the
+    ranges, or None. Keys inside a range are skipped with one seek, so a permission
+    check does not get slower as the lease grows.
+    """
+    prefix, hi = lease_key_bounds(lease)
+    position = next_gap(b"")
+    while position is not None:
+        for row_key in _stored_keys(layers, prefix + position, hi):
+            key = row_key[8:]
+            if (position := next_gap(key)) != key:
+                break
+            # Keys hidden by a range tombstone are still listed under their lease.
+            if system_get(layers, LEASE_KEY, row_key) is not None and layers.get(key):
+                return True
+        else:
+            break
+    return False
+
+
+def _stored_keys(layers: Layers, lo: bytes, hi: bytes | None) -> Iterator[bytes]:
+    """Iterate over all layers' LEASE_KEY rows in order, including deleted ones."""
+    pages = layers.snapshot.scan(LEASE_KEY, lo, hi, chunk=8)
+    overlays = filter(None, (layers.active, layers.flushing))
+    return merge(
+        (key for pairs in pages for key, _ in pairs),
+        *(overlay.system_keys(LEASE_KEY, lo, hi) for overlay in overlays),
+    )
+
+
 def system_changes(
     layers: Layers, keyspace: str, lo: bytes, hi: bytes | None
 ) -> dict[bytes, bytes | None]:
     """Return unflushed changes with lo <= key < hi; None means deleted."""
     changes: dict[bytes, bytes | None] = {}
     for layer in (layers.flushing, layers.active):
-        if layer is not None:
-            changes |= {
-                key: value
-                for key, value in layer.system.get(keyspace, {}).items()
-                if key >= lo and (hi is None or key < hi)
-            }
+        if layer is not None and (rows := layer.system.get(keyspace)):
+            changes |= {key: rows[key] for key in layer.system_keys(keyspace, lo, hi)}
     return changes
