@@ -13,7 +13,7 @@ SEGMENT_BYTES_MAX = 1 << 30
 class SegmentOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     segment_bytes: int = 16 * 1024 * 1024
     """Preallocated segment size."""
-    tail_bytes_max: int = 32 * 1024 * 1024
+    tail_bytes_max: int = 8 * 1024 * 1024
     """Size limit for the in-memory cache of recent entries."""
     sample_bytes: int = 64 * 1024
     """Interval, in bytes, at which entry offsets are recorded in the index."""

@@ -71,7 +71,7 @@ class UnaryCall(Call):
             link.release_request(self.size)
         link.connection.reply(self.id, message)
         if not link.flush_scheduled:
-            link.schedule_flush()
+            link.server.schedule_replies(link)
 
     def fail(self, error: ApiError) -> None:
         if not self.done:

@@ -29,6 +29,9 @@ each side a system call. With the delay, a single grpc-go client makes 20-30% mo
 per second. RFC 9113 (6.7) recommends prioritizing acks, but keepalive timeouts are at
 least a second.
 """
+PING_ACKS_PER_S = 200
+PING_DELAY_MAX_S = 0.25
+"""With many connections, the delay grows up to this limit to keep to that rate."""
 
 HTTP_HEAD_BYTES_MAX = 16 * 1024
 HTTP_BODY_BYTES_MAX = 1024 * 1024

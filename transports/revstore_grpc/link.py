@@ -2,7 +2,8 @@
 
 Invariants:
 
-1. All output from one event loop iteration is sent in a single write.
+1. All output from one event loop iteration is sent in a single write, unless the server
+   calls ``write_output`` earlier.
 2. Output is only pulled from the HTTP/2 connection while the socket is writable, so
    data for a slow reader stays subject to the connection's limits.
 """
@@ -67,16 +68,13 @@ class Link(BaseLink):
             self.flush_scheduled = True
 
     def flush(self) -> None:
-        """Write the queued output."""
+        """Write the queued output and handle the resulting events."""
         connection = self.connection
         try:
             self.flush_scheduled = False
             if self.closing:
                 return
-            while buffers := connection.output():
-                output = buffers[0] if len(buffers) == 1 else b"".join(buffers)
-                self.traffic.sent += len(output)
-                self.transport.write(output)
+            self.write_output()
             if connection.pending:
                 self.dispatch(connection.take_pending())
             if connection.queued_bytes or self._backlogged:
@@ -86,6 +84,13 @@ class Link(BaseLink):
         except INTERRUPTS:
             self.abort()
             raise
+
+    def write_output(self) -> None:
+        """Write the queued output, leaving any resulting events for ``flush``."""
+        while buffers := self.connection.output():
+            output = buffers[0] if len(buffers) == 1 else b"".join(buffers)
+            self.traffic.sent += len(output)
+            self.transport.write(output)
 
     def dispatch(self, events: Iterable[Event]) -> None:
         """Handle events emitted outside ``data_received``."""

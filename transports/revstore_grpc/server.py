@@ -35,6 +35,8 @@ from revstore_grpc.limits import (
     HTTP_BODY_BYTES_MAX,
     JSON_EXPANSION,
     OUTPUT_BYTES_MAX,
+    PING_ACKS_PER_S,
+    PING_DELAY_MAX_S,
     PING_DELAY_S,
     STREAM_QUEUE_BYTES_RESUME,
     UNFINISHED_BYTES_MAX,
@@ -84,6 +86,8 @@ class GrpcServer(LinkServer["ServerLink"]):
         self.traffic = traffic or Traffic()
         self._routes = {path: _route(method) for path, method in table.items()}
         self._pending_acks: list[ServerLink] = []
+        self._ping_delay_s = PING_DELAY_S
+        self.last_replied: ServerLink | None = None
 
     def make_link(self) -> ServerLink:
         return ServerLink(self)
@@ -95,16 +99,29 @@ class GrpcServer(LinkServer["ServerLink"]):
             route = Route(rejection=(error.code, error.message))
         return route
 
+    def schedule_replies(self, link: ServerLink) -> None:
+        """Schedule a connection's flush, and send the previous one's responses now.
+
+        A batch completes in order of arrival, so that connection is probably done. Its
+        client can then work while we apply the rest of the batch.
+        """
+        previous, self.last_replied = self.last_replied, link
+        if previous and previous.flush_scheduled and not previous.closing:
+            previous.write_output()
+        link.schedule_flush()
+
     def schedule_ping_ack(self, link: ServerLink) -> None:
         """Acknowledge the connection's pings in the next server-wide batch."""
         if not self._pending_acks:
-            self.loop.call_later(PING_DELAY_S, self._ack_pings)
+            self.loop.call_later(self._ping_delay_s, self._ack_pings)
         self._pending_acks.append(link)
 
     def _ack_pings(self) -> None:
         for link in self._pending_acks:
             link.connection.ack_pings()
             link.schedule_flush()
+        delay_s = len(self._pending_acks) / PING_ACKS_PER_S
+        self._ping_delay_s = min(max(delay_s, PING_DELAY_S), PING_DELAY_MAX_S)
         self._pending_acks.clear()
 
     async def _drain_links(self, grace_s: float) -> None:
@@ -273,6 +290,7 @@ class ServerLink(Link):
             self._http1.cancel()
             self._http1 = None  # Break the reference cycle.
         self.server.links.discard(self)
+        self.server.last_replied = None
         self.server.backlog.set(self, 0)
         self.server.partial_requests.set(self, 0)
 
