@@ -25,8 +25,10 @@ import threading
 import time
 import weakref
 from collections.abc import Generator, Sequence
+from contextlib import suppress
 from operator import itemgetter
 from pathlib import Path
+from traceback import clear_frames
 from typing import Any
 
 import rocksdict
@@ -43,9 +45,17 @@ from revstore.interfaces.backend import (
 )
 from revstore.interfaces.backend_tools import FORKED, check_batch, guard_forks, paced
 from revstore_rocksdb.engine import (
+    engine_options,
     is_stall,
     open_database,
     storage_error,
+)
+from revstore_rocksdb.ingest import (
+    TABLE_FILE,
+    ingest_table,
+    should_ingest,
+    sorted_rows,
+    write_table,
 )
 from revstore_rocksdb.plugin import CAPABILITIES, RocksdbOptions
 from revstore_rocksdb.snapshot import RocksdbSnapshot
@@ -99,6 +109,8 @@ class RocksdbBackend(Backend):
         self._write_options = rocksdict.WriteOptions()
         self._write_options.no_slowdown = True
         self._db = open_database(directory, options)
+        with suppress(OSError):
+            (directory / TABLE_FILE).unlink()
         try:
             self._prefixes = self._load_prefixes(keyspaces)
         except BaseException:
@@ -143,6 +155,9 @@ class RocksdbBackend(Backend):
             check_batch(batch, durability, self._prefixes, self.capabilities)
             if not self._is_synced:
                 self._sync("a write")
+            if should_ingest(batch) and not self._is_throttled():
+                self._ingest(batch)
+                return
             waited = 0.0
             while not self._try_write(batch):
                 if waited > self._options.stall_seconds_max:
@@ -153,6 +168,41 @@ class RocksdbBackend(Backend):
             self._is_synced = False
             if durability >= Durability.SYNC:
                 self._sync("a write")
+
+    def _is_throttled(self) -> bool:
+        """Return whether compaction is behind. Ingestion would bypass the stall."""
+        names = "rocksdb.is-write-stopped", "rocksdb.actual-delayed-write-rate"
+        return any(map(self._db.property_int_value, names))
+
+    def _ingest(self, batch: WriteBatch) -> None:
+        path = self._directory / TABLE_FILE
+        try:
+            rows = sorted_rows(batch, self._prefixes)
+            emptied = write_table(self._db, path, rows, engine_options(self._options))
+            # Otherwise ingestion would flush the memtable while it holds the GIL.
+            self._db.flush()
+            with self._view_lock:
+                self._writes += 1
+                ingest_table(self._db, path)
+                if emptied:
+                    self._mark_empty(emptied)
+        except Exception as exc:
+            clear_frames(exc.__traceback__)  # An iterator would keep the database open.
+            with suppress(OSError):
+                path.unlink()
+            raise self._poisoned("a write", exc) from exc
+
+    def _mark_empty(self, ranges: list[tuple[bytes, bytes]]) -> None:
+        """Write range tombstones, which are optional; see ``DeletedRuns``."""
+        prepared = rocksdict.WriteBatch(raw_mode=True)
+        for first, end in ranges:
+            prepared.delete_range(first, end)
+        self._is_synced = False
+        try:
+            self._db.write(prepared, self._write_options)
+        except Exception as exc:
+            if not is_stall(exc):
+                raise
 
     def _try_write(self, batch: WriteBatch) -> bool:
         """Write a batch; return False if a write stall prevented it."""

@@ -51,7 +51,7 @@ def open_database(directory: Path, options: RocksdbOptions) -> rocksdict.Rdict:
         StorageError: any other failure.
     """
     try:
-        engine = _engine_options(options)
+        engine = engine_options(options)
         # Name the column family explicitly. Otherwise an existing database ignores
         # these options and uses its stored ones, with an 8 MB cache.
         return rocksdict.Rdict(str(directory), engine, column_families={FAMILY: engine})
@@ -65,7 +65,7 @@ def open_database(directory: Path, options: RocksdbOptions) -> rocksdict.Rdict:
         raise storage_error(f"{directory} cannot be opened", exc) from exc
 
 
-def _engine_options(options: RocksdbOptions) -> rocksdict.Options:
+def engine_options(options: RocksdbOptions) -> rocksdict.Options:
     table = rocksdict.BlockBasedOptions()
     # This cache is not split into 1 MB shards. Those cannot hold the filter
     # of a large table, which would then be read from disk for every get.

@@ -94,7 +94,7 @@ class InterferenceBenchmark(Benchmark):
             sample[f"max_us during {name}"] = worst * 1e6
 
         # Deletions continue in the background after the response is sent.
-        cleanup_s = self._keys / 40_000
+        cleanup_s = self._keys / 20_000
         with Connection(port) as connection:
             grant_leases(connection, LEASE)
             halfway = get_revision(connection) + self._keys // BATCH // 2

@@ -42,7 +42,7 @@ from revstore.state.mvcc.tables import (
 
 _HASHES_MAX = 10
 _PENDING_MAX = 10
-_BACKLOG_MAX = 20_000
+_BACKLOG_MAX = 10_000
 """Number of unflushed deletes at which compaction pauses."""
 
 

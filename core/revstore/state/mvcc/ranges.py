@@ -16,9 +16,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from heapq import merge
-from itertools import islice
+from itertools import chain, islice
 from operator import itemgetter
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from revstore.common.steps import Steps
 from revstore.proto.kv_pb2 import KeyValue
@@ -210,8 +210,9 @@ class _Sorter:
         self._limit = max(query.limit, 0)
         self._key = _SORT_KEYS.get(query.target)
         self._descending = query.order == SORT_DESCEND
-        self._runs: list[list[_Keyed]] = []
-        """Sorted runs; rows in earlier runs have smaller keys."""
+        self._runs: list[list[Any]] = []
+        """Sorted runs; rows in earlier runs have smaller keys. Sort keys alternate with
+        rows, because keeping 100,000 tuples would cause a long GC pause."""
         self._count = 0
 
     @property
@@ -232,12 +233,12 @@ class _Sorter:
             run = list(enumerate(rows, first))
         if 0 < self._limit <= self._page_rows:
             # Keep only the rows within the limit.
-            run = [*self._runs.pop(), *run] if self._runs else run
+            run = [*_drain(self._runs.pop()), *run] if self._runs else run
             run.sort(key=_sort_key, reverse=self._descending)
             del run[self._limit :]
         else:
             run.sort(key=_sort_key, reverse=self._descending)
-        self._runs.append(run)
+        self._runs.append(list(chain.from_iterable(run)))
 
     def emit_sorted(self, emit: RowCallback) -> Steps[None]:
         runs = map(_drain, self._runs)
@@ -251,11 +252,11 @@ class _Sorter:
             yield
 
 
-def _drain(run: list[_Keyed]) -> Iterator[_Keyed]:
-    """Yield and remove the items of a list: freeing them all at once is slow."""
+def _drain(run: list[Any]) -> Iterator[_Keyed]:
+    """Yield and remove the items of a run: freeing them all at once is slow."""
     run.reverse()
     while run:
-        yield run.pop()
+        yield run.pop(), run.pop()
 
 
 def _matches_filters(query: RangeQuery, row: bytes) -> bool:

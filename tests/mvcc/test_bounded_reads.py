@@ -1,0 +1,83 @@
+"""Reads whose cost must not grow with the size of a revision or a lease."""
+
+from __future__ import annotations
+
+from random import Random
+from unittest.mock import Mock, patch
+
+import pytest
+from tests.support.store import compact, delete, put
+
+from revstore.state.auth.permissions import RangeSet
+from revstore.state.mvcc import changes
+from revstore.state.mvcc.store import Store
+from revstore.state.mvcc.system import has_lease_key_outside
+
+KEYS = [b"%03d" % number for number in range(200)]
+
+
+def put_together(store: Store, keys: list[bytes], lease: int = 0) -> None:
+    txn = store.begin()
+    txn.put_all([(key, b"", lease) for key in keys])
+    txn.commit()
+
+
+@pytest.mark.parametrize("rows", [1, 2, 3, 7, 10])
+def test_large_revisions_are_paged_in_order(store: Store, rows: int) -> None:
+    random = Random(rows)
+    for size in (200, 1, 150, rows, 2 * rows, 200):
+        txn = store.begin()
+        for key in random.sample(KEYS, size):
+            if random.random() < 0.6:
+                txn.put(key, b"")
+            else:
+                txn.delete_range(key)
+        txn.commit()
+    expected = [(e.revision, e.sub, e.key, e.deleted) for e in store.drain_events()]
+    store.flush()
+    reader, actual = changes.ChangeReader(), []
+    position: changes.Position | None = (0, 0)
+    while position is not None:
+        with patch.object(changes, "decode_change", wraps=changes.decode_change) as spy:
+            page, position = reader.read(store.layers.snapshot, position, 99, rows)
+        assert spy.call_count <= 4 * rows
+        actual += [(c.main, c.sub, c.key, c.deleted) for c in page]
+    assert actual == expected
+
+
+def test_paging_skips_puts_that_were_compacted_meanwhile(store: Store) -> None:
+    put_together(store, KEYS)
+    put_together(store, KEYS[110:])
+    store.flush()
+    reader = changes.ChangeReader()
+    _, position = reader.read(store.layers.snapshot, (2, 0), 3, 101)
+    assert position == (2, 101)
+    compact(store)
+    page, _ = reader.read(store.layers.snapshot, position, 3, 101)
+    assert [change.key for change in page] == KEYS[101:110]
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_lease_check_matches_a_full_listing(store: Store, seed: int) -> None:
+    random, keys, job = Random(seed), KEYS[:10], None
+    for _ in range(200):
+        put(store, random.choice(keys), lease=random.randrange(3))
+        delete(store, random.choice(keys))
+        if random.random() < 0.2:
+            if job is not None:
+                job.run()
+                store.end_flush(job)
+            job = store.begin_flush()
+        a, b, c, d = sorted(random.sample(keys, 4))
+        allowed = RangeSet([(a, b), (c, random.choice([d, None]))])
+        expected = not all(map(allowed.covers_key, store.lease_keys(1)))
+        assert has_lease_key_outside(store.layers, 1, allowed.next_gap) == expected
+
+
+def test_lease_check_skips_permitted_keys(store: Store) -> None:
+    put_together(store, KEYS[::2], lease=1)
+    store.flush()
+    put_together(store, KEYS[1::2], lease=1)
+    next_gap = Mock(wraps=RangeSet([(b"0", b"9")]).next_gap)
+    assert not has_lease_key_outside(store.layers, 1, next_gap)
+    assert next_gap.call_count == 2

@@ -1,0 +1,31 @@
+"""Pacing of background threads, on a virtual clock."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+import pytest
+
+from revstore.common import gil
+
+
+@pytest.mark.parametrize("size", [0, 1, 255, 256, 257, 512, 1000])
+def test_pacing_keeps_every_item(size: int) -> None:
+    items = list(range(size))
+    assert list(gil.paced(items)) == items
+    start, stop = size // 5, size // 2
+    chunked = [item for part in gil.chunks(items, start, stop) for item in part]
+    assert chunked == items[start:stop]
+
+
+def test_thread_pauses_once_per_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    clock, sleep = Mock(), Mock()
+    monkeypatch.setattr(gil, "perf_counter", clock)
+    monkeypatch.setattr(gil, "sleep", sleep)
+    monkeypatch.setattr(gil, "_turn", gil._Turn())
+    gil.run_in_background()
+    for item in gil.paced(list(range(10 * gil.CHUNK_ITEMS))):
+        clock.return_value = 0.4 * gil.TURN_S * item / gil.CHUNK_ITEMS
+    assert [call.args for call in sleep.call_args_list] == [
+        (gil.BACKGROUND_PAUSE_S,)
+    ] * 3
