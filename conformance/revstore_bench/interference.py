@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import select
 import time
+from collections import Counter
 from typing import Any
 
 from google.protobuf.message import Message
@@ -74,6 +75,7 @@ def expensive_requests(old_revision: int) -> dict[str, tuple[str, Message]]:
         "a comparison and a put": (TXN, guarded_put),
         "a nested comparison": (TXN, txn(success=[{"request_txn": guarded_put}])),
         "a list of a lease's keys": (LEASES + "LeaseTimeToLive", lease_keys),
+        "a list of leases": (LEASES + "LeaseLeases", rpc_pb2.LeaseLeasesRequest()),
     }
 
 
@@ -84,6 +86,7 @@ class InterferenceBenchmark(Benchmark):
         title = f"one put or get at a time, during expensive requests for {keys:,} keys"
         super().__init__(Comparison("interference", title, SERVER, "max_us"))
         self._keys = keys
+        self._rounds: Counter[str] = Counter()
 
     def sample(self, subject: Subject) -> Sample:
         sample: Sample = {}
@@ -96,7 +99,9 @@ class InterferenceBenchmark(Benchmark):
         # Deletions continue in the background after the response is sent.
         cleanup_s = self._keys / 20_000
         with Connection(port) as connection:
-            grant_leases(connection, LEASE)
+            is_first_round = not self._rounds[subject.name]
+            self._rounds[subject.name] += 1
+            grant_leases(connection, self._keys // 10 if is_first_round else LEASE)
             halfway = get_revision(connection) + self._keys // BATCH // 2
             self._fill(connection)
             for name, (path, request) in expensive_requests(halfway).items():

@@ -42,6 +42,7 @@ def assert_contents(snapshot: Snapshot, model: Model) -> None:
 
 @pytest.mark.parametrize("seed", range(5))
 def test_mixed_batches_match_a_model(tmp_path: Path, seed: int) -> None:
+    """Ingested and ordinary batches agree with a dictionary; read views are isolated."""
     random = Random(seed)
     model: Model = {}
     with open_store(tmp_path) as store:
@@ -64,6 +65,7 @@ def test_mixed_batches_match_a_model(tmp_path: Path, seed: int) -> None:
 
 
 def test_emptied_ranges_end_at_surviving_rows(tmp_path: Path) -> None:
+    """A range tombstone never covers a row that the batch leaves alone."""
     with open_store(tmp_path) as store, mock.patch.object(store, "_mark_empty") as mark:
         write_pairs(store, "b", [(key, b"") for key in (*KEYS, b"2x")])
         batch = WriteBatch()
@@ -75,6 +77,7 @@ def test_emptied_ranges_end_at_surviving_rows(tmp_path: Path) -> None:
 
 
 def test_failed_ingestion_changes_nothing(tmp_path: Path) -> None:
+    """A failure poisons the backend and leaves neither rows nor a file behind."""
     failure = mock.patch.object(backend, "ingest_table", side_effect=OSError("full"))
     with open_store(tmp_path) as store, failure:
         for error in (StorageError, PoisonedError):

@@ -24,6 +24,7 @@ def put_together(store: Store, keys: list[bytes], lease: int = 0) -> None:
 
 @pytest.mark.parametrize("rows", [1, 2, 3, 7, 10])
 def test_large_revisions_are_paged_in_order(store: Store, rows: int) -> None:
+    """Each page decodes a bounded number of rows, whatever the order of the keys."""
     random = Random(rows)
     for size in (200, 1, 150, rows, 2 * rows, 200):
         txn = store.begin()
@@ -46,6 +47,7 @@ def test_large_revisions_are_paged_in_order(store: Store, rows: int) -> None:
 
 
 def test_paging_skips_puts_that_were_compacted_meanwhile(store: Store) -> None:
+    """A revision's index may be older than the read view."""
     put_together(store, KEYS)
     put_together(store, KEYS[110:])
     store.flush()
@@ -59,6 +61,7 @@ def test_paging_skips_puts_that_were_compacted_meanwhile(store: Store) -> None:
 
 @pytest.mark.parametrize("seed", range(10))
 def test_lease_check_matches_a_full_listing(store: Store, seed: int) -> None:
+    """Seeking gives the same answer as checking every key, across all layers."""
     random, keys, job = Random(seed), KEYS[:10], None
     for _ in range(200):
         put(store, random.choice(keys), lease=random.randrange(3))
@@ -75,6 +78,7 @@ def test_lease_check_matches_a_full_listing(store: Store, seed: int) -> None:
 
 
 def test_lease_check_skips_permitted_keys(store: Store) -> None:
+    """A permitted range costs one seek, however many keys it has."""
     put_together(store, KEYS[::2], lease=1)
     store.flush()
     put_together(store, KEYS[1::2], lease=1)

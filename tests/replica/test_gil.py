@@ -11,6 +11,7 @@ from revstore.common import gil
 
 @pytest.mark.parametrize("size", [0, 1, 255, 256, 257, 512, 1000])
 def test_pacing_keeps_every_item(size: int) -> None:
+    """No item is lost or repeated at a chunk boundary."""
     items = list(range(size))
     assert list(gil.paced(items)) == items
     start, stop = size // 5, size // 2
@@ -19,6 +20,7 @@ def test_pacing_keeps_every_item(size: int) -> None:
 
 
 def test_thread_pauses_once_per_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Pauses depend on the time that has passed, not on the number of chunks."""
     clock, sleep = Mock(), Mock()
     monkeypatch.setattr(gil, "perf_counter", clock)
     monkeypatch.setattr(gil, "sleep", sleep)

@@ -55,6 +55,33 @@ async def test_responses_are_coalesced() -> None:
     link.transport.write.assert_called_once()
 
 
+@virtual
+async def test_responses_are_sent_during_a_batch() -> None:
+    """A connection's responses are sent as soon as another one gets a response."""
+    server = VirtualServer("grpc")
+    clients = [await server.connect() for _ in range(2)]
+    responses = asyncio.gather(*(client.call(PARK, b"") for client in clients))
+    await server.wait_parked(2)
+    for link in server.impl.links:
+        link.transport = Mock(wraps=link.transport)
+    for call in server.parked:
+        call.reply(b"done")
+    assert {link.transport.write.call_count for link in server.impl.links} == {0, 1}
+    assert await responses == [b"done"] * 2
+
+
+@virtual
+async def test_ping_delay_follows_the_load() -> None:
+    """The delay grows to 250 ms with many connections, and shrinks without them."""
+    server = VirtualServer("grpc").impl
+    for connections, delay_s in ((100, 0.05), (1, 0.25), (1, 0.05)):
+        links = [server.make_link() for _ in range(connections)]
+        data = PREFACE + settings(()) + ping(b"abcdefgh", ack=False)
+        pipes, start = [attach(link, data) for link in links], server.loop.time()
+        await asyncio.sleep(1.0)
+        assert pipes[0].writes[-1][0] == pytest.approx(start + delay_s)
+
+
 async def test_closed_streams_leave_no_reference_cycle(
     request: pytest.FixtureRequest,
 ) -> None:

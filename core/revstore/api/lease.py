@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import islice
 
 from revstore import errors
 from revstore.api.messages import (
@@ -127,13 +128,12 @@ def _check_keys(
 
 def _list_leases(replica: Replica, info: AuthInfo | None) -> Steps[list[bytes]]:
     """Build a LeaseLeasesResponse in parts, checking read access to every key."""
-    lease_ids = replica.lessor.leases()
     replica.auth.check_leases(info, ())
+    lease_ids = yield from replica.lessor.sort_leases()
     parts: list[bytes] = []
-    for start in range(0, len(lease_ids), LEASES_PER_STEP):
-        if start:
+    while batch := list(islice(lease_ids, LEASES_PER_STEP)):
+        if parts:
             yield
-        batch = lease_ids[start : start + LEASES_PER_STEP]
         replica.auth.check_leases(info, batch)
         leases = [rpc_pb2.LeaseStatus(ID=lease_id) for lease_id in batch]
         parts.append(rpc_pb2.LeaseLeasesResponse(leases=leases).SerializeToString())

@@ -3,13 +3,13 @@
 CPython's switch interval is not enough. LMDB releases the GIL for each row, which has
 two effects. A thread that scans rows loses the GIL to a busy thread again and again,
 for a whole interval each time. And each brief release restarts the timeout of a waiting
-thread, which may then never force a switch (CPython issue 52194). Sleeping avoids both.
+thread, which may then never force a switch. Sleeping avoids both.
 """
 
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import chain
 from time import perf_counter, sleep
 from typing import TypeVar
@@ -45,8 +45,8 @@ def pause_if_due() -> None:
 
 
 def chunks(
-    items: list[T], start: int = 0, stop: int | None = None
-) -> Iterator[list[T]]:
+    items: Sequence[T], start: int = 0, stop: int | None = None
+) -> Iterator[Sequence[T]]:
     """Yield ``items[start:stop]`` in chunks, with pauses in between."""
     stop = len(items) if stop is None else stop
     for first in range(start, stop, CHUNK_ITEMS):
@@ -55,7 +55,7 @@ def chunks(
         yield items[first : min(first + CHUNK_ITEMS, stop)]
 
 
-def paced(items: list[T]) -> Iterator[T]:
+def paced(items: Sequence[T]) -> Iterator[T]:
     """Iterate over a list that may be long, with pauses."""
     if len(items) <= CHUNK_ITEMS:
         return iter(items)

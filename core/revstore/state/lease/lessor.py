@@ -16,11 +16,12 @@ from __future__ import annotations
 
 import heapq
 import math
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from operator import attrgetter
 from random import Random
 
+from revstore.common.steps import Steps, finish
 from revstore.interfaces.ports import Clock
 from revstore.proto.lease_pb2 import Lease as LeaseRow
 from revstore.proto.rpc_pb2 import LeaseCheckpoint
@@ -33,6 +34,8 @@ TTL_MAX_S = 9_000_000_000
 ROUND_S = 0.5
 ROUND_LEASES_MAX = 500
 """Maximum number of leases to revoke per round."""
+
+SORT_STEP_LEASES = 2048
 PENDING_MAX = 16
 """Maximum number of revocations in flight."""
 RETRY_S = 3.0
@@ -229,8 +232,21 @@ class Lessor:
 
     def leases(self) -> list[int]:
         """Return all lease IDs, ordered by deadline."""
-        ordered = sorted(self._leases.values(), key=attrgetter("deadline", "lease_id"))
-        return [lease.lease_id for lease in ordered]
+        return list(finish(self.sort_leases()))
+
+    def sort_leases(self) -> Steps[Iterator[int]]:
+        """Like ``leases``, but sort in steps and merge as the result is consumed."""
+        leases = list(self._leases.values())
+        runs = []
+        for first in range(0, len(leases), SORT_STEP_LEASES):
+            if first:
+                yield
+            run = leases[first : first + SORT_STEP_LEASES]
+            run.sort(key=attrgetter("deadline", "lease_id"))
+            # Copy the deadlines, because renewals change them between steps.
+            deadlines = [lease.deadline for lease in run]
+            runs.append(zip(deadlines, [lease.lease_id for lease in run], strict=True))
+        return (lease_id for _, lease_id in heapq.merge(*runs))
 
     def expired(self, limit: int = PENDING_MAX) -> list[int]:
         """Return up to ``limit`` newly expired leases, subject to the rate limits.
