@@ -382,6 +382,11 @@ class SimulatedFiles:
                 raise _os_error(errno.EXDEV, target)
             self._dir(target.parent).change({source.name: None, target.name: node})
 
+    def link(self, source: Path, target: Path) -> None:
+        self._begin("link", target)
+        with self._mutex:
+            self._dir(target.parent).change({target.name: self._file(source)})
+
     def remove(self, path: Path) -> None:
         self._begin("remove", path)
         with self._mutex:

@@ -210,6 +210,8 @@ class Replay:
                 self.files.make_dir(*paths)
             case "rename":
                 self.files.rename(*paths)
+            case "link":
+                self.files.link(*paths)
             case "unlink":
                 self.files.remove(*paths)
             case _:

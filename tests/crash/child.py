@@ -26,6 +26,7 @@ from revstore.library.calls import Call
 from revstore.library.methods import DELETE, TXN
 from revstore.replica.replica import Replica
 from revstore.requests import Tag
+from revstore_rocksdb import ingest
 from tests.crash.frames import (
     Begin,
     Closed,
@@ -62,6 +63,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     settings: dict[str, Any] = {}
     backend_options: dict[str, Any] = {}
     wal_options: dict[str, int] = {}
+    ingests: bool = False
+    """Make RocksDB ingest small batches, too."""
 
 
 class Countdown:
@@ -92,6 +95,8 @@ class Countdown:
 
 def run_plan(plan: Plan, pipe: FrameWriter) -> None:
     """Run the plan until it completes or the process is killed."""
+    if plan.ingests:
+        ingest.ROWS_MIN, ingest.RUN_ROWS_MIN = 12, 2
     countdown = Countdown()
     countdown.start(plan.kill_in_open)
     store = revstore.open(

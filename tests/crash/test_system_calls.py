@@ -65,7 +65,9 @@ BACKEND_OPTIONS: dict[str, dict[str, Any]] = {
 class Recording:
     """A child's system calls, and the expected state after each of its requests."""
 
-    def __init__(self, root: Path, backend: str, seed: int) -> None:
+    def __init__(
+        self, root: Path, backend: str, seed: int, ingests: bool = False
+    ) -> None:
         root.mkdir()
         self.root = root
         self.backend = backend
@@ -76,6 +78,7 @@ class Recording:
             seed=seed,
             known=1,
             ops=45,
+            ingests=ingests,
             settings=SETTINGS,
             backend_options=BACKEND_OPTIONS[backend],
             wal_options=WAL_OPTIONS,
@@ -140,10 +143,15 @@ def _states(frames: list[Frame]) -> list[Summary]:
     return states
 
 
-@pytest.mark.parametrize("backend", sorted(BACKEND_OPTIONS))
-def test_nothing_acknowledged_is_lost(tmpfs_path: Path, backend: str) -> None:
+@pytest.mark.parametrize(
+    ("backend", "ingests"), [("lmdb", False), ("rocksdb", False), ("rocksdb", True)]
+)
+def test_nothing_acknowledged_is_lost(
+    tmpfs_path: Path, backend: str, ingests: bool
+) -> None:
     """Acknowledged writes survive a power cut between any two system calls."""
-    recording = Recording(tmpfs_path / "root", backend, seed=3)
+    recording = Recording(tmpfs_path / "root", backend, seed=3, ingests=ingests)
+    assert any(call.name == "link" for call in parse_trace(recording.trace)) == ingests
     random = Random(3)
     replay = Replay(recording.root)
     points = 0

@@ -358,8 +358,11 @@ def test_leases_are_reloaded(leases: Leases) -> None:
     assert other.leases() == [2]
 
 
-def test_leases_are_listed_by_expiry(leases: Leases) -> None:
-    """The lease that expires first is listed first."""
+def test_leases_are_listed_by_expiry(
+    leases: Leases, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The lease that expires first is listed first, even across sort steps."""
+    monkeypatch.setattr("revstore.state.lease.lessor.SORT_STEP_LEASES", 2)
     leases.grant(1, 30)
     leases.grant(2, 10)
     leases.grant(3, 20)

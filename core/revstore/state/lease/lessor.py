@@ -31,11 +31,11 @@ from revstore.state.mvcc.tables import LEASE
 TTL_MAX_S = 9_000_000_000
 """The same limit as in etcd."""
 
+SORT_STEP_LEASES = 2048
+
 ROUND_S = 0.5
 ROUND_LEASES_MAX = 500
 """Maximum number of leases to revoke per round."""
-
-SORT_STEP_LEASES = 2048
 PENDING_MAX = 16
 """Maximum number of revocations in flight."""
 RETRY_S = 3.0
