@@ -70,6 +70,8 @@ PREFIX_MAX = 0xFE
 POINT_DELETES_MAX = 100
 """Ranges of up to this many rows are deleted row by row, because a range tombstone
 slows down all later reads near it."""
+LEVEL_0_FILES_MAX = 16
+"""Ingestion stops here; RocksDB slows writes down at 20 files."""
 COMPACT_BYTES = 128 << 20
 """Approximate bytes merged per compaction step."""
 STALL_WAIT_MIN_S = 0.0005
@@ -170,9 +172,12 @@ class RocksdbBackend(Backend):
                 self._sync("a write")
 
     def _is_throttled(self) -> bool:
-        """Return whether compaction is behind. Ingestion would bypass the stall."""
+        """Return whether compaction is behind. Ingestion would wait indefinitely."""
+        files = int(self._db.property_value("rocksdb.num-files-at-level0") or 0)
         names = "rocksdb.is-write-stopped", "rocksdb.actual-delayed-write-rate"
-        return any(map(self._db.property_int_value, names))
+        return files >= LEVEL_0_FILES_MAX or any(
+            map(self._db.property_int_value, names)
+        )
 
     def _ingest(self, batch: WriteBatch) -> None:
         path = self._directory / TABLE_FILE

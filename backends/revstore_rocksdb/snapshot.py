@@ -31,6 +31,7 @@ MULTI_GET_KEYS_MIN = 4
 """Minimum number of keys for which multi-get is faster."""
 BLOCK_BYTES_MAX = 4 * 1024 * 1024
 """Maximum total value size per scan block."""
+AFTER_ALL_ROWS = b"\xff"
 STRIDE = 16
 """Number of values to read between key checks."""
 
@@ -66,6 +67,8 @@ class RocksdbSnapshot(Snapshot):
         self._writes = writes
         """The backend's write count when this view was opened."""
         self._cursor_owner: _Scan | None = None
+        self._gaps: dict[int, tuple[bytes, bytes]] = {}
+        """A range without rows, by the prefix that it starts with."""
         self.closed_reason = ""
 
     def get(self, keyspace: str, key: bytes) -> bytes | None:
@@ -206,9 +209,25 @@ class RocksdbSnapshot(Snapshot):
         """Return the iterator, positioned at the next row of a forward scan."""
         cursor = self._cursor
         if self._cursor_owner is not scan:
-            cursor.seek(scan.at)
+            self._seek(scan.at)
             self._cursor_owner = scan
         return cursor
+
+    def _seek(self, target: bytes) -> None:
+        """Seek, skipping the rows that the last seek in this keyspace found deleted.
+
+        The iterator has no upper bound, so each page of a read would otherwise step
+        over all deleted rows that follow it.
+        """
+        cursor = self._cursor
+        first, end = self._gaps.get(target[0], (b"", b""))
+        if first <= target < end:
+            cursor.seek(end)
+            return
+        cursor.seek(target)
+        if (row := cursor.key()) is None:
+            cursor.status()
+        self._gaps[target[0]] = target, row or AFTER_ALL_ROWS
 
     def _scan(self, scan: _Scan, chunk: int, *, reverse: bool) -> Iterator[list[Pair]]:
         read = self._read_reverse if reverse else self._read_forward

@@ -291,3 +291,16 @@ def test_options_apply_on_reopen(tmp_path: Path) -> None:
     for size in (64 * MIB, 32 * MIB, 128 * MIB):
         with closing(open_rocksdb(tmp_path, block_cache_bytes=size)) as store:
             assert store._db.property_int_value(CACHE_CAPACITY) == size
+
+
+def test_scans_skip_a_known_gap(store: RocksdbBackend) -> None:
+    """Consecutive pages do not step over the same deleted rows again."""
+    write_pairs(store, "rows", [(b"a", b""), (b"x", b"")])
+    with store.snapshot() as snapshot:
+        view: Any = snapshot
+        with mock.patch.object(view, "_cursor", wraps=view._cursor) as cursor:
+            starts = b"b", b"c", b"a", b"y", b"z"
+            counts = [sum(map(len, view.scan("rows", lo, None))) for lo in starts]
+    assert counts == [1, 1, 2, 0, 0]
+    targets = [call.args[0][1:] for call in cursor.seek.call_args_list]
+    assert targets == [b"b", b"x", b"a", b"y", b""]

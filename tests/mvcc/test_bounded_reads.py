@@ -8,10 +8,10 @@ from unittest.mock import Mock, patch
 import pytest
 from tests.support.store import compact, delete, put
 
+from revstore.state.auth.lease_keys import has_lease_key_outside
 from revstore.state.auth.permissions import RangeSet
 from revstore.state.mvcc import changes
 from revstore.state.mvcc.store import Store
-from revstore.state.mvcc.system import has_lease_key_outside
 
 KEYS = [b"%03d" % number for number in range(200)]
 
@@ -74,7 +74,7 @@ def test_lease_check_matches_a_full_listing(store: Store, seed: int) -> None:
         a, b, c, d = sorted(random.sample(keys, 4))
         allowed = RangeSet([(a, b), (c, random.choice([d, None]))])
         expected = not all(map(allowed.covers_key, store.lease_keys(1)))
-        assert has_lease_key_outside(store.layers, 1, allowed.next_gap) == expected
+        assert has_lease_key_outside(store, 1, allowed.next_gap) == expected
 
 
 def test_lease_check_skips_permitted_keys(store: Store) -> None:
@@ -83,5 +83,13 @@ def test_lease_check_skips_permitted_keys(store: Store) -> None:
     store.flush()
     put_together(store, KEYS[1::2], lease=1)
     next_gap = Mock(wraps=RangeSet([(b"0", b"9")]).next_gap)
-    assert not has_lease_key_outside(store.layers, 1, next_gap)
+    assert not has_lease_key_outside(store, 1, next_gap)
     assert next_gap.call_count == 2
+
+
+def test_lease_check_ignores_uncommitted_deletions(store: Store) -> None:
+    """A key protects its lease until the transaction that deletes it is complete."""
+    put(store, b"secret", lease=1)
+    store.begin().delete_range(b"secret")
+    store.half_applied = True
+    assert has_lease_key_outside(store, 1, RangeSet([(b"a", b"b")]).next_gap)

@@ -19,13 +19,13 @@ from revstore import errors
 from revstore.proto import rpc_pb2
 from revstore.requests import Tag
 from revstore.state.auth.info import AuthInfo
+from revstore.state.auth.lease_keys import has_lease_key_outside
 from revstore.state.auth.permissions import (
     RangeSet,
     UserPermissions,
     request_range,
 )
 from revstore.state.auth.state import AuthState
-from revstore.state.mvcc.system import has_lease_key_outside
 
 RANGE = 3
 AUTH_STATUS = 1013
@@ -146,7 +146,7 @@ class AuthChecks:
                     self._require_lease(permissions.write, lease_id)
 
     def _require_lease(self, allowed: RangeSet, lease_id: int) -> None:
-        if has_lease_key_outside(self._state.store.layers, lease_id, allowed.next_gap):
+        if has_lease_key_outside(self._state.store, lease_id, allowed.next_gap):
             raise errors.PERMISSION_DENIED.fresh()
 
     def check_lease_revoke(self, info: AuthInfo | None, lease_id: int) -> None:
