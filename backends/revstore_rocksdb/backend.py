@@ -44,6 +44,7 @@ from revstore.interfaces.backend import (
     WriteBatch,
 )
 from revstore.interfaces.backend_tools import FORKED, check_batch, guard_forks, paced
+from revstore_rocksdb import deleted_runs
 from revstore_rocksdb.engine import (
     engine_options,
     is_stall,
@@ -198,7 +199,7 @@ class RocksdbBackend(Backend):
             raise self._poisoned("a write", exc) from exc
 
     def _mark_empty(self, ranges: list[tuple[bytes, bytes]]) -> None:
-        """Write range tombstones, which are optional; see ``DeletedRuns``."""
+        """Cover empty ranges with tombstones, if possible; see ``DeletedRuns``."""
         prepared = rocksdict.WriteBatch(raw_mode=True)
         for first, end in ranges:
             prepared.delete_range(first, end)
@@ -219,6 +220,7 @@ class RocksdbBackend(Backend):
         except (TypeError, KeyError):
             raise
         except Exception as exc:
+            clear_frames(exc.__traceback__)  # An iterator would keep the database open.
             raise self._poisoned("a read before a write", exc) from exc
         try:
             with self._view_lock:
@@ -240,11 +242,22 @@ class RocksdbBackend(Backend):
                 self._add_range(prepared, prefix + lo, bytes((prefix[0] + 1,)))
             elif lo < hi:
                 self._add_range(prepared, prefix + lo, prefix + hi)
-        delete, put = prepared.delete, prepared.put
-        for key in paced(changes.deletes):
-            delete(prefix + key)
+        self._add_deletes(prepared, [prefix + key for key in paced(changes.deletes)])
+        put = prepared.put
         for key, value in paced(changes.puts):
             put(prefix + key, value)
+
+    def _add_deletes(self, prepared: rocksdict.WriteBatch, keys: list[bytes]) -> None:
+        if len(keys) >= deleted_runs.RUN_ROWS_MIN:
+            runs = deleted_runs.DeletedRuns(self._db.iter())
+            for key in paced(sorted(keys)):
+                runs.add(key)
+            runs.end_run()
+            for first, end in runs.ranges:
+                prepared.delete_range(first, end)
+            keys = runs.keys
+        for key in paced(keys):
+            prepared.delete(key)
 
     def _add_range(
         self, prepared: rocksdict.WriteBatch, first: bytes, end: bytes

@@ -14,10 +14,10 @@ import rocksdict
 
 from revstore.interfaces.backend import WriteBatch
 from revstore.interfaces.backend_tools import paced
+from revstore_rocksdb.deleted_runs import DeletedRuns
 
 ROWS_MIN = 70_000
 """Above the size of an ordinary flush, since each file adds work for compaction."""
-RUN_ROWS_MIN = 1000
 TABLE_FILE = "batch.tmp"
 
 Row = tuple[bytes, bytes | None]
@@ -40,42 +40,6 @@ def sorted_rows(batch: WriteBatch, prefixes: dict[str, bytes]) -> Iterator[Row]:
         rows.update(paced(changes.puts))
         for key in paced(sorted(rows)):
             yield prefix + key, rows.pop(key)
-
-
-class DeletedRuns:
-    """Finds long key ranges that a batch leaves empty.
-
-    A scan steps over deleted rows one by one while it holds the GIL, but skips a range
-    tombstone with one seek. Deleting these ranges again changes no data.
-    """
-
-    def __init__(self, cursor: rocksdict.RdictIter) -> None:
-        """``cursor`` must see the database as it is just before the batch."""
-        self.ranges: list[tuple[bytes, bytes]] = []
-        self._cursor = cursor
-        self._first = self._last = b""
-        self._rows = 0
-
-    def add(self, key: bytes) -> None:
-        """Add the next deleted key."""
-        cursor = self._cursor
-        stored = cursor.key() if self._rows else b""
-        if stored is not None and stored < key:  # That row survives.
-            self.end_run()
-            self._first = key
-            cursor.seek(key)
-            stored = cursor.key()
-        if stored is None:
-            cursor.status()  # Corruption also ends an iterator.
-        elif stored == key:
-            cursor.next()
-        self._last = key
-        self._rows += 1
-
-    def end_run(self) -> None:
-        if self._rows >= RUN_ROWS_MIN:
-            self.ranges.append((self._first, self._last + b"\0"))
-        self._rows = 0
 
 
 def write_table(

@@ -134,7 +134,7 @@ class RocksdbSnapshot(Snapshot):
     ) -> Iterator[tuple[bytes, list[bytes]]]:
         # Many ranges end within the first block, where striding would overshoot.
         read = self._read_values
-        while scan.left:
+        while scan.left and scan.at != scan.stop:
             if self.closed_reason:
                 raise StorageError(self.closed_reason)
             try:
@@ -231,7 +231,7 @@ class RocksdbSnapshot(Snapshot):
 
     def _scan(self, scan: _Scan, chunk: int, *, reverse: bool) -> Iterator[list[Pair]]:
         read = self._read_reverse if reverse else self._read_forward
-        while scan.left:
+        while scan.left and scan.at != scan.stop:
             if self.closed_reason:
                 raise StorageError(self.closed_reason)
             try:
@@ -267,8 +267,6 @@ class RocksdbSnapshot(Snapshot):
 
     def _read_reverse(self, scan: _Scan, rows_max: int) -> list[Pair]:
         cursor = self._cursor
-        if scan.at == scan.stop:
-            return []
         if self._cursor_owner is not scan:
             cursor.seek_for_prev(scan.at)
             if cursor.key() == scan.at:

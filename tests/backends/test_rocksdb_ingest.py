@@ -1,4 +1,4 @@
-"""Large RocksDB batches, which are ingested as table files."""
+"""Large RocksDB batches: ingested table files and runs of deleted rows."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import pytest
 from revstore.errors import PoisonedError, StorageError
 from revstore.interfaces.backend import Durability, Snapshot, WriteBatch
 from revstore_conformance.backend.harness import write_pairs
-from revstore_rocksdb import backend, ingest
+from revstore_rocksdb import backend, deleted_runs, ingest
 from revstore_rocksdb.plugin import RocksdbOptions
 
 NAMES = ("b", "a")
@@ -23,7 +23,7 @@ Model = dict[tuple[str, bytes], bytes]
 @pytest.fixture(autouse=True)
 def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ingest, "ROWS_MIN", len(KEYS))
-    monkeypatch.setattr(ingest, "RUN_ROWS_MIN", 2)
+    monkeypatch.setattr(deleted_runs, "RUN_ROWS_MIN", 2)
 
 
 def open_store(path: Path) -> closing[backend.RocksdbBackend]:
@@ -40,9 +40,13 @@ def assert_contents(snapshot: Snapshot, model: Model) -> None:
         ]
 
 
-@pytest.mark.parametrize("seed", range(5))
-def test_mixed_batches_match_a_model(tmp_path: Path, seed: int) -> None:
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("rows_min", [13, 25])
+def test_mixed_batches_match_a_model(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rows_min: int, seed: int
+) -> None:
     """Ingested and ordinary batches agree with a dictionary; read views are isolated."""
+    monkeypatch.setattr(ingest, "ROWS_MIN", rows_min)
     random = Random(seed)
     model: Model = {}
     with open_store(tmp_path) as store:

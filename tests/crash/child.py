@@ -26,7 +26,7 @@ from revstore.library.calls import Call
 from revstore.library.methods import DELETE, TXN
 from revstore.replica.replica import Replica
 from revstore.requests import Tag
-from revstore_rocksdb import ingest
+from revstore_rocksdb import deleted_runs, ingest
 from tests.crash.frames import (
     Begin,
     Closed,
@@ -96,7 +96,7 @@ class Countdown:
 def run_plan(plan: Plan, pipe: FrameWriter) -> None:
     """Run the plan until it completes or the process is killed."""
     if plan.ingests:
-        ingest.ROWS_MIN, ingest.RUN_ROWS_MIN = 12, 2
+        ingest.ROWS_MIN, deleted_runs.RUN_ROWS_MIN = 12, 2
     countdown = Countdown()
     countdown.start(plan.kill_in_open)
     store = revstore.open(
