@@ -76,7 +76,7 @@ def thread_times_us() -> list[float]:
 def patch_coarse(meter: Meter) -> None:
     meter.patch(HANDLERS, ServerLink, "data_received")
     # A write wakes the client, which may preempt us; only a CPU clock excludes that.
-    meter.patch(WRITE, Link, "flush")
+    meter.patch(WRITE, Link, "flush", "write_output")
     patch_callbacks(meter, HANDLERS)
 
 
@@ -102,11 +102,10 @@ def patch_fine(meter: Meter, replica: Replica) -> None:
     meter.patch(APPLY, Applier, "_apply", "_apply_puts")
     meter.patch(APPLY, kv.KvService, "_read_key", "_read_range")
     meter.patch(APPLY, type(replica.store), "get")
-    meter.patch(ENCODE, kv.KvService, "_reply")
     meter.patch(ENCODE, kv, "reply_with")
     meter.patch(ENCODE, Headers, "with_revision")
     meter.patch(FRAMES_OUT, Responder, "reply")
-    meter.patch(WRITE, Link, "flush")
+    meter.patch(WRITE, Link, "flush", "write_output")
 
 
 def main() -> int:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -72,8 +72,9 @@ on_lmdb = pytest.mark.parametrize("shell", ["lmdb"], indirect=True)
 def begin_nested(shell: VirtualShell) -> list[Any]:
     """Apply only some of the puts in ``NESTED``."""
     results = begin(shell, Tag.TXN, NESTED)
-    while shell.replica.store.layers.get(b"new0.0") is None:
-        shell.run_next()
+    with patch("revstore.replica.applier.STEPS_PER_ITERATION", 1):
+        while shell.replica.store.layers.get(b"new0.0") is None:
+            shell.run_next()
     return results
 
 
