@@ -67,8 +67,7 @@ class Tracker:
         """Sorted by ID to keep runs reproducible. Read-only."""
 
     def is_sole_voter(self, member: int) -> bool:
-        voters = self.membership.incoming
-        return len(voters) == 1 and member in voters and not self.membership.outgoing
+        return self.membership.incoming == {member} and not self.membership.outgoing
 
     def committed(self) -> int:
         """Return the highest index that is durable on a quorum."""

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from math import inf
-from struct import Struct
 
 from msgspec.structs import replace
 
@@ -54,7 +53,6 @@ from revstore_http2.responses import Responder
 from revstore_http2.stream import Stream
 
 _MESSAGE_DATA_BYTES = FRAME_HEADER_BYTES + MESSAGE_PREFIX_BYTES
-_unpack_prefix = Struct(">BI").unpack_from
 _DATA, _HEADERS = int(FrameType.DATA), int(FrameType.HEADERS)
 _END_STREAM, _END_HEADERS = int(Flag.END_STREAM), int(Flag.END_HEADERS)
 _HEAD_TOO_LARGE = Rejection(431, Status.RESOURCE_EXHAUSTED, "header list is too large")
@@ -222,9 +220,10 @@ class ServerConnection(Connection):
         if (
             kind == _DATA
             and flags == _END_STREAM
-            and MESSAGE_PREFIX_BYTES <= size <= self._fast_word_max >> 8
+            and size <= self._fast_word_max >> 8
             and parsed.content_length in (None, size)
-            and _unpack_prefix(data, start) == (0, size - MESSAGE_PREFIX_BYTES)
+            and int.from_bytes(data[start : start + MESSAGE_PREFIX_BYTES], "big")
+            == size - MESSAGE_PREFIX_BYTES
         ):
             self._receiver.received += size
             self._streams.open[stream_id] = None

@@ -40,9 +40,7 @@ def apply_range(store: Store, request: rpc_pb2.RangeRequest) -> ApplyResult:
 
 def single_key_body(row: bytes | None) -> bytes:
     """Serialize a RangeResponse for one key; ``row`` is None if it is absent."""
-    if row is None:
-        return b""
-    return b"".join((b"\x12", varint(len(row)), row, b"\x20\x01"))
+    return b"" if row is None else b"\x12%b%b\x20\x01" % (varint(len(row)), row)
 
 
 def is_single_key_read(request: rpc_pb2.RangeRequest) -> bool:

@@ -48,8 +48,6 @@ class AuthChecks:
 
     def __init__(self, state: AuthState) -> None:
         self._state = state
-        self.enabled = state.enabled
-        """A copy of ``AuthState.enabled``, which every request reads."""
         self._by_tag: dict[int, Callable[[AuthInfo | None, Any], None]] = {
             RANGE: lambda info, req: self.check_range(info, req.key, req.range_end),
             Tag.PUT: self.check_put,
@@ -63,6 +61,10 @@ class AuthChecks:
             Tag.AUTH_USER_GET: lambda info, req: self._check_user_get(info, req.name),
             Tag.AUTH_ROLE_GET: lambda info, req: self._check_role_get(info, req.role),
         }
+
+    @property
+    def enabled(self) -> bool:
+        return self._state.enabled
 
     @property
     def revision(self) -> int:

@@ -94,7 +94,6 @@ class AuthStore(AuthChecks):
         Also revoke any tokens that the skipped log entries would have invalidated.
         """
         old, self._state = self._state, AuthState(self._state.store)
-        self.enabled = self._state.enabled
         if not self._state.enabled:
             self.tokens.clear()
             return
@@ -146,13 +145,11 @@ class AuthStore(AuthChecks):
         if ROOT not in root.roles:
             raise errors.ROOT_ROLE_NOT_EXIST.fresh()
         self._state.set_enabled(True)
-        self.enabled = True
         return DONE
 
     def apply_disable(self, request: rpc_pb2.AuthDisableRequest) -> ApplyResult:
         if self._state.enabled:
             self._state.set_enabled(False)
-            self.enabled = False
             self._state.bump()
             self.tokens.clear()
         return DONE
