@@ -16,7 +16,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial
-from types import MethodType
 from typing import TypeVar
 
 from google.protobuf.message import DecodeError
@@ -26,6 +25,7 @@ from revstore.api.messages import (
     RequestContext,
     join_in_steps,
     on_success,
+    reply_callback,
     reply_parts,
     reply_with,
     stream_method,
@@ -101,18 +101,10 @@ def methods(replica: Replica) -> list[Method]:
 
 
 class KvService:
-    __slots__ = ("_replica", "_reply")
+    __slots__ = ("_replica",)
 
     def __init__(self, replica: Replica) -> None:
-        def reply(call: Call, result: ApplyResult | ApiError) -> None:
-            if isinstance(result, ApplyResult):
-                call.reply(replica.header(result.revision) + result.body)
-            else:
-                call.fail(result)
-
         self._replica = replica
-        self._reply = reply
-        """Bound to each call with ``MethodType``, which is cheaper than ``partial``."""
 
     def put(self, call: Call, message: bytes) -> None:
         plain = read_put(message)
@@ -134,7 +126,7 @@ class KvService:
         except DecodeError as error:
             call.fail(errors.bad_request(str(error)))
         else:
-            done = MethodType(self._reply, call)
+            done = reply_callback(replica, call)
             replica.propose(PUT, message, request, done, info)
 
     def _propose_plain(
@@ -144,7 +136,7 @@ class KvService:
         replica = self._replica
         if replica.auth.enabled or not replica.has_space(PUT_COST + len(message)):
             return False
-        replica.propose(tag, message, put, MethodType(self._reply, call))
+        replica.propose(tag, message, put, reply_callback(replica, call))
         return True
 
     def delete_range(self, call: Call, message: bytes) -> None:
@@ -159,7 +151,7 @@ class KvService:
         except ApiError as error:
             call.fail(error)
         else:
-            done = MethodType(self._reply, call)
+            done = reply_callback(replica, call)
             replica.propose(DELETE_RANGE, message, request, done, info)
 
     def range(self, call: Call, message: bytes) -> None:
@@ -330,12 +322,11 @@ class KvService:
         replica = self._replica
 
         def propose(_: object = None) -> None:
-            replica.propose(TXN, message, request, MethodType(self._reply, call), info)
+            replica.propose(TXN, message, request, reply_callback(replica, call), info)
 
         # Searching thousands of nested operations for a comparison needs steps, too.
-        if (len(message) > LARGE_TXN_BYTES and is_nested(request)) or compares_ranges(
-            request
-        ):
+        is_large_tree = len(message) > LARGE_TXN_BYTES and is_nested(request)
+        if is_large_tree or compares_ranges(request):
             # The scan is only an optimization, so its errors are ignored.
             scan = partial(replica.machine.prescans.scan, request)
             replica.read_scheduler.run(
