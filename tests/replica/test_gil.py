@@ -25,7 +25,7 @@ def test_thread_pauses_once_per_turn(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(gil, "perf_counter", clock)
     monkeypatch.setattr(gil, "sleep", sleep)
     monkeypatch.setattr(gil, "_turn", gil._Turn())
-    gil.run_in_background()
+    gil.use_long_pauses()
     for item in gil.paced(list(range(10 * gil.CHUNK_ITEMS))):
         clock.return_value = 0.4 * gil.TURN_S * item / gil.CHUNK_ITEMS
     assert [call.args for call in sleep.call_args_list] == [

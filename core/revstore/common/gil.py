@@ -32,7 +32,7 @@ class _Turn(threading.local):
 _turn = _Turn()
 
 
-def run_in_background() -> None:
+def use_long_pauses() -> None:
     """Make the calling thread's pauses long enough for others to make progress."""
     _turn.pause_s = BACKGROUND_PAUSE_S
 

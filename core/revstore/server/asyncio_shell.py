@@ -60,7 +60,7 @@ class AsyncNode:
         self._loop = loop
         self.clock = LoopClock(loop)
         self._worker = ThreadPoolExecutor(
-            1, thread_name_prefix="revstore-flush", initializer=gil.run_in_background
+            1, thread_name_prefix="revstore-flush", initializer=gil.use_long_pauses
         )
         self._thread_calls = 0
         self._thread_idle = asyncio.Event()
