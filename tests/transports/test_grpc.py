@@ -33,8 +33,8 @@ from revstore_conformance.transport.server import (
 )
 from revstore_grpc.client import ClientLink, GrpcChannel
 from revstore_grpc.server import GrpcServer
-from revstore_http2.codes import PREFACE
-from revstore_http2.frames import ping, settings
+from revstore_http2.codes import PREFACE, ErrorCode
+from revstore_http2.frames import ping, rst_stream, settings
 from revstore_http2.limits import Limits
 
 virtual = pytest.mark.usefixtures("virtual_time")
@@ -80,6 +80,21 @@ async def test_ping_delay_follows_the_load() -> None:
         pipes, start = [attach(link, data) for link in links], server.loop.time()
         await asyncio.sleep(1.0)
         assert pipes[0].writes[-1][0] == pytest.approx(start + delay_s)
+
+
+@virtual
+@pytest.mark.parametrize(
+    ("delay_s", "code"), [(0.5, Code.CANCELLED), (1.0, Code.DEADLINE_EXCEEDED)]
+)
+async def test_reset_at_the_deadline_is_a_timeout(delay_s: float, code: Code) -> None:
+    """etcd cancels a call at its deadline, possibly before the client's timer runs."""
+    client = await VirtualServer("grpc").connect()
+    client._expire = Mock()
+    reset = rst_stream(1, ErrorCode.CANCEL)
+    client.loop.call_later(delay_s, client.data_received, reset)
+    with pytest.raises(ApiError) as caught:
+        await client.call(PARK, b"", timeout_s=1.0)
+    assert caught.value.code == code
 
 
 async def test_closed_streams_leave_no_reference_cycle(

@@ -72,6 +72,14 @@ def test_broken_connection_is_unavailable() -> None:
     assert _api_error(error).code == Code.UNAVAILABLE
 
 
+def test_reset_after_the_deadline_is_a_timeout() -> None:
+    """etcd cancels a call at its deadline, possibly before grpcio's timer has fired."""
+    empty = grpc.aio.Metadata()
+    error = grpc.aio.AioRpcError(grpc.StatusCode.CANCELLED, empty, empty, "RST_STREAM")
+    assert _api_error(error, time.monotonic()).code == Code.DEADLINE_EXCEEDED
+    assert _api_error(error).code == Code.CANCELLED
+
+
 class SlowContext:
     """A client that reads one message for each permit."""
 

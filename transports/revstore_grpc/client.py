@@ -131,13 +131,19 @@ class ClientLink(Link, ChannelLink):
         stream_id = self.start(path, message, metadata, timeout_s)
         future: asyncio.Future[bytes] = self.loop.create_future()
         self.unary[stream_id] = _PendingCall(future)
-        timer = None
+        timer, deadline = None, inf
         if timeout_s is not None:
+            deadline = self.loop.time() + timeout_s
             timer = self.loop.call_later(timeout_s, self._expire, stream_id)
         try:
             return await future
         except asyncio.CancelledError:
             self.cancel(stream_id)
+            raise
+        except ApiError as error:
+            # etcd resets a stream at its deadline, and input is handled before timers.
+            if error.code == Code.CANCELLED and self.loop.time() >= deadline:
+                raise deadlines.PASSED.fresh() from None
             raise
         finally:
             # Avoid a reference cycle: the future's exception refers to this frame.

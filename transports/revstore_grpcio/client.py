@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Mapping, Sequence
+from math import inf
 from typing import Any
 
 import grpc
@@ -44,7 +45,10 @@ _CONNECTION_LOST_DETAILS = "Internal error from Core"
 """The INTERNAL error that grpcio raises locally if a connection breaks mid-call."""
 
 
-def _api_error(error: grpc.aio.AioRpcError) -> ApiError:
+def _api_error(error: grpc.aio.AioRpcError, deadline: float = inf) -> ApiError:
+    # etcd resets a stream at its deadline, which can beat grpcio's coarse timer.
+    if error.code() is grpc.StatusCode.CANCELLED and time.monotonic() >= deadline:
+        return deadlines.PASSED.fresh()
     details = error.details() or ""
     if details == _CONNECTION_LOST_DETAILS:
         return ApiError(Code.UNAVAILABLE, f"connection lost: {details}")
@@ -165,21 +169,21 @@ class GrpcioClient(Channel):
         metadata: Mapping[str, str] = NO_METADATA,
         timeout_s: float | None = None,
     ) -> bytes:
+        deadline = inf if timeout_s is None else time.monotonic() + timeout_s
         if self._closed or self._channel.get_state() is not _READY:
-            start = time.monotonic()
             try:
                 async with asyncio.timeout(timeout_s):
                     await self.connect()
             except TimeoutError:
                 raise deadlines.PASSED.fresh() from None
             if timeout_s is not None:
-                timeout_s = max(timeout_s - (time.monotonic() - start), 0.001)
+                timeout_s = max(deadline - time.monotonic(), 0.001)
         method: Any = self._channel.unary_unary(path)
         try:
             call = method(message, metadata=tuple(metadata.items()), timeout=timeout_s)
             return bytes(await call)
         except grpc.aio.AioRpcError as error:
-            raise _api_error(error) from error
+            raise _api_error(error, deadline) from error
 
     async def server_stream(
         self, path: str, message: bytes, metadata: Mapping[str, str] = NO_METADATA
