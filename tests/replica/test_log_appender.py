@@ -13,6 +13,7 @@ from revstore.interfaces.consensus import Persist
 from revstore.interfaces.wal import Wal
 from revstore.replica.log_appender import (
     LOOP_SYNC_BACKOFF_FACTOR,
+    LOOP_SYNC_CREDIT_S,
     LOOP_SYNC_MAX_S,
     LogAppender,
 )
@@ -99,6 +100,14 @@ def test_slow_sync_pauses_loop_syncs() -> None:
     log.wal.pending.pop()(None)
     log.shell.clock.time += LOOP_SYNC_BACKOFF_FACTOR * slow_s
     assert log.add() == "loop"
+
+
+def test_only_repeated_outliers_pause_loop_syncs() -> None:
+    """Slow syncs use up the credit, however long the disk was fast before."""
+    log = AppenderHarness()
+    log.shell.clock.time += 3600
+    log.wal.sync_s = 0.4 * LOOP_SYNC_CREDIT_S / LOOP_SYNC_BACKOFF_FACTOR
+    assert [log.add() for _ in range(4)] == ["loop", "loop", "loop", "thread"]
 
 
 def test_failed_loop_sync_raises() -> None:

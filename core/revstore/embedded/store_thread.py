@@ -33,6 +33,7 @@ from typing import Any, TypeVar
 from weakref import ref
 
 from revstore.common import logs
+from revstore.common.clock import MonotonicClock
 from revstore.common.fork import guard_forks, make_immortal
 from revstore.embedded import open_stores
 from revstore.embedded.jobs import JobFunction
@@ -61,12 +62,6 @@ LOCK_POLL_S = 0.05
 """How often to retry when another process has the directory locked."""
 JOBS_PER_ITERATION = 1_000
 """Maximum number of jobs to run before pumping the replica."""
-
-
-class MonotonicClock:
-    """The system's monotonic clock."""
-
-    now = staticmethod(time.monotonic)
 
 
 class EmbeddedShell:

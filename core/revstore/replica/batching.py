@@ -32,7 +32,7 @@ RETRY_BATCHES = 256
 FULL_BATCH_WITH_PEERS = 256
 """In a multi-member cluster, stop sleeping once this many proposals are queued."""
 
-BUSY_WAIT_S = 0.0002
+BUSY_WAIT_S = 0.0005
 """How long the loop busy-waits for the next request. Waking a sleeping CPU takes about
 30 us, a tenth of a write's latency."""
 

@@ -5,7 +5,7 @@ Invariants:
 1. Everything runs on the loop except the log's callback, which records a sequence
    number and wakes the loop.
 2. A batch is synced on the loop itself only if it contains a single request, no other
-   request or member is waiting, and the last sync was fast. This saves two context
+   request or member is waiting, and recent syncs were fast. This saves two context
    switches, which dominate the latency of a lone put.
 """
 
@@ -21,6 +21,9 @@ from revstore.replica.shell_interface import Shell
 LOOP_SYNC_MAX_S = 0.002
 LOOP_SYNC_BACKOFF_FACTOR = 20
 """After a slow sync, stop syncing on the loop for its duration times this factor."""
+LOOP_SYNC_CREDIT_S = 0.25
+"""A pause is shortened by the time since the last one, up to this limit. Even a fast
+disk has the occasional slow sync, which should not cause a pause."""
 
 
 class LogAppender:
@@ -96,8 +99,9 @@ class LogAppender:
         duration_s = self._shell.clock.now() - now
         if duration_s > self.loop_sync_max_s:
             # The disk is slow, so stop blocking the loop on it for a while.
+            start = max(self._loop_sync_paused_until, now - LOOP_SYNC_CREDIT_S)
             self._loop_sync_paused_until = (
-                now + duration_s + LOOP_SYNC_BACKOFF_FACTOR * duration_s
+                start + duration_s + LOOP_SYNC_BACKOFF_FACTOR * duration_s
             )
 
     def _on_synced(self, sequence: int, error: StorageError | None) -> None:

@@ -16,6 +16,7 @@ from random import Random, SystemRandom
 from typing import TypeVar
 
 from revstore.common import gil, logs
+from revstore.common.clock import MonotonicClock
 from revstore.common.histogram import NETWORK_BOUNDS_S, Histogram
 from revstore.errors import ApiError, CorruptionError, Unavailable
 from revstore.plugin.manager import PluginManager
@@ -43,22 +44,12 @@ DRAIN_TIMEOUTS = 1
 Some requests never complete, for example if the leader was killed."""
 
 
-class LoopClock:
-    """The event loop's monotonic clock."""
-
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._loop = loop
-
-    def now(self) -> float:
-        return self._loop.time()
-
-
 class AsyncNode:
     """A member that runs on an event loop; created by ``AsyncNode.open``."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        self.clock = LoopClock(loop)
+        self.clock = MonotonicClock()
         self._worker = ThreadPoolExecutor(
             1, thread_name_prefix="revstore-flush", initializer=gil.use_long_pauses
         )
