@@ -6,6 +6,7 @@ from collections import defaultdict
 
 import hpack
 import pytest
+from msgspec.structs import replace
 
 from revstore_http2 import ClientConnection, ServerConnection
 from revstore_http2.events import (
@@ -16,6 +17,8 @@ from revstore_http2.events import (
     StreamEvent,
     StreamStarted,
 )
+from revstore_http2.heads import ParsedHead
+from revstore_http2.hpack import Headers
 from tests.http2.traffic import client_traffic
 from tests.http2.wire import (
     ACK,
@@ -37,11 +40,17 @@ from tests.http2.wire import (
 ByStream = dict[int, list[object]]
 
 
+class SlowServer(ServerConnection):
+    """Gives every call a ``Stream``."""
+
+    def _parse_head(self, headers: Headers) -> ParsedHead:
+        parsed = headers.memo = replace(super()._parse_head(headers), fast=False)
+        return parsed
+
+
 def _serve(pieces: list[bytes], fast_path: bool = True) -> tuple[ByStream, ByStream]:
     """Feed the pieces to an echo server; return each stream's events and response."""
-    server = ServerConnection(route, now=0.0)
-    if not fast_path:
-        server._fast_word_max = 0
+    server = (ServerConnection if fast_path else SlowServer)(route, now=0.0)
     calls: ByStream = defaultdict(list)
     out = b""
     for piece in (*pieces, b""):

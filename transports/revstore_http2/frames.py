@@ -11,9 +11,10 @@ HEADER = Struct(">IBI")
 """Length and type combined (length << 8 | type), flags, stream id."""
 pack_header = HEADER.pack
 
-MESSAGE_HEADER = Struct(">IBIBI")
-"""A DATA frame header followed by a message's compression flag and length."""
-pack_message_header = MESSAGE_HEADER.pack
+PREFIX = Struct(">BI")
+"""A message's compression flag and length."""
+pack_message_header = Struct(">IBIBI").pack
+"""Packs a DATA frame header followed by a ``PREFIX``."""
 
 SETTING = Struct(">HI")
 _UINT32_FRAME = Struct(">IBII")

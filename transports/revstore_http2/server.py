@@ -43,7 +43,6 @@ from revstore_http2.events import (
     Route,
     StreamStarted,
 )
-from revstore_http2.frames import HEADER, MESSAGE_HEADER
 from revstore_http2.heads import ParsedHead, Rejection, parse_head
 from revstore_http2.hpack import Headers
 from revstore_http2.limits import Limits
@@ -52,7 +51,8 @@ from revstore_http2.reader import check_length
 from revstore_http2.responses import Responder
 from revstore_http2.stream import Stream
 
-_MESSAGE_DATA_BYTES = FRAME_HEADER_BYTES + MESSAGE_PREFIX_BYTES
+_unpack_header = frames.HEADER.unpack_from
+_unpack_prefix = frames.PREFIX.unpack_from
 _DATA, _HEADERS = int(FrameType.DATA), int(FrameType.HEADERS)
 _END_STREAM, _END_HEADERS = int(Flag.END_STREAM), int(Flag.END_HEADERS)
 _HEAD_TOO_LARGE = Rejection(431, Status.RESOURCE_EXHAUSTED, "header list is too large")
@@ -91,12 +91,6 @@ class ServerConnection(Connection):
         self._awaiting_body: dict[int, tuple[ParsedHead, float | None]] = {}
         """Unary calls whose headers have arrived but whose message has not."""
         limits = self.limits
-        self._word_max = limits.frame_bytes_max << 8 | 0xFF
-        """The largest acceptable length-and-type word in a frame header."""
-        self._fast_word_max = (
-            min(limits.frame_bytes_max, limits.message_bytes_max + 5) << 8
-        )
-        """The corresponding limit for fast-path DATA frames."""
         settings: list[tuple[int, int]] = []
         if limits.advertise_streams_max:
             settings.append((Setting.MAX_CONCURRENT_STREAMS, limits.streams_max))
@@ -138,29 +132,42 @@ class ServerConnection(Connection):
         return len(PREFACE)
 
     def _read_frames(self, data: bytes, position: int) -> int:
-        size = len(data)
-        unpack, unpack_message = HEADER.unpack_from, MESSAGE_HEADER.unpack_from
+        size, frame_max = len(data), self.limits.frame_bytes_max
         decoder, pending = self._blocks.decoder, self.pending
         streams, waiting = self._streams.open, self._awaiting_body
-        word_max, fast_max = self._word_max, self._fast_word_max
-        received = 0
-        while size - position >= FRAME_HEADER_BYTES:
-            word, flags, stream_id = unpack(data, position)
-            start = position + FRAME_HEADER_BYTES
-            position = start + (word >> 8)
-            if position > size or word > word_max:
-                check_length(word >> 8, self.limits.frame_bytes_max)
-                position = start - FRAME_HEADER_BYTES
+        while (start := position + FRAME_HEADER_BYTES) <= size:
+            word, flags, stream_id = _unpack_header(data, position)
+            length, kind = word >> 8, word & 0xFF
+            end = start + length
+            if end > size or length > frame_max:
+                check_length(length, frame_max)
                 break
-            kind = word & 0xFF
-            if (
+            position = end
+            stream_id &= STREAM_ID_MAX
+            if stream_id in waiting:
+                parsed, timeout = waiting.pop(stream_id)
+                message_bytes = length - MESSAGE_PREFIX_BYTES
+                if (
+                    kind == _DATA
+                    and flags == _END_STREAM
+                    and 0 <= message_bytes <= self.limits.message_bytes_max
+                    and _unpack_prefix(data, start) == (0, message_bytes)
+                    and parsed.content_length in (None, length)
+                ):
+                    self._receiver.received += length
+                    streams[stream_id] = None
+                    message = data[end - message_bytes : end]
+                    pending.append(Request(stream_id, parsed.head, timeout, message))
+                    continue
+                self._start(stream_id, parsed, timeout)
+            elif (
                 kind == _HEADERS
                 and flags == _END_HEADERS
-                and self._last_stream < stream_id <= STREAM_ID_MAX
+                and stream_id > self._last_stream
                 and stream_id & 1
             ):
                 try:
-                    headers = decoder.decode(data[start:position])
+                    headers = decoder.decode(data[start:end])
                 except HeaderListTooLargeError:
                     self._open(stream_id, None, False)
                     continue
@@ -168,70 +175,20 @@ class ServerConnection(Connection):
                 raw_timeout = decoder.timeout
                 timeout = None if raw_timeout is None else decode_timeout(raw_timeout)
                 if (
-                    not parsed.fast
-                    or (timeout is not None and timeout <= 0)
-                    or len(streams) + len(waiting) >= self._streams_max
+                    parsed.fast
+                    and (timeout is None or timeout > 0)
+                    and len(streams) + len(waiting) < self._streams_max
                 ):
+                    self._last_stream = stream_id
+                    self._opened += 1
+                    waiting[stream_id] = parsed, timeout
+                else:
                     self._open(stream_id, parsed, False)
-                    continue
-                self._last_stream = stream_id
-                self._opened += 1
-                has_length = parsed.content_length is not None
-                if size - position >= _MESSAGE_DATA_BYTES and not has_length:
-                    word, flags, data_stream_id, compressed, length = unpack_message(
-                        data, position
-                    )
-                    body = position + _MESSAGE_DATA_BYTES
-                    end = body + length
-                    if (
-                        data_stream_id == stream_id
-                        and flags == _END_STREAM
-                        and not compressed
-                        and word == length + MESSAGE_PREFIX_BYTES << 8 <= fast_max
-                        and end <= size
-                    ):
-                        position = end
-                        received += length + MESSAGE_PREFIX_BYTES
-                        streams[stream_id] = None
-                        event = Request(stream_id, parsed.head, timeout, data[body:end])
-                        pending.append(event)
-                        continue
-                waiting[stream_id] = parsed, timeout
                 continue
-            stream_id &= STREAM_ID_MAX
-            if stream_id not in waiting or not self._try_unary_body(
-                stream_id, kind, flags, data, start, position
-            ):
-                self._dispatch_frame(kind, flags, stream_id, data[start:position])
-                if self._blocks.stream_id:
-                    break
-        self._receiver.received += received
+            self._dispatch_frame(kind, flags, stream_id, data[start:end])
+            if self._blocks.stream_id:
+                break
         return position
-
-    def _try_unary_body(
-        self, stream_id: int, kind: int, flags: int, data: bytes, start: int, end: int
-    ) -> bool:
-        """Handle a frame for ``_awaiting_body``; return True if it completes a call.
-
-        If the frame is not the complete message, the call gets a ``Stream`` object.
-        """
-        parsed, timeout = self._awaiting_body.pop(stream_id)
-        size = end - start
-        if (
-            kind == _DATA
-            and flags == _END_STREAM
-            and size <= self._fast_word_max >> 8
-            and parsed.content_length in (None, size)
-            and int.from_bytes(data[start : start + MESSAGE_PREFIX_BYTES], "big")
-            == size - MESSAGE_PREFIX_BYTES
-        ):
-            self._receiver.received += size
-            self._streams.open[stream_id] = None
-            message = data[start + MESSAGE_PREFIX_BYTES : end]
-            self.pending.append(Request(stream_id, parsed.head, timeout, message))
-            return True
-        self._start(stream_id, parsed, timeout)
-        return False
 
     def _parse_head(self, headers: Headers) -> ParsedHead:
         parsed = parse_head(headers.pairs(), self._route, self.limits.plain_http)
