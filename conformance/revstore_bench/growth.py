@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from pathlib import Path
 
@@ -20,7 +21,7 @@ from revstore_bench.vs_etcd import STREAMS_PER_CLIENT, open_idle_watches
 from revstore_bench.workload import Workload
 
 BACKENDS = ("lmdb", "rocksdb")
-CALLS = {1: 1500, 10: 5000, 1000: 20_000}
+CALLS = {1: 3000, 10: 8000, 1000: 40_000}
 """Calls per sample, by number of clients."""
 LOADS = {
     **{f"{kind}s x{n}": (kind, n, 0) for kind in ("get", "put") for n in CALLS},
@@ -60,6 +61,8 @@ class GrowthBenchmark(Benchmark):
         super().__init__(Comparison(backend, backend, SERVER, "memory_mb"))
         self._keys = keys
         self._generators: dict[str, Generator] = {}
+        self._samples: dict[str, Sample] = {}
+        self._startup_mb: dict[str, float] = {}
 
     def set_up(self, subject: Subject, directory: Path) -> None:
         # Load in key order; ten million random inserts would take much longer.
@@ -76,23 +79,36 @@ class GrowthBenchmark(Benchmark):
         cluster.members[0].stop()
         cluster.members[0].start()
         cluster.leader()
+        self._startup_mb[subject.name] = anonymous_mb(cluster.members[0].pid)
+
+    def start_round(self, subjects: Sequence[Subject], seconds: float) -> None:
+        self._samples = {subject.name: {} for subject in subjects}
 
     def sample(self, subject: Subject) -> Sample:
-        (member,) = self.clusters[subject.name].members
-        sample: Sample = {}
-        for name, (kind, count, watchers) in LOADS.items():
-            requests = [
-                make_request(Operation(kind, put.pairs[0][0], put.pairs), 0, 0)
-                for put in self._generators[subject.name].take(CALLS[count])
-            ]
-            with ExitStack() as stack, closing(Clients(member.port, count)) as clients:
-                for n in range(watchers // STREAMS_PER_CLIENT):
-                    open_idle_watches(stack.enter_context(Connection(member.port)), n)
-                usage, start = Usage([member.pid]), time.perf_counter()
-                clients.run(requests)
-                sample[f"rate during {name}"] = len(requests) / (
-                    time.perf_counter() - start
-                )
-                time.sleep(FLUSH_WAIT_S if kind == "put" else 0)
-                sample[f"cpu_us during {name}"] = usage.cpu_s() * 1e6 / len(requests)
-        return {**sample, "memory_mb": anonymous_mb(member.pid)}
+        if not self._samples[subject.name]:
+            # Run each load on all sizes in a row, before the machine's speed drifts.
+            for load in LOADS:
+                for size, sample in self._samples.items():
+                    sample.update(self._measure(size, load))
+        return {
+            **self._samples[subject.name],
+            "memory_mb": anonymous_mb(self.clusters[subject.name].members[0].pid),
+            "memory_mb during startup": self._startup_mb[subject.name],
+        }
+
+    def _measure(self, size: str, load: str) -> Sample:
+        (member,) = self.clusters[size].members
+        kind, count, watchers = LOADS[load]
+        requests = [
+            make_request(Operation(kind, put.pairs[0][0], put.pairs), 0, 0)
+            for put in self._generators[size].take(CALLS[count])
+        ]
+        with ExitStack() as stack, closing(Clients(member.port, count)) as clients:
+            for n in range(watchers // STREAMS_PER_CLIENT):
+                open_idle_watches(stack.enter_context(Connection(member.port)), n)
+            usage, start = Usage([member.pid]), time.perf_counter()
+            clients.run(requests)
+            rate = len(requests) / (time.perf_counter() - start)
+            time.sleep(FLUSH_WAIT_S if kind == "put" else 0)
+            cpu_us = usage.cpu_s() * 1e6 / len(requests)
+        return {f"rate during {load}": rate, f"cpu_us during {load}": cpu_us}
