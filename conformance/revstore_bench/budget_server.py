@@ -90,7 +90,7 @@ def patch_callbacks(meter: Meter, section: str) -> None:
 def patch_fine(meter: Meter, replica: Replica) -> None:
     meter.patch(FRAMES_IN, ServerConnection, "receive")
     meter.patch(CALL, ServerLink, "data_received")
-    meter.patch(VALIDATE, kv.KvService, "put", "range")
+    meter.patch(VALIDATE, kv.KvService, "put", "puts", "range", "gets")
     meter.patch(VALIDATE, kv, "check_put_request", "check_range_request")
     meter.patch(PARSE, kv, "_parse_put", "_parse_range")
     meter.patch(QUEUE, replica, "propose", "read")
@@ -100,7 +100,7 @@ def patch_fine(meter: Meter, replica: Replica) -> None:
     meter.patch(CONSENSUS, Proposals, "add")
     meter.patch(LOG, type(replica.wal), "append")
     meter.patch(APPLY, Applier, "_apply", "_apply_puts")
-    meter.patch(APPLY, kv.KvService, "_read_key", "_read_range")
+    meter.patch(APPLY, kv.KvService, "_read_keys", "_read_range")
     meter.patch(APPLY, type(replica.store), "get")
     meter.patch(ENCODE, kv, "reply_with")
     meter.patch(ENCODE, Headers, "with_revision")
@@ -133,9 +133,8 @@ def main() -> int:
         if kind == "coarse" or guarded.unary is None or guarded.path == PATH:
             return guarded
         unary = meter.timed(VALIDATE, guarded.unary)
-        return Method(
-            path=guarded.path, kind=guarded.kind, unary=unary, stream=guarded.stream
-        )
+        batch = guarded.batch and meter.timed(VALIDATE, guarded.batch)
+        return msgspec.structs.replace(guarded, unary=unary, batch=batch)
 
     vars(node_server)["build_table"] = build_table
     vars(api_service)["guard"] = guard_timed

@@ -134,7 +134,7 @@ class GrpcFraming:
 
 
 def _output(connection: Connection) -> bytes:
-    pieces: list[bytes] = []
+    pieces: list[bytes | memoryview] = []
     while more := connection.output():
         pieces += more
     return b"".join(pieces)

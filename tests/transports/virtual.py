@@ -11,7 +11,7 @@ from typing import Any, cast
 from tests.transports.support import SIZED, Service
 
 from revstore.interfaces.channel import ChannelOptions
-from revstore.interfaces.transport import ServeOptions
+from revstore.interfaces.transport import Method, ServeOptions
 from revstore_grpc import client as grpc_client
 from revstore_grpc.server import GrpcServer, connection_limits
 from revstore_http2.limits import Limits
@@ -95,8 +95,8 @@ def attach(link: asyncio.Protocol, data: bytes) -> Pipe:
 class VirtualServer(Service):
     """A "grpc" or "tcp" server with in-memory connections and low memory limits."""
 
-    def __init__(self, kind: str, **settings: Any) -> None:
-        super().__init__()
+    def __init__(self, kind: str, *methods: Method, **settings: Any) -> None:
+        super().__init__(*methods)
         options = ServeOptions(urls=(), **settings)
         self.impl: LinkServer[Any]
         self._make_client: Callable[[], Any]

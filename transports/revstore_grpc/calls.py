@@ -12,9 +12,12 @@ Invariants:
 
 from __future__ import annotations
 
+from abc import ABCMeta
 from collections.abc import Mapping
 from math import inf
 from typing import TYPE_CHECKING
+
+import msgspec
 
 from revstore.errors import ApiError, Code
 from revstore.interfaces.transport import Call
@@ -31,21 +34,22 @@ if TYPE_CHECKING:
     from revstore_grpc.server import ServerLink
 
 
-class UnaryCall(Call):
+class _AbstractStructMeta(msgspec.StructMeta, ABCMeta):
+    """Lets a Struct, which is constructed in C, implement an abstract class."""
+
+
+class UnaryCall(msgspec.Struct, Call, eq=False, metaclass=_AbstractStructMeta):
     """A unary call; ``done`` is set once it completes or is cancelled."""
 
-    __slots__ = ("_cancelled", "_head", "done", "expires", "id", "link", "size")
-
-    def __init__(self, link: ServerLink, stream_id: int, head: RequestHead) -> None:
-        self.link = link
-        self._head = head
-        self._cancelled = False
-        self.id = stream_id
-        self.done = False
-        self.size = 0
-        """Request size, if it counts toward the memory limit."""
-        self.expires = inf
-        """Event loop time at which the call expires."""
+    link: ServerLink
+    id: int
+    _head: RequestHead
+    _cancelled: bool = False
+    done: bool = False
+    size: int = 0
+    """Request size, if it counts toward the memory limit."""
+    expires: float = inf
+    """Event loop time at which the call expires."""
 
     def metadata(self) -> Mapping[str, str]:
         link = self.link

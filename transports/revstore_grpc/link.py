@@ -88,7 +88,7 @@ class Link(BaseLink):
     def write_output(self) -> None:
         """Write the queued output, leaving any resulting events for ``flush``."""
         while buffers := self.connection.output():
-            output = buffers[0] if len(buffers) == 1 else b"".join(buffers)
+            output = b"".join(buffers)
             self.traffic.sent += len(output)
             self.transport.write(output)
 

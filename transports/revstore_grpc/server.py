@@ -157,10 +157,14 @@ def connection_limits(options: ServeOptions) -> Limits:
 
 
 def _route(method: Method) -> Route:
-    if method.kind is MethodKind.UNARY:
-        return Route(target=method.unary, counts=method.counts, single=True)
-    single = method.kind is MethodKind.SERVER_STREAM
+    single = method.kind is not MethodKind.BIDI_STREAM
     return Route(target=method, counts=method.counts, single=single)
+
+
+def _fail_after_exception(method: Method, calls: list[UnaryCall]) -> None:
+    _log.exception("unhandled exception in a call", path=method.path)
+    for call in calls:
+        call.fail(INTERNAL_ERROR)
 
 
 class ServerLink(Link):
@@ -208,34 +212,19 @@ class ServerLink(Link):
         self.traffic.received += len(data)
         now = self._time()
         self.flush_scheduled = True
-        calls = self.calls
+        batch: list[Request] = []
         for event in self.connection.receive(data, now):
+            if batch and (
+                type(event) is not Request or event.head is not batch[0].head
+            ):
+                self._serve(batch, now)
+                batch = []
             if type(event) is Request:
-                head = event.head
-                serve = head.route.target
-                if type(serve) is Method:
-                    self._open(event.stream_id, head, event.timeout_s, event.message)
-                    continue
-                head.route.counts.started += 1
-                call = UnaryCall(self, event.stream_id, head)
-                try:
-                    serve(call, event.message)
-                except Exception:
-                    _log.exception("unhandled exception in a call", path=head.path)
-                    call.fail(INTERNAL_ERROR)
-                if not call.done:
-                    calls[event.stream_id] = call
-                    size = len(event.message)
-                    if size > UNTRACKED_BYTES_MAX:
-                        call.size = size
-                        self.requests.add(size)
-                    timeout_s = event.timeout_s
-                    if timeout_s is not None:
-                        call.expires = expires = now + deadlines.lifetime_s(timeout_s)
-                        if expires < self._deadline:
-                            self._set_deadline(expires)
+                batch.append(event)
             else:
                 self.on_event(event)
+        if batch:
+            self._serve(batch, now)
         if self._preface_bytes_left > 0:
             self._preface_bytes_left -= len(data)
             if self._preface_bytes_left > 0:
@@ -253,6 +242,52 @@ class ServerLink(Link):
             or self.connection.buffered_bytes > SMALL_MESSAGE_BYTES
         ):
             self._track_partial(self.connection.buffered_bytes)
+
+    def _serve(self, requests: list[Request], now: float) -> None:
+        """Serve consecutive requests that have the same headers."""
+        head = requests[0].head
+        method: Method = head.route.target
+        if method.unary is None:
+            for request in requests:
+                self._open(request.stream_id, head, request.timeout_s, request.message)
+            return
+        method.counts.started += len(requests)
+        if len(requests) > 1 and self._try_batch(method, requests, now):
+            return
+        for request in requests:
+            call = UnaryCall(self, request.stream_id, head)
+            try:
+                method.unary(call, request.message)
+            except Exception:
+                _fail_after_exception(method, [call])
+            if not call.done:
+                self._track(call, request, now)
+
+    def _try_batch(self, method: Method, requests: list[Request], now: float) -> bool:
+        """Return False if the requests have to be served one by one."""
+        if method.batch is None:
+            return False
+        calls = [UnaryCall(self, r.stream_id, r.head) for r in requests]
+        try:
+            if not method.batch(calls, [request.message for request in requests]):
+                return False
+        except Exception:
+            _fail_after_exception(method, calls)
+        for call, request in zip(calls, requests, strict=True):
+            if not call.done:
+                self._track(call, request, now)
+        return True
+
+    def _track(self, call: UnaryCall, request: Request, now: float) -> None:
+        """Register an unfinished call, along with its size and deadline."""
+        self.calls[call.id] = call
+        if len(request.message) > UNTRACKED_BYTES_MAX:
+            call.size = len(request.message)
+            self.requests.add(call.size)
+        if request.timeout_s is not None:
+            call.expires = now + deadlines.lifetime_s(request.timeout_s)
+            if call.expires < self._deadline:
+                self._set_deadline(call.expires)
 
     def pause_writing(self) -> None:
         if self._http1 is not None:

@@ -149,7 +149,7 @@ class Connection(Role, ABC):
         self.pending.clear()
         return events
 
-    def output(self) -> list[bytes]:
+    def output(self) -> list[bytes | memoryview]:
         """Return the next chunks to send. Call repeatedly until the result is empty."""
         return self._sender.take()
 

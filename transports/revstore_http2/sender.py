@@ -34,7 +34,7 @@ class Sender:
     events: list[Event]
     budget: int
     """DATA bytes that may still be added to ``out`` before the next ``take``."""
-    out: list[bytes] = field(default_factory=list)
+    out: list[bytes | memoryview] = field(default_factory=list)
     queued_bytes: int = 0
     window: int = INITIAL_WINDOW
     peer_window: int = INITIAL_WINDOW
@@ -56,7 +56,7 @@ class Sender:
     """Writes END_STREAM once a stream's queue has drained. Set by client or server."""
     _ready: deque[Stream] = field(default_factory=deque)
 
-    def take(self) -> list[bytes]:
+    def take(self) -> list[bytes | memoryview]:
         """Return and clear the pending output."""
         out = self.out
         if not out:
@@ -200,10 +200,10 @@ class Sender:
     def _send_frame(self, stream: Stream) -> None:
         allowed = min(self.peer_frame_max, self.window, stream.send_window)
         queue = stream.queue
-        pieces: list[bytes] = []
+        pieces: list[memoryview] = []
         size = 0
         while queue and size < allowed:
-            piece = queue[0][stream.sent : stream.sent + allowed - size]
+            piece = memoryview(queue[0])[stream.sent : stream.sent + allowed - size]
             pieces.append(piece)
             size += len(piece)
             stream.sent += len(piece)

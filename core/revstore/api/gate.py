@@ -8,7 +8,7 @@ on every member right away.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import cache
 
 import msgspec
@@ -17,6 +17,7 @@ from google.protobuf.message import DecodeError
 from revstore import errors
 from revstore.errors import ApiError
 from revstore.interfaces.transport import (
+    BatchFunction,
     Call,
     Method,
     Stream,
@@ -158,26 +159,40 @@ class DeferredHandler(StreamHandler):
 
 def guard(method: Method, replica: Replica, registry: set[LeaderStream]) -> Method:
     """Wrap a method in the common checks."""
-    unary = stream = None
+    unary = stream = batch = None
     if method.unary is not None:
         unary = _guard_unary(method.path, method.unary, replica)
     if method.stream is not None:
         stream = _guard_stream(method.path, method.stream, replica, registry)
-    return msgspec.structs.replace(method, unary=unary, stream=stream)
+    if method.batch is not None:
+        batch = _guard_batch(method.batch, replica)
+    return msgspec.structs.replace(method, unary=unary, stream=stream, batch=batch)
+
+
+def _is_routine(replica: Replica, metadata: Mapping[str, str]) -> bool:
+    """Return True if a call can be neither rejected nor deferred."""
+    return (
+        replica.leader != 0
+        and not replica.stopped
+        and not replica.is_learner
+        and _supports_v3(replica.cluster.version)
+        and metadata.get("client-api-version", "").isascii()
+        and "token" not in metadata
+        and "authorization" not in metadata
+    )
+
+
+def _guard_batch(serve: BatchFunction, replica: Replica) -> BatchFunction:
+    def guarded(calls: Sequence[Call], messages: Sequence[bytes]) -> bool:
+        return _is_routine(replica, calls[0].metadata()) and serve(calls, messages)
+
+    return guarded
 
 
 def _guard_unary(path: str, serve: UnaryFunction, replica: Replica) -> UnaryFunction:
     def guarded(call: Call, message: bytes) -> None:
         metadata = call.metadata()
-        if (
-            replica.leader
-            and not replica.stopped
-            and not replica.is_learner
-            and _supports_v3(replica.cluster.version)
-            and metadata.get("client-api-version", "").isascii()
-            and "token" not in metadata
-            and "authorization" not in metadata
-        ):
+        if _is_routine(replica, metadata):
             serve(call, message)
             return
         rejection = _rejection(replica, metadata, _allowed_on_learner(path, message))

@@ -13,9 +13,10 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
 from functools import partial
+from io import BytesIO
 from typing import TypeVar
 
 from google.protobuf.message import DecodeError
@@ -91,8 +92,8 @@ def _parse_key_only(message: bytes) -> bytes:
 def methods(replica: Replica) -> list[Method]:
     service, prefix = KvService(replica), "/etcdserverpb.KV/"
     return [
-        Method(prefix + "Range", MethodKind.UNARY, service.range),
-        Method(prefix + "Put", MethodKind.UNARY, service.put),
+        Method(prefix + "Range", MethodKind.UNARY, service.range, batch=service.gets),
+        Method(prefix + "Put", MethodKind.UNARY, service.put, batch=service.puts),
         Method(prefix + "DeleteRange", MethodKind.UNARY, service.delete_range),
         Method(prefix + "Txn", MethodKind.UNARY, service.txn),
         *unary_methods(replica, "etcdserverpb.KV", Compact=_compact),
@@ -128,6 +129,20 @@ class KvService:
         else:
             done = reply_callback(replica, call)
             replica.propose(PUT, message, request, done, info)
+
+    def puts(self, calls: Sequence[Call], messages: Sequence[bytes]) -> bool:
+        """Propose plain puts after a single quota check; see ``Method.batch``."""
+        replica = self._replica
+        # As in etcd, each put is checked by itself, ignoring others in flight.
+        cost = PUT_COST + max(map(len, messages))
+        if replica.auth.enabled or not replica.has_space(cost):
+            return False
+        puts = [read_put(message) for message in messages]
+        if not all(puts):
+            return False
+        for call, message, put in zip(calls, messages, puts, strict=True):
+            replica.propose(PUT, message, put, reply_callback(replica, call))
+        return True
 
     def _propose_plain(
         self, call: Call, tag: int, message: bytes, put: PlainPut
@@ -166,7 +181,7 @@ class KvService:
                         replica.header() + single_key_body(replica.store.get(key))
                     )
                 else:
-                    replica.read(partial(self._read_key, call, key))
+                    replica.read(partial(self._read_keys, [(call, key)]))
                 return
             request = _parse_range(message)
             check_range_request(request)
@@ -183,19 +198,27 @@ class KvService:
             else:
                 replica.read(partial(self._read_range, call, request, info))
 
-    def _read_key(self, call: Call, key: bytes, error: ApiError | None) -> None:
-        """Read one key after the barrier."""
+    def gets(self, calls: Sequence[Call], messages: Sequence[bytes]) -> bool:
+        """Read single keys after a shared barrier; see ``Method.batch``."""
+        keys = [_parse_key_only(message) for message in messages]
+        if self._replica.auth.enabled or not all(keys):
+            return False
+        self._replica.read(partial(self._read_keys, zip(calls, keys, strict=True)))
+        return True
+
+    def _read_keys(
+        self, reads: Iterable[tuple[Call, bytes]], error: ApiError | None
+    ) -> None:
+        """Read each call's key, after the barrier."""
         replica = self._replica
         # Authentication may have been enabled during the barrier.
         if error is not None or replica.auth.enabled:
-            self._read_range(call, rpc_pb2.RangeRequest(key=key), None, error)
+            for call, key in reads:
+                self._read_range(call, rpc_pb2.RangeRequest(key=key), None, error)
             return
-        try:
-            row = replica.store.get(key)
-        except ApiError as failure:
-            call.fail(failure)
-        else:
-            call.reply(replica.header() + single_key_body(row))
+        header, store = replica.header(), replica.store
+        for call, key in reads:
+            call.reply(header + single_key_body(store.get(key)))
 
     def _read_range(
         self,
@@ -225,33 +248,33 @@ class KvService:
     def _reply_range(self, call: Call, request: rpc_pb2.RangeRequest) -> None:
         """Respond to a range request, in steps if it is large."""
         replica = self._replica
-        store = replica.store
-        parts: list[bytes] = []
-        scan = store.begin_range(
-            make_query(request), lambda rows: parts.append(messages_field(2, rows))
+        # Copy each block into the response while it is still in the CPU cache.
+        response = BytesIO()
+        response.write(replica.header())
+        scan = replica.store.begin_range(
+            make_query(request), lambda rows: response.write(messages_field(2, rows))
         )
 
-        def body(totals: Totals) -> list[bytes]:
-            parts.append(totals_body(*totals))
-            return parts
+        def encode(totals: Totals) -> list[bytes]:
+            response.write(totals_body(*totals))
+            return [response.getvalue()]
 
         if isinstance(scan, Totals):
-            reply_with(replica, call, ApplyResult(store.revision, b"".join(body(scan))))
+            reply_parts(call, encode(scan))
         else:
-            self._reply_after(call, scan, body)
+            self._reply_after(call, scan, encode)
 
     def _reply_after(
-        self, call: Call, steps: Steps[T], body: Callable[[T], list[bytes]]
+        self, call: Call, steps: Steps[T], encode: Callable[[T], list[bytes]]
     ) -> None:
-        """Run an authorized read at the current revision, then respond."""
+        """Run an authorized read, then respond with the parts from ``encode``."""
         replica = self._replica
-        revision, auth_revision = replica.store.revision, replica.auth.revision
+        auth_revision = replica.auth.revision
 
         def respond() -> Steps[bytes]:
-            parts = body((yield from steps))
+            parts = encode((yield from steps))
             if replica.auth.revision != auth_revision:
                 raise errors.AUTH_OLD_REVISION.fresh()
-            parts.insert(0, replica.header(revision))
             return (yield from join_in_steps(parts))
 
         # ``steps`` must be closed even if the read is canceled before it starts.
@@ -357,7 +380,8 @@ class KvService:
         except ApiError as failure:
             call.fail(failure)
         else:
-            self._reply_after(call, steps, list)
+            header = replica.header()
+            self._reply_after(call, steps, lambda body: [header, *body])
 
 
 def _compact(context: RequestContext, request: rpc_pb2.CompactionRequest) -> None:

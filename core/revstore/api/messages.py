@@ -163,6 +163,8 @@ def join_in_steps(parts: list[bytes]) -> Steps[bytes]:
     size = sum(map(len, parts))
     if size > RESPONSE_BYTES_MAX:
         raise response_too_large(size)
+    if len(parts) == 1:
+        return parts.pop()
     # BytesIO copies neither the initial bytes nor the result.
     output, copied = BytesIO(bytes(size)), 0
     parts.reverse()

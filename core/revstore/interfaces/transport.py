@@ -104,6 +104,7 @@ class StreamHandler:
 
 
 UnaryFunction = Callable[[Call, bytes], None]
+BatchFunction = Callable[[Sequence[Call], Sequence[bytes]], bool]
 StreamFunction = Callable[[Stream], StreamHandler]
 
 
@@ -151,6 +152,13 @@ class Method(msgspec.Struct, frozen=True):
     unary: UnaryFunction | None = None
     stream: StreamFunction | None = None
     counts: CallCounts = msgspec.field(default_factory=CallCounts)
+    batch: BatchFunction | None = None
+    """A faster way to serve several unary calls that have identical metadata.
+
+    Takes the calls and their messages. If it returns False, it has done nothing, and
+    each call must go to ``unary``. If it raises, all unfinished calls fail as in T-05.
+    Transports may ignore it.
+    """
 
 
 ServiceTable = Mapping[str, Method]

@@ -36,7 +36,7 @@ from revstore.state.mvcc.query import (
 from revstore.state.mvcc.records import decode_kv, strip_value
 from revstore.state.mvcc.view import View
 
-RowCallback = Callable[[list[bytes]], None]
+RowCallback = Callable[[list[bytes]], object]
 """Callback that receives each batch of result rows."""
 
 

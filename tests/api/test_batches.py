@@ -1,0 +1,81 @@
+"""``Method.batch`` has the same effect as serving its calls one by one."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from itertools import product
+
+import pytest
+
+from revstore import errors
+from revstore.api.inprocess import DirectCall
+from revstore.proto.rpc_pb2 import PutRequest, RangeRequest
+from tests.api.member import FakeMember
+
+REQUESTS = {
+    "Range": (
+        RangeRequest(key=b"a"),
+        RangeRequest(key=b"missing"),
+        RangeRequest(key=b"a", keys_only=True),
+        RangeRequest(),
+    ),
+    "Put": (
+        PutRequest(key=b"a", value=b"new"),
+        PutRequest(key=b"b", value=bytes(2000)),
+        PutRequest(key=b"a", value=b"new", prev_kv=True),
+        PutRequest(),
+    ),
+}
+EVENTS: dict[str, Callable[[FakeMember], object]] = {
+    "nothing": lambda member: None,
+    "write": lambda member: member.put(b"a", b"newer"),
+    "auth": FakeMember.enable_auth,
+    "quota": lambda member: setattr(member, "quota_bytes", 1000),
+    "learner": lambda member: setattr(member, "is_learner", True),
+    "leaderless": lambda member: setattr(member, "leader", 0),
+    "stop": lambda member: setattr(member, "stopped", True),
+    "timeout": lambda member: setattr(member, "read_error", errors.TIMEOUT),
+}
+
+
+def serve(
+    name: str, messages: Sequence[bytes], event: str, late: bool, *, try_batch: bool
+) -> tuple[bool, list[object]]:
+    """Return whether the calls were served as a batch, and their effects.
+
+    With ``late``, the event happens during the read barrier instead of before it.
+    """
+    with FakeMember() as member:
+        member.put(b"a", b"old")
+        if late:
+            member.held_reads = []
+        else:
+            EVENTS[event](member)
+        method = member.services[f"/etcdserverpb.KV/{name}"]
+        assert method.batch is not None
+        assert method.unary is not None
+        calls = [DirectCall({"hasleader": "true"}) for _ in messages]
+        batched = try_batch and method.batch(calls, messages)
+        if not batched:
+            for call, message in zip(calls, messages, strict=True):
+                method.unary(call, message)
+        if late:
+            held, member.held_reads = member.held_reads or [], None
+            EVENTS[event](member)
+            for done in held:
+                done(member.read_error)
+        assert all(call.outcome for call in calls)
+        return batched, [member.store.hash_kv(0), *(call.outcome for call in calls)]
+
+
+@pytest.mark.parametrize("late", [False, True])
+@pytest.mark.parametrize("event", EVENTS)
+@pytest.mark.parametrize("name", REQUESTS)
+def test_batch_matches_single_calls(name: str, event: str, late: bool) -> None:
+    """Every pair of requests gets the same responses and leaves the same data."""
+    messages = [request.SerializeToString() for request in REQUESTS[name]]
+    for pair in product(messages, repeat=2):
+        batched, effects = serve(name, pair, event, late, try_batch=True)
+        assert effects == serve(name, pair, event, late, try_batch=False)[1]
+        if event == "nothing":
+            assert batched == set(pair).issubset(messages[:2])
