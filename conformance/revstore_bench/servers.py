@@ -6,6 +6,7 @@ import socket
 import subprocess
 import sys
 import time
+from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -25,6 +26,8 @@ STOP_TIMEOUT_S = 30.0
 
 T = TypeVar("T")
 
+_recent_ports: deque[int] = deque(maxlen=100)
+
 
 def wait_for(what: str, poll: Callable[[], T | None], interval_s: float = 0.02) -> T:
     """Poll until the result is truthy, and return it."""
@@ -37,9 +40,14 @@ def wait_for(what: str, poll: Callable[[], T | None], interval_s: float = 0.02) 
 
 
 def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
+    """Return an unused port, other than those that a starting member may yet bind."""
+    while True:
+        with socket.socket() as probe:
+            probe.bind(("127.0.0.1", 0))
+            port: int = probe.getsockname()[1]
+        if port not in _recent_ports:
+            _recent_ports.append(port)
+            return port
 
 
 class Member:
