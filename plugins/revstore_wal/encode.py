@@ -16,6 +16,7 @@ import msgspec
 from google_crc32c import extend as crc32c_extend
 
 from revstore.errors import InvariantViolation
+from revstore.proto.varint import varint, varints
 from revstore.types import ConfState, Entry, HardState, SnapshotMeta
 
 METADATA = 1
@@ -36,23 +37,9 @@ _ZERO_COPY_MIN = 2048
 _TABLE_SIZE_MAX = 4096
 _WORD = struct.Struct("<Q")
 _FIVE_BYTE_CRC_MIN = 1 << 28
-
-
-_ONE_BYTE = [bytes((n,)) for n in range(128)]
-_PAIR = [bytes((n & 0x7F | 0x80, n >> 7 | 0x80)) for n in range(1 << 14)]
-"""All pairs of varint bytes with continuation bits: the low 14 bits of a number."""
-_PAIR_WORDS = array("H", [int.from_bytes(pair, "little") for pair in _PAIR])
-"""The same in 32 KB. Checksums are random, so lookups in ``_PAIR`` miss the cache."""
+_PAIR_WORDS = array("H", [n & 0x7F | n >> 7 << 8 | 0x8080 for n in range(1 << 14)])
+"""Two varint bytes for every 14 bits. Checksums are random, so the table is compact."""
 _pack_crc = struct.Struct("<HHB").pack
-
-
-def varint(number: int) -> bytes:
-    """Encode a number from 0 to 2**64 - 1 as a base-128 varint."""
-    if number < 0x80:
-        return _ONE_BYTE[number]
-    if number < 0x4000:
-        return bytes((number & 0x7F | 0x80, number >> 7))
-    return _PAIR[number & 0x3FFF] + varint(number >> 14)
 
 
 def crc_varint(crc: int) -> bytes:
@@ -73,7 +60,7 @@ def length_word(size: int) -> tuple[bytes, bytes]:
 
 def encode_record(kind: int, crc: int, data: bytes | None) -> bytes:
     """Encode one frame with the given checksum."""
-    payload = b"\x08" + _ONE_BYTE[kind] + b"\x10" + crc_varint(crc)
+    payload = b"\x08" + varint(kind) + b"\x10" + crc_varint(crc)
     if data is not None:
         payload += b"\x1a" + varint(len(data)) + data
     word, pad = length_word(len(payload))
@@ -191,10 +178,10 @@ def encode_entries(
     pieces = encoded.pieces
     size = data_bytes = 0
     sample_at = sample_bytes
-    term = kind = high = -1
-    head = high_bytes = b""
+    term = kind = -1
+    head = b""
     index = entries[0].index if entries else 0
-    for entry in entries:
+    for entry, index_bytes in zip(entries, varints(index), strict=False):
         if entry.index != index:
             raise InvariantViolation(
                 f"entry {entry.index} follows entry {index - 1} in one append"
@@ -207,10 +194,6 @@ def encode_entries(
             kind = entry.type
             head = _entry_prefix(kind, term)
             encoded.terms.append((index, term))
-        if index >> 14 != high:
-            high = index >> 14
-            high_bytes = varint(high)
-        index_bytes = _PAIR[index & 0x3FFF] + high_bytes if high else varint(index)
         payload = entry.data
         length = len(payload)
         data_bytes += length

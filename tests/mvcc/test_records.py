@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from itertools import islice
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from revstore.proto.kv_pb2 import KeyValue
-from revstore.proto.varint import varint
+from revstore.proto.varint import varint, varints
 from revstore.state.mvcc import changes, records, tables
 from revstore.state.mvcc.changes import Change
 from revstore.state.mvcc.query import bounds
@@ -34,6 +36,14 @@ def test_rows_match_protobuf(
     assert records.decode_lease(row) == lease
     message.value = b""
     assert records.strip_value(row) == message.SerializeToString()
+
+
+@pytest.mark.parametrize("bits", range(7, 64, 7))
+def test_consecutive_varints(bits: int) -> None:
+    """``varints`` matches ``varint`` from every offset, across changes of length."""
+    for start in range(2**bits - 128, 2**bits + 1):
+        expected = list(map(varint, range(start, start + 300)))
+        assert list(islice(varints(start), 300)) == expected
 
 
 @given(KEY)

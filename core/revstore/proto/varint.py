@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from functools import lru_cache
+from itertools import chain, count
+
 _SMALL = [bytes([number]) for number in range(128)] + [
     bytes([0x80 | number & 0x7F, number >> 7]) for number in range(128, 16384)
 ]
-
+_FIRST_BYTES = [bytes([0x80 | low]) for low in range(128)]
 _PAIRS = [bytes([0x80 | low & 0x7F, 0x80 | low >> 7]) for low in range(16384)]
 """The first two bytes of a varint of three or more bytes, by its low 14 bits."""
 
@@ -18,3 +22,18 @@ def varint(number: int) -> bytes:
         number += 1 << 64
     high = number >> 14
     return _PAIRS[number & 0x3FFF] + (_SMALL[high] if high < 16384 else varint(high))
+
+
+def varints(start: int) -> Iterator[bytes]:
+    """Encode ``start``, ``start + 1`` and so on, faster than ``varint`` would."""
+    high, low = divmod(start, 128)
+    return chain(_block(high)[low:], chain.from_iterable(map(_block, count(high + 1))))
+
+
+@lru_cache(maxsize=32)
+def _block(high: int) -> list[bytes]:
+    """Encode the 128 numbers from ``128 * high``, which differ in their first byte."""
+    if not high:
+        return _SMALL[:128]
+    rest = varint(high)
+    return [first + rest for first in _FIRST_BYTES]

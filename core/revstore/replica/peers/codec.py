@@ -47,9 +47,6 @@ _LANES = {
 }
 _SENT = {int(kind): kind for kind in SENT_TYPES}
 _ENTRY_TYPES = tuple(EntryType)
-_SMALL = [varint(number) for number in range(1 << 14)]
-_PAIR = [bytes((n & 0x7F | 0x80, n >> 7 | 0x80)) for n in range(1 << 14)]
-"""Varint encodings of a number's low 14 bits, with both continuation bits set."""
 PREFIXES_MAX = 1024
 _NOT_REJECTED = b"\x50\x00\x58\x00"
 """reject=false and rejectHint=0, the common case."""
@@ -88,11 +85,11 @@ class MessageEncoder:
         term, log_term, index = message.term, message.log_term, message.index
         parts = [
             prefix,
-            _SMALL[term] if term < 16384 else varint(term),
+            varint(term),
             b"\x28",
-            _SMALL[log_term] if log_term < 16384 else varint(log_term),
+            varint(log_term),
             b"\x30",
-            _SMALL[index] if index < 16384 else varint(index),
+            varint(index),
         ]
         if message.entries:
             parts.append(self._encode_entries(message.entries))
@@ -138,30 +135,16 @@ def encode_message(message: Message) -> bytes:
 def encode_entries(entries: Sequence[Entry]) -> bytes:
     """Encode entries as the repeated field 7 of raftpb.Message."""
     parts: list[bytes] = []
-    term = kind = high = -1
-    prefix = high_bytes = b""
+    term = kind = -1
+    prefix = b""
     for entry in entries:
         if entry.term != term or entry.type != kind:
             term, kind = entry.term, entry.type
             prefix = b"\x08" + varint(kind) + b"\x10" + varint(term) + b"\x18"
-        index = entry.index
-        if index >> 14 != high:
-            high = index >> 14
-            high_bytes = varint(high)
-        # Indexes are consecutive, so usually only their low 14 bits change.
-        start = prefix + (_PAIR[index & 0x3FFF] + high_bytes if high else varint(index))
-        data = entry.data
+        start, data = prefix + varint(entry.index), entry.data
         if data:
-            length = len(data)
-            start += b'"' + (_SMALL[length] if length < 16384 else varint(length))
-            length += len(start)
-        else:
-            length = len(start)
-        parts.append(
-            b"\x3a" + (_SMALL[length] if length < 16384 else varint(length)) + start
-        )
-        if data:
-            parts.append(data)
+            start += b'"' + varint(len(data))
+        parts += (b"\x3a", varint(len(start) + len(data)), start, data)
     return b"".join(parts)
 
 

@@ -11,7 +11,7 @@ Invariants:
 
 from __future__ import annotations
 
-from functools import cache
+from functools import lru_cache
 from typing import NamedTuple
 
 from google.protobuf.message import DecodeError
@@ -20,12 +20,12 @@ from revstore.errors import CorruptionError
 from revstore.proto.etcdserver_pb2 import Metadata
 from revstore.proto.opaque import make_opaque
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
-from revstore.proto.varint import varint
+from revstore.proto.varint import varint, varints
 from revstore.state.auth.info import AuthInfo
 
 HEADER_TAG = varint(100 << 3 | 2)
-LOW_BITS = 14
-LOW_COUNT = 1 << LOW_BITS
+_SEED_MASK = (1 << 63) - (1 << 14)
+"""The bits of the first request ID that come from the seed."""
 
 FIELD_TAGS: dict[int, bytes] = {
     field.number: varint(field.number << 3 | 2)
@@ -57,86 +57,33 @@ class DecodedEntry(NamedTuple):
     auth_revision: int
 
 
-@cache
-def _low_table() -> list[bytes]:
-    return [
-        bytes([0x80 | number & 0x7F, 0x80 | number >> 7]) for number in range(LOW_COUNT)
-    ]
-
-
 class RequestEncoder:
     """Wraps requests for the log, and assigns their IDs.
 
     IDs are unique across members and restarts: the high bits come from ``seed`` (member
-    ID and start time), and the low bits are a counter. The low 14 bits are two
-    precomputed varint bytes, so a new ID costs one addition.
+    ID and start time), and the low bits are a counter.
     """
 
     def __init__(self, seed: int) -> None:
-        self._high = (seed & ((1 << 63) - 1)) >> LOW_BITS | 1 << (62 - LOW_BITS)
-        self._low = 0
-        self._table = _low_table()
-        self._set_high()
-
-    def _set_high(self) -> None:
-        tail = varint(self._high)
-        self._id_tail = tail
-        self._prefix = HEADER_TAG + varint(3 + len(tail)) + b"\x08"
-
-    def next_id(self) -> int:
-        """Return the ID that the next ``encode`` will use."""
-        return self._high << LOW_BITS | self._low
+        self._ids = varints(seed & _SEED_MASK | 1 << 62)
 
     def encode(self, tag: int, payload: bytes, info: AuthInfo | None = None) -> bytes:
         """Encode a request as an entry, including the user name if there is one."""
+        fields = next(self._ids)
         if info is not None:
-            return self._encode_for_user(tag, payload, info)
-        low = self._low
-        data = b"".join(
-            (
-                FIELD_TAGS[tag],
-                varint(len(payload)),
-                payload,
-                self._prefix,
-                self._table[low],
-                self._id_tail,
-            )
-        )
-        self._advance()
-        return data
-
-    def _encode_for_user(self, tag: int, payload: bytes, info: AuthInfo) -> bytes:
-        name = info.username.encode()
-        header = b"".join(
-            (
-                b"\x08",
-                self._table[self._low],
-                self._id_tail,
-                b"\x12",
-                varint(len(name)),
-                name,
-                b"\x18",
-                varint(info.revision),
-            )
-        )
-        self._advance()
+            name = info.username.encode()
+            fields += b"\x12" + varint(len(name)) + name
+            fields += b"\x18" + varint(info.revision)
+        header = _header_prefix(len(fields))
         return b"".join(
-            (
-                FIELD_TAGS[tag],
-                varint(len(payload)),
-                payload,
-                HEADER_TAG,
-                varint(len(header)),
-                header,
-            )
+            (FIELD_TAGS[tag], varint(len(payload)), payload, header, fields)
         )
 
-    def _advance(self) -> None:
-        self._low += 1
-        if self._low == LOW_COUNT:
-            self._low = 0
-            self._high += 1
-            self._set_high()
+
+@lru_cache
+def _header_prefix(size: int) -> bytes:
+    """Encode a header up to the ID's tag, given the size of what follows."""
+    return HEADER_TAG + varint(1 + size) + b"\x08"
 
 
 def decode(data: bytes) -> DecodedEntry:
