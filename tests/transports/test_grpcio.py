@@ -5,16 +5,16 @@ from __future__ import annotations
 import asyncio
 import sys
 import time
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import grpc
 import pytest
 
-from revstore.errors import Code, PluginError
+from revstore.errors import ApiError, Code, PluginError
 from revstore.hookspecs import NoOptions
 from revstore.interfaces.transport import ServeOptions
 from revstore_grpcio.calls import GrpcioStream
-from revstore_grpcio.client import _api_error
+from revstore_grpcio.client import GrpcioClient, _api_error
 from revstore_grpcio.plugin import make
 from revstore_grpcio.transport import _bind_target, _channel_options
 from revstore_net.addresses import parse_listen_url
@@ -72,12 +72,22 @@ def test_broken_connection_is_unavailable() -> None:
     assert _api_error(error).code == Code.UNAVAILABLE
 
 
-def test_reset_after_the_deadline_is_a_timeout() -> None:
+@pytest.mark.parametrize(
+    ("timeout_s", "code"), [(3600, Code.CANCELLED), (0, Code.DEADLINE_EXCEEDED)]
+)
+async def test_reset_after_the_deadline_is_a_timeout(
+    timeout_s: int, code: Code
+) -> None:
     """etcd cancels a call at its deadline, possibly before grpcio's timer has fired."""
-    empty = grpc.aio.Metadata()
-    error = grpc.aio.AioRpcError(grpc.StatusCode.CANCELLED, empty, empty, "RST_STREAM")
-    assert _api_error(error, time.monotonic()).code == Code.DEADLINE_EXCEEDED
-    assert _api_error(error).code == Code.CANCELLED
+    empty, channel = grpc.aio.Metadata(), Mock()
+    reset = grpc.aio.AioRpcError(grpc.StatusCode.CANCELLED, empty, empty, "RST_STREAM")
+    channel.get_state.return_value = grpc.ChannelConnectivity.READY
+    channel.unary_unary.return_value.side_effect = reset
+    with patch("grpc.aio.insecure_channel", return_value=channel):
+        client = GrpcioClient("http://x:1")
+    with pytest.raises(ApiError) as caught:
+        await client.unary("/t.S/M", b"", timeout_s=timeout_s)
+    assert caught.value.code == code
 
 
 class SlowContext:

@@ -48,6 +48,8 @@ from revstore_net.link import INTERRUPTS, close_all, dial, fail_future, wake
 MESSAGE_BYTES_MAX = 2**32 - 1
 """The largest message size that gRPC supports. The client trusts the server."""
 ALPN = ("h2",)
+CLOCK_RESOLUTION_S = 0.001
+"""The resolution of uvloop's clock."""
 
 
 @dataclass(slots=True)
@@ -133,7 +135,7 @@ class ClientLink(Link, ChannelLink):
         self.unary[stream_id] = _PendingCall(future)
         timer, deadline = None, inf
         if timeout_s is not None:
-            deadline = self.loop.time() + timeout_s
+            deadline = self.loop.time() + timeout_s - CLOCK_RESOLUTION_S
             timer = self.loop.call_later(timeout_s, self._expire, stream_id)
         try:
             return await future
