@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 from contextlib import ExitStack, closing
+from itertools import product
 from pathlib import Path
 
 from revstore_bench.comparisons import Benchmark
@@ -62,6 +63,7 @@ class GrowthBenchmark(Benchmark):
         self._keys = keys
         self._generators: dict[str, Generator] = {}
         self._samples: dict[str, Sample] = {}
+        self._errors: dict[str, Exception] = {}
         self._startup_mb: dict[str, float] = {}
 
     def set_up(self, subject: Subject, directory: Path) -> None:
@@ -82,14 +84,17 @@ class GrowthBenchmark(Benchmark):
         self._startup_mb[subject.name] = anonymous_mb(cluster.members[0].pid)
 
     def start_round(self, subjects: Sequence[Subject], seconds: float) -> None:
+        """Run each load on all sizes in a row, before the machine's speed drifts."""
         self._samples = {subject.name: {} for subject in subjects}
+        for load, size in product(LOADS, self._samples):
+            try:
+                self._samples[size] |= self._measure(size, load)
+            except Exception as error:
+                self._errors.setdefault(size, error)
 
     def sample(self, subject: Subject) -> Sample:
-        if not self._samples[subject.name]:
-            # Run each load on all sizes in a row, before the machine's speed drifts.
-            for load in LOADS:
-                for size, sample in self._samples.items():
-                    sample.update(self._measure(size, load))
+        if subject.name in self._errors:
+            raise self._errors[subject.name]
         return {
             **self._samples[subject.name],
             "memory_mb": anonymous_mb(self.clusters[subject.name].members[0].pid),
