@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from itertools import product
+from unittest import mock
 
 import pytest
 
 from revstore import errors
 from revstore.api.inprocess import DirectCall
+from revstore.errors import StorageError
 from revstore.proto.rpc_pb2 import PutRequest, RangeRequest
 from tests.api.member import FakeMember
 
@@ -79,3 +81,20 @@ def test_batch_matches_single_calls(name: str, event: str, late: bool) -> None:
         assert effects == serve(name, pair, event, late, try_batch=False)[1]
         if event == "nothing":
             assert batched == set(pair).issubset(messages[:2])
+        elif event == "auth" and not late:
+            # A client with a certificate sends no token, yet must be identified.
+            assert not batched
+
+
+def test_unreadable_key_fails_only_its_call(member: FakeMember) -> None:
+    """The rest of the batch is still answered."""
+    batch, failure = (
+        member.services["/etcdserverpb.KV/Range"].batch,
+        StorageError("EIO"),
+    )
+    assert batch is not None
+    calls = [DirectCall(), DirectCall()]
+    with mock.patch.object(type(member.store), "get", side_effect=[failure, None]):
+        assert batch(calls, [RangeRequest(key=b"a").SerializeToString()] * 2)
+    assert calls[0].outcome == errors.storage_failure(failure)
+    assert calls[1].outcome == member.header()

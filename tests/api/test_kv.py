@@ -58,6 +58,8 @@ def test_large_response_is_joined_in_steps(member: FakeMember) -> None:
     response = member.call("KV/Range", r.RangeRequest(**EVERYTHING), r.RangeResponse)
     assert [kv.mod_revision for kv in response.kvs] == list(range(2, 9))
     assert len(list(join_in_steps([kv.value for kv in response.kvs]))) == 3
+    txn = member.rpc("KV/Txn", success=[{"request_range": EVERYTHING}])
+    assert txn.responses[0].response_range.kvs == response.kvs
 
 
 def test_apply_error_does_not_retain_request(member: FakeMember) -> None:

@@ -35,7 +35,7 @@ from revstore.api.messages import (
 from revstore.api.range_stream import RangeStreamer
 from revstore.api.write_cost import PUT_COST, txn_cost
 from revstore.common.steps import Steps, advance, finish, within
-from revstore.errors import ApiError
+from revstore.errors import ApiError, StorageError
 from revstore.interfaces.transport import Call, Method, MethodKind
 from revstore.proto import rpc_pb2
 from revstore.replica.replica import Replica
@@ -133,7 +133,7 @@ class KvService:
     def puts(self, calls: Sequence[Call], messages: Sequence[bytes]) -> bool:
         """Propose plain puts after a single quota check; see ``Method.batch``."""
         replica = self._replica
-        # As in etcd, each put is checked by itself, ignoring others in flight.
+        # Like etcd, we ignore puts in flight, so checking the largest is enough.
         cost = PUT_COST + max(map(len, messages))
         if replica.auth.enabled or not replica.has_space(cost):
             return False
@@ -218,7 +218,12 @@ class KvService:
             return
         header, store = replica.header(), replica.store
         for call, key in reads:
-            call.reply(header + single_key_body(store.get(key)))
+            try:
+                call.reply(header + single_key_body(store.get(key)))
+            except ApiError as failure:
+                call.fail(failure)
+            except StorageError as exc:
+                call.fail(errors.storage_failure(exc))
 
     def _read_range(
         self,

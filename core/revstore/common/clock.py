@@ -1,4 +1,4 @@
-"""The real clock. An event loop's will not do: uvloop's counts whole milliseconds."""
+"""The real clock. Event loop clocks are too coarse: uvloop's has 1 ms resolution."""
 
 from __future__ import annotations
 

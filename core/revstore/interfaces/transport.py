@@ -156,7 +156,7 @@ class Method(msgspec.Struct, frozen=True):
     """A faster way to serve several unary calls that have identical metadata.
 
     Takes the calls and their messages. If it returns False, it has done nothing, and
-    each call must go to ``unary``. If it raises, all unfinished calls fail as in T-05.
+    each call must go to ``unary``. If it raises, unfinished calls fail with INTERNAL.
     Transports may ignore it.
     """
 

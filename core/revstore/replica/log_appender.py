@@ -22,8 +22,8 @@ LOOP_SYNC_MAX_S = 0.002
 LOOP_SYNC_BACKOFF_FACTOR = 20
 """After a slow sync, stop syncing on the loop for its duration times this factor."""
 LOOP_SYNC_CREDIT_S = 0.25
-"""A pause is shortened by the time since the last one, up to this limit. Even a fast
-disk has the occasional slow sync, which should not cause a pause."""
+"""A pause is shortened by the time since the previous pause ended, up to this limit.
+Even a fast disk has the occasional slow sync, which should not cause a pause."""
 
 
 class LogAppender:

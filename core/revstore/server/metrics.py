@@ -54,6 +54,7 @@ class MetricsPage:
             if extensive and method.unary is not None:
                 latency = Histogram(RPC_BUCKETS_S)
                 timed = partial(_call_timed, method.unary, latency)
+                # A batch would bypass the timer.
                 table[path] = msgspec.structs.replace(method, unary=timed, batch=None)
                 self._latencies.append((_method_labels(method), latency))
 
