@@ -22,7 +22,7 @@ from revstore.interfaces.transport import Call, Method, MethodKind
 from revstore.replica.applier import Applier
 from revstore.replica.batching import Pump
 from revstore.replica.headers import Headers
-from revstore.replica.proposals import Proposals
+from revstore.replica.pending import Proposals
 from revstore.replica.replica import Replica
 from revstore.server import server as node_server
 from revstore.server.asyncio_shell import AsyncNode
@@ -90,10 +90,12 @@ def patch_callbacks(meter: Meter, section: str) -> None:
 def patch_fine(meter: Meter, replica: Replica) -> None:
     meter.patch(FRAMES_IN, ServerConnection, "receive")
     meter.patch(CALL, ServerLink, "data_received")
-    meter.patch(VALIDATE, kv.KvService, "put", "puts", "range", "gets")
-    meter.patch(VALIDATE, kv, "check_put_request", "check_range_request")
+    meter.patch(VALIDATE, kv.KvService, "put", "range", "gets")
+    meter.patch(
+        VALIDATE, kv, "maybe_propose_puts", "check_put_request", "check_range_request"
+    )
     meter.patch(PARSE, kv, "_parse_put", "_parse_range")
-    meter.patch(QUEUE, replica, "propose", "read")
+    meter.patch(QUEUE, replica, "propose", "propose_puts", "read")
     patch_callbacks(meter, CONSENSUS)
     consensus: Any = type(replica.consensus)
     meter.patch(CONSENSUS, consensus, "propose", "ready", "persisted", "read_index_now")
@@ -101,10 +103,10 @@ def patch_fine(meter: Meter, replica: Replica) -> None:
     meter.patch(LOG, type(replica.wal), "append")
     meter.patch(APPLY, Applier, "_apply", "_apply_puts")
     meter.patch(APPLY, kv.KvService, "_read_keys", "_read_range")
-    meter.patch(APPLY, type(replica.store), "get")
+    meter.patch(APPLY, type(replica.store), "get", "get_many")
     meter.patch(ENCODE, kv, "reply_with")
-    meter.patch(ENCODE, Headers, "with_revision")
-    meter.patch(FRAMES_OUT, Responder, "reply")
+    meter.patch(ENCODE, Headers, "with_revision", "with_revisions")
+    meter.patch(FRAMES_OUT, Responder, "reply_all")
     meter.patch(WRITE, Link, "flush", "write_output")
 
 

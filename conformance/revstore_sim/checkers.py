@@ -21,7 +21,7 @@ from revstore.interfaces.consensus import (
     Status,
 )
 from revstore.replica.replica import Replica
-from revstore.state.apply.put_fast_path import PlainPut
+from revstore.state.mvcc.write import Put
 from revstore.types import ConfState, Entry, Event
 from revstore_sim.disk import SimulatedWal
 from revstore_sim.journal import Journal
@@ -241,7 +241,7 @@ class MemberChecker:
         set_applied, notify, adopt = store.set_applied, hub.notify, snapshots.adopt
         put_each = replica.machine.put_each
 
-        def checked_puts(puts: list[PlainPut]) -> int:
+        def checked_puts(puts: list[Put]) -> int:
             if first := put_each(puts):
                 # ``set_applied`` is only called for the last entry in the group.
                 for revision in range(first, first + len(puts) - 1):

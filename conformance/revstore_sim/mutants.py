@@ -24,7 +24,7 @@ from revstore.replica.leases import Leases
 from revstore.replica.log_appender import LogAppender
 from revstore.replica.peers import codec
 from revstore.replica.peers.peering import Peering
-from revstore.replica.proposals import Proposals
+from revstore.replica.pending import Proposal, Proposals
 from revstore.replica.reads import Reads
 from revstore.replica.replica import Replica
 from revstore.replica.startup import bootstrap
@@ -323,7 +323,12 @@ def reads_before_applied() -> Sequence[Patch]:
 @mutant(seeds=(2,))
 def proposals_by_index() -> Sequence[Patch]:
     """A proposal completes with any entry at its index, regardless of the term."""
-    return [(Proposals, "pop", lambda self, index, _: self._by_index.pop(index, None))]
+
+    def pop(self: Proposals, index: int, term: int) -> Proposal | None:
+        self.split_groups()
+        return self._by_index.pop(index, None)
+
+    return [(Proposals, "pop", pop)]
 
 
 @mutant()

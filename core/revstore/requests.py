@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import IntEnum
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
 import msgspec
 from google.protobuf.message import DecodeError, Message
@@ -27,6 +27,16 @@ OnResponse = Callable[[bytes | ApiError], None]
 
 OnSnapshot = Callable[[Snapshot | ApiError], None]
 """Called once with a snapshot, which the callee must close, or with an error."""
+
+
+class PutReplies(Protocol):
+    """Receives the results of a group of puts. Exactly one method is called, once."""
+
+    def succeed(self, first_revision: int) -> None:
+        """Report that all puts were applied, at consecutive revisions."""
+
+    def split(self) -> list[OnApplied]:
+        """Return a callback for each put, because their outcomes may differ."""
 
 
 class Tag(IntEnum):

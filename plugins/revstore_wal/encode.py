@@ -181,7 +181,7 @@ def encode_entries(
     term = kind = -1
     head = b""
     index = entries[0].index if entries else 0
-    for entry, index_bytes in zip(entries, varints(index), strict=False):
+    for entry, index_bytes in zip(entries, varints(index, len(entries)), strict=True):
         if entry.index != index:
             raise InvariantViolation(
                 f"entry {entry.index} follows entry {index - 1} in one append"

@@ -34,17 +34,19 @@ from revstore.requests import (
     OnFinished,
     OnResponse,
     OnSnapshot,
+    PutReplies,
     ReplicaStatus,
 )
 from revstore.state.apply.alarms import Alarms
 from revstore.state.apply.cluster import Cluster
 from revstore.state.apply.dispatch import StateMachine
-from revstore.state.apply.put_fast_path import PlainPut
+from revstore.state.apply.requests import PARSERS
 from revstore.state.auth.info import AuthInfo
 from revstore.state.auth.store import AuthStore
 from revstore.state.lease.lessor import Lessor
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import KEYSPACES
+from revstore.state.mvcc.write import Put
 from revstore.state.watch.delivery_and_catchup import WatchHub
 from revstore.types import ApplyResult
 from revstore_memory.backend import MemoryBackend
@@ -132,7 +134,7 @@ class FakeMember(Closing):
         self,
         tag: int,
         payload: bytes,
-        request: Message | PlainPut,
+        request: Message,
         done: OnApplied,
         info: Any = None,
     ) -> None:
@@ -141,9 +143,21 @@ class FakeMember(Closing):
             before()
         identity = None if info is None else AuthInfo(info.username, info.revision)
         self.proposals.append(Proposal(tag, payload, identity))
-        message = request.message() if isinstance(request, PlainPut) else request
-        assert type(message).FromString(payload) == message
-        done(self.apply(tag, message, identity))
+        assert type(request).FromString(payload) == request
+        done(self.apply(tag, request, identity))
+
+    def propose_puts(
+        self, tag: int, payloads: Sequence[bytes], puts: list[Put], replies: PutReplies
+    ) -> bool:
+        results: list[Any] = []
+        for payload in payloads:
+            self.propose(tag, payload, PARSERS[tag](payload), results.append)
+        if any(isinstance(result, ApiError) for result in results):
+            for done, result in zip(replies.split(), results, strict=True):
+                done(result)
+        else:
+            replies.succeed(results[0].revision)
+        return True
 
     def read(self, done: OnFinished) -> None:
         if self.held_reads is None:
@@ -163,6 +177,9 @@ class FakeMember(Closing):
 
     def header(self, revision: int = 0) -> bytes:
         return self.headers.with_revision(revision or self.store.revision)
+
+    def consecutive_headers(self, first_revision: int, count: int) -> list[bytes]:
+        return self.headers.with_revisions(first_revision, count)
 
     def header_no_revision(self) -> bytes:
         return self.headers.without_revision()

@@ -9,11 +9,18 @@ from unittest import mock
 import pytest
 
 from revstore import errors
-from revstore.api.inprocess import DirectCall
 from revstore.errors import StorageError
-from revstore.proto.rpc_pb2 import PutRequest, RangeRequest
+from revstore.proto.rpc_pb2 import (
+    Compare,
+    PutRequest,
+    RangeRequest,
+    RequestOp,
+    TxnRequest,
+)
 from tests.api.member import FakeMember
+from tests.support.batches import DirectBatch
 
+PUT_A = RequestOp(request_put=PutRequest(key=b"a", value=b"new"))
 REQUESTS = {
     "Range": (
         RangeRequest(key=b"a"),
@@ -26,6 +33,12 @@ REQUESTS = {
         PutRequest(key=b"b", value=bytes(2000)),
         PutRequest(key=b"a", value=b"new", prev_kv=True),
         PutRequest(),
+    ),
+    "Txn": (
+        TxnRequest(success=[PUT_A]),
+        TxnRequest(success=[RequestOp(request_put=PutRequest(key=b"b", value=b"v"))]),
+        TxnRequest(compare=[Compare(key=b"a")], success=[PUT_A]),
+        TxnRequest(success=[PUT_A, PUT_A]),
     ),
 }
 EVENTS: dict[str, Callable[[FakeMember], object]] = {
@@ -54,13 +67,8 @@ def serve(
         else:
             EVENTS[event](member)
         method = member.services[f"/etcdserverpb.KV/{name}"]
-        assert method.batch is not None
-        assert method.unary is not None
-        calls = [DirectCall({"hasleader": "true"}) for _ in messages]
-        batched = try_batch and method.batch(calls, messages)
-        if not batched:
-            for call, message in zip(calls, messages, strict=True):
-                method.unary(call, message)
+        batch = DirectBatch(len(messages), {"hasleader": "true"})
+        batched, calls = batch.serve(method, messages, try_batch=try_batch), batch.calls
         if late:
             held, member.held_reads = member.held_reads or [], None
             EVENTS[event](member)
@@ -88,13 +96,13 @@ def test_batch_matches_single_calls(name: str, event: str, late: bool) -> None:
 
 def test_unreadable_key_fails_only_its_call(member: FakeMember) -> None:
     """The rest of the batch is still answered."""
-    batch, failure = (
-        member.services["/etcdserverpb.KV/Range"].batch,
-        StorageError("EIO"),
-    )
-    assert batch is not None
-    calls = [DirectCall(), DirectCall()]
-    with mock.patch.object(type(member.store), "get", side_effect=[failure, None]):
-        assert batch(calls, [RangeRequest(key=b"a").SerializeToString()] * 2)
-    assert calls[0].outcome == errors.storage_failure(failure)
-    assert calls[1].outcome == member.header()
+    method, failure = member.services["/etcdserverpb.KV/Range"], StorageError("EIO")
+    batch, store = DirectBatch(2), type(member.store)
+    messages = [RangeRequest(key=b"a").SerializeToString()] * 2
+    with (
+        mock.patch.object(store, "get_many", side_effect=failure),
+        mock.patch.object(store, "get", side_effect=[failure, None]),
+    ):
+        assert batch.serve(method, messages, try_batch=True)
+    assert batch.calls[0].outcome == errors.storage_failure(failure)
+    assert batch.calls[1].outcome == member.header()

@@ -10,6 +10,7 @@ import pytest
 from tests.api.member import FakeMember
 from tests.mvcc.generate import KEYS, Generator
 from tests.support.clock import ManualClock
+from tests.support.lease_keys import lease_keys
 from tests.support.store import finish_compaction, hash_all
 from tests.watch.support import Sink
 
@@ -110,7 +111,7 @@ class MemberPair:
         for key in KEYS:
             assert lazy.get(key, revision) == eager.get(key, revision)
         for lease in LEASES:
-            assert lazy.lease_keys(lease) == eager.lease_keys(lease)
+            assert lease_keys(lazy, lease) == lease_keys(eager, lease)
 
     def observe(self) -> None:
         """Start a hash and a watch."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from random import Random
 from typing import Any
+from unittest import mock
 from unittest.mock import Mock
 
 import pytest
@@ -23,6 +24,7 @@ from revstore.state.apply import entries, kv, size_limits, txn
 from revstore.state.apply.cluster import NO_CHANGE, decode_conf_change
 from revstore.state.apply.put_fast_path import (
     PlainPuts,
+    put_response,
     read_entry_put,
     read_put,
     read_txn_put,
@@ -211,7 +213,9 @@ def test_fast_path_matches_parser(
         if byte is not None and offset < len(data):
             data = data[:offset] + bytes([byte]) + data[offset + 1 :]
         decoded = READERS[tag](data)
-        assert decoded is None or decoded.message() == type(request).FromString(data)
+        assert decoded is None or ops.plain_request(tag, decoded) == type(
+            request
+        ).FromString(data)
         plain = 0 < len(put.key) < 128 and put.value and not (put.lease or put.prev_kv)
         assert byte is not None or (decoded is not None) == bool(plain)
         entry = entries.RequestEncoder(1).encode(tag, data)
@@ -227,7 +231,13 @@ def propose_fast(shell: VirtualShell, tag: Tag, request: Any) -> list[Any]:
     if decoded is None:
         return shell.propose(tag, request)
     responses: list[ApplyResult | ApiError] = []
-    shell.replica.propose(tag, payload, decoded, responses.append)
+    replies = mock.Mock(split=lambda: [responses.append])
+    replies.succeed = lambda revision: responses.append(
+        ApplyResult(
+            revision, b"" if tag == Tag.PUT else b"\x10\x01" + put_response(revision)
+        )
+    )
+    assert shell.replica.propose_puts(tag, [payload], [decoded], replies)
     return responses
 
 

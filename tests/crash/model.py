@@ -24,6 +24,7 @@ from revstore.state.mvcc.store import Store
 from revstore.types import ApplyResult
 from revstore_memory.backend import MemoryBackend
 from tests.support.clock import ManualClock
+from tests.support.lease_keys import lease_keys
 
 REQUESTS = {
     field.number: getattr(InternalRaftRequest(), field.name).__class__
@@ -55,7 +56,7 @@ def summarize(store: Store, revisions: list[int]) -> Summary:
     leases = {}
     for key, row in store.system_scan(tables.LEASE):
         lease = tables.decode_lease_prefix(key)
-        leases[lease] = (row, tuple(store.lease_keys(lease)))
+        leases[lease] = (row, tuple(lease_keys(store, lease)))
     return Summary(
         revision=store.revision,
         compact_revision=store.compact_revision,

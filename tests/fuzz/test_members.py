@@ -22,10 +22,10 @@ from revstore.interfaces.backend import Pair
 from revstore.proto import rpc_pb2 as rpc
 from revstore.replica.replica import Replica
 from revstore.requests import Tag
-from revstore.state.apply.put_fast_path import PlainPut
 from revstore.state.apply.requests import PARSERS
 from revstore.state.mvcc import tables
 from revstore.state.mvcc.store import Store
+from tests.apply.ops import plain_request
 from tests.fuzz.runs import SEED_VARIABLE
 from tests.fuzz.target import Rpc, methods
 from tests.fuzz.wire import RequestGenerator
@@ -76,16 +76,20 @@ class ClusterFuzzer:
     def _verify_proposals(self, replica: Replica) -> None:
         """Assert that each proposal equals what peers will parse from its payload."""
         propose: Any = replica.propose
+        propose_puts = replica.propose_puts
 
         def checked(tag: int, payload: bytes, request: Any, *rest: Any) -> None:
-            if type(request) is PlainPut:
-                assert PARSERS[tag](payload) == request.message()
             if isinstance(request, Message):
                 assert PARSERS[tag](payload) == request, (tag, payload[:200])
             propose(tag, payload, request, *rest)
 
+        def checked_puts(tag: int, payloads: Any, puts: Any, replies: Any) -> Any:
+            for payload, put in zip(payloads, puts, strict=True):
+                assert PARSERS[tag](payload) == plain_request(tag, put)
+            return propose_puts(tag, payloads, puts, replies)
+
         patched: Any = replica
-        patched.propose = checked
+        patched.propose, patched.propose_puts = checked, checked_puts
 
     def fuzz(self) -> None:
         """Send a batch of concurrent requests, spread over all members."""

@@ -17,6 +17,7 @@ from revstore.state.lease.lessor import Lessor
 from revstore.state.mvcc.tables import LEASE
 from revstore.types import ApplyResult
 from tests.support.clock import ManualClock
+from tests.support.lease_keys import lease_keys
 from tests.support.store import memory_store, outcome, put
 
 
@@ -102,7 +103,7 @@ def test_negative_ids(leases: Leases) -> None:
     """Negative IDs work in rows, attached keys and responses (etcd #14239)."""
     assert leases.grant(-3, 100) == 100
     leases.put(b"a", -3)
-    assert leases.store.lease_keys(-3) == [b"a"]
+    assert lease_keys(leases.store, -3) == [b"a"]
     assert leases.lessor.renew(-3) == 100
     assert leases.open_lessor().leases() == [-3]
     leases.revoke(-3)
@@ -141,7 +142,7 @@ def test_revocation_deletes_its_keys_in_order(leases: Leases) -> None:
     ]
     assert events == [(b"a", 7, 0, True), (b"c", 7, 1, True)]
     assert leases.rows() == {2: (100, 0)}
-    assert leases.store.lease_keys(2) == [b"b", b"other"]
+    assert lease_keys(leases.store, 2) == [b"b", b"other"]
     assert leases.lessor.time_to_live(1) is None
 
 

@@ -10,6 +10,7 @@ from typing import Any
 
 from tests.mvcc.generate import KEYS
 from tests.mvcc.model import Model
+from tests.support.lease_keys import lease_keys
 from tests.support.store import ALL, add_lease, all_keys, finish_compaction, outcome
 
 from revstore.common.steps import Steps, advance, finish
@@ -99,7 +100,7 @@ class Harness:
         """Check that between steps, reads see the old state and nothing is flushed."""
         store = self.store
         before = store.range(ALL)
-        leases = {lease: store.lease_keys(lease) for lease in self.model.leases}
+        leases = {lease: lease_keys(store, lease) for lease in self.model.leases}
         store.drain_events()  # Replay leaves events undrained.
         try:
             while True:
@@ -113,7 +114,7 @@ class Harness:
                 for row in before.kvs:
                     assert store.get(decode_key(row)) == row
                 for lease, keys in leases.items():
-                    assert store.lease_keys(lease) == keys
+                    assert lease_keys(store, lease) == keys
                 assert store.begin_flush() is None
                 assert store.drain_events() == []
         finally:
@@ -216,7 +217,7 @@ class Harness:
         for lease in self.model.leases:
             assert self.store.lease_exists(lease)
             keys = [key for key, kv in live.items() if kv.lease == lease]
-            assert self.store.lease_keys(lease) == keys
+            assert lease_keys(self.store, lease) == keys
 
     def check_chunks(self, revision: int, rows: int) -> None:
         """Check that a chunked range matches a single range."""

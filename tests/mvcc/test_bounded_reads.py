@@ -6,6 +6,7 @@ from random import Random
 from unittest.mock import Mock, patch
 
 import pytest
+from tests.support.lease_keys import lease_keys
 from tests.support.store import compact, delete, put
 
 from revstore.state.auth.lease_keys import has_lease_key_outside
@@ -73,7 +74,7 @@ def test_lease_check_matches_a_full_listing(store: Store, seed: int) -> None:
             job = store.begin_flush()
         a, b, c, d = sorted(random.sample(keys, 4))
         allowed = RangeSet([(a, b), (c, random.choice([d, None]))])
-        expected = not all(map(allowed.covers_key, store.lease_keys(1)))
+        expected = not all(map(allowed.covers_key, lease_keys(store, 1)))
         assert has_lease_key_outside(store, 1, allowed.next_gap) == expected
 
 

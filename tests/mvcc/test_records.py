@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from itertools import islice
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -43,7 +41,8 @@ def test_consecutive_varints(bits: int) -> None:
     """``varints`` matches ``varint`` from every offset, across changes of length."""
     for start in range(2**bits - 128, 2**bits + 1):
         expected = list(map(varint, range(start, start + 300)))
-        assert list(islice(varints(start), 300)) == expected
+        assert varints(start, 300) == expected
+        assert varints(start, 1) == expected[:1]
 
 
 @given(KEY)

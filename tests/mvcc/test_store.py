@@ -9,6 +9,7 @@ from random import Random
 from unittest.mock import Mock, patch
 
 import pytest
+from tests.support.lease_keys import lease_keys
 from tests.support.store import (
     ALL,
     add_lease,
@@ -193,8 +194,8 @@ def test_abort_has_no_effect(store: Store, flushed: bool) -> None:
     txn.abort()
     assert store.range(ALL) == before
     assert store.range(RangeQuery(b"\x00", b"\x00", count_only=True)).count == 2
-    assert store.lease_keys(7) == [b"a", b"b"]
-    assert store.lease_keys(8) == []
+    assert lease_keys(store, 7) == [b"a", b"b"]
+    assert lease_keys(store, 8) == []
     assert store.drain_events() == []
     assert put(store, b"c") == 4
     store.flush()
@@ -404,10 +405,10 @@ def test_lease_attachment(store: Store) -> None:
     store.flush()
     put(store, b"a", lease=7)
     put(store, b"b")
-    assert store.lease_keys(-3) == [b"long" + b"v" * 200]
-    assert store.lease_keys(7) == [b"a"]
+    assert lease_keys(store, -3) == [b"long" + b"v" * 200]
+    assert lease_keys(store, 7) == [b"a"]
     delete(store, b"\x00", b"\x00")
-    assert store.lease_keys(-3) == store.lease_keys(7) == []
+    assert lease_keys(store, -3) == lease_keys(store, 7) == []
     store.flush()
     assert store.system_scan(LEASE_KEY) == []
     assert store.lease_exists(-3)

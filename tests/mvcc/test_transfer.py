@@ -14,6 +14,7 @@ from unittest.mock import DEFAULT, patch
 from zlib import crc32
 
 import pytest
+from tests.support.lease_keys import lease_keys
 from tests.support.store import all_keys, compact, finish_compaction, memory_backend
 
 from revstore.errors import CorruptionError, FormatError, StorageError
@@ -46,7 +47,7 @@ def test_key_changed_twice_in_one_revision(backend: Backend) -> None:
     loader.finish(StoreState())
     store = Store(backend)
     assert [e.kv for e in store.events(1, 10, 10**6)[0]] == [row for _, row in rows]
-    assert store.lease_keys(7) == []
+    assert lease_keys(store, 7) == []
     compact(store)
     with backend.snapshot() as snapshot:
         remaining = [row for part in StoreView(snapshot).log_rows() for row in part]

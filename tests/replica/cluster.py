@@ -151,15 +151,16 @@ class VirtualCluster(Closing):
                 member.settle()
             if not self.wire:
                 return
-            self._deliver()
+            self.deliver_some(len(self.wire))
 
     def _route(self, sender: int, to: int) -> Replica | None:
         if (sender, to) in self.cut_links:
             return None
         return next((member.replica for member in self.up if member.id == to), None)
 
-    def _deliver(self) -> None:
-        for _ in range(len(self.wire)):
+    def deliver_some(self, count: int) -> None:
+        """Deliver up to ``count`` of the oldest messages."""
+        for _ in range(min(count, len(self.wire))):
             sender, to, data = self.wire.popleft()
             target = self._route(sender, to)
             if self.should_drop(sender, to, data) or target is None:

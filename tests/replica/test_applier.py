@@ -16,6 +16,7 @@ from revstore.state.mvcc.query import RangeQuery
 from revstore.state.mvcc.view import MidTxnView
 from revstore.types import ApplyResult
 from tests.replica.virtual import VirtualShell
+from tests.support.lease_keys import lease_keys
 from tests.watch.support import Sink
 
 KEYS = 5000
@@ -182,7 +183,7 @@ def test_reads_during_long_request(shell: VirtualShell, name: str) -> None:
         assert store.range(COUNT_ALL).count == KEYS
         assert store.get(b"key00000") is not None
         assert store.get(b"new0.0") is None
-        assert len(store.lease_keys(7)) == KEYS
+        assert len(lease_keys(store, 7)) == KEYS
         assert not later
         assert replica.busy()
         replica.tick()
@@ -217,7 +218,7 @@ def test_drop_partial_entry(shell: VirtualShell) -> None:
     shell.replica.applier.drop(errors.TIMEOUT)
     assert results == [errors.TIMEOUT]
     assert store.range(RangeQuery(b"\0", b"\0")) == before
-    assert len(store.lease_keys(7)) == KEYS
+    assert len(lease_keys(store, 7)) == KEYS
 
 
 def test_flush_waits_for_current_entry(shell: VirtualShell) -> None:

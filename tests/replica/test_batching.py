@@ -8,7 +8,6 @@ from unittest import mock
 import pytest
 
 from revstore.replica.batching import (
-    BUSY_WAIT_S,
     DELAY_MAX_S,
     FULL_BATCH_WITH_PEERS,
     QUIET_ITERATIONS,
@@ -20,6 +19,7 @@ from revstore.replica.batching import (
     BatchDelay,
     Pump,
 )
+from revstore.replica.busy_wait import BUSY_WAIT_S, BusyWait
 from revstore.replica.proposals import FULL_BATCH
 from revstore.replica.replica import Replica
 from tests.replica.virtual import VirtualShell
@@ -188,3 +188,14 @@ def test_busy_wait_for_fast_client(pause_s: float, spins: bool) -> None:
         shell.run_next()
     assert (iterations > 0) is spins
     assert iterations < 10
+
+
+@pytest.mark.parametrize(("clients", "spins"), [("aaa", True), ("aba", False)])
+def test_no_busy_wait_for_several_clients(clients: str, spins: bool) -> None:
+    """Steady traffic from many clients must not keep a CPU spinning."""
+    shell = VirtualShell()
+    busy_wait = BusyWait(shell)
+    for client in clients:
+        busy_wait.on_request(client)
+        busy_wait.on_response()
+    assert shell.has_scheduled is spins

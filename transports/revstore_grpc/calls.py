@@ -8,21 +8,23 @@ Invariants:
    requests without reading the responses cannot exhaust memory.
 4. That limit drops when the server's total backlog is high, so many stalled streams can
    neither exhaust memory nor starve the rest.
+5. A batch is either answered as a whole or split. Cancellation, deadlines and memory
+   limits only deal with single calls, so they split the batch first.
 """
 
 from __future__ import annotations
 
 from abc import ABCMeta
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from math import inf
 from typing import TYPE_CHECKING
 
 import msgspec
 
 from revstore.errors import ApiError, Code
-from revstore.interfaces.transport import Call
+from revstore.interfaces.transport import Call, CallBatch
 from revstore_grpc.limits import UNREAD_MESSAGE_BYTES_MAX
-from revstore_http2.events import RequestHead
+from revstore_http2.events import Request, RequestHead
 from revstore_net.server import NULL_HANDLER, ServerStream
 from revstore_net.unread_responses import (
     SMALL_MESSAGE_BYTES,
@@ -73,7 +75,7 @@ class UnaryCall(msgspec.Struct, Call, eq=False, metaclass=_AbstractStructMeta):
         link.calls.pop(self.id, None)
         if self.size:
             link.release_request(self.size)
-        link.connection.reply(self.id, message)
+        link.connection.reply_all((self.id,), (message,))
         if not link.flush_scheduled:
             link.server.schedule_replies(link)
 
@@ -102,6 +104,45 @@ class UnaryCall(msgspec.Struct, Call, eq=False, metaclass=_AbstractStructMeta):
         self.link.calls.pop(self.id, None)
         if self.size:
             self.link.release_request(self.size)
+
+
+class UnaryBatch(msgspec.Struct, CallBatch, eq=False, metaclass=_AbstractStructMeta):
+    """Adjacent unary calls with the same headers, which need no ``UnaryCall`` each."""
+
+    link: ServerLink
+    requests: list[Request]
+    _received_at: float
+    done: bool = False
+    """True once the batch has been answered or split."""
+    _calls: list[UnaryCall] | None = None
+
+    def metadata(self) -> Mapping[str, str]:
+        return self.link.call_metadata(self.requests[0].head)
+
+    def reply(self, messages: Sequence[bytes]) -> None:
+        if self.done or max(map(len, messages)) > SMALL_MESSAGE_BYTES:
+            for call, message in zip(self.split(), messages, strict=True):
+                call.reply(message)
+            return
+        link, requests = self.link, self.requests
+        link.connection.reply_all([r.stream_id for r in requests], messages)
+        self.done = True
+        link.batches.pop(self, None)
+        requests[0].head.route.counts.succeeded += len(requests)
+        if not link.flush_scheduled:
+            link.server.schedule_replies(link)
+
+    def split(self) -> list[UnaryCall]:
+        if self._calls is None:
+            link, answered, self.done = self.link, self.done, True
+            link.batches.pop(self, None)
+            self._calls = [
+                UnaryCall(link, r.stream_id, r.head, done=answered)
+                for r in self.requests
+            ]
+            for call, request in zip(self._calls, self.requests, strict=True):
+                link.track(call, request, self._received_at)
+        return self._calls
 
 
 class GrpcStream(ServerStream):

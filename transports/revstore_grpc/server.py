@@ -20,6 +20,7 @@ from typing import Any
 from revstore.common import logs
 from revstore.errors import STOPPED
 from revstore.interfaces.transport import (
+    BATCH_CALLS_MAX,
     HttpHandler,
     Method,
     MethodKind,
@@ -28,7 +29,7 @@ from revstore.interfaces.transport import (
     Traffic,
 )
 from revstore.interfaces.transport_tools import INTERNAL_ERROR, unimplemented
-from revstore_grpc.calls import GrpcStream, UnaryCall
+from revstore_grpc.calls import GrpcStream, UnaryBatch, UnaryCall
 from revstore_grpc.limits import (
     DEADLINE_RESOLUTION_S,
     HEADER_BLOCK_BYTES_MAX,
@@ -180,6 +181,8 @@ class ServerLink(Link):
         self.server = server
         self.traffic = server.traffic
         self.calls: dict[int, UnaryCall] = {}
+        self.batches: dict[UnaryBatch, None] = {}
+        """Unfinished batches. Their calls are not in ``calls``."""
         self.streams: dict[int, GrpcStream] = {}
         self.responses: dict[int, Http2Response] = {}
         self.requests = InflightRequests(server.requests)
@@ -215,7 +218,9 @@ class ServerLink(Link):
         batch: list[Request] = []
         for event in self.connection.receive(data, now):
             if batch and (
-                type(event) is not Request or event.head is not batch[0].head
+                type(event) is not Request
+                or event.head is not batch[0].head
+                or len(batch) == BATCH_CALLS_MAX
             ):
                 self._serve(batch, now)
                 batch = []
@@ -260,34 +265,44 @@ class ServerLink(Link):
                 method.unary(call, request.message)
             except Exception:
                 _fail_after_exception(method, [call])
-            if not call.done:
-                self._track(call, request, now)
+            self.track(call, request, now)
 
     def _try_batch(self, method: Method, requests: list[Request], now: float) -> bool:
         """Return False if the requests have to be served one by one."""
         if method.batch is None:
             return False
-        calls = [UnaryCall(self, r.stream_id, r.head) for r in requests]
+        batch = UnaryBatch(self, requests, now)
+        messages = [request.message for request in requests]
         try:
-            if not method.batch(calls, [request.message for request in requests]):
+            if not method.batch(batch, messages):
                 return False
         except Exception:
-            _fail_after_exception(method, calls)
-        for call, request in zip(calls, requests, strict=True):
-            if not call.done:
-                self._track(call, request, now)
+            _fail_after_exception(method, batch.split())
+        if batch.done:
+            return True
+        if max(map(len, messages)) > UNTRACKED_BYTES_MAX:
+            batch.split()
+            return True
+        self.batches[batch] = None
+        if timeouts := [r.timeout_s for r in requests if r.timeout_s is not None]:
+            self._expire_by(now + deadlines.lifetime_s(min(timeouts)))
         return True
 
-    def _track(self, call: UnaryCall, request: Request, now: float) -> None:
-        """Register an unfinished call, along with its size and deadline."""
+    def _split_batches(self) -> None:
+        for batch in tuple(self.batches):
+            batch.split()
+
+    def track(self, call: UnaryCall, request: Request, now: float) -> None:
+        """Register a call, along with its size and deadline, unless it is done."""
+        if call.done:
+            return
         self.calls[call.id] = call
         if len(request.message) > UNTRACKED_BYTES_MAX:
             call.size = len(request.message)
             self.requests.add(call.size)
         if request.timeout_s is not None:
             call.expires = now + deadlines.lifetime_s(request.timeout_s)
-            if call.expires < self._deadline:
-                self._set_deadline(call.expires)
+            self._expire_by(call.expires)
 
     def pause_writing(self) -> None:
         if self._http1 is not None:
@@ -363,6 +378,7 @@ class ServerLink(Link):
                 if stream := self.streams.get(event.stream_id):
                     stream.on_half_close()
             case Cancelled():
+                self._split_batches()
                 for calls in (self.calls, self.streams, self.responses):
                     if call := calls.get(event.stream_id):
                         call.cancel()
@@ -398,9 +414,8 @@ class ServerLink(Link):
             return
         self.streams[stream_id] = stream
         if timeout_s is not None:
-            stream.expires = expires = self._time() + deadlines.lifetime_s(timeout_s)
-            if expires < self._deadline:
-                self._set_deadline(expires)
+            stream.expires = self._time() + deadlines.lifetime_s(timeout_s)
+            self._expire_by(stream.expires)
         stream.open(head.route.target)
         if message is not None:
             stream.on_message(message)
@@ -428,7 +443,10 @@ class ServerLink(Link):
         self._has_partial_request = self._reading and size > SMALL_MESSAGE_BYTES
         self.server.partial_requests.set(self, size if self._has_partial_request else 0)
 
-    def _set_deadline(self, expires: float) -> None:
+    def _expire_by(self, expires: float) -> None:
+        """Make sure that the deadline timer fires no later than this."""
+        if expires >= self._deadline:
+            return
         if self._deadline_timer is not None:
             self._deadline_timer.cancel()
         self._deadline = expires
@@ -436,6 +454,7 @@ class ServerLink(Link):
 
     def _expire(self) -> None:
         """Fail expired calls and rearm the timer."""
+        self._split_batches()
         self._deadline_timer = None
         self._deadline = earliest = inf
         now = self._time()
@@ -446,5 +465,4 @@ class ServerLink(Link):
                 call.cancel(deadlines.EXPIRED)
             elif call.expires < earliest:
                 earliest = call.expires
-        if earliest < self._deadline:
-            self._set_deadline(max(earliest, now + DEADLINE_RESOLUTION_S))
+        self._expire_by(max(earliest, now + DEADLINE_RESOLUTION_S))

@@ -2,8 +2,8 @@
 
 Invariants:
 
-1. On the fast path, ``reply`` builds an entire unary response from precomputed pieces.
-   The slow path produces the same bytes.
+1. On the fast path, ``reply_all`` builds entire unary responses from precomputed
+   pieces. The slow path produces the same bytes.
 2. If a response finishes before its request, RST_STREAM with NO_ERROR follows so that
    the client stops sending (RFC 9113, section 8.1).
 3. ``content-type`` and ``grpc-status: 0`` are added to the client's dynamic table once,
@@ -13,7 +13,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from struct import Struct
 
 from revstore_http2 import frames
@@ -62,14 +62,21 @@ class Responder:
 
     def reply(self, stream_id: int, message: bytes) -> None:
         """Respond to a call with one message and status OK."""
-        length = len(message)
-        size = length + MESSAGE_PREFIX_BYTES
+        self.reply_all((stream_id,), (message,))
+
+    def reply_all(self, stream_ids: Sequence[int], messages: Sequence[bytes]) -> None:
+        """Like ``reply``, for several calls."""
         sender, streams = self._sender, self._open
-        if (
-            size <= sender.fast_bytes_max
-            and size <= sender.window
-            and streams.get(stream_id, self) is None
-        ):
+        for stream_id, message in zip(stream_ids, messages, strict=True):
+            length = len(message)
+            size = length + MESSAGE_PREFIX_BYTES
+            if (
+                size > sender.fast_bytes_max
+                or size > sender.window
+                or streams.get(stream_id, self) is not None
+            ):
+                self._reply_on_stream(stream_id, message)
+                continue
             del streams[stream_id]
             sender.window -= size
             sender.sent_since_ping = True
@@ -87,14 +94,15 @@ class Responder:
                 message,
                 self._pack_end(self._ok_frame, stream_id, self._ok_block),
             )
-            return
+
+    def _reply_on_stream(self, stream_id: int, message: bytes) -> None:
         stream = self._streams.find(stream_id)
         if stream is None or stream.trailers is not None:
             return
         if not stream.head_sent:
             self.write_head(stream, [])
-        if sender.send(stream, message):
-            sender.end(stream, _OK)
+        if self._sender.send(stream, message):
+            self._sender.end(stream, _OK)
         else:
             self._streams.abort(stream)
 

@@ -76,6 +76,7 @@ class ServerConnection(Connection):
         responder = self._responder = Responder(self._sender, self._streams)
         # Bind these directly to avoid a wrapper call on every request.
         self.reply = responder.reply
+        self.reply_all = responder.reply_all
         self.send_head = responder.send_head
         self.finish = responder.finish
         self.fail = responder.fail

@@ -19,6 +19,7 @@ from revstore.errors import ApiError
 from revstore.interfaces.transport import (
     BatchFunction,
     Call,
+    CallBatch,
     Method,
     Stream,
     StreamFunction,
@@ -183,8 +184,8 @@ def _is_routine(replica: Replica, metadata: Mapping[str, str]) -> bool:
 
 
 def _guard_batch(serve: BatchFunction, replica: Replica) -> BatchFunction:
-    def guarded(calls: Sequence[Call], messages: Sequence[bytes]) -> bool:
-        return _is_routine(replica, calls[0].metadata()) and serve(calls, messages)
+    def guarded(calls: CallBatch, messages: Sequence[bytes]) -> bool:
+        return _is_routine(replica, calls.metadata()) and serve(calls, messages)
 
     return guarded
 

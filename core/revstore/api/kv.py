@@ -13,7 +13,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from functools import partial
 from io import BytesIO
@@ -32,17 +32,17 @@ from revstore.api.messages import (
     stream_method,
     unary_methods,
 )
+from revstore.api.plain_puts import SingleCall, maybe_propose_puts
 from revstore.api.range_stream import RangeStreamer
 from revstore.api.write_cost import PUT_COST, txn_cost
 from revstore.common.steps import Steps, advance, finish, within
 from revstore.errors import ApiError, StorageError
-from revstore.interfaces.transport import Call, Method, MethodKind
+from revstore.interfaces.transport import Call, CallBatch, Method, MethodKind
 from revstore.proto import rpc_pb2
 from revstore.replica.replica import Replica
 from revstore.requests import Tag, parse
 from revstore.state.apply.comparisons import compares_ranges
 from revstore.state.apply.kv import apply_range, make_query, single_key_body
-from revstore.state.apply.put_fast_path import PlainPut, read_put, read_txn_put
 from revstore.state.apply.requests import parse_txn
 from revstore.state.apply.txn import (
     is_nested,
@@ -91,11 +91,13 @@ def _parse_key_only(message: bytes) -> bytes:
 
 def methods(replica: Replica) -> list[Method]:
     service, prefix = KvService(replica), "/etcdserverpb.KV/"
+    puts = partial(maybe_propose_puts, replica, PUT)
+    txns = partial(maybe_propose_puts, replica, TXN)
     return [
         Method(prefix + "Range", MethodKind.UNARY, service.range, batch=service.gets),
-        Method(prefix + "Put", MethodKind.UNARY, service.put, batch=service.puts),
+        Method(prefix + "Put", MethodKind.UNARY, service.put, batch=puts),
         Method(prefix + "DeleteRange", MethodKind.UNARY, service.delete_range),
-        Method(prefix + "Txn", MethodKind.UNARY, service.txn),
+        Method(prefix + "Txn", MethodKind.UNARY, service.txn, batch=txns),
         *unary_methods(replica, "etcdserverpb.KV", Compact=_compact),
         stream_method(prefix + "RangeStream", RangeStreamer, replica),
     ]
@@ -108,10 +110,9 @@ class KvService:
         self._replica = replica
 
     def put(self, call: Call, message: bytes) -> None:
-        plain = read_put(message)
-        if plain is not None and self._propose_plain(call, PUT, message, plain):
-            return
         replica = self._replica
+        if maybe_propose_puts(replica, PUT, SingleCall(call), (message,)):
+            return
         try:
             request = _parse_put(message)
             if not replica.has_space(PUT_COST + len(message)):
@@ -129,30 +130,6 @@ class KvService:
         else:
             done = reply_callback(replica, call)
             replica.propose(PUT, message, request, done, info)
-
-    def puts(self, calls: Sequence[Call], messages: Sequence[bytes]) -> bool:
-        """Propose plain puts after a single quota check; see ``Method.batch``."""
-        replica = self._replica
-        # Like etcd, we ignore puts in flight, so checking the largest is enough.
-        cost = PUT_COST + max(map(len, messages))
-        if replica.auth.enabled or not replica.has_space(cost):
-            return False
-        puts = [read_put(message) for message in messages]
-        if not all(puts):
-            return False
-        for call, message, put in zip(calls, messages, puts, strict=True):
-            replica.propose(PUT, message, put, reply_callback(replica, call))
-        return True
-
-    def _propose_plain(
-        self, call: Call, tag: int, message: bytes, put: PlainPut
-    ) -> bool:
-        """Propose a put without parsing it; return False if it needs the slow path."""
-        replica = self._replica
-        if replica.auth.enabled or not replica.has_space(PUT_COST + len(message)):
-            return False
-        replica.propose(tag, message, put, reply_callback(replica, call))
-        return True
 
     def delete_range(self, call: Call, message: bytes) -> None:
         replica = self._replica
@@ -181,7 +158,7 @@ class KvService:
                         replica.header() + single_key_body(replica.store.get(key))
                     )
                 else:
-                    replica.read(partial(self._read_keys, [(call, key)]))
+                    replica.read(partial(self._read_keys, SingleCall(call), [key]))
                 return
             request = _parse_range(message)
             check_range_request(request)
@@ -198,30 +175,32 @@ class KvService:
             else:
                 replica.read(partial(self._read_range, call, request, info))
 
-    def gets(self, calls: Sequence[Call], messages: Sequence[bytes]) -> bool:
+    def gets(self, calls: CallBatch, messages: Sequence[bytes]) -> bool:
         """Read single keys after a shared barrier; see ``Method.batch``."""
-        keys = [_parse_key_only(message) for message in messages]
+        keys = list(map(_parse_key_only, messages))
         if self._replica.auth.enabled or not all(keys):
             return False
-        self._replica.read(partial(self._read_keys, zip(calls, keys, strict=True)))
+        self._replica.read(partial(self._read_keys, calls, keys))
         return True
 
     def _read_keys(
-        self, reads: Iterable[tuple[Call, bytes]], error: ApiError | None
+        self, calls: CallBatch, keys: list[bytes], error: ApiError | None
     ) -> None:
         """Read each call's key, after the barrier."""
         replica = self._replica
         # Authentication may have been enabled during the barrier.
-        if error is not None or replica.auth.enabled:
-            for call, key in reads:
-                self._read_range(call, rpc_pb2.RangeRequest(key=key), None, error)
-            return
-        header, store = replica.header(), replica.store
-        for call, key in reads:
+        if error is None and not replica.auth.enabled:
             try:
-                call.reply(header + single_key_body(store.get(key)))
-            except ApiError as failure:
-                call.fail(failure)
+                rows = replica.store.get_many(keys)
+            except (ApiError, StorageError):
+                pass  # Read the keys one by one, so that only the affected calls fail.
+            else:
+                header = replica.header()
+                calls.reply([header + single_key_body(row) for row in rows])
+                return
+        for call, key in zip(calls.split(), keys, strict=True):
+            try:
+                self._read_range(call, rpc_pb2.RangeRequest(key=key), None, error)
             except StorageError as exc:
                 call.fail(errors.storage_failure(exc))
 
@@ -287,10 +266,9 @@ class KvService:
         replica.read_scheduler.run(work, on_success(call, call.reply), call.cancelled)
 
     def txn(self, call: Call, message: bytes) -> None:
-        plain = read_txn_put(message)
-        if plain is not None and self._propose_plain(call, TXN, message, plain):
-            return
         replica = self._replica
+        if maybe_propose_puts(replica, TXN, SingleCall(call), (message,)):
+            return
         try:
             request = parse(parse_txn, message)
             # Each put takes at least four bytes, which gives an upper bound on the

@@ -35,6 +35,9 @@ import msgspec
 from revstore.errors import ApiError, ConfigError
 from revstore.interfaces.channel import Channel, ChannelOptions
 
+BATCH_CALLS_MAX = 64
+"""Other requests wait while a ``CallBatch`` is served, so its size is limited."""
+
 
 class Call(ABC):
     """The server side of a client call."""
@@ -64,6 +67,27 @@ class Call(ABC):
     @abstractmethod
     def cancelled(self) -> bool:
         """Return True if the client gave up or the deadline passed a few seconds ago.
+
+        Raises: nothing.
+        """
+
+
+class CallBatch(ABC):
+    """Up to ``BATCH_CALLS_MAX`` unary calls that have identical metadata."""
+
+    __slots__ = ()
+
+    @abstractmethod
+    def metadata(self) -> Mapping[str, str]:
+        """See ``Call.metadata``. Raises: nothing."""
+
+    @abstractmethod
+    def reply(self, messages: Sequence[bytes]) -> None:
+        """Respond to each call with its message (T-01). Raises: nothing."""
+
+    @abstractmethod
+    def split(self) -> Sequence[Call]:
+        """Return the calls, always the same objects, to handle them separately.
 
         Raises: nothing.
         """
@@ -104,7 +128,7 @@ class StreamHandler:
 
 
 UnaryFunction = Callable[[Call, bytes], None]
-BatchFunction = Callable[[Sequence[Call], Sequence[bytes]], bool]
+BatchFunction = Callable[[CallBatch, Sequence[bytes]], bool]
 StreamFunction = Callable[[Stream], StreamHandler]
 
 

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from functools import lru_cache
-from itertools import chain, count
 
 _SMALL = [bytes([number]) for number in range(128)] + [
     bytes([0x80 | number & 0x7F, number >> 7]) for number in range(128, 16384)
@@ -24,10 +22,14 @@ def varint(number: int) -> bytes:
     return _PAIRS[number & 0x3FFF] + (_SMALL[high] if high < 16384 else varint(high))
 
 
-def varints(start: int) -> Iterator[bytes]:
-    """Encode ``start``, ``start + 1`` and so on, faster than ``varint`` would."""
+def varints(start: int, count: int) -> list[bytes]:
+    """Encode ``count`` consecutive numbers, faster than ``varint`` would."""
     high, low = divmod(start, 128)
-    return chain(_block(high)[low:], chain.from_iterable(map(_block, count(high + 1))))
+    numbers = _block(high)[low : low + count]
+    while len(numbers) < count:
+        high += 1
+        numbers += _block(high)[: count - len(numbers)]
+    return numbers
 
 
 @lru_cache(maxsize=32)

@@ -13,14 +13,13 @@ Invariants:
 from __future__ import annotations
 
 from collections import deque
-from itertools import islice
 from time import perf_counter
 
 from revstore import errors
 from revstore.common import logs
 from revstore.errors import ApiError
 from revstore.replica.membership import Membership
-from revstore.replica.proposals import Proposal, Proposals
+from revstore.replica.pending import Proposal, Proposals, PutGroup
 from revstore.replica.read_scheduler import ReadScheduler
 from revstore.replica.shared_state import ReplicaView
 from revstore.replica.slow_requests import log_slow_apply
@@ -34,11 +33,12 @@ LOG = logs.get(__name__)
 
 BATCH_MAX = 2_000
 """Maximum number of entries to apply per loop iteration."""
-GROUP_MAX = 64
-"""Maximum number of puts to apply as a group."""
-GROUP_BYTES_MAX = 1 << 20
+RUN_PUTS_MAX = 64
+"""No more puts are added to a run once it has this many."""
+RUN_BYTES_MAX = 1 << 20
 STEPS_PER_ITERATION = 4
 DEFERRED_MAX = 64
+CALLBACK_FAILED = "unhandled exception in a completion callback"
 
 
 class _PartialEntry:
@@ -134,27 +134,30 @@ class Applier:
         return undelivered and entry.data.startswith(FIELD_TAGS[Tag.COMPACTION])
 
     def _apply_puts(self, started_at: float) -> int:
-        """Apply the puts at the head of the queue as a group; return the count.
+        """Apply the puts at the head of the queue in one run; return the count.
 
         This is twice as fast as applying them one by one.
         """
         machine, pending = self._machine, self._pending
         if machine.may_reject:
             return 0
-        puts, proposals = pending.plain_puts(
-            islice(self.entries, GROUP_MAX), GROUP_BYTES_MAX
-        )
+        entries = self.entries
+        puts, indexes = pending.leading_puts(entries, RUN_PUTS_MAX, RUN_BYTES_MAX)
         first_revision = machine.put_each(puts) if puts else 0
         if not first_revision:
             return 0
-        last = [self.entries.popleft() for _ in puts][-1]
-        pending.remove(last.index - len(puts) + 1, len(puts))
+        first_index = entries[0].index
+        last = [entries.popleft() for _ in puts][-1]
         self._replica.store.set_applied(last.index, last.term)
         self._replica.applied = last.index
-        for revision, proposal in enumerate(proposals, first_revision):
-            if proposal is not None:
-                _complete(proposal, proposal.request.result(revision))
-        self._log_if_slow(proposals[0], last.index, started_at)
+        # Remove all groups first, since a callback may change ``pending``.
+        groups = [pending.pop_group(index) for index in indexes]
+        for index, group in zip(indexes, groups, strict=True):
+            try:
+                group.replies.succeed(first_revision + index - first_index)
+            except Exception:
+                LOG.exception(CALLBACK_FAILED, tag=group.tag)
+        self._log_if_slow(groups[0] if groups else None, last.index, started_at)
         return len(puts)
 
     def _apply(self, entry: Entry, started_at: float) -> bool:
@@ -285,7 +288,7 @@ class Applier:
             _complete(proposal, error)
 
     def _log_if_slow(
-        self, proposal: Proposal | None, index: int, started_at: float
+        self, proposal: Proposal | PutGroup | None, index: int, started_at: float
     ) -> None:
         duration_s, expected_s = perf_counter() - started_at, self._slow_s
         if duration_s > expected_s:
@@ -305,6 +308,8 @@ class Applier:
         Raises: StorageError.
         """
         self.entries.clear()
+        # A snapshot may end in the middle of a group.
+        self._pending.split_groups()
         partial, self._partial = self._partial, None
         if partial is not None:
             self._machine.abandon(partial.work)
@@ -317,4 +322,4 @@ def _complete(proposal: Proposal, outcome: ApplyResult | ApiError) -> None:
     try:
         proposal.done(outcome)
     except Exception:
-        LOG.exception("unhandled exception in a completion callback", tag=proposal.tag)
+        LOG.exception(CALLBACK_FAILED, tag=proposal.tag)

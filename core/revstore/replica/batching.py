@@ -6,11 +6,12 @@ proposals share syncs:
 - While a batch is being synced, ``Proposer`` queues the next one.
 - After that, ``BatchDelay`` delays the next batch while proposals keep arriving.
 - A lone request is not delayed. ``LogAppender`` may sync it on the loop itself, and
-  ``Pump`` keeps the loop awake for a client that sends its next request immediately.
+  ``BusyWait`` keeps the loop awake for a client that sends its next request at once.
 """
 
 from __future__ import annotations
 
+from revstore.replica.busy_wait import BusyWait
 from revstore.replica.proposals import FULL_BATCH
 from revstore.replica.replica import Replica
 from revstore.replica.shell_interface import Shell
@@ -31,10 +32,6 @@ RETRY_BATCHES = 256
 """Number of batches for which sleeping stays disabled."""
 FULL_BATCH_WITH_PEERS = 256
 """In a multi-member cluster, stop sleeping once this many proposals are queued."""
-
-BUSY_WAIT_S = 0.0005
-"""How long the loop busy-waits for the next request. Waking a sleeping CPU takes about
-30 us, a tenth of a write's latency."""
 
 
 class BatchDelay:
@@ -134,10 +131,7 @@ class Pump:
         self._scheduled = False
         self._sleeping = False
         """True while sleeping to fill a batch. All other work continues."""
-        self._next_request_deadline = 0.0
-        """When to stop expecting a lone client's next request, or 0."""
-        self._client_is_fast = False
-        self._busy_waiting = False
+        self._busy_wait = BusyWait(shell)
 
     def request(self) -> None:
         """Pump on the next loop iteration; see ``Shell.request_pump``."""
@@ -145,9 +139,7 @@ class Pump:
             return
         self._scheduled = True
         self._shell.schedule(self._on_request)
-        if self._next_request_deadline:
-            self._client_is_fast = self._clock.now() < self._next_request_deadline
-            self._next_request_deadline = 0.0
+        self._busy_wait.on_request()
 
     def _on_request(self) -> None:
         if self.delay.expects_more(self.replica.pending_proposals):
@@ -196,17 +188,4 @@ class Pump:
         if replica.has_background_work:
             self._shell.schedule(replica.run_background_work)
             if replica.log_appender.synced_on_loop:
-                self._stay_awake()
-
-    def _stay_awake(self) -> None:
-        """Busy-wait if the client sent its last request right after the response."""
-        self._next_request_deadline = self._clock.now() + BUSY_WAIT_S
-        if self._client_is_fast and not self._busy_waiting:
-            self._busy_waiting = True
-            self._shell.schedule(self._busy_wait)
-
-    def _busy_wait(self) -> None:
-        if self._clock.now() < self._next_request_deadline:
-            self._shell.schedule(self._busy_wait)
-        else:
-            self._busy_waiting = False
+                self._busy_wait.on_response()

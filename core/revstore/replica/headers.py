@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from revstore.proto.varint import varint
+from revstore.proto.varint import varint, varints
 
 TAG = b"\x0a"
 REVISION_BYTES_MAX = 10
@@ -38,6 +38,11 @@ class Headers:
             number = varint(revision)
             self._cached = self._prefixes[len(number)] + number + self._term
         return self._cached
+
+    def with_revisions(self, first: int, count: int) -> list[bytes]:
+        """Return the headers for consecutive revisions."""
+        prefixes, term = self._prefixes, self._term
+        return [prefixes[len(n)] + n + term for n in varints(first, count)]
 
     def without_revision(self) -> bytes:
         """Return a header without a revision, for cluster calls."""

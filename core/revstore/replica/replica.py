@@ -112,6 +112,7 @@ class Replica(ReplicaView):
         )
         # Entry points for the API layer, bound directly to avoid wrapper overhead.
         self.propose = self.proposer.propose
+        self.propose_puts = self.proposer.propose_puts
         self.can_read_now = self.reads.can_serve_now
         self.read = self.reads.read
         self.has_space = self.space.has_space
@@ -432,12 +433,12 @@ class Replica(ReplicaView):
     @property
     def queued_proposals(self) -> int:
         """Number of proposals queued for the next ``pump``."""
-        return len(self.proposer.queue)
+        return len(self.proposer.queued_data)
 
     @property
     def pending_proposals(self) -> int:
         """Number of proposals awaiting a result, including queued ones."""
-        return len(self.proposer.queue) + len(self.proposer.pending)
+        return len(self.proposer.queued_data) + len(self.proposer.pending)
 
     def busy(self) -> bool:
         """Return whether requests are pending."""

@@ -146,6 +146,10 @@ class ReplicaView(ABC):
         """Return a serialized response header, by default for the current revision."""
         return self._headers.with_revision(revision or self.store.revision)
 
+    def consecutive_headers(self, first_revision: int, count: int) -> list[bytes]:
+        """Return serialized response headers for consecutive revisions."""
+        return self._headers.with_revisions(first_revision, count)
+
     def header_no_revision(self) -> bytes:
         """Return a serialized response header without a revision, for cluster calls."""
         return self._headers.without_revision()

@@ -6,27 +6,30 @@ Pending requests are checked once per heartbeat, so fast ones are never timed.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from heapq import merge
 from math import inf
 
 from revstore.common import logs
 from revstore.common.durations import format_seconds
-from revstore.replica.proposals import Proposal, Proposals
+from revstore.replica.pending import Proposal, Proposals, PutGroup
 from revstore.replica.reads import Reads
 from revstore.replica.settings import MemberSettings
+from revstore.state.apply.requests import request_name
 
 LOG = logs.get(__name__)
 
 
 def log_slow_apply(
-    proposal: Proposal | None, index: int, duration_s: float, expected_s: float
+    proposal: Proposal | PutGroup | None,
+    index: int,
+    duration_s: float,
+    expected_s: float,
 ) -> None:
     """Log an entry that was slow to apply."""
     LOG.warn(
         "apply request took too long",
         took=format_seconds(duration_s),
         expected_duration=format_seconds(expected_s),
-        request="from a peer" if proposal is None else _request_type(proposal),
+        request="from a peer" if proposal is None else request_name(proposal.tag),
         index=index,
     )
 
@@ -44,17 +47,12 @@ class SlowRequestLogger:
         """Log each slow request once."""
         expected_s = self._settings.slow_request_s
         new_request_deadline = now + self._settings.request_timeout_s
-        writes = (
-            (proposal.deadline, _request_type(proposal))
-            for proposal in self._proposals.by_deadline()
-        )
-        reads = ((deadline, "read") for deadline in self._reads.deadlines())
-        slow = []
-        for deadline, name in merge(writes, reads):
-            if deadline >= new_request_deadline - expected_s:
-                break
-            if deadline > self._last_logged_deadline:
-                slow.append((deadline, name))
+        cutoff = new_request_deadline - expected_s
+        late = [
+            (at, request_name(tag)) for at, tag in self._proposals.deadlines(cutoff)
+        ]
+        late += [(at, "read") for at in self._reads.deadlines() if at < cutoff]
+        slow = sorted(item for item in late if item[0] > self._last_logged_deadline)
         if slow:
             oldest, name = slow[0]
             self._last_logged_deadline = slow[-1][0]
@@ -65,7 +63,3 @@ class SlowRequestLogger:
                 expected_duration=format_seconds(expected_s),
                 oldest=name,
             )
-
-
-def _request_type(proposal: Proposal) -> str:
-    return type(proposal.request).__name__

@@ -19,6 +19,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+import msgspec
+
+from revstore.api.gate import RANGE
 from revstore.api.http import HttpFunction
 from revstore.api.service import Services, build_table
 from revstore.common import logs, open_file_limit
@@ -28,8 +31,9 @@ from revstore.config.formats import TLS_SCHEMES
 from revstore.config.load import LoadedConfig
 from revstore.errors import ConfigError
 from revstore.interfaces.peers import peer_transport
-from revstore.interfaces.transport import ClientServer, Traffic
+from revstore.interfaces.transport import Call, ClientServer, Traffic
 from revstore.plugin.manager import PluginManager
+from revstore.replica.busy_wait import BusyWait
 from revstore.replica.peers.peering import PeerSettings
 from revstore.replica.settings import (
     FLUSH_EVENTS,
@@ -238,6 +242,8 @@ async def _serve(
 ) -> None:
     table = build_table(node.replica, reflect=config.grpc_reflection)
     node.replica.on_leader_lost = table.leader_lost
+    if groups_calls(listeners):
+        _stay_awake_between_reads(node, table)
     metrics = _metrics_page(node, table, listeners[0].options.traffic, config)
     servers: list[ClientServer] = []
     try:
@@ -257,6 +263,21 @@ async def _serve(
     finally:
         LOG.info("stopping")
         await asyncio.gather(*(server.drain(DRAIN_TIMEOUT_S) for server in servers))
+
+
+def _stay_awake_between_reads(node: AsyncNode, table: Services) -> None:
+    """Busy-wait after a lone Range call, as ``Pump`` does after a lone write."""
+    busy_wait, replica, serve = BusyWait(node), node.replica, table[RANGE].unary
+    assert serve is not None
+
+    def serve_and_wait(call: Call, message: bytes) -> None:
+        busy_wait.on_request(call.peer())
+        serve(call, message)
+        # With other members, the response comes later, and they may need this CPU.
+        if replica.is_only_member:
+            busy_wait.on_response()
+
+    table[RANGE] = msgspec.structs.replace(table[RANGE], unary=serve_and_wait)
 
 
 def _metrics_page(

@@ -27,7 +27,7 @@ from revstore.state.apply.alarms import RANGE, Alarms
 from revstore.state.apply.cluster import Cluster
 from revstore.state.apply.comparisons import Prescans
 from revstore.state.apply.deferred_responses import Applied, DeferredResult
-from revstore.state.apply.put_fast_path import PlainPut, PlainPuts
+from revstore.state.apply.put_fast_path import PlainPuts
 from revstore.state.apply.requests import PARSERS
 from revstore.state.apply.size_limits import size_error
 from revstore.state.auth.info import AuthInfo
@@ -35,6 +35,7 @@ from revstore.state.auth.store import AUTH_APPLY, AuthStore
 from revstore.state.lease import apply as lease_apply
 from revstore.state.lease.lessor import Lessor
 from revstore.state.mvcc.store import Store
+from revstore.state.mvcc.write import Put
 from revstore.types import ApplyResult
 
 LOG = logs.get(__name__)
@@ -140,8 +141,6 @@ class StateMachine:
         function = self._functions.get(tag)
         if function is None:
             return NOTHING
-        if type(request) is PlainPut:
-            request = request.message()
         try:
             if self.may_reject:
                 error = self._check_allowed(tag, request, info)
@@ -159,7 +158,7 @@ class StateMachine:
         """True if an alarm or a permission check could reject a request."""
         return self.alarms.any or self.auth.enabled
 
-    def put_each(self, puts: list[PlainPut]) -> int:
+    def put_each(self, puts: list[Put]) -> int:
         """Apply puts together, each as a transaction; return the first revision.
 
         Requires ``may_reject`` to be False. On an internal error, applies nothing and
@@ -170,7 +169,7 @@ class StateMachine:
         """
         try:
             changes = self.store.begin()
-            changes.put_all([(put.key, put.value, 0) for put in puts], split=True)
+            changes.put_all(puts, split=True)
             return changes.commit() - len(puts) + 1
         except _LOCAL_FAILURES:
             raise

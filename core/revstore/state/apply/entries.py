@@ -11,6 +11,7 @@ Invariants:
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -65,19 +66,27 @@ class RequestEncoder:
     """
 
     def __init__(self, seed: int) -> None:
-        self._ids = varints(seed & _SEED_MASK | 1 << 62)
+        self._next_id = seed & _SEED_MASK | 1 << 62
 
     def encode(self, tag: int, payload: bytes, info: AuthInfo | None = None) -> bytes:
         """Encode a request as an entry, including the user name if there is one."""
-        fields = next(self._ids)
+        return self.encode_all(tag, (payload,), info)[0]
+
+    def encode_all(
+        self, tag: int, payloads: Sequence[bytes], info: AuthInfo | None = None
+    ) -> list[bytes]:
+        """Like ``encode``, for several requests of one kind."""
+        ids = varints(self._next_id, len(payloads))
+        self._next_id += len(payloads)
         if info is not None:
             name = info.username.encode()
-            fields += b"\x12" + varint(len(name)) + name
-            fields += b"\x18" + varint(info.revision)
-        header = _header_prefix(len(fields))
-        return b"".join(
-            (FIELD_TAGS[tag], varint(len(payload)), payload, header, fields)
-        )
+            user = b"\x12%b%b\x18%b" % (varint(len(name)), name, varint(info.revision))
+            ids = [id + user for id in ids]
+        field, join = FIELD_TAGS[tag], b"".join
+        return [
+            join((field, varint(len(payload)), payload, _header_prefix(len(id)), id))
+            for payload, id in zip(payloads, ids, strict=True)
+        ]
 
 
 @lru_cache

@@ -4,14 +4,12 @@ Invariants:
 
 1. The encoding is the same as for an ordinary request, so the log and other members
    need no special handling.
-2. Code that needs the message, such as a permission check, calls ``message``.
+2. A plain put has a key of at most 127 bytes, a value, and no other field.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
-import msgspec
+from collections.abc import Callable, Sequence
 
 from revstore import errors
 from revstore.proto import rpc_pb2
@@ -20,30 +18,8 @@ from revstore.requests import Tag
 from revstore.state.apply import entries
 from revstore.state.mvcc.records import read_varint
 from revstore.state.mvcc.write import Put
-from revstore.types import ApplyResult
 
 Frame = tuple[bytes, bytes]
-
-
-class PlainPut(msgspec.Struct, frozen=True, gc=False):
-    """A PutRequest with just a key and value, or a TxnRequest wrapping one."""
-
-    key: bytes
-    value: bytes
-    in_txn: bool = False
-
-    def message(self) -> rpc_pb2.PutRequest | rpc_pb2.TxnRequest:
-        """Return the request as a message."""
-        put = rpc_pb2.PutRequest(key=self.key, value=self.value)
-        if not self.in_txn:
-            return put
-        return rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_put=put)])
-
-    def result(self, revision: int) -> ApplyResult:
-        """Return the result of applying this request at ``revision``."""
-        if not self.in_txn:
-            return ApplyResult(revision)
-        return ApplyResult(revision, b"\x10\x01" + put_response(revision))
 
 
 def put_response(revision: int) -> bytes:
@@ -54,7 +30,7 @@ def put_response(revision: int) -> bytes:
     return b"\x1a%c\x12%c\x0a%c\x18%b" % (size + 5, size + 3, size + 1, number)
 
 
-def read_put(data: bytes, start: int = 0, *, in_txn: bool = False) -> PlainPut | None:
+def read_put(data: bytes, start: int = 0) -> Put | None:
     """Parse a PutRequest that has only a key and a value; otherwise return None.
 
     This covers nearly all puts, and is three times as fast as parsing a message and
@@ -69,10 +45,10 @@ def read_put(data: bytes, start: int = 0, *, in_txn: bool = False) -> PlainPut |
             return None
     except IndexError:
         return None
-    return PlainPut(data[start + 2 : middle], data[begin:], in_txn)
+    return data[start + 2 : middle], data[begin:], 0
 
 
-def read_txn_put(data: bytes) -> PlainPut | None:
+def read_txn_put(data: bytes) -> Put | None:
     """Parse a TxnRequest that holds a single plain put; otherwise return None."""
     start = 0
     try:
@@ -85,16 +61,16 @@ def read_txn_put(data: bytes) -> PlainPut | None:
                 return None
     except IndexError:
         return None
-    return read_put(data, start, in_txn=True)
+    return read_put(data, start)
 
 
-_READERS = {
+_READERS: dict[bytes, Callable[[bytes], Put | None]] = {
     entries.FIELD_TAGS[Tag.PUT]: read_put,
     entries.FIELD_TAGS[Tag.TXN]: read_txn_put,
 }
 
 
-def read_entry_put(data: bytes) -> PlainPut | None:
+def read_entry_put(data: bytes) -> Put | None:
     """Parse a log entry that holds a plain put; otherwise return None.
 
     The entry's header is ignored.

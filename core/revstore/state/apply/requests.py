@@ -66,6 +66,14 @@ _FlatTxn = make_opaque(
 """A TxnRequest whose nested transactions are bytes."""
 
 
+def request_name(tag: int) -> str:
+    """Return the name of a request's message type, such as ``PutRequest``."""
+    message_type: Any = InternalRaftRequest.DESCRIPTOR.fields_by_number[
+        tag
+    ].message_type
+    return str(message_type.name)
+
+
 def _get_parser(kind: Any) -> Callable[[bytes], Message]:
     return GetMessageClass(kind).FromString
 

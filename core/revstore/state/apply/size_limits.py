@@ -14,7 +14,7 @@ from revstore.errors import ApiError
 from revstore.interfaces.backend import KEY_BYTES_MAX, VALUE_BYTES_MAX
 from revstore.proto import rpc_pb2
 from revstore.requests import Tag
-from revstore.state.apply.put_fast_path import PlainPut, PlainPuts
+from revstore.state.apply.put_fast_path import PlainPuts
 
 USER_KEY_BYTES_MAX = 2 << 20
 """Maximum size of a key, user name or role name."""
@@ -51,7 +51,7 @@ def _new_keys(tag: int, request: Any) -> Iterator[bytes]:
     """Yield the keys that a request may add to the store."""
     if type(request) is PlainPuts:
         yield from (item[0] for item in request.items)
-    elif tag == Tag.PUT or type(request) is PlainPut:
+    elif tag == Tag.PUT:
         yield request.key
     elif tag == Tag.TXN:
         yield from _put_keys(request)

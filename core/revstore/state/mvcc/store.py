@@ -44,8 +44,6 @@ from revstore.state.mvcc.system import lease_key_pages, system_get, system_scan
 from revstore.state.mvcc.tables import (
     CURRENT,
     LEASE,
-    LEASE_KEY,
-    lease_key_bounds,
     lease_key_prefix,
 )
 from revstore.state.mvcc.upgrade import upgrade
@@ -192,6 +190,12 @@ class Store:
         if resolved is None:
             return self._layers.get(key)
         return self._layers.get_at(key, resolved)
+
+    def get_many(self, keys: list[bytes]) -> list[bytes | None]:
+        """Like ``get`` for each key, at the current revision."""
+        if self.half_applied or self._layers.tombstones:
+            return [self.get(key) for key in keys]
+        return self._layers.stored_rows(keys)
 
     def range(self, query: RangeQuery) -> RangeResult:
         """Read a range at one revision, in a single call.
@@ -636,15 +640,8 @@ class Store:
         overlay.system.setdefault(keyspace, {})[key] = None
         overlay.dirty = True
 
-    def lease_keys(self, lease: int) -> list[bytes]:
-        """Return the keys attached to a lease, sorted. Raises: StorageError."""
-        keys = [
-            key[8:] for key, _ in self.system_scan(LEASE_KEY, *lease_key_bounds(lease))
-        ]
-        return list(filter(self.get, keys)) if self.expanding else keys
-
     def read_lease_keys(self, lease: int, emit: RowCallback) -> Steps[None]:
-        """Like ``lease_keys``, but pass unsorted chunks to ``emit`` incrementally.
+        """Pass the keys attached to a lease to ``emit``, in unsorted chunks.
 
         Raises:
             ApiError: INSTALLING.

@@ -1,0 +1,83 @@
+"""A group of puts has the same outcomes as the same puts proposed one by one."""
+
+from __future__ import annotations
+
+from collections import Counter
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from revstore import errors
+from revstore.api.inprocess import DirectCall
+from revstore.errors import ApiError
+from revstore.proto import rpc_pb2
+from tests.apply import ops
+from tests.replica.cluster import PACKAGE, VirtualCluster, VirtualMember
+from tests.support.batches import DirectBatch
+
+STEPS = ("put",) * 4 + ("cut", "heal", "elect", "wait", "deliver", "alarm")
+VALUE_SIZES = (1, 1, 1, 200_000)
+"""Large values spread a group over several messages, which commit separately."""
+
+
+def put_some(member: VirtualMember, random: Random) -> list[DirectCall]:
+    name, value = random.choice(["Put", "Txn"]), bytes(random.choice(VALUE_SIZES))
+    puts = [
+        ops.put(b"%d" % random.randrange(5), value) for _ in range(random.randint(1, 9))
+    ]
+    requests = [put.request_put if name == "Put" else ops.txn(put) for put in puts]
+    messages = [request.SerializeToString() for request in requests]
+    batch = DirectBatch(len(messages))
+    batch.serve(member.table[f"{PACKAGE}KV/{name}"], messages, try_batch=True)
+    return batch.calls
+
+
+def run(path: Path, seed: int, *, grouped: bool) -> list[object]:
+    """Put keys while messages are lost and leaders change; return all outcomes."""
+    random, calls = Random(seed), []
+    with VirtualCluster(path) as cluster:
+        for member in cluster.up:
+            if not grouped:
+                member.replica.propose_puts = lambda *_: False
+        cluster.elect("a")
+        for _ in range(60):
+            member = random.choice([*cluster.up, *cluster.leaders() * 3])
+            step = random.choice(STEPS)
+            if step == "put":
+                calls += put_some(member, random)
+            elif step == "cut":
+                cluster.partition(member.name)
+            elif step == "heal":
+                cluster.heal()
+            elif step == "elect":
+                member.replica.consensus.campaign()
+            elif step == "wait":
+                cluster.advance(random.choice([0.1, 2.5, 8]))
+            elif step == "deliver":
+                member.sync()
+                cluster.deliver_some(random.randint(1, 3))
+            else:
+                action = random.choice(["ACTIVATE", "DEACTIVATE", "DEACTIVATE"])
+                alarm = rpc_pb2.AlarmRequest(action=action, memberID=1, alarm="NOSPACE")
+                calls.append(member.call("Maintenance/Alarm", alarm))
+        pending = [member.replica.pending_proposals for member in cluster.up]
+        for member in cluster.up:
+            member.replica.stop()
+            assert not member.replica.pending_proposals
+        assert all(call.outcome is not None for call in calls)
+        hashes = [member.replica.store.hash_kv() for member in cluster.up]
+        failed = [member.replica.proposer.pending.failed for member in cluster.up]
+        return [*(call.outcome for call in calls), *pending, *hashes, *failed]
+
+
+@pytest.mark.slow
+def test_groups_match_single_proposals(tmp_path: Path) -> None:
+    """Responses, errors, counters and data are identical for each schedule."""
+    seen: Counter[object] = Counter()
+    for seed in range(25):
+        outcomes = run(tmp_path / f"grouped-{seed}", seed, grouped=True)
+        assert outcomes == run(tmp_path / f"single-{seed}", seed, grouped=False), seed
+        seen.update(o.message if isinstance(o, ApiError) else type(o) for o in outcomes)
+    expected = errors.LEADER_CHANGED, errors.NO_SPACE, errors.STOPPED, errors.TIMEOUT
+    assert {bytes, *(error.message for error in expected)} <= set(seen), seen
