@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections import Counter
+from itertools import product
 from pathlib import Path
 from random import Random
+from unittest import mock
 
 import pytest
 
@@ -12,6 +14,9 @@ from revstore import errors
 from revstore.api.inprocess import DirectCall
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2
+from revstore.replica.pending import Proposals, PutGroup
+from revstore.requests import Tag
+from revstore.state.apply.entries import RequestEncoder
 from tests.apply import ops
 from tests.replica.cluster import PACKAGE, VirtualCluster, VirtualMember
 from tests.support.batches import DirectBatch
@@ -81,3 +86,37 @@ def test_groups_match_single_proposals(tmp_path: Path) -> None:
         seen.update(o.message if isinstance(o, ApiError) else type(o) for o in outcomes)
     expected = errors.LEADER_CHANGED, errors.NO_SPACE, errors.STOPPED, errors.TIMEOUT
     assert {bytes, *(error.message for error in expected)} <= set(seen), seen
+
+
+def test_queued_group_follows_a_new_leader(cluster: VirtualCluster) -> None:
+    """If the leader steps down first, its queued puts are forwarded one by one."""
+    old, new = cluster["a"], cluster["b"]
+    old.paused = True
+    cluster.until(lambda: new.replica.leader not in (0, old.id))
+    old.paused = False
+    calls = put_some(old, Random(1))
+    assert [type(item) for item in old.replica.proposer.queue] == [PutGroup]
+    cluster.leaders()[-1].replica.tick()
+    cluster.deliver_some(len(cluster.wire))
+    assert all(type(cluster.wait(call)) is bytes for call in calls)
+
+
+def make_group(count: int, outcomes: list[object]) -> PutGroup:
+    payload = rpc_pb2.PutRequest(key=b"k", value=b"v").SerializeToString()
+    data = RequestEncoder(1).encode_all(Tag.PUT, [payload] * count)
+    replies = mock.Mock(split=lambda: [outcomes.append] * count)
+    return PutGroup(Tag.PUT, data, [(b"k", b"v", 0)] * count, replies)
+
+
+def test_overlapping_groups() -> None:
+    """If a later term reuses indexes, exactly the overwritten puts fail."""
+    for first, count in product(range(1, 9), range(1, 9)):
+        pending = Proposals()
+        old: list[object] = []
+        new: list[object] = []
+        pending.add(1, 4, [make_group(3, old)], 0.0)
+        pending.add(2, first, [make_group(count, new)], 0.0)
+        overwritten = len({4, 5, 6} & set(range(first, first + count)))
+        assert old == [errors.LEADER_CHANGED] * overwritten
+        pending.fail_all(errors.STOPPED)
+        assert (len(old), new) == (3, [errors.STOPPED] * count)
