@@ -45,6 +45,8 @@ class Benchmark(ABC):
     warmups = 0
     sample_max_s, rounds_max = 10.0, ROUNDS
     """Once samples reach the maximum length, spare time goes to extra rounds."""
+    weight = 1.0
+    """Share of a run's time, relative to the other benchmarks."""
     flags: Sequence[str] = ()
     tls = False
     workload: Workload | None = None

@@ -18,7 +18,7 @@ from revstore_bench.results import Comparison
 from revstore_bench.runner import Entry
 from revstore_bench.subjects import ETCD, SERVER, Subject
 from revstore_bench.tables import Target
-from revstore_bench.vs_etcd import STREAMS_PER_CLIENT, open_idle_watches
+from revstore_bench.vs_etcd import FLUSH_WAIT_S, STREAMS_PER_CLIENT, open_idle_watches
 from revstore_bench.workload import Workload
 
 BACKENDS = ("lmdb", "rocksdb")
@@ -29,8 +29,6 @@ LOADS = {
     "puts x1000, 10,000 watchers": ("put", 1000, 10_000),
 }
 """Maps each load's name to (operation, client count, idle watcher count)."""
-FLUSH_WAIT_S = 1.5
-"""Pause after writes, so that their CPU time includes the deferred flush."""
 
 TARGETS = (
     *(

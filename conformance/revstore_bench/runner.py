@@ -41,7 +41,8 @@ def run_all(
         try:
             for done, (bench, subjects) in enumerate(entries):
                 first, root = len(run.results), Path(path, bench.comparison.name)
-                seconds = (end - time.monotonic()) / (len(entries) - done)
+                share = bench.weight / sum(later.weight for later, _ in entries[done:])
+                seconds = (end - time.monotonic()) * share
                 try:
                     run_comparison(bench, subjects, root, seconds, run)
                 finally:

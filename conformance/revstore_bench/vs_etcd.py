@@ -43,6 +43,8 @@ PUT_REQUEST = rpc_pb2.PutRequest(key=b"bench", value=bytes(256))
 GET_REQUEST = rpc_pb2.RangeRequest(key=b"bench")
 RENEW_S = 10.0
 STREAMS_PER_CLIENT = 100
+FLUSH_WAIT_S = 1.5
+"""Pause after writes, so that their CPU time includes the deferred flush."""
 
 TARGETS = (
     Target("tool-puts", at_least=1.8),
@@ -125,6 +127,9 @@ class ToolBenchmark(Benchmark):
         super().__init__(Comparison(name, f"{self.label}: {title}", SERVER, metric))
         self._load, self._is_watch = load, load.startswith("watch")
         self._total, self._rates = INITIAL_CALLS, [0.0]
+        self._writes = "put" in load.lower()
+        # The last flush happens after the sample, so a sample needs several of them.
+        self.weight = 2.5 if self._writes and not self._is_watch else 1.0
 
     def set_up(self, subject: Subject, directory: Path) -> None:
         if shutil.which(self.program) is None:
@@ -151,6 +156,9 @@ class ToolBenchmark(Benchmark):
             raise MeasurementError(f"{' '.join(command)}: {output[-300:]}")
         sample = self._parse(process.stdout)
         after = os.times()
+        if self._writes and subject.backend != ETCD:
+            # Otherwise the flush would slow down etcd's sample instead.
+            time.sleep(FLUSH_WAIT_S)
         generator_s = after.children_user - before.children_user
         generator_s += after.children_system - before.children_system
         sample["generator_us"] = generator_s * 1e6 / self._total
