@@ -13,7 +13,6 @@ from revstore.interfaces.consensus import Persist
 from revstore.interfaces.wal import Wal
 from revstore.replica.log_appender import (
     LOOP_SYNC_BACKOFF_FACTOR,
-    LOOP_SYNC_CREDIT_S,
     LOOP_SYNC_MAX_S,
     LogAppender,
 )
@@ -103,10 +102,12 @@ def test_slow_sync_pauses_loop_syncs() -> None:
 
 
 def test_only_repeated_outliers_pause_loop_syncs() -> None:
-    """Slow syncs use up the credit, however long the disk was fast before."""
+    """One slow sync in ten is tolerated, but a run of them is not."""
     log = AppenderHarness()
-    log.shell.clock.time += 3600
-    log.wal.sync_s = 0.4 * LOOP_SYNC_CREDIT_S / LOOP_SYNC_BACKOFF_FACTOR
+    for number in range(100):
+        log.wal.sync_s = LOOP_SYNC_MAX_S * (3 if number % 10 == 0 else 0.1)
+        assert log.add() == "loop"
+    log.wal.sync_s = 3 * LOOP_SYNC_MAX_S
     assert [log.add() for _ in range(4)] == ["loop", "loop", "loop", "thread"]
 
 

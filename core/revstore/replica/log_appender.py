@@ -19,11 +19,12 @@ from revstore.interfaces.wal import Wal
 from revstore.replica.shell_interface import Shell
 
 LOOP_SYNC_MAX_S = 0.002
+"""The disk counts as slow if the average sync on the loop takes longer than this."""
+LOOP_SYNC_WEIGHT = 1 / 8
+"""The last sync's weight in that average. Even on a fast disk, one sync in a hundred
+can take a few milliseconds, which should not send the next puts through the thread."""
 LOOP_SYNC_BACKOFF_FACTOR = 20
-"""After a slow sync, stop syncing on the loop for its duration times this factor."""
-LOOP_SYNC_CREDIT_S = 0.25
-"""A pause is shortened by the time since the previous pause ended, up to this limit.
-Even a fast disk has the occasional slow sync, which should not cause a pause."""
+"""On a slow disk, stop syncing on the loop for a sync's duration times this factor."""
 
 
 class LogAppender:
@@ -39,7 +40,7 @@ class LogAppender:
         self.may_sync_on_loop = False
         """True if the loop may sync (invariant 2); set by the server or shell."""
         self.loop_sync_max_s = LOOP_SYNC_MAX_S
-        """A sync slower than this temporarily disables syncing on the loop."""
+        """See ``LOOP_SYNC_MAX_S``."""
         self.durable_changed = False
         """True if the result of ``durable`` has changed since it was last called."""
         self.synced_on_loop = False
@@ -47,6 +48,7 @@ class LogAppender:
         self._appended = 0
         self._durable = 0
         self._error: StorageError | None = None
+        self._average_sync_s = 0.0
         self._loop_sync_paused_until = 0.0
         self._syncing_on_loop = False
         """True during a sync on the loop, when there is no need to wake the shell."""
@@ -97,12 +99,10 @@ class LogAppender:
         self._wal.append_here(persist.hard_state, entries, on_durable)
         self._syncing_on_loop = False
         duration_s = self._shell.clock.now() - now
-        if duration_s > self.loop_sync_max_s:
-            # The disk is slow, so stop blocking the loop on it for a while.
-            start = max(self._loop_sync_paused_until, now - LOOP_SYNC_CREDIT_S)
-            self._loop_sync_paused_until = (
-                start + duration_s + LOOP_SYNC_BACKOFF_FACTOR * duration_s
-            )
+        self._average_sync_s += LOOP_SYNC_WEIGHT * (duration_s - self._average_sync_s)
+        if self._average_sync_s > self.loop_sync_max_s:
+            pause_s = LOOP_SYNC_BACKOFF_FACTOR * duration_s
+            self._loop_sync_paused_until = now + duration_s + pause_s
 
     def _on_synced(self, sequence: int, error: StorageError | None) -> None:
         """Record that a batch is durable. Called by the log, on any thread."""
