@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import product
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -222,6 +223,24 @@ def test_fast_path_matches_parser(
         assert read_entry_put(entry) == decoded
         assert read_entry_put(entry + b"\x08\x01") is None
         assert read_entry_put(entry[:offset]) is None
+
+
+def test_fast_path_rejects_what_protobuf_rejects() -> None:
+    """A length padded with zero bytes once passed the fast path, but not the parser."""
+
+    def field(number: int, content: bytes, padding: int) -> bytes:
+        groups = [len(content), *[0] * padding]
+        length = [group | 0x80 for group in groups[:-1]] + groups[-1:]
+        return bytes([number << 3 | 2, *length]) + content
+
+    for key, value, op, branch in product([0, 1, 3, 4, 5, 9, 10, 11], repeat=4):
+        put = field(1, b"k", key) + field(2, b"v", value)
+        for tag, data in (
+            (Tag.PUT, put),
+            (Tag.TXN, field(2, field(2, put, op), branch)),
+        ):
+            if decoded := READERS[tag](data):
+                assert PARSERS[tag](data) == ops.plain_request(tag, decoded)
 
 
 def propose_fast(shell: VirtualShell, tag: Tag, request: Any) -> list[Any]:

@@ -5,6 +5,8 @@ Invariants:
 1. The encoding is the same as for an ordinary request, so the log and other members
    need no special handling.
 2. A plain put has a key of at most 127 bytes, a value, and no other field.
+3. The readers accept only what protobuf accepts, because other members, and a split
+   group, parse the same bytes with protobuf.
 """
 
 from __future__ import annotations
@@ -36,32 +38,32 @@ def read_put(data: bytes, start: int = 0) -> Put | None:
     This covers nearly all puts, and is three times as fast as parsing a message and
     reading its fields.
     """
-    try:
-        middle = start + 2 + data[start + 1]
-        if data[start] != 0x0A or not start + 2 < middle < start + 130:
-            return None
-        length, begin = read_varint(data, middle + 1)
-        if data[middle] != 0x12 or begin + length != len(data):
-            return None
-    except IndexError:
+    key_at = start + 2
+    if len(data) <= key_at or data[start] != 0x0A or not 0 < data[start + 1] < 128:
         return None
-    return data[start + 2 : middle], data[begin:], 0
+    key_end = key_at + data[start + 1]
+    value_at = _unwrap(data, key_end)
+    return (data[key_at:key_end], data[value_at:], 0) if value_at else None
 
 
 def read_txn_put(data: bytes) -> Put | None:
     """Parse a TxnRequest that holds a single plain put; otherwise return None."""
-    start = 0
+    # Unwrap the ``success`` field, then the RequestOp.
+    op_at = _unwrap(data, 0)
+    put_at = op_at and _unwrap(data, op_at)
+    return read_put(data, put_at) if put_at else None
+
+
+def _unwrap(data: bytes, start: int) -> int:
+    """Return where field 2's content begins if the field fills the rest; otherwise 0."""
+    # Allow four bytes for the length: ``read_varint`` has no limit, but protobuf does.
+    head = data[start : start + 5]
     try:
-        # Unwrap the ``success`` field, then the RequestOp.
-        for _ in range(2):
-            if data[start] != 0x12:
-                return None
-            length, start = read_varint(data, start + 1)
-            if start + length != len(data):
-                return None
+        length, head_size = read_varint(head, 1)
     except IndexError:
-        return None
-    return read_put(data, start)
+        return 0
+    begin = start + head_size
+    return begin if head[0] == 0x12 and begin + length == len(data) else 0
 
 
 _READERS: dict[bytes, Callable[[bytes], Put | None]] = {
