@@ -103,7 +103,7 @@ def patch_fine(meter: Meter, replica: Replica) -> None:
     meter.patch(LOG, type(replica.wal), "append")
     meter.patch(APPLY, Applier, "_apply", "_apply_puts")
     meter.patch(APPLY, kv.KvService, "_read_keys", "_read_range")
-    meter.patch(APPLY, type(replica.store), "get", "get_many")
+    meter.patch(APPLY, type(replica.store), "get")
     meter.patch(ENCODE, kv, "reply_with")
     meter.patch(ENCODE, Headers, "with_revision", "with_revisions")
     meter.patch(FRAMES_OUT, Responder, "reply_all")

@@ -243,7 +243,7 @@ class MemberChecker:
 
         def checked_puts(puts: list[Put]) -> int:
             if first := put_each(puts):
-                # ``set_applied`` is only called for the last entry in the group.
+                # ``set_applied`` is only called for the last entry in the run.
                 for revision in range(first, first + len(puts) - 1):
                     self._check_applied(self._applied + 1, revision)
             return first

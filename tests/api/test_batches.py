@@ -44,6 +44,7 @@ REQUESTS = {
 EVENTS: dict[str, Callable[[FakeMember], object]] = {
     "nothing": lambda member: None,
     "write": lambda member: member.put(b"a", b"newer"),
+    "large": lambda member: member.put(b"a", bytes(100_000)),
     "auth": FakeMember.enable_auth,
     "quota": lambda member: setattr(member, "quota_bytes", 1000),
     "learner": lambda member: setattr(member, "is_learner", True),
@@ -99,10 +100,7 @@ def test_unreadable_key_fails_only_its_call(member: FakeMember) -> None:
     method, failure = member.services["/etcdserverpb.KV/Range"], StorageError("EIO")
     batch, store = DirectBatch(2), type(member.store)
     messages = [RangeRequest(key=b"a").SerializeToString()] * 2
-    with (
-        mock.patch.object(store, "get_many", side_effect=failure),
-        mock.patch.object(store, "get", side_effect=[failure, None]),
-    ):
+    with mock.patch.object(store, "get", side_effect=[failure, failure, None]):
         assert batch.serve(method, messages, try_batch=True)
     assert batch.calls[0].outcome == errors.storage_failure(failure)
     assert batch.calls[1].outcome == member.header()

@@ -22,7 +22,7 @@ from tests.replica.cluster import PACKAGE, VirtualCluster, VirtualMember
 from tests.support.batches import DirectBatch
 
 STEPS = ("put",) * 4 + ("cut", "heal", "elect", "wait", "deliver", "alarm")
-VALUE_SIZES = (1, 1, 1, 200_000)
+VALUE_SIZES = (1, 1, 1, 100_000)
 """Large values spread a group over several messages, which commit separately."""
 
 

@@ -107,7 +107,7 @@ class UnaryCall(msgspec.Struct, Call, eq=False, metaclass=_AbstractStructMeta):
 
 
 class UnaryBatch(msgspec.Struct, CallBatch, eq=False, metaclass=_AbstractStructMeta):
-    """Adjacent unary calls with the same headers, which need no ``UnaryCall`` each."""
+    """Adjacent unary calls with the same headers, tracked as one object."""
 
     link: ServerLink
     requests: list[Request]

@@ -289,7 +289,9 @@ class ServerLink(Link):
         return True
 
     def _split_batches(self) -> None:
-        for batch in tuple(self.batches):
+        # Replace the dictionary: iterating over an emptied one costs its peak size.
+        batches, self.batches = self.batches, {}
+        for batch in batches:
             batch.split()
 
     def track(self, call: UnaryCall, request: Request, now: float) -> None:

@@ -14,7 +14,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from io import BytesIO
 from typing import TypeVar
@@ -74,6 +74,8 @@ PUT, DELETE_RANGE, TXN = int(Tag.PUT), int(Tag.DELETE_RANGE), int(Tag.TXN)
 
 LARGE_TXN_BYTES = 8192
 """Transactions larger than this are validated in steps."""
+BATCH_ROW_BYTES_MAX = 64 * 1024
+"""Larger rows are answered one by one, so that they are not all in memory at once."""
 PHYSICAL_POLL_S = 0.02
 """How often a physical compaction checks for progress."""
 
@@ -190,19 +192,27 @@ class KvService:
         replica = self._replica
         # Authentication may have been enabled during the barrier.
         if error is None and not replica.auth.enabled:
-            try:
-                rows = replica.store.get_many(keys)
-            except (ApiError, StorageError):
-                pass  # Read the keys one by one, so that only the affected calls fail.
-            else:
-                header = replica.header()
-                calls.reply([header + single_key_body(row) for row in rows])
-                return
+            # After an error, read the keys one by one, so that only some calls fail.
+            with suppress(ApiError, StorageError):
+                if responses := self._read_small_rows(keys):
+                    calls.reply(responses)
+                    return
         for call, key in zip(calls.split(), keys, strict=True):
             try:
                 self._read_range(call, rpc_pb2.RangeRequest(key=key), None, error)
             except StorageError as exc:
                 call.fail(errors.storage_failure(exc))
+
+    def _read_small_rows(self, keys: list[bytes]) -> list[bytes] | None:
+        """Return each key's response, or None if one of them is large."""
+        header, get = self._replica.header(), self._replica.store.get
+        responses = []
+        for key in keys:
+            row = get(key)
+            if row is not None and len(row) > BATCH_ROW_BYTES_MAX:
+                return None
+            responses.append(header + single_key_body(row))
+        return responses
 
     def _read_range(
         self,

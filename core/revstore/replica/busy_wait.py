@@ -13,7 +13,7 @@ BUSY_WAIT_S = 0.0005
 
 
 class BusyWait:
-    """Polls after a response if the request closely followed the previous response."""
+    """Polls for the next request while a client keeps sending without a pause."""
 
     def __init__(self, shell: Shell) -> None:
         self._schedule = shell.schedule

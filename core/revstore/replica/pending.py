@@ -6,8 +6,7 @@ Invariants:
    index has a different term, the proposal was lost. A proposal that was forwarded to
    the leader is identified by its request ID.
 2. Every proposal gets exactly one result or error.
-3. A ``PutGroup`` has only one outcome of its own: all its puts are applied together. In
-   every other case it is first split into ordinary proposals.
+3. A ``PutGroup`` either succeeds as a whole or is split into ordinary proposals.
 """
 
 from __future__ import annotations
@@ -144,7 +143,7 @@ class Proposals:
     def leading_puts(
         self, committed: Iterable[Entry], puts_max: int, bytes_max: int
     ) -> tuple[list[Put], list[int]]:
-        """Return the plain puts at the start of ``committed``, up to about the limits.
+        """Return the plain puts at the start of ``committed``, until a limit is reached.
 
         Also returns the indexes of the groups among them, for ``pop_group``. The other
         puts were not proposed here.
@@ -155,12 +154,9 @@ class Proposals:
         for entry in remaining:
             group = self._groups.get(entry.index)
             if group is not None:
-                others = len(group.puts) - 1
-                last = (
-                    next(islice(remaining, others - 1, None), None) if others else entry
-                )
+                own = [entry, *islice(remaining, len(group.puts) - 1)]
                 # If the last entry is ours, so are all before it (Raft paper, 5.3).
-                if last is None or last.term != group.term:
+                if len(own) < len(group.puts) or own[-1].term != group.term:
                     break
                 puts += group.puts
                 group_indexes.append(entry.index)
@@ -195,7 +191,7 @@ class Proposals:
         self._by_index.update(enumerate(self.pop_group(index).split(), index))
 
     def deadlines(self, before: float) -> list[tuple[float, int]]:
-        """Return (deadline, tag) for the entries whose deadline is before a time."""
+        """Return (deadline, tag) for each entry with a deadline earlier than this."""
         found = [
             (p.deadline, p.tag) for p in self._by_index.values() if p.deadline < before
         ]

@@ -24,7 +24,6 @@ from revstore.replica.shared_state import ReplicaView
 from revstore.requests import OnApplied, PutReplies, Tag
 from revstore.state.apply import entries
 from revstore.state.apply.size_limits import (
-    REQUEST_BYTES_MAX,
     USER_KEY_BYTES_MAX,
     size_error,
 )
@@ -34,6 +33,8 @@ from revstore.state.mvcc.write import Put
 
 FULL_BATCH = 64
 """Once this many proposals are queued, propose them even if a sync is in progress."""
+GROUP_BYTES_MAX = 1 << 20
+"""Size limit for a ``PutGroup``, which is applied in one step."""
 APPLY_LAG_MAX = 5_000
 """Requests are rejected when more than this many committed entries are unapplied."""
 BACKLOG_BYTES_MAX = 256 << 20
@@ -100,15 +101,15 @@ class Proposer:
     ) -> bool:
         """Propose plain puts as a group; ``puts`` are the parsed ``payloads``.
 
-        Returns False, having done nothing, if a put might be rejected or forwarded. The
-        caller must then ``propose`` each of them.
+        Returns False without proposing anything if a put might be rejected or
+        forwarded, or the group is large. The caller must then ``propose`` each put.
         """
         replica = self._replica
         if not replica.is_leader or replica.stopped or self._is_behind():
             return False
         data = self._encoder.encode_all(tag, payloads)
-        size_max = min(self._request_bytes_max, REQUEST_BYTES_MAX)
-        if self.backlog.since is not None or max(map(len, data)) > size_max:
+        size_max = min(self._request_bytes_max, GROUP_BYTES_MAX)
+        if self.backlog.since is not None or sum(map(len, data)) > size_max:
             return False
         self._enqueue(PutGroup(tag, data, puts, replies), data)
         return True

@@ -61,8 +61,13 @@ class Layers:
                 return row
         return self.snapshot.get(CURRENT, key)
 
-    def stored_rows(self, keys: list[bytes]) -> list[bytes | None]:
-        """Return each key's newest row, ignoring range tombstones."""
+    def prepare_puts(self, keys: list[bytes]) -> list[bytes | None]:
+        """Return the keys' live rows.
+
+        Also removes their hidden rows, so that puts can ignore range tombstones.
+        """
+        if self.tombstones:
+            self._remove_hidden(keys)
         records = self.active.records
         lower = {} if self.flushing is None else self.flushing.records
         missing = [key for key in keys if key not in records and key not in lower]
@@ -77,15 +82,6 @@ class Layers:
             else next(rows)
             for key in keys
         ]
-
-    def prepare_puts(self, keys: list[bytes]) -> list[bytes | None]:
-        """Return the keys' live rows.
-
-        Also removes their hidden rows, so that puts can ignore range tombstones.
-        """
-        if self.tombstones:
-            self._remove_hidden(keys)
-        return self.stored_rows(keys)
 
     def get(self, key: bytes) -> bytes | None:
         """Return a key's live row at the current revision."""

@@ -191,12 +191,6 @@ class Store:
             return self._layers.get(key)
         return self._layers.get_at(key, resolved)
 
-    def get_many(self, keys: list[bytes]) -> list[bytes | None]:
-        """Like ``get`` for each key, at the current revision."""
-        if self.half_applied or self._layers.tombstones:
-            return [self.get(key) for key in keys]
-        return self._layers.stored_rows(keys)
-
     def range(self, query: RangeQuery) -> RangeResult:
         """Read a range at one revision, in a single call.
 
