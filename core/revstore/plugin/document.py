@@ -21,7 +21,10 @@ _SECTIONS = {
     "Backend": (backend, ["Backend", "Snapshot"]),
     "WAL": (wal, ["Wal"]),
     "Consensus": (consensus, ["Consensus"]),
-    "Transport": (transport, ["Transport", "ClientServer", "Call", "Stream"]),
+    "Transport": (
+        transport,
+        ["Transport", "ClientServer", "Call", "CallBatch", "Stream"],
+    ),
     "Channel": (channel, ["Channel", "ChannelStream"]),
     "Peers": (peers, ["PeerTransport", "Peers", "OutgoingStream", "IncomingStream"]),
 }
