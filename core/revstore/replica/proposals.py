@@ -23,10 +23,7 @@ from revstore.replica.pending import Proposal, Proposals, PutGroup, split_all
 from revstore.replica.shared_state import ReplicaView
 from revstore.requests import OnApplied, PutReplies, Tag
 from revstore.state.apply import entries
-from revstore.state.apply.size_limits import (
-    USER_KEY_BYTES_MAX,
-    size_error,
-)
+from revstore.state.apply.size_limits import USER_KEY_BYTES_MAX, size_error
 from revstore.state.auth.info import AuthInfo
 from revstore.state.auth.permissions import ROOT
 from revstore.state.mvcc.write import Put

@@ -120,8 +120,8 @@ class LogLoader:
         overlay = self._layers.active
         records = overlay.records
         keys = [decode_key(row) for _, row in rows]
-        stored = self._layers.prepare_puts(keys)
-        for key, (row_key, row), stored_row in zip(keys, rows, stored, strict=True):
+        lower_rows = self._layers.prepare_puts(keys)
+        for key, (row_key, row) in zip(keys, rows, strict=True):
             if row_key <= self._last_row_key or len(row_key) not in (17, 18):
                 raise CorruptionError(
                     f"unexpected log row {row_key.hex()} after {self._last_row_key.hex()}"
@@ -132,7 +132,7 @@ class LogLoader:
             self._last_row_key = row_key
             prev_row = records.get(key, MISSING)
             if prev_row is MISSING:
-                prev_row = stored_row
+                prev_row = lower_rows[key]
                 overlay.new_keys.append(key)
                 if prev_row is None:
                     overlay.fresh.add(key)

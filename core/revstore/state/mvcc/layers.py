@@ -61,27 +61,26 @@ class Layers:
                 return row
         return self.snapshot.get(CURRENT, key)
 
-    def prepare_puts(self, keys: list[bytes]) -> list[bytes | None]:
-        """Return the keys' live rows.
+    def prepare_puts(self, keys: list[bytes]) -> dict[bytes, bytes | None]:
+        """Return the live rows for any of ``keys`` not in the active overlay.
 
         Also removes their hidden rows, so that puts can ignore range tombstones.
         """
         if self.tombstones:
             self._remove_hidden(keys)
         records = self.active.records
-        lower = {} if self.flushing is None else self.flushing.records
-        missing = [key for key in keys if key not in records and key not in lower]
-        if len(missing) == len(keys):
-            return self.snapshot.get_many(CURRENT, keys)
-        rows = iter(self.snapshot.get_many(CURRENT, missing) if missing else ())
-        return [
-            records[key]
-            if key in records
-            else lower[key]
-            if key in lower
-            else next(rows)
-            for key in keys
-        ]
+        if len(keys) == 1:
+            return {} if keys[0] in records else {keys[0]: self.below(keys[0])}
+        missing = [key for key in keys if key not in records]
+        live_rows: dict[bytes, bytes | None] = {}
+        if self.flushing is not None:
+            lower_rows = self.flushing.records
+            live_rows = {key: lower_rows[key] for key in missing if key in lower_rows}
+            missing = [key for key in missing if key not in live_rows]
+        live_rows.update(
+            zip(missing, self.snapshot.get_many(CURRENT, missing), strict=True)
+        )
+        return live_rows
 
     def get(self, key: bytes) -> bytes | None:
         """Return a key's live row at the current revision."""

@@ -22,7 +22,7 @@ from revstore.errors import CorruptionError
 from revstore.proto.varint import varint
 from revstore.state.mvcc.changes import INDEX_EVERY
 from revstore.state.mvcc.history import BLOCK_ROWS
-from revstore.state.mvcc.layers import PAGE_ROWS, Layers
+from revstore.state.mvcc.layers import MISSING, PAGE_ROWS, Layers
 from revstore.state.mvcc.query import bounds, contains
 from revstore.state.mvcc.ranges import RowCallback
 from revstore.state.mvcc.records import (
@@ -161,12 +161,12 @@ class WriteTxn:
         overlay = layers.active
         records, events = overlay.records, overlay.events
         revision, main, base = self.revision, self._main, self._sub_base
-        stored = layers.prepare_puts([item[0] for item in items])
+        lower_rows = layers.prepare_puts([item[0] for item in items])
         before: list[bytes | None] = []
-        for (key, value, lease), prev in zip(items, stored, strict=True):
-            if key in records:
-                prev = records[key]
-            else:
+        for key, value, lease in items:
+            prev = records.get(key, MISSING)
+            if prev is MISSING:
+                prev = lower_rows[key]
                 overlay.new_keys.append(key)
                 if prev is None:
                     overlay.fresh.add(key)
