@@ -19,7 +19,7 @@ from revstore.replica.batching import (
     BatchDelay,
     Pump,
 )
-from revstore.replica.busy_wait import BUSY_WAIT_S, BusyWait
+from revstore.replica.busy_wait import BACKOFF_FACTOR, BUSY_WAIT_S, GAP_MAX_S, BusyWait
 from revstore.replica.proposals import FULL_BATCH
 from revstore.replica.replica import Replica
 from tests.replica.virtual import VirtualShell
@@ -199,3 +199,23 @@ def test_no_busy_wait_for_several_clients(clients: str, spins: bool) -> None:
         busy_wait.on_request(client)
         busy_wait.on_response()
     assert shell.has_scheduled is spins
+
+
+def test_busy_wait_backs_off_after_losing_the_cpu() -> None:
+    """A gap between two polls stops the polling for a multiple of its duration."""
+    shell, gap_s = VirtualShell(), 2 * GAP_MAX_S
+    busy_wait = BusyWait(shell)
+
+    def polls_after_calls() -> bool:
+        for _ in range(3):
+            busy_wait.on_request()
+            busy_wait.on_response()
+        return shell.has_scheduled
+
+    assert polls_after_calls()
+    shell.run_next()
+    shell.clock.time += gap_s
+    shell.run_next()
+    assert not polls_after_calls()
+    shell.clock.time += (BACKOFF_FACTOR + 1) * gap_s
+    assert polls_after_calls()
