@@ -38,15 +38,21 @@ def run_all(
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with tempfile.TemporaryDirectory(dir=directory, prefix="revstore-bench-") as path:
         run = Run(host.describe(Path(path)))
+        disturbed: list[str] = []
         try:
             for done, (bench, subjects) in enumerate(entries):
                 first, root = len(run.results), Path(path, bench.comparison.name)
                 share = bench.weight / sum(later.weight for later, _ in entries[done:])
                 seconds = (end - time.monotonic()) * share
+                start, steal_s = time.monotonic(), host.steal_s()
                 try:
                     run_comparison(bench, subjects, root, seconds, run)
                 finally:
                     on_result(bench.comparison, run.results[first:])
+                steal = (host.steal_s() - steal_s) / (time.monotonic() - start)
+                if steal > host.STEAL_MAX:
+                    disturbed.append(f"{bench.comparison.name} {steal:.0%}")
+                    run.machine["disturbed by CPU steal time"] = ", ".join(disturbed)
                 shutil.rmtree(root, ignore_errors=True)
         except KeyboardInterrupt:
             click.echo("\ninterrupted; showing partial results", err=True)
