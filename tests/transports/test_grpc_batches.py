@@ -40,6 +40,17 @@ def make_server(batch: BatchFunction) -> VirtualServer:
     return VirtualServer("grpc", Method(PATH, MethodKind.UNARY, unary, batch=batch))
 
 
+def make_parking_server() -> tuple[VirtualServer, list[CallBatch]]:
+    """Return a server that leaves its batches unanswered, and the list of them."""
+    parked: list[CallBatch] = []
+
+    def batch(calls: CallBatch, messages: Sequence[bytes]) -> bool:
+        parked.append(calls)
+        return True
+
+    return make_server(batch), parked
+
+
 async def call_all(batch: BatchFunction, users: str) -> Sequence[object]:
     """Send numbered calls in one write, each with a user name as its metadata."""
     client = await make_server(batch).connect()
@@ -77,13 +88,7 @@ async def test_exception_fails_the_unfinished_calls() -> None:
 @pytest.mark.parametrize(("size", "counted"), [(2000, 2000), (10, 0)])
 async def test_calls_are_tracked_individually(size: int, counted: int) -> None:
     """Each call keeps its own deadline, and if large, counts toward the memory limit."""
-
-    def batch(calls: CallBatch, messages: Sequence[bytes]) -> bool:
-        parked.append(calls)
-        return True
-
-    parked: list[CallBatch] = []
-    server = make_server(batch)
+    server, parked = make_parking_server()
     client = await server.connect()
     for timeout_s in (3.0, 1.0):
         client.start(PATH, bytes(size), {}, timeout_s)
@@ -106,13 +111,7 @@ async def test_batch_size_is_limited() -> None:
 @pytest.mark.parametrize("steps", list(product(STEPS, repeat=3)), ids="-".join)
 async def test_each_call_ends_once(steps: Sequence[str]) -> None:
     """In any order of events, each call is counted once and then forgotten (T-01)."""
-
-    def batch(calls: CallBatch, messages: Sequence[bytes]) -> bool:
-        parked.append(calls)
-        return True
-
-    parked: list[CallBatch] = []
-    server = make_server(batch)
+    server, parked = make_parking_server()
     client = await server.connect()
     calls = [asyncio.ensure_future(client.call(PATH, b"", {})) for _ in range(3)]
     await asyncio.sleep(0.001)
