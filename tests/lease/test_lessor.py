@@ -21,6 +21,10 @@ from tests.support.lease_keys import lease_keys
 from tests.support.store import memory_store, outcome, put
 
 
+def lease_ids(lessor: Lessor) -> list[int]:
+    return list(finish(lessor.sort_leases()))
+
+
 class Leases:
     """A store and a primary lessor, with requests applied immediately."""
 
@@ -105,7 +109,7 @@ def test_negative_ids(leases: Leases) -> None:
     leases.put(b"a", -3)
     assert lease_keys(leases.store, -3) == [b"a"]
     assert leases.lessor.renew(-3) == 100
-    assert leases.open_lessor().leases() == [-3]
+    assert lease_ids(leases.open_lessor()) == [-3]
     leases.revoke(-3)
     assert leases.store.get(b"a") is None
     assert not leases.store.lease_exists(-3)
@@ -349,14 +353,14 @@ def test_leases_are_reloaded(leases: Leases) -> None:
     leases.grant(1, 10)
     leases.grant(2, 60)
     other = leases.open_lessor()
-    assert other.leases() == [1, 2]
+    assert lease_ids(other) == [1, 2]
     assert not other.is_primary
     other.promote(0)
-    assert other.leases() == [1, 2]
+    assert lease_ids(other) == [1, 2]
     leases.revoke(1)
     other.reload()
     assert not other.is_primary
-    assert other.leases() == [2]
+    assert lease_ids(other) == [2]
 
 
 def test_leases_are_listed_by_expiry(
@@ -369,10 +373,10 @@ def test_leases_are_listed_by_expiry(
     leases.grant(3, 20)
     leases.advance(5)
     leases.lessor.renew(2)
-    assert leases.lessor.leases() == [2, 3, 1]
+    assert lease_ids(leases.lessor) == [2, 3, 1]
     leases.advance(9)
     leases.lessor.renew(2)
-    assert leases.lessor.leases() == [3, 2, 1]
+    assert lease_ids(leases.lessor) == [3, 2, 1]
 
 
 @pytest.mark.parametrize(("count", "staggered"), [(998, False), (1500, True)])

@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from operator import attrgetter
 from random import Random
 
-from revstore.common.steps import Steps, finish
+from revstore.common.steps import Steps
 from revstore.interfaces.ports import Clock
 from revstore.proto.lease_pb2 import Lease as LeaseRow
 from revstore.proto.rpc_pb2 import LeaseCheckpoint
@@ -230,12 +230,8 @@ class Lessor:
             return lease.effective_ttl(), lease.ttl
         return max(0, math.floor(lease.deadline - self._clock.now())), lease.ttl
 
-    def leases(self) -> list[int]:
-        """Return all lease IDs, ordered by deadline."""
-        return list(finish(self.sort_leases()))
-
     def sort_leases(self) -> Steps[Iterator[int]]:
-        """Like ``leases``, but sort in steps and merge as the result is consumed."""
+        """Return all lease IDs by deadline; sorted in steps, merged while consumed."""
         leases = list(self._leases.values())
         runs = []
         for first in range(0, len(leases), SORT_STEP_LEASES):
