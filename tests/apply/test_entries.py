@@ -24,11 +24,10 @@ from revstore.requests import Tag
 from revstore.state.apply import entries, kv, size_limits, txn
 from revstore.state.apply.cluster import NO_CHANGE, decode_conf_change
 from revstore.state.apply.put_fast_path import (
+    READERS,
     PlainPuts,
     put_response,
     read_entry_put,
-    read_put,
-    read_txn_put,
 )
 from revstore.state.apply.requests import PARSERS, TXN_DEPTH_MAX, parse_txn
 from revstore.state.mvcc.records import FIELDS
@@ -37,7 +36,6 @@ from revstore.types import ApplyResult, Entry, EntryType
 
 PUT_DEEP = length_field(2, length_field(2, length_field(1, b"deep")))
 """A transaction branch containing one put."""
-READERS = {Tag.PUT: read_put, Tag.TXN: read_txn_put}
 PUTS = st.builds(
     rpc_pb2.PutRequest,
     key=st.binary(max_size=3) | st.sampled_from([b"k" * 127, b"k" * 128]),
@@ -223,6 +221,16 @@ def test_fast_path_matches_parser(
         assert read_entry_put(entry) == decoded
         assert read_entry_put(entry + b"\x08\x01") is None
         assert read_entry_put(entry[:offset]) is None
+
+
+def test_fast_path_accepts_every_length() -> None:
+    """Around these sizes, a length and its enclosing lengths grow by one byte."""
+    for limit in (1 << 7, 1 << 14, 1 << 21):
+        for size in range(limit - 20, limit + 5):
+            put = rpc_pb2.PutRequest(key=b"k", value=bytes(size))
+            in_txn = ops.txn(rpc_pb2.RequestOp(request_put=put))
+            for tag, request in ((Tag.PUT, put), (Tag.TXN, in_txn)):
+                assert READERS[tag](request.SerializeToString()) == (b"k", put.value, 0)
 
 
 def test_fast_path_rejects_what_protobuf_rejects() -> None:

@@ -6,7 +6,7 @@ put that might be rejected.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import cast
 
 import msgspec
@@ -16,13 +16,9 @@ from revstore.api.write_cost import PUT_COST
 from revstore.interfaces.transport import Call, CallBatch
 from revstore.replica.replica import Replica
 from revstore.requests import OnApplied, Tag
-from revstore.state.apply.put_fast_path import put_response, read_put, read_txn_put
+from revstore.state.apply.put_fast_path import READERS, put_response
 from revstore.state.mvcc.write import Put
 
-_READERS: dict[int, Callable[[bytes], Put | None]] = {
-    Tag.PUT: read_put,
-    Tag.TXN: read_txn_put,
-}
 _TXN = int(Tag.TXN)
 _SUCCEEDED = b"\x10\x01"
 """The ``succeeded`` field of a TxnResponse."""
@@ -34,7 +30,7 @@ def maybe_propose_puts(
     """Serve Put or Txn calls if they are all plain puts; see ``Method.batch``."""
     if replica.auth.enabled:
         return False
-    puts = list(map(_READERS[tag], messages))
+    puts = list(map(READERS[tag], messages))
     # Like etcd, we ignore puts in flight, so checking the largest is enough.
     if not all(puts) or not replica.has_space(PUT_COST + max(map(len, messages))):
         return False

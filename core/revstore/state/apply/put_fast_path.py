@@ -12,6 +12,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import lru_cache
 
 from revstore import errors
 from revstore.proto import rpc_pb2
@@ -56,20 +57,25 @@ def read_txn_put(data: bytes) -> Put | None:
 
 def _unwrap(data: bytes, start: int) -> int:
     """Return where field 2's content begins if the field fills the rest; otherwise 0."""
-    # Allow four bytes for the length: ``read_varint`` has no limit, but protobuf does.
-    head = data[start : start + 5]
-    try:
-        length, head_size = read_varint(head, 1)
-    except IndexError:
-        return 0
-    begin = start + head_size
-    return begin if head[0] == 0x12 and begin + length == len(data) else 0
+    prefix = _field_prefix(len(data) - start)
+    return start + len(prefix) if prefix and data.startswith(prefix, start) else 0
 
 
-_READERS: dict[bytes, Callable[[bytes], Put | None]] = {
-    entries.FIELD_TAGS[Tag.PUT]: read_put,
-    entries.FIELD_TAGS[Tag.TXN]: read_txn_put,
+@lru_cache(maxsize=4096)
+def _field_prefix(field_size: int) -> bytes | None:
+    """Return the canonical tag and length of a field 2 of this total size, if any."""
+    for prefix_size in range(2, 6):
+        prefix = b"\x12" + varint(field_size - prefix_size)
+        if len(prefix) == prefix_size:
+            return prefix
+    return None
+
+
+READERS: dict[int, Callable[[bytes], Put | None]] = {
+    Tag.PUT: read_put,
+    Tag.TXN: read_txn_put,
 }
+_ENTRY_READERS = {entries.FIELD_TAGS[tag]: read for tag, read in READERS.items()}
 
 
 def read_entry_put(data: bytes) -> Put | None:
@@ -77,7 +83,7 @@ def read_entry_put(data: bytes) -> Put | None:
 
     The entry's header is ignored.
     """
-    reader = _READERS.get(data[:1])
+    reader = _ENTRY_READERS.get(data[:1])
     if reader is None:
         return None
     try:
