@@ -45,6 +45,13 @@ directory = click.option(
     type=click.Path(exists=True, file_okay=False, path_type=Path),
     help="Directory for temporary data, on the disk to be measured.",
 )
+patience = click.option(
+    "--patience",
+    type=click.FloatRange(min=0),
+    default=2.0,
+    help="Extra time for repeating rounds that other virtual machines disturbed, as a "
+    "multiple of the benchmark's own time.",
+)
 
 
 def minutes(default: float) -> Callable[[FunctionT], FunctionT]:
@@ -209,6 +216,7 @@ def _add_suite(name: str, suite: Suite, goals: Sequence[Target], summary: str) -
     @click.option("--small", is_flag=True, help="Use fewer keys for a quick result.")
     @click.option("--list", "list_only", is_flag=True, help="List the benchmarks.")
     @minutes(20.0)
+    @patience
     @out
     @directory
     def run_suite(
@@ -217,6 +225,7 @@ def _add_suite(name: str, suite: Suite, goals: Sequence[Target], summary: str) -
         small: bool,
         list_only: bool,
         minutes: float,
+        patience: float,
         out: Path,
         directory: Path | None,
     ) -> None:
@@ -227,7 +236,7 @@ def _add_suite(name: str, suite: Suite, goals: Sequence[Target], summary: str) -
             click.echo("\n".join(entries))
             return
         selected = [entries[name] for name in entries if not only or name in only]
-        run = run_all(selected, minutes, directory, print_comparison)
+        run = run_all(selected, minutes, directory, print_comparison, patience)
         for name, value in run.machine.items():
             click.echo(f"{name}: {value}")
         click.echo("\n" + tables.plain(tables.target_table(run.comparisons(), goals)))

@@ -23,6 +23,7 @@ from revstore_bench.processes import (
 )
 from revstore_bench.results import Comparison, Result, Run
 from revstore_bench.servers import Cluster, disk_mb
+from revstore_bench.steal import StealWatch
 from revstore_bench.subjects import EMBEDDED, LEVELS, Subject
 from revstore_bench.verdict import IN_MEMORY
 from revstore_bench.workload import Workload, to_toml
@@ -84,9 +85,17 @@ class Benchmark(ABC):
 
 
 def run_comparison(
-    bench: Benchmark, subjects: Sequence[Subject], root: Path, seconds: float, run: Run
+    bench: Benchmark,
+    subjects: Sequence[Subject],
+    root: Path,
+    seconds: float,
+    run: Run,
+    steal: StealWatch,
 ) -> None:
-    """Run for about ``seconds``, updating ``run`` as we go in case of Ctrl-C."""
+    """Run for about ``seconds``, updating ``run`` as we go in case of Ctrl-C.
+
+    Rounds that ``steal`` rejects are repeated, and their time is added.
+    """
     results = {s.name: Result(bench.comparison, s.name, s.durability) for s in subjects}
     run.results += results.values()
     deadline, overhead_s = time.monotonic() + seconds, 0.0
@@ -95,29 +104,52 @@ def run_comparison(
             show_progress(f"{bench.comparison.name}: loading data for {subject.name}")
             with _record_failure(results[subject.name]):
                 bench.set_up(subject, root / re.sub(r"\W", "-", subject.name))
-        for number in range(-bench.warmups, bench.rounds_max):
+        number = -bench.warmups
+        while number < bench.rounds_max:
             start, rounds_left = time.monotonic(), max(1, ROUNDS - number)
+            left_s = deadline + steal.repeated_s - start
             # Let the planned rounds run over budget; too few cannot show a winner.
             grace_s = seconds / 2 if rounds_left > 1 else 0
             active = [s for s in subjects if not results[s.name].problem]
-            if not active or (number >= ROUNDS_MIN and start > deadline + grace_s):
+            if not active or (number >= ROUNDS_MIN and left_s < -grace_s):
                 break
             show_progress(f"{bench.comparison.name}: round {max(0, number) + 1}")
-            available_s = (deadline - start) / rounds_left / len(active) - overhead_s
+            available_s = left_s / rounds_left / len(active) - overhead_s
             sample_s = min(bench.sample_max_s, max(SAMPLE_MIN_S, available_s))
             active = active if number % 2 else active[::-1]  # Cancel out order effects.
-            bench.start_round(active, sample_s)
-            for subject in active:
-                with _record_failure(results[subject.name]) as samples:
-                    if (sample := bench.sample(subject)) and number >= 0:
-                        samples.append(sample)
+            steal.start_round()
+            samples = _run_round(bench, active, sample_s, results)
             overhead_s = max(0.0, (time.monotonic() - start) / len(active) - sample_s)
+            if number >= 0:
+                counts = steal.accept_round()
+                for name, sample in samples.items():
+                    result = results[name]
+                    (result.samples if counts else result.disturbed).append(sample)
+                if not counts:
+                    continue
+            number += 1
     finally:
         for subject in subjects:
-            with _record_failure(results[subject.name]) as samples:
-                if (final := bench.tear_down(subject)) and samples:
-                    samples[-1].update(final)
+            with _record_failure(result := results[subject.name]):
+                if (final := bench.tear_down(subject)) and result.samples:
+                    result.samples[-1].update(final)
         show_progress("")
+
+
+def _run_round(
+    bench: Benchmark,
+    subjects: Sequence[Subject],
+    sample_s: float,
+    results: dict[str, Result],
+) -> dict[str, Sample]:
+    """Return the samples by subject name, except for the subjects that failed."""
+    samples = {}
+    bench.start_round(subjects, sample_s)
+    for subject in subjects:
+        with _record_failure(results[subject.name]):
+            if sample := bench.sample(subject):
+                samples[subject.name] = sample
+    return samples
 
 
 def show_progress(text: str) -> None:
@@ -126,9 +158,9 @@ def show_progress(text: str) -> None:
 
 
 @contextmanager
-def _record_failure(result: Result) -> Iterator[list[Sample]]:
+def _record_failure(result: Result) -> Iterator[None]:
     try:
-        yield result.samples
+        yield
     except Exception as exc:
         prefix = "" if isinstance(exc, MeasurementError) else f"{type(exc).__name__}: "
         result.problem = result.problem or f"{prefix}{exc}"

@@ -20,8 +20,6 @@ from revstore.common.platform import sync_file
 LIBRARIES = ("revstore", "lmdb", "rocksdict")
 NOISE_MAX = 0.15
 """Results from a noisier machine carry a warning."""
-STEAL_MAX = 0.03
-"""A benchmark is listed as disturbed if the hypervisor took more of its time."""
 
 
 def describe(directory: Path) -> dict[str, str]:
@@ -48,11 +46,6 @@ def describe(directory: Path) -> dict[str, str]:
             "more than the rates"
         )
     return details
-
-
-def steal_s() -> float:
-    """Return how long the average CPU has waited for the hypervisor since boot."""
-    return float(getattr(psutil.cpu_times(), "steal", 0.0)) / (os.cpu_count() or 1)
 
 
 def sync_us(directory: Path, count: int = 50) -> float:

@@ -64,6 +64,8 @@ class Result(msgspec.Struct):
     """One sample per round; all subjects run in the same rounds."""
     problem: str = ""
     """The error that cut the measurements short, if any."""
+    disturbed: list[dict[str, float]] = []
+    """Samples of rounds that were repeated because of steal time. They do not count."""
 
     @property
     def key(self) -> tuple[str, str, str]:
@@ -112,7 +114,7 @@ def save(run: Run, path: Path) -> None:
         for number, sample in enumerate(result.samples)
         for metric, value in sample.items()
     ]
-    # Metadata: the machine, the workloads, and reasons for missing metrics.
+    # Metadata: the machine, the workloads, errors, and the disturbed samples.
     without_samples = [msgspec.structs.replace(r, samples=[]) for r in run.results]
     metadata = msgspec.json.encode(Run(run.machine, without_samples))
     fields = [("contest", "string"), ("level", "string"), ("subject", "string")]

@@ -14,6 +14,7 @@ import click
 from revstore_bench import host
 from revstore_bench.comparisons import Benchmark, run_comparison
 from revstore_bench.results import Comparison, Result, Run, format_metric
+from revstore_bench.steal import STEAL_MAX, StealWatch
 from revstore_bench.subjects import Subject
 from revstore_bench.verdict import find_winner
 
@@ -28,10 +29,12 @@ def run_all(
     minutes: float,
     directory: Path | None = None,
     on_result: OnResult = lambda comparison, results: None,
+    patience: float = 0.0,
 ) -> Run:
     """Run all comparisons; Ctrl-C stops the run but keeps the results so far.
 
-    Temporary data is stored in ``directory`` and removed at the end.
+    Temporary data is stored in ``directory`` and removed at the end. Disturbed rounds
+    of a throughput comparison are repeated for up to ``patience`` times its own time.
     """
     # Leave some time for the last round and the report.
     end = time.monotonic() + 60 * minutes * 0.96
@@ -44,14 +47,15 @@ def run_all(
                 first, root = len(run.results), Path(path, bench.comparison.name)
                 share = bench.weight / sum(later.weight for later, _ in entries[done:])
                 seconds = (end - time.monotonic()) * share
-                start, steal_s = time.monotonic(), host.steal_s()
+                is_throughput = bench.comparison.decided_by == "rate"
+                steal = StealWatch(patience * seconds if is_throughput else 0)
                 try:
-                    run_comparison(bench, subjects, root, seconds, run)
+                    run_comparison(bench, subjects, root, seconds, run, steal)
                 finally:
                     on_result(bench.comparison, run.results[first:])
-                steal = (host.steal_s() - steal_s) / (time.monotonic() - start)
-                if steal > host.STEAL_MAX:
-                    disturbed.append(f"{bench.comparison.name} {steal:.0%}")
+                end += steal.repeated_s
+                if steal.share > STEAL_MAX:
+                    disturbed.append(f"{bench.comparison.name} {steal.share:.0%}")
                     run.machine["disturbed by CPU steal time"] = ", ".join(disturbed)
                 shutil.rmtree(root, ignore_errors=True)
         except KeyboardInterrupt:
@@ -73,3 +77,5 @@ def print_comparison(comparison: Comparison, results: Sequence[Result]) -> None:
     verdict = find_winner(results)
     if verdict and len(results) > 1:
         click.echo(f"    {verdict.text}")
+    if repeated := max((len(result.disturbed) for result in results), default=0):
+        click.echo(f"    rounds repeated because of CPU steal time: {repeated}")

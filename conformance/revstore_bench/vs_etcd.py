@@ -63,20 +63,26 @@ TARGETS = (
 )
 
 
-def suite(flags: tuple[str, ...], small: bool) -> list[Entry]:
+def _tool_benchmarks() -> list[Benchmark]:
     watch = f"watch-latency --put-rate {PUT_RATE}"
+    puts = ToolBenchmark(
+        "tool-puts", "1000 puts, random keys", f"put {MANY_CLIENTS} {PUTS}"
+    )
+    put_alone = ToolBenchmark("tool-put", "one put at a time", f"put {PUTS}")
+    get_alone = ToolBenchmark("tool-get", "one get at a time", "range bench")
+    # These are close to their targets and their rounds differ by 20%, so run more.
+    for bench, weight, sample_s in (puts, 6, 7), (put_alone, 2.5, 2), (get_alone, 2, 2):
+        bench.weight, bench.sample_max_s, bench.rounds_max = weight, sample_s, 100
     benchmarks: list[Benchmark] = [
-        ToolBenchmark(
-            "tool-puts", "1000 puts, random keys", f"put {MANY_CLIENTS} {PUTS}"
-        ),
+        puts,
         ToolBenchmark(
             "tool-txns", "1000 transactions", f"txn-put {MANY_CLIENTS} {PUTS}"
         ),
         ToolBenchmark(
             "tool-gets", "1000 linearizable gets", f"range bench {MANY_CLIENTS}"
         ),
-        ToolBenchmark("tool-put", "one put at a time", f"put {PUTS}"),
-        ToolBenchmark("tool-get", "one get at a time", "range bench"),
+        put_alone,
+        get_alone,
         ToolBenchmark(
             "tool-leases", "leases kept alive", "lease-keepalive --clients 100"
         ),
@@ -89,6 +95,11 @@ def suite(flags: tuple[str, ...], small: bool) -> list[Entry]:
         benchmarks.append(
             H2loadBenchmark("h2load-gets", "1000 linearizable gets, one key", RANGE)
         )
+    return benchmarks
+
+
+def suite(flags: tuple[str, ...], small: bool) -> list[Entry]:
+    benchmarks = _tool_benchmarks()
 
     def add_workload(
         name: str, title: str, level: str, clients: int, **fields: Any
