@@ -113,7 +113,7 @@ def test_overlay_sorts_its_keys() -> None:
         count = random.choice((1, 1, 2, 300))
         if random.random() < 0.5:
             random.shuffle(remaining)
-        overlay.new_keys += remaining[:count]
+        overlay.records |= dict.fromkeys(remaining[:count])
         expected += remaining[:count]
         del remaining[:count]
         assert overlay.keys_in(b"", None) == sorted(expected)

@@ -133,7 +133,6 @@ class LogLoader:
             prev_row = records.get(key, MISSING)
             if prev_row is MISSING:
                 prev_row = lower_rows[key]
-                overlay.new_keys.append(key)
                 if prev_row is None:
                     overlay.fresh.add(key)
             if not row:

@@ -15,14 +15,20 @@ from __future__ import annotations
 
 from bisect import bisect
 from collections.abc import Iterator
-from itertools import pairwise
 from operator import itemgetter
 from time import perf_counter
+from typing import Any
 
 from revstore.common.gil import paced, pause_if_due
 from revstore.common.steps import clear
 from revstore.errors import CorruptionError
-from revstore.interfaces.backend import Backend, Durability, Pair, WriteBatch
+from revstore.interfaces.backend import (
+    Backend,
+    Durability,
+    KeyspaceBatch,
+    Pair,
+    WriteBatch,
+)
 from revstore.state.mvcc.changes import FIRST_PUT, deletion_value, put_value
 from revstore.state.mvcc.meta_row import STATE_KEY, StoreState, encode_state
 from revstore.state.mvcc.overlay import Overlay
@@ -47,6 +53,8 @@ _SORT_CHUNK_KEYS = 512
 _PREWRITE_ROWS = 256
 _PREWRITE_BYTES = 1 << 20
 """Size limits for each REPLACED write that precedes the main batch."""
+
+_get_key = itemgetter(0)
 
 
 class FlushJob:
@@ -102,38 +110,22 @@ class FlushJob:
         batch = WriteBatch()
         for name, row_keys in overlay.compacted.items():
             batch.keyspace(name).deletes = row_keys
-        keys = self._add_changes(batch)
-        changed = _sorted_keys(keys)
-        # A key in ``records`` with no event has the same row as the layer below.
-        records = overlay.records
-        current = batch.keyspace(CURRENT)
-        current.puts = [
-            (key, row) for key in paced(changed) if (row := records[key]) is not None
-        ]
-        if len(current.puts) < len(changed):
-            current.deletes = [key for key in paced(changed) if records[key] is None]
-        for name, rows in overlay.system.items():
-            keyspace = batch.keyspace(name)
-            for key in paced(_sorted_keys(list(rows))):
-                if (value := rows[key]) is None:
-                    keyspace.deletes.append(key)
-                else:
-                    keyspace.puts.append((key, value))
+        self._add_changes(batch)
+        for name, rows in ((CURRENT, overlay.records), *overlay.system.items()):
+            _add_rows(batch.keyspace(name), rows)
         batch.put(META, STATE_KEY, encode_state(self.state))
         return batch
 
-    def _add_changes(self, batch: WriteBatch) -> list[bytes]:
-        """Add the CHANGES, REPLACED and VERSIONS rows; return the changed keys."""
+    def _add_changes(self, batch: WriteBatch) -> None:
+        """Add the CHANGES, REPLACED and VERSIONS rows."""
         overlay = self.overlay
         changes: list[Pair] = []
         replaced: list[Pair] = []
-        keys: list[bytes] = []
-        versions = [
-            version_key(event.key, event.revision)
+        versions: dict[bytes, bytes | None] = {
+            version_key(event.key, event.revision): b""
             for event in map(overlay.events.__getitem__, overlay.indexed)
-        ]
+        }
         indexed = set(overlay.indexed)
-        add_change, add_replaced, add_key = changes.append, replaced.append, keys.append
         revision, prefix = 0, b""
         is_sorted, row_key, was_deleted = True, b"", False
         for event, pred in zip(paced(overlay.events), overlay.preds, strict=True):
@@ -147,25 +139,21 @@ class FlushJob:
                 is_sorted = False
             was_deleted = event.deleted
             if prev is not None:
-                add_replaced((row_key, prev))
-            if event.deleted:
-                add_change((deletion_key(revision, sub), deletion_value(pred, key)))
-                versions.append(version_key(key, revision))
+                replaced.append((row_key, prev))
+            if was_deleted:
+                changes.append((deletion_key(revision, sub), deletion_value(pred, key)))
+                versions[version_key(key, revision)] = b""
             elif prev is None and not sub:
-                add_change((row_key, FIRST_PUT))
+                changes.append((row_key, FIRST_PUT))
             else:
-                add_change((row_key, put_value(pred, sub, len(keys) in indexed)))
-            add_key(key)
+                changes.append((row_key, put_value(pred, sub, len(changes) in indexed)))
         deletions = len(versions) - len(overlay.indexed)
-        self.puts = len(keys) - deletions
+        self.puts = len(changes) - deletions
         for name, pairs in ((CHANGES, changes), (REPLACED, replaced)):
             if not is_sorted:
-                pairs.sort(key=itemgetter(0))
+                pairs.sort(key=_get_key)
             batch.keyspace(name).puts = pairs
-        batch.keyspace(VERSIONS).puts = [
-            (key, b"") for key in paced(_sorted_keys(versions))
-        ]
-        return keys
+        _add_rows(batch.keyspace(VERSIONS), versions)
 
     # ----- large range deletions
 
@@ -217,18 +205,17 @@ class FlushJob:
             yield pairs
 
 
-def _sorted_keys(keys: list[bytes]) -> list[bytes]:
-    """Sort and deduplicate keys without holding the GIL for long."""
-    if all(first < second for first, second in pairwise(paced(keys))):
-        return keys
-    boundaries = sorted(keys[::_SORT_CHUNK_KEYS])
-    parts: list[set[bytes]] = [set() for _ in range(len(boundaries) + 1)]
-    for key in paced(keys):
-        parts[bisect(boundaries, key)].add(key)
-    ordered: list[bytes] = []
+def _add_rows(keyspace: KeyspaceBatch, rows: dict[bytes, bytes | None]) -> None:
+    """Add rows in key order, without holding the GIL for long; None deletes a row."""
+    keys = list(rows)
+    boundaries = sorted(keys[_SORT_CHUNK_KEYS::_SORT_CHUNK_KEYS])
+    parts: list[list[tuple[bytes, Any]]] = [[] for _ in range(len(boundaries) + 1)]
+    for pair in zip(paced(keys), rows.values(), strict=True):
+        parts[bisect(boundaries, pair[0])].append(pair)
     for part in parts:
-        if ordered:
+        if boundaries:
             pause_if_due()
-        ordered += sorted(part)
+        part.sort(key=_get_key)
+        keyspace.puts += [pair for pair in part if pair[1] is not None]
+        keyspace.deletes += [key for key, value in part if value is None]
         part.clear()
-    return ordered

@@ -40,7 +40,6 @@ class Overlay:
         "fresh",
         "indexed",
         "moved",
-        "new_keys",
         "preds",
         "records",
         "size",
@@ -51,8 +50,6 @@ class Overlay:
 
     def __init__(self) -> None:
         self.records: dict[bytes, bytes | None] = {}
-        self.new_keys: list[bytes] = []
-        """Keys in ``records`` that have not been added to the sorted list yet."""
         self.fresh: set[bytes] = set()
         self.events: list[Event] = []
         self.preds: list[bytes] = []
@@ -82,14 +79,12 @@ class Overlay:
     def free(self) -> Steps[None]:
         """Release the memory after ``Store.end_flush``."""
         yield from clear(self._history, self.records, *self.system.values())
-        yield from clear(self._sorted, self.new_keys, self.preds, self.events)
+        yield from clear(self._sorted, self.preds, self.events)
         yield from clear(*self._sorted_system.values())
 
     def keys_in(self, lo: bytes, hi: bytes | None) -> list[bytes]:
         """Return the changed keys with lo <= key < hi, sorted."""
-        if self.new_keys:
-            self._sort()
-        keys = self._sorted
+        keys = _update_sorted(self._sorted, self.records)
         if not keys:
             return keys
         first = bisect_left(keys, lo)
@@ -98,9 +93,7 @@ class Overlay:
 
     def cut(self, lo: bytes, hi: bytes | None, keys_max: int) -> bytes | None:
         """Return ``hi``, lowered if necessary to cover at most ``keys_max`` keys."""
-        if self.new_keys:
-            self._sort()
-        keys = self._sorted
+        keys = _update_sorted(self._sorted, self.records)
         if len(keys) <= keys_max:
             return hi
         end = bisect_left(keys, lo) + keys_max
@@ -110,25 +103,16 @@ class Overlay:
 
     def touches(self, lo: bytes, hi: bytes | None) -> bool:
         """Return whether there are changed keys with lo <= key < hi."""
-        if self.new_keys:
-            self._sort()
-        keys = self._sorted
+        keys = _update_sorted(self._sorted, self.records)
         first = bisect_left(keys, lo)
         return first < len(keys) and (hi is None or keys[first] < hi)
-
-    def _sort(self) -> None:
-        _merge_keys(self._sorted, sorted(self.new_keys))
-        self.new_keys.clear()
 
     def system_keys(
         self, keyspace: str, lo: bytes, hi: bytes | None
     ) -> Iterator[bytes]:
         """Iterate over a system keyspace's changed keys in [lo, hi), in order."""
         rows = self.system.get(keyspace, {})
-        keys = self._sorted_system.setdefault(keyspace, [])
-        # Keys are never removed from ``rows``, so the new ones come last.
-        if new := sorted(islice(reversed(rows), len(rows) - len(keys))):
-            _merge_keys(keys, new)
+        keys = _update_sorted(self._sorted_system.setdefault(keyspace, []), rows)
         last = len(keys) if hi is None else bisect_left(keys, hi)
         return map(keys.__getitem__, range(bisect_left(keys, lo), last))
 
@@ -245,8 +229,12 @@ class Overlay:
                 positions.pop()
 
 
-def _merge_keys(keys: list[bytes], new: list[bytes]) -> None:
-    """Insert sorted keys into a sorted list."""
+def _update_sorted(keys: list[bytes], rows: dict[bytes, bytes | None]) -> list[bytes]:
+    """Add the keys that ``rows`` has gained to their sorted list, and return it."""
+    if len(rows) <= len(keys):
+        return keys
+    # Keys are never removed from ``rows``, so the new ones come last.
+    new = sorted(islice(reversed(rows), len(rows) - len(keys)))
     # New keys are often adjacent, for example after a range deletion.
     first, last = bisect_left(keys, new[0]), bisect_left(keys, new[-1])
     if len(new) * _INSORT_RATIO < last - first:
@@ -254,3 +242,4 @@ def _merge_keys(keys: list[bytes], new: list[bytes]) -> None:
             insort(keys, key)
     else:
         keys[first:last] = sorted(keys[first:last] + new)
+    return keys

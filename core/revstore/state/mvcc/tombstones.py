@@ -80,8 +80,6 @@ class RangeTombstone:
 
 def remove_row(overlay: Overlay, key: bytes, row: bytes) -> None:
     """Remove a hidden row from the current state, and from its lease."""
-    if key not in overlay.records:
-        overlay.new_keys.append(key)
     overlay.records[key] = None
     if lease := decode_lease(row):
         overlay.system.setdefault(LEASE_KEY, {})[lease_key_prefix(lease) + key] = None

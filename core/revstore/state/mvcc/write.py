@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 from revstore import errors
 from revstore.common.steps import Steps, finish
 from revstore.errors import CorruptionError
-from revstore.proto.varint import varint
+from revstore.proto.varint import varint, varints
 from revstore.state.mvcc.changes import INDEX_EVERY
 from revstore.state.mvcc.history import BLOCK_ROWS
 from revstore.state.mvcc.layers import MISSING, PAGE_ROWS, Layers
@@ -160,14 +160,14 @@ class WriteTxn:
         layers = self._layers
         overlay = layers.active
         records, events = overlay.records, overlay.events
-        revision, main, base = self.revision, self._main, self._sub_base
+        revision, base = self.revision, self._sub_base
+        mains = varints(revision, len(items)) if split else [self._main] * len(items)
         lower_rows = layers.prepare_puts([item[0] for item in items])
         before: list[bytes | None] = []
-        for key, value, lease in items:
+        for (key, value, lease), main in zip(items, mains, strict=True):
             prev = records.get(key, MISSING)
             if prev is MISSING:
                 prev = lower_rows[key]
-                overlay.new_keys.append(key)
                 if prev is None:
                     overlay.fresh.add(key)
             size = len(value)
@@ -189,7 +189,6 @@ class WriteTxn:
                 start = size + 2 if 0 < size < 128 else fields_at(prev)
                 match = FIELDS(prev, start)
                 if match is None:
-                    records[key] = prev
                     raise CorruptionError(f"the current row for key {key!r} is corrupt")
                 pred = match[2]
                 # The transaction itself wrote the current row.
@@ -212,7 +211,6 @@ class WriteTxn:
             before.append(prev)
             if split:
                 base, revision = base + 1, revision + 1
-                main = varint(revision)
         self.changed = self.changed or bool(items)
         if split:
             self.revision = revision - 1
@@ -374,8 +372,6 @@ class WriteTxn:
             superseded = pred == main
             if superseded:
                 prev, pred = self._supersede(key)
-            if key not in records:
-                overlay.new_keys.append(key)
             if lease:
                 self._move_lease(key, lease, 0)
             records[key] = None
