@@ -162,9 +162,10 @@ class ToolBenchmark(Benchmark):
         process = subprocess.run(
             command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False
         )
-        if process.returncode or "Error distribution" in process.stdout:
-            output = process.stdout + process.stderr
-            raise MeasurementError(f"{' '.join(command)}: {output[-300:]}")
+        failed_calls = process.stdout.partition("Error distribution:")[2].strip()
+        if process.returncode or failed_calls:
+            reason = failed_calls[:300] or (process.stdout + process.stderr)[-300:]
+            raise MeasurementError(f"{reason} ({' '.join(command)})")
         sample = self._parse(process.stdout)
         after = os.times()
         if self._writes and subject.backend != ETCD:

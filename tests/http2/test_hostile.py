@@ -60,6 +60,30 @@ def test_reset_budget_refills() -> None:
     assert not wire.connection.closed
 
 
+@pytest.mark.parametrize("in_flight", [1, 4])
+@pytest.mark.parametrize("answer", ["send", "reply", "fail"])
+def test_cancelling_answered_calls_is_not_an_attack(
+    answer: str, in_flight: int
+) -> None:
+    """etcd's ``KeepAliveOnce`` resets its stream after each response."""
+    wire = ServerWire(resets_burst=5, resets_per_s=1)
+    arguments = (14, "no leader") if answer == "fail" else (b"x",)
+    for _ in range(100):
+        stream_ids = [wire.start(STREAM) for _ in range(in_flight)]
+        for stream_id in stream_ids:
+            getattr(wire.connection, answer)(stream_id, *arguments)
+        wire.feed(*map(rst, stream_ids))
+    assert not wire.connection.closed
+
+
+def test_answered_call_pays_for_one_reset() -> None:
+    """Resetting it again and again is still an attack."""
+    wire = ServerWire(resets_burst=5, resets_per_s=1)
+    stream_id = wire.start(STREAM)
+    wire.connection.send(stream_id, b"x")
+    assert wire.must_fail(ErrorCode.ENHANCE_YOUR_CALM, *[rst(stream_id)] * 7).hostile
+
+
 def test_stream_error_flood() -> None:
     """Stream errors that make the server send RST_STREAM are rate-limited too."""
     wire = ServerWire(errors_burst=20, errors_per_s=1)

@@ -396,8 +396,12 @@ class Connection(Role, ABC):
             raise frame_size_error("RST_STREAM must be 4 bytes (6.4)")
         if self._is_idle(stream_id):
             raise protocol_error("RST_STREAM on an idle stream (6.4)")
-        self._rates.count_reset(self._opened - self.open_streams)
-        if stream_id in self._streams.open:
+        stream = self._streams.find(stream_id)
+        self._rates.count_reset(
+            self._opened - self.open_streams,
+            is_unanswered=stream is not None and not stream.head_sent,
+        )
+        if stream is not None:
             self._report_reset(stream_id, int.from_bytes(payload, "big"))
             self._streams.remove(stream_id)
 

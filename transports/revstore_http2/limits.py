@@ -56,7 +56,7 @@ class Limits(msgspec.Struct, frozen=True):
 
     resets_burst: int = 10_000
     resets_per_s: int = 1_000
-    """Resets that the client may send per second, plus one per finished call."""
+    """Resets that the client may send per second, plus one per answered call."""
     controls_burst: int = 10_000
     controls_per_s: int = 2_000
     """Rate limit for PING, PRIORITY, unknown and empty frames."""

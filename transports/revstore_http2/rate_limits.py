@@ -40,7 +40,8 @@ class RateLimiter:
         self._settings = TokenBucket(limits.settings_burst, limits.settings_per_s, now)
         self._errors = TokenBucket(limits.errors_burst, limits.errors_per_s, now)
         self._refunded = 0
-        self._resets_seen = 0
+        self._unanswered = 0
+        """Number of streams that were reset before their response began."""
         self._last_ping = -inf
         self._ping_strikes = 0
 
@@ -51,10 +52,14 @@ class RateLimiter:
     def count_settings(self) -> None:
         self._settings.consume(self.now, "too many SETTINGS")
 
-    def count_reset(self, closed_streams: int) -> None:
-        """Count RST_STREAM. Each stream that finishes normally earns a token back."""
-        self._resets_seen += 1
-        finished = closed_streams - self._resets_seen
+    def count_reset(self, closed_streams: int, *, is_unanswered: bool) -> None:
+        """Count RST_STREAM. Each call that got a response earns a token back.
+
+        A rapid reset attack (CVE-2023-44487) does not wait for responses. Ordinary
+        clients reset a stream once they have what they need, as often as they like.
+        """
+        self._unanswered += is_unanswered
+        finished = closed_streams - self._unanswered
         if finished > self._refunded:
             self._resets.used -= finished - self._refunded
             self._refunded = finished
