@@ -90,6 +90,15 @@ class Member:
             return rpc_pb2.StatusResponse.FromString(self.request(STATUS))
         return rpc_pb2.StatusResponse()
 
+    def check_connections(self) -> None:
+        """Raise MeasurementError if the server has logged that it dropped a client.
+
+        Clients retry, so the results alone would not show it.
+        """
+        for line in self._log.read_text(errors="replace").splitlines():
+            if "connection ended" in line and "warn" in line.lower():
+                raise MeasurementError(f"the server dropped a client: {line}")
+
     def accepts_put(self) -> bool:
         with suppress(LoadError, OSError):
             return bool(self.request(PUT, rpc_pb2.PutRequest(key=b"first")))

@@ -166,6 +166,7 @@ class ToolBenchmark(Benchmark):
         if process.returncode or failed_calls:
             reason = failed_calls[:300] or (process.stdout + process.stderr)[-300:]
             raise MeasurementError(f"{reason} ({' '.join(command)})")
+        cluster.members[0].check_connections()
         sample = self._parse(process.stdout)
         after = os.times()
         if self._writes and subject.backend != ETCD:
