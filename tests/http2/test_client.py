@@ -30,6 +30,7 @@ from tests.http2.wire import (
     data,
     frame,
     message,
+    ping,
     rst,
     select,
     settings,
@@ -86,6 +87,20 @@ def test_response_events(wire: ClientWire) -> None:
         assert types(events) == [ResponseStarted, MessageReceived, CallEnded]
         assert _end(events).code == 0
     assert wire.connection.open_streams == 0
+
+
+@pytest.mark.parametrize("call", ["unary", "stream", None])
+def test_server_may_ping_after_every_message(call: str | None) -> None:
+    """etcd does so to estimate bandwidth. Pings without such a cause are limited."""
+    wire = ClientWire(controls_burst=10, controls_per_s=1)
+    stream_id = wire.connection.call(STREAM)
+    for _ in range(50):
+        if call == "unary":
+            wire.connection.call(UNARY, b"x")
+        elif call == "stream":
+            wire.connection.send(stream_id, b"x")
+        wire.feed(ping(b"12345678"))
+    assert wire.connection.closed is (call is None)
 
 
 def test_bidi_stream(wire: ClientWire) -> None:

@@ -214,6 +214,7 @@ class ClientConnection(Connection):
             stream.send_window -= size
             sender.window -= size
             sender.budget -= size
+            sender.sent_since_ping = True
             stream.trailers = NO_TRAILERS
             stream.local_closed = True
             sender.out += (

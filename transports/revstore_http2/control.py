@@ -40,8 +40,8 @@ class Role:
     def setting_changed(self, key: int, value: int) -> None:
         """Apply a role-specific SETTINGS parameter."""
 
-    def check_ping(self) -> None:
-        """Enforce the ping rate limit."""
+    def check_ping(self, follows_data: bool) -> None:
+        """Enforce the keepalive policy."""
 
     def finish_drain(self) -> None:
         """Handle the ack for ``DRAIN_PING``."""
@@ -122,17 +122,22 @@ class Control:
             raise protocol_error("PING on a stream (6.7)")
         if len(payload) != 8:
             raise frame_size_error("PING must be 8 bytes (6.7)")
-        self.rates.count_control()
-        if not flags & Flag.ACK:
-            self.role.check_ping()
-            if not self.limits.delay_ping_acks:
-                self._send_ack(frames.ping(payload, ack=True))
-                return
-            if not self.unacked_pings:
-                self.events.append(PingReceived())
-            self.unacked_pings.append(payload)
-        elif payload == DRAIN_PING:
-            self.role.finish_drain()
+        if flags & Flag.ACK:
+            self.rates.count_control()
+            if payload == DRAIN_PING:
+                self.role.finish_drain()
+            return
+        follows_data, self.sender.sent_since_ping = self.sender.sent_since_ping, False
+        # gRPC pings after nearly every message it receives, to estimate bandwidth.
+        if not follows_data:
+            self.rates.count_control()
+        self.role.check_ping(follows_data)
+        if not self.limits.delay_ping_acks:
+            self._send_ack(frames.ping(payload, ack=True))
+            return
+        if not self.unacked_pings:
+            self.events.append(PingReceived())
+        self.unacked_pings.append(payload)
 
     def ack_pings(self) -> None:
         """Acknowledge all pings received since the last ``PingReceived``."""

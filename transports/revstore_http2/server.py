@@ -339,9 +339,8 @@ class ServerConnection(Connection):
         if key == Setting.HEADER_TABLE_SIZE:
             self._responder.set_table_size(value)
 
-    def check_ping(self) -> None:
-        self._rates.count_ping(not self.open_streams, self._sender.sent_since_ping)
-        self._sender.sent_since_ping = False
+    def check_ping(self, follows_data: bool) -> None:
+        self._rates.count_ping(not self.open_streams, follows_data)
 
     def finish_drain(self) -> None:
         """Send the final GOAWAY, after which new calls are ignored."""
