@@ -113,8 +113,11 @@ def run_comparison(
             active = [s for s in subjects if not results[s.name].problem]
             if not active or (number >= ROUNDS_MIN and left_s < -grace_s):
                 break
-            show_progress(f"{bench.comparison.name}: round {max(0, number) + 1}")
             available_s = left_s / rounds_left / len(active) - overhead_s
+            # A short sample would flatter a store that defers work, such as a flush.
+            if number >= ROUNDS and available_s < bench.sample_max_s:
+                break
+            show_progress(f"{bench.comparison.name}: round {max(0, number) + 1}")
             sample_s = min(bench.sample_max_s, max(SAMPLE_MIN_S, available_s))
             active = active if number % 2 else active[::-1]  # Cancel out order effects.
             steal.start_round()
