@@ -10,7 +10,10 @@ import pytest
 from tests.transports.support import PARK, SIZED, STREAM, grpc_and_tcp
 from tests.transports.virtual import BACKLOG_BYTES, VirtualServer
 
+from revstore.errors import ApiError, Code
+from revstore.interfaces.transport import Method, MethodKind
 from revstore_conformance.transport.server import expect_failure
+from revstore_grpc.limits import OUTPUT_BYTES_MAX
 from revstore_net.inflight_requests import (
     CONNECTION_BYTES_FLOOR,
     CONNECTION_BYTES_MAX,
@@ -160,3 +163,18 @@ def test_lightly_loaded_connections_are_never_paused() -> None:
     assert not heavy.can_resume()
     heavy.add(-CONNECTION_BYTES_FLOOR // 2 - 1)
     assert heavy.can_resume()
+
+
+@grpc_and_tcp
+@pytest.mark.parametrize("path", ["/test/Fail", "/test/" + "unknown" * 300], ids=len)
+async def test_unread_errors_pause_reading(kind: str, path: str) -> None:
+    """Errors are not subject to flow control, so only the socket can limit them."""
+    error = ApiError(Code.NOT_FOUND, "x" * 2000)
+    method = Method("/test/Fail", MethodKind.UNARY, lambda call, _: call.fail(error))
+    client = await VirtualServer(kind, method).connect(reads=False)
+    for _ in range(60):
+        for _ in range(100):
+            client.start(path, b"", {})
+        await asyncio.sleep(0.001)
+    unread_bytes = client.transport.remote.get_write_buffer_size()
+    assert 0 < unread_bytes < 1.1 * OUTPUT_BYTES_MAX

@@ -236,7 +236,7 @@ class ServerLink(Link):
                 self.flush_scheduled = False
                 return
         self.flush()
-        if self._paused and self.connection.queued_bytes > OUTPUT_BYTES_MAX:
+        if self._paused and self._unsent_bytes() > OUTPUT_BYTES_MAX:
             self._output_full = True
             self._update_reading()
         if self.requests.count and self.requests.should_pause():
@@ -247,6 +247,10 @@ class ServerLink(Link):
             or self.connection.buffered_bytes > SMALL_MESSAGE_BYTES
         ):
             self._track_partial(self.connection.buffered_bytes)
+
+    def _unsent_bytes(self) -> int:
+        # Errors and control frames skip the streams' queues, even while we are paused.
+        return self.connection.queued_bytes + self.transport.get_write_buffer_size()
 
     def _serve(self, requests: list[Request], now: float) -> None:
         """Serve consecutive requests that have the same headers."""
