@@ -120,13 +120,21 @@ def record(arguments: list[str], trace: Path, fault: str = "") -> None:
 
 
 def parse_trace(trace: Path) -> Iterator[Call]:
-    """Yield the calls in a trace, in the order in which they returned."""
+    """Yield the calls in a trace, in the order in which they returned.
+
+    ``close`` counts when it begins: another thread may get the same descriptor before
+    it returns, and the replay would then close that thread's file.
+    """
     unfinished: dict[str, str] = {}
     with trace.open() as lines:
         for line in lines:
             process, text = line.rstrip().split(maxsplit=1)
             if text.endswith(_UNFINISHED):
-                unfinished[process] = text.removesuffix(_UNFINISHED)
+                text = text.removesuffix(_UNFINISHED)
+                if text.startswith("close("):
+                    yield Call("close", text.removeprefix("close("), 0)
+                    text = ""
+                unfinished[process] = text
                 continue
             if resumed := _RESUMED.match(text):
                 text = unfinished.pop(process) + resumed[1]
