@@ -112,7 +112,7 @@ class FlushJob:
             batch.keyspace(name).deletes = row_keys
         self._add_changes(batch)
         for name, rows in ((CURRENT, overlay.records), *overlay.system.items()):
-            _add_rows(batch.keyspace(name), rows)
+            _add_sorted(batch.keyspace(name), rows)
         batch.put(META, STATE_KEY, encode_state(self.state))
         return batch
 
@@ -140,7 +140,7 @@ class FlushJob:
             was_deleted = event.deleted
             if prev is not None:
                 replaced.append((row_key, prev))
-            if was_deleted:
+            if event.deleted:
                 changes.append((deletion_key(revision, sub), deletion_value(pred, key)))
                 versions[version_key(key, revision)] = b""
             elif prev is None and not sub:
@@ -153,7 +153,7 @@ class FlushJob:
             if not is_sorted:
                 pairs.sort(key=_get_key)
             batch.keyspace(name).puts = pairs
-        _add_rows(batch.keyspace(VERSIONS), versions)
+        _add_sorted(batch.keyspace(VERSIONS), versions)
 
     # ----- large range deletions
 
@@ -205,7 +205,7 @@ class FlushJob:
             yield pairs
 
 
-def _add_rows(keyspace: KeyspaceBatch, rows: dict[bytes, bytes | None]) -> None:
+def _add_sorted(keyspace: KeyspaceBatch, rows: dict[bytes, bytes | None]) -> None:
     """Add rows in key order, without holding the GIL for long; None deletes a row."""
     keys = list(rows)
     boundaries = sorted(keys[_SORT_CHUNK_KEYS::_SORT_CHUNK_KEYS])
@@ -213,7 +213,7 @@ def _add_rows(keyspace: KeyspaceBatch, rows: dict[bytes, bytes | None]) -> None:
     for pair in zip(paced(keys), rows.values(), strict=True):
         parts[bisect(boundaries, pair[0])].append(pair)
     for part in parts:
-        if boundaries:
+        if len(parts) > 1:
             pause_if_due()
         part.sort(key=_get_key)
         keyspace.puts += [pair for pair in part if pair[1] is not None]
