@@ -59,10 +59,10 @@ class RateLimiter:
         clients reset a stream once they have what they need, as often as they like.
         """
         self._unanswered += is_unanswered
-        finished = closed_streams - self._unanswered
-        if finished > self._refunded:
-            self._resets.used -= finished - self._refunded
-            self._refunded = finished
+        answered = closed_streams - self._unanswered
+        if answered > self._refunded:
+            self._resets.used -= answered - self._refunded
+            self._refunded = answered
         self._resets.consume(self.now, "too many streams were reset")
 
     def count_stream_error(self, code: ErrorCode) -> None:
@@ -71,11 +71,11 @@ class RateLimiter:
         bucket = self._resets if benign else self._errors
         bucket.consume(self.now, "too many stream errors")
 
-    def count_ping(self, idle: bool, sent_since_ping: bool) -> None:
+    def count_ping(self, idle: bool, follows_data: bool) -> None:
         """Enforce grpc-go's keepalive policy, in which early pings count as strikes."""
         limits = self._limits
         interval_s = limits.ping_idle_interval_s if idle else limits.ping_min_interval_s
-        if sent_since_ping:
+        if follows_data:
             self._ping_strikes = 0
         elif self.now - self._last_ping < interval_s:
             self._ping_strikes += 1
