@@ -23,7 +23,7 @@ from revstore_bench.processes import (
 )
 from revstore_bench.results import Comparison, Result, Run
 from revstore_bench.servers import Cluster, disk_mb
-from revstore_bench.steal import StealWatch
+from revstore_bench.steal import StealMonitor
 from revstore_bench.subjects import EMBEDDED, LEVELS, Subject
 from revstore_bench.verdict import IN_MEMORY
 from revstore_bench.workload import Workload, to_toml
@@ -90,7 +90,7 @@ def run_comparison(
     root: Path,
     seconds: float,
     run: Run,
-    steal: StealWatch,
+    steal: StealMonitor,
 ) -> None:
     """Run for about ``seconds``, updating ``run`` as we go in case of Ctrl-C.
 
@@ -124,11 +124,11 @@ def run_comparison(
             samples = _run_round(bench, active, sample_s, results)
             overhead_s = max(0.0, (time.monotonic() - start) / len(active) - sample_s)
             if number >= 0:
-                counts = steal.accept_round()
+                accepted = steal.accept_round()
                 for name, sample in samples.items():
                     result = results[name]
-                    (result.samples if counts else result.disturbed).append(sample)
-                if not counts:
+                    (result.samples if accepted else result.disturbed).append(sample)
+                if not accepted:
                     continue
             number += 1
     finally:

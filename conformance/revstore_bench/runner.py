@@ -14,7 +14,7 @@ import click
 from revstore_bench import host
 from revstore_bench.comparisons import Benchmark, run_comparison
 from revstore_bench.results import Comparison, Result, Run, format_metric
-from revstore_bench.steal import STEAL_MAX, StealWatch
+from revstore_bench.steal import STEAL_MAX, StealMonitor
 from revstore_bench.subjects import Subject
 from revstore_bench.verdict import find_winner
 
@@ -48,7 +48,7 @@ def run_all(
                 share = bench.weight / sum(later.weight for later, _ in entries[done:])
                 seconds = (end - time.monotonic()) * share
                 is_throughput = bench.comparison.decided_by == "rate"
-                steal = StealWatch(patience * seconds if is_throughput else 0)
+                steal = StealMonitor(patience * seconds if is_throughput else 0)
                 try:
                     run_comparison(bench, subjects, root, seconds, run, steal)
                 finally:

@@ -15,7 +15,7 @@ STEAL_MAX = 0.03
 """A round is disturbed if the hypervisor took a larger share of its time."""
 
 
-class StealWatch:
+class StealMonitor:
     """Rejects the disturbed rounds of one comparison, for up to ``patience_s``."""
 
     def __init__(self, patience_s: float = 0.0) -> None:

@@ -71,8 +71,9 @@ def _tool_benchmarks() -> list[Benchmark]:
     put_alone = ToolBenchmark("tool-put", "one put at a time", f"put {PUTS}")
     get_alone = ToolBenchmark("tool-get", "one get at a time", "range bench")
     # These are close to their targets and their rounds differ by 20%, so run more.
-    for bench, weight, sample_s in (puts, 6, 7), (put_alone, 2.5, 2), (get_alone, 2, 2):
-        bench.weight, bench.sample_max_s, bench.rounds_max = weight, sample_s, 100
+    puts.use_more_rounds(weight=6, sample_s=7)
+    put_alone.use_more_rounds(weight=2.5, sample_s=2)
+    get_alone.use_more_rounds(weight=2, sample_s=2)
     benchmarks: list[Benchmark] = [
         puts,
         ToolBenchmark(
@@ -141,6 +142,10 @@ class ToolBenchmark(Benchmark):
         self._writes = "put" in load.lower()
         # The last flush happens after the sample, so a sample needs several of them.
         self.weight = 2.5 if self._writes and not self._is_watch else 1.0
+
+    def use_more_rounds(self, *, weight: float, sample_s: float) -> None:
+        """Fill ``weight`` shares of the run's time with samples of this length."""
+        self.weight, self.sample_max_s, self.rounds_max = weight, sample_s, 100
 
     def set_up(self, subject: Subject, directory: Path) -> None:
         if shutil.which(self.program) is None:

@@ -21,7 +21,7 @@ from revstore_bench.record import read_metrics
 from revstore_bench.remote import RANGE, Clients
 from revstore_bench.results import Result, Run, load
 from revstore_bench.servers import Cluster
-from revstore_bench.steal import StealWatch
+from revstore_bench.steal import StealMonitor
 from revstore_bench.subjects import CLUSTER, EMBEDDED, SERVER, Subject, parse_subject
 from revstore_bench.workload import Workload, builtin_workloads
 from tests.support.etcd import needs_etcd
@@ -36,7 +36,7 @@ def run(bench: Benchmark, directory: Path, *subjects: Subject) -> list[Result]:
     """Run at most one warm-up round, then two measured rounds."""
     bench.warmups, bench.rounds_max = min(1, bench.warmups), 2
     outcome = Run({})
-    run_comparison(bench, subjects, directory, TINY_BUDGET, outcome, StealWatch())
+    run_comparison(bench, subjects, directory, TINY_BUDGET, outcome, StealMonitor())
     return outcome.results
 
 
