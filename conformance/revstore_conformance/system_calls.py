@@ -133,7 +133,7 @@ def parse_trace(trace: Path) -> Iterator[Call]:
                 text = text.removesuffix(_UNFINISHED)
                 if text.startswith("close("):
                     yield Call("close", text.removeprefix("close("), 0)
-                    text = ""
+                    text = ""  # The resumed line then matches no call.
                 unfinished[process] = text
                 continue
             if resumed := _RESUMED.match(text):
