@@ -349,7 +349,8 @@ class RaftConsensus(Consensus):
                     progress.next,
                     progress.state.value,
                     progress.learner,
-                    progress.recent_active,
+                    # Each quorum check clears the flag until the next response.
+                    progress.recent_active or raft.ticks < progress.active_until,
                 )
                 for member, progress in raft.tracker.members
             )

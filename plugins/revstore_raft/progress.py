@@ -82,6 +82,8 @@ class Progress:
     """Index of the snapshot that was sent; valid in SNAPSHOT."""
     recent_active: bool = False
     """True if the follower has responded since the last quorum check."""
+    active_until: int = 0
+    """The tick at which the follower's last response is one election timeout old."""
     flow_paused: bool = False
     """True if appends must wait for a response; valid in PROBE and REPLICATE."""
     sent_commit: int = 0
@@ -92,6 +94,7 @@ class Progress:
         self.match = 0
         self.next = next
         self.recent_active = False
+        self.active_until = 0
         self.sent_commit = 0
         self._enter(_PROBE)
 

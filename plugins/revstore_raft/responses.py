@@ -23,7 +23,7 @@ def handle_append_response(raft: Raft, message: Message) -> None:
     progress = raft.tracker.get(member)
     if progress is None:
         return
-    progress.recent_active = True
+    _mark_active(raft, progress)
     if message.reject:
         _handle_rejection(raft, message, progress)
         return
@@ -83,7 +83,7 @@ def handle_heartbeat_response(raft: Raft, message: Message) -> None:
     progress = raft.tracker.get(message.sender)
     if progress is None:
         return
-    progress.recent_active = True
+    _mark_active(raft, progress)
     # Allow one more append, so lost messages cannot stall the follower forever.
     progress.flow_paused = False
     if progress.match < raft.log.last_index or progress.state is _PROBE:
@@ -110,3 +110,8 @@ def handle_unreachable(raft: Raft, message: Message) -> None:
     progress = raft.tracker.get(message.sender)
     if progress is not None and progress.state is _REPLICATE:
         progress.become_probe()
+
+
+def _mark_active(raft: Raft, progress: Progress) -> None:
+    progress.recent_active = True
+    progress.active_until = raft.ticks + raft.config.election_ticks

@@ -36,6 +36,16 @@ def test_leader_checks_quorum(cluster: VirtualCluster) -> None:
     assert cluster.wait(call) == errors.UNHEALTHY
 
 
+def test_healthy_cluster_is_healthy_at_every_tick(cluster: VirtualCluster) -> None:
+    """Raft's quorum check forgets who was active, until the next responses arrive."""
+    leader = cluster["a"].replica
+    for _ in range(30):
+        cluster.advance(2 * leader.settings.heartbeat_s)
+        leader.consensus.tick()
+        assert all(row.recent_active for row in leader.consensus.status().progress)
+        assert leader.membership.transfer_target()
+
+
 def test_single_member_can_grow(make_cluster: MakeCluster) -> None:
     """As in etcd, a second member can be added despite the temporary quorum loss."""
     response = make_cluster(count=1)["a"].request(ADD, VOTER)
