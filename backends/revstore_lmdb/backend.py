@@ -44,6 +44,7 @@ from revstore.interfaces.backend import (
     WriteBatch,
 )
 from revstore.interfaces.backend_tools import FORKED, check_batch, guard_forks
+from revstore_lmdb.batch_size import rows_per_batch
 from revstore_lmdb.defragment import Rewrite
 from revstore_lmdb.directory import (
     DATA_FILE,
@@ -368,6 +369,17 @@ class LmdbBackend(Backend):
                 "version": ".".join(map(str, self._env.lib_version())),
             },
         )
+
+    def batch_rows(self, keyspace: str) -> int:
+        """See ``Backend.batch_rows``."""
+        with self._resize_lock:
+            self._check_open()
+            try:
+                with self._env.begin() as txn:
+                    stat = txn.stat(self._spaces[keyspace].rows)
+            except lmdb.Error as exc:
+                raise StorageError(f"lmdb: {exc}") from exc
+        return rows_per_batch(stat["leaf_pages"])
 
     # -- maintenance -----------------------------------------------------------------
 

@@ -18,7 +18,7 @@ CAPABILITIES = BackendCapabilities(
     checkpoint=True,
     verify=True,
     # Large flushes are cheaper: random keys in the same page are written together.
-    flush_bytes=16 << 20,
+    flush_bytes=24 << 20,
     compact=True,
     reuses_space=True,
 )

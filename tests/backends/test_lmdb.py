@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import mmap
 import os
+import random
 import subprocess
 import sys
 import textwrap
@@ -24,7 +25,7 @@ from revstore import errors
 from revstore.errors import CorruptionError, FormatError, PoisonedError, StorageError
 from revstore.interfaces.backend import Durability, WriteBatch
 from revstore_conformance.backend.harness import read_all, write_pairs
-from revstore_lmdb import long_keys
+from revstore_lmdb import batch_size, long_keys
 from revstore_lmdb.backend import LmdbBackend
 from revstore_lmdb.plugin import LmdbOptions
 from revstore_lmdb.writes import is_appendable
@@ -53,6 +54,30 @@ def test_file_holds_at_most_two_versions_of_a_page(store: LmdbBackend) -> None:
             write_pairs(store, "rows", pairs, Durability.ORDERED)
     stats = store.stats()
     assert stats.size_bytes < 2.2 * stats.size_in_use_bytes
+
+
+@pytest.mark.parametrize("pages", [240, 300, 500, 1000, 3000])
+def test_batch_rows_copy_the_allowed_pages(
+    store: LmdbBackend, monkeypatch: pytest.MonkeyPatch, pages: int
+) -> None:
+    """Whatever the tree's size, a batch of the suggested size leaves the same waste."""
+    monkeypatch.setattr(batch_size, "COPIED_PAGES_MAX", 200)
+    value = bytes(mmap.PAGESIZE // 32 - 16)
+    pairs = [(b"%06d" % number, value) for number in range(31 * pages)]
+    write_pairs(store, "rows", pairs, Durability.ORDERED)
+    size_before = store.stats().size_bytes
+    changed = random.Random(pages).sample(pairs, store.batch_rows("rows"))
+    write_pairs(store, "rows", changed, Durability.ORDERED)
+    copied = (store.stats().size_bytes - size_before) // mmap.PAGESIZE
+    assert 180 <= copied <= 230, "200 leaves, plus branches and chance"
+
+
+def test_batch_rows_are_limited_for_small_trees() -> None:
+    """The suggestion starts at its limit, and shrinks as the tree grows."""
+    sizes = [batch_size.rows_per_batch(pages) for pages in range(100_000)]
+    assert sizes == sorted(sizes, reverse=True)
+    assert sizes[0] == batch_size.ROWS_MAX
+    assert sizes[-1] > batch_size.COPIED_PAGES_MAX
 
 
 def test_append_mode_drops_unsorted_keys(tmp_path: Path) -> None:

@@ -98,6 +98,7 @@ class PowerRun:
             "catchup_entries": self._random.choice((0, 1, 8)),
             "compaction_batch_limit": self._random.choice((2, 30)),
             "compaction_sleep_s": 0.0,
+            "flush_interval_s": 1.0,
             "consensus": PluginChoice(consensus),
         }
         options = SegmentOptions(

@@ -27,6 +27,7 @@ SETTINGS: dict[str, Any] = {
     "snapshot_count": 5,
     "catchup_entries": 1,
     "compaction_sleep_s": 0.0,
+    "flush_interval_s": 1.0,
 }
 OPS = 25
 LOG_FAULTS = [

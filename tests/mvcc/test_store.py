@@ -32,6 +32,7 @@ from revstore.state.mvcc.changes import ChangeReader
 from revstore.state.mvcc.changes_reader import read_page
 from revstore.state.mvcc.flush import FlushJob
 from revstore.state.mvcc.history import PAGE_BYTES
+from revstore.state.mvcc.options import StoreOptions
 from revstore.state.mvcc.overlay import Overlay
 from revstore.state.mvcc.query import RangeQuery
 from revstore.state.mvcc.ranges import Totals
@@ -318,6 +319,22 @@ def test_flush_triggers() -> None:
     store.set_applied(9, 1)
     store.flush()
     assert not store.needs_flush(100.0)
+
+
+def test_backend_sizes_each_flush(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The backend is asked at startup and after each flush."""
+    backend, sizes = memory_backend(), [3, 7, 2, 1]
+    answers = iter(sizes)
+    monkeypatch.setattr(backend, "batch_rows", lambda keyspace: next(answers))
+    store = Store(backend, StoreOptions(overlay_events_max=1))
+    for size in sizes[:-1]:
+        for _ in range(size):
+            assert not store.needs_flush(0.0)
+            assert not store.overloaded()
+            put(store, b"a")
+        assert store.needs_flush(0.0)
+        assert store.overloaded()
+        store.flush()
 
 
 def test_bookkeeping_only_counts_toward_overload() -> None:

@@ -257,10 +257,10 @@ class ServerConfig:
         0, "Backend quota in bytes; 0 means 2 GiB, negative disables it."
     )
     backend_batch_limit: int = _store(
-        0, "Maximum changes per backend write; 0 means 20,000.", low=0
+        0, "Maximum changes per backend write; 0 lets the backend choose.", low=0
     )
     backend_batch_interval: float = _store(
-        0.0, "Maximum time between backend writes; 0 means 1 s.", low=0
+        0.0, "Maximum time between backend writes; 0 means 2 s.", low=0
     )
     auto_compaction_mode: str = _store(
         "periodic",

@@ -227,6 +227,7 @@ class Backend(ABC):
 
     Callers serialize ``write``, ``sync``, ``checkpoint``, ``close`` and ``compact``
     steps. ``snapshot``, ``stats`` and reads may run concurrently with them.
+    Override ``batch_rows`` if the best batch size depends on the amount of data.
     """
 
     capabilities: BackendCapabilities
@@ -264,6 +265,14 @@ class Backend(ABC):
         Raises:
             StorageError: closed, or the engine failed.
         """
+
+    def batch_rows(self, keyspace: str) -> int:
+        """Suggest how many random rows of a keyspace the next batch should change.
+
+        The store flushes at this count or at ``capabilities.flush_bytes``, whichever
+        comes first. Raises: same as ``stats``.
+        """
+        return 20_000
 
     @abstractmethod
     def checkpoint(self, path: Path) -> None:

@@ -15,7 +15,6 @@ DEFAULT_PEER_URL = "http://localhost:2380"
 DEFAULT_CLIENT_URL = "http://localhost:2379"
 DEFAULT_TOKEN = "etcd-cluster"
 
-FLUSH_EVENTS = StoreOptions().flush_events
 FLUSH_INTERVAL_S = StoreOptions().flush_interval_s
 
 Count = Annotated[int, msgspec.Meta(ge=0)]
@@ -67,7 +66,7 @@ class MemberSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Number of entries kept before a snapshot marker for lagging peers."""
     compaction_batch_limit: Positive = 250
     compaction_sleep_s: Seconds = 0.003
-    flush_events: Positive = FLUSH_EVENTS
+    flush_events: Count = 0
     flush_interval_s: Seconds = FLUSH_INTERVAL_S
     """See ``StoreOptions`` for this and ``flush_events``."""
     progress_notify_s: Interval = 600.0

@@ -36,7 +36,6 @@ from revstore.plugin.manager import PluginManager
 from revstore.replica.busy_wait import BusyWait
 from revstore.replica.peers.peering import PeerSettings
 from revstore.replica.settings import (
-    FLUSH_EVENTS,
     FLUSH_INTERVAL_S,
     MemberSettings,
     PluginChoice,
@@ -94,7 +93,7 @@ def member_settings(loaded: LoadedConfig) -> MemberSettings:
         catchup_entries=config.snapshot_catchup_entries,
         compaction_batch_limit=config.compaction_batch_limit,
         compaction_sleep_s=config.compaction_sleep_interval,
-        flush_events=config.backend_batch_limit or FLUSH_EVENTS,
+        flush_events=config.backend_batch_limit,
         flush_interval_s=config.backend_batch_interval or FLUSH_INTERVAL_S,
         progress_notify_s=config.watch_progress_notify_interval,
         auto_compaction_mode=config.auto_compaction_mode,

@@ -12,9 +12,9 @@ class StoreOptions(msgspec.Struct, frozen=True):
     """Flush once the overlay's rows reach this size; 0 uses
     ``BackendCapabilities.flush_bytes``. The backend may use several times as much
     memory during the flush."""
-    flush_events: int = 20_000
-    """Flush once the overlay holds this many changes."""
-    flush_interval_s: float = 1.0
+    flush_events: int = 0
+    """Flush once the overlay holds this many changes; 0 uses ``Backend.batch_rows``."""
+    flush_interval_s: float = 2.0
     """Maximum time before a change is flushed. A few large flushes are cheaper than
     many small ones: each flush writes every changed page once, and changes to random
     keys land on different pages. After a crash, unflushed changes are replayed from the
@@ -23,8 +23,7 @@ class StoreOptions(msgspec.Struct, frozen=True):
     """Writes wait once unflushed data, including overhead, reaches this size."""
     overlay_events_max: int = 20_000
     """Writes wait once this many changes (at least ``flush_events``) are queued for the
-    next flush. A copy-on-write B+tree needs up to one spare page per change in a batch,
-    so this caps the spare pages at about 80 MB."""
+    next flush."""
     compaction_batch_limit: int = 250
     """Number of log rows to read per compaction step."""
     compaction_hashes: bool = True

@@ -74,7 +74,6 @@ class Store:
         self._options = options = options or StoreOptions()
         self._flush_bytes = options.flush_bytes or backend.capabilities.flush_bytes
         self._durability = min(Durability.SYNC, backend.capabilities.durability_max)
-        self._events_max = max(options.flush_events, options.overlay_events_max)
         self._closed = False
         self.uses_range_tombstones = False
         """Only safe if the owner calls ``expand_step`` and no other thread reads."""
@@ -89,6 +88,7 @@ class Store:
             state = read_state(snapshot)
             if backend.capabilities.persistent:
                 backend.sync()
+            self._size_next_flush()
         except BaseException:
             snapshot.close()
             raise
@@ -489,6 +489,11 @@ class Store:
         """True if the overlay fully reflects every applied entry."""
         return not self.half_applied and not self._layers.tombstones
 
+    def _size_next_flush(self) -> None:
+        options = self._options
+        self._flush_events = options.flush_events or self._backend.batch_rows(CURRENT)
+        self._events_max = max(self._flush_events, options.overlay_events_max)
+
     def needs_flush(self, now: float) -> bool:
         """Return whether a flush is due; ``now`` is a monotonic time in seconds."""
         overlay = self._layers.active
@@ -498,7 +503,7 @@ class Store:
             self._dirty_since = now
         return (
             self._compactor.wants_flush()
-            or len(overlay.events) >= self._options.flush_events
+            or len(overlay.events) >= self._flush_events
             or overlay.size + overlay.moved >= self._flush_bytes
             or now - self._dirty_since >= self._options.flush_interval_s
         )
@@ -569,6 +574,7 @@ class Store:
         layers.base = job.state.revision
         layers.flushing = None
         old.close()
+        self._size_next_flush()
         if job.durability >= Durability.SYNC and self._backend.capabilities.persistent:
             self.durable_index = job.state.applied_index
 

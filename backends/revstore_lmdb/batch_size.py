@@ -1,0 +1,23 @@
+"""Chooses how many rows to change in one batch.
+
+A batch copies each page that it changes, once. Larger batches are therefore cheaper per
+row, but the copies stay in memory until the commit, and the old pages stay in the file.
+"""
+
+from __future__ import annotations
+
+from math import log
+
+COPIED_PAGES_MAX = 20_000
+"""About 80 MB of memory during a batch, and of spare pages in the file."""
+ROWS_MAX = 40_000
+"""Beyond this, the caller needs more memory for the rows than the gain is worth."""
+
+
+def rows_per_batch(leaf_pages: int) -> int:
+    """Return how many random rows of a tree lie on ``COPIED_PAGES_MAX`` of its pages."""
+    if leaf_pages <= COPIED_PAGES_MAX:
+        return ROWS_MAX
+    # On average, n random rows lie on P * (1 - exp(-n / P)) of P pages. Solve for n.
+    rows = -leaf_pages * log(1 - COPIED_PAGES_MAX / leaf_pages)
+    return min(round(rows), ROWS_MAX)
