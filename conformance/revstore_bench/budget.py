@@ -25,6 +25,7 @@ import msgspec
 
 from revstore_bench import tables
 from revstore_bench.budget_server import HANDLERS, PATH, STAGES, WRITE, StageTimes
+from revstore_bench.comparisons import FLUSH_WAIT_S
 from revstore_bench.measure import Task, fill
 from revstore_bench.operations import Generator
 from revstore_bench.processes import run_in_process
@@ -32,9 +33,6 @@ from revstore_bench.remote import Clients, make_request
 from revstore_bench.servers import Cluster
 from revstore_bench.subjects import Subject
 from revstore_bench.workload import Workload
-
-SETTLE_S = 2.0
-"""Longer than the backend flush interval."""
 
 
 def _breakdown(coarse: StageTimes, fine: StageTimes) -> dict[str, float]:
@@ -64,10 +62,10 @@ def _run(mode: str, calls: int, flags: Sequence[str], root: Path) -> list[StageT
             requests = [make_request(op, 1, 0) for op in Generator(load).take(calls)]
             with closing(Clients(member.port, load.clients)) as clients:
                 # Keep the flush of earlier writes out of the measurement.
-                time.sleep(SETTLE_S)
+                time.sleep(FLUSH_WAIT_S)
                 member.request(PATH)
                 clients.run(requests)
-                time.sleep(SETTLE_S if mode == "coarse" else 0)
+                time.sleep(FLUSH_WAIT_S if mode == "coarse" else 0)
                 times.append(msgspec.json.decode(member.request(PATH), type=StageTimes))
     return times
 

@@ -13,6 +13,7 @@ from pathlib import Path
 import click
 
 from revstore.errors import UsageError
+from revstore.replica.settings import FLUSH_INTERVAL_S
 from revstore_bench.measure import Sample, Task, fill, measure, shrink
 from revstore_bench.operations import Generator
 from revstore_bench.processes import (
@@ -24,7 +25,7 @@ from revstore_bench.processes import (
 from revstore_bench.results import Comparison, Result, Run
 from revstore_bench.servers import Cluster, disk_mb
 from revstore_bench.steal import StealMonitor
-from revstore_bench.subjects import EMBEDDED, LEVELS, Subject
+from revstore_bench.subjects import EMBEDDED, ETCD, LEVELS, Subject
 from revstore_bench.verdict import IN_MEMORY
 from revstore_bench.workload import Workload, to_toml
 
@@ -35,9 +36,13 @@ ROUNDS_MIN = 3
 SAMPLE_MIN_S = 0.1
 OPERATIONS_MAX = 20_000
 """Operations generated per round. Longer samples repeat them where possible."""
+MANY_CLIENTS = 100
+"""This many clients need long samples, and their writes leave a large flush behind."""
 UNREPEATABLE = {"insert", "take", "compact"}
 PACED_FRACTION = 0.3
 """Fraction of each sample that runs at a fixed rate."""
+FLUSH_WAIT_S = FLUSH_INTERVAL_S + 0.5
+"""How long it takes a server to flush the last writes of a sample."""
 
 
 class Benchmark(ABC):
@@ -155,6 +160,12 @@ def _run_round(
     return samples
 
 
+def wait_for_flush(subject: Subject) -> None:
+    """Keep a server's deferred flush out of the next subject's sample."""
+    if subject.backend != ETCD:
+        time.sleep(FLUSH_WAIT_S)
+
+
 def show_progress(text: str) -> None:
     if sys.stderr.isatty():
         click.echo(f"\r\033[K{text[:78]}", err=True, nl=False)
@@ -189,7 +200,7 @@ class WorkloadBenchmark(Benchmark):
             # Speed varies by a few percent between processes, so prefer many short
             # rounds. Bulk writes need longer rounds to reach a realistic flush size.
             self.sample_max_s, self.rounds_max = 2 if workload.batch > 1 else 0.5, 100
-        elif workload.clients < 100:
+        elif workload.clients < MANY_CLIENTS:
             self.sample_max_s, self.rounds_max = 1, 100
         self._children: dict[str, Child] = {}
         self._generator = Generator(workload)
@@ -225,6 +236,8 @@ class WorkloadBenchmark(Benchmark):
                 follower = next(m for m in cluster.members if m is not leader)
                 task.port = follower.port if self._use_follower else leader.port
             (child,) = run_in_turns(measure, [task], task.pids)
+            if self.workload.writes and self.workload.clients >= MANY_CLIENTS:
+                wait_for_flush(subject)
         else:
             child = self._children[subject.name]
         sample = child.result()

@@ -8,7 +8,7 @@ from contextlib import ExitStack, closing
 from itertools import product
 from pathlib import Path
 
-from revstore_bench.comparisons import Benchmark
+from revstore_bench.comparisons import FLUSH_WAIT_S, Benchmark
 from revstore_bench.connection import Connection
 from revstore_bench.measure import Sample, Usage
 from revstore_bench.operations import Generator, Operation
@@ -18,7 +18,7 @@ from revstore_bench.results import Comparison
 from revstore_bench.runner import Entry
 from revstore_bench.subjects import ETCD, SERVER, Subject
 from revstore_bench.tables import Target
-from revstore_bench.vs_etcd import FLUSH_WAIT_S, STREAMS_PER_CLIENT, open_idle_watches
+from revstore_bench.vs_etcd import STREAMS_PER_CLIENT, open_idle_watches
 from revstore_bench.workload import Workload
 
 BACKENDS = ("lmdb", "rocksdb")

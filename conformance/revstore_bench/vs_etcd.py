@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from revstore.proto import rpc_pb2
-from revstore_bench.comparisons import Benchmark, WorkloadBenchmark
+from revstore_bench.comparisons import Benchmark, WorkloadBenchmark, wait_for_flush
 from revstore_bench.connection import Connection
 from revstore_bench.interference import InterferenceBenchmark
 from revstore_bench.measure import Sample, Usage
@@ -43,8 +43,6 @@ PUT_REQUEST = rpc_pb2.PutRequest(key=b"bench", value=bytes(256))
 GET_REQUEST = rpc_pb2.RangeRequest(key=b"bench")
 RENEW_S = 10.0
 STREAMS_PER_CLIENT = 100
-FLUSH_WAIT_S = 1.5
-"""Pause after writes, so that their CPU time includes the deferred flush."""
 
 TARGETS = (
     Target("tool-puts", at_least=1.8),
@@ -71,7 +69,8 @@ def _tool_benchmarks() -> list[Benchmark]:
     put_alone = ToolBenchmark("tool-put", "one put at a time", f"put {PUTS}")
     get_alone = ToolBenchmark("tool-get", "one get at a time", "range bench")
     # These are close to their targets and their rounds differ by 20%, so run more.
-    puts.use_more_rounds(weight=6, sample_s=7)
+    # A sample of puts must also be long enough to make its unflushed end negligible.
+    puts.use_more_rounds(weight=9, sample_s=14)
     put_alone.use_more_rounds(weight=2.5, sample_s=2)
     get_alone.use_more_rounds(weight=2, sample_s=2)
     benchmarks: list[Benchmark] = [
@@ -174,9 +173,8 @@ class ToolBenchmark(Benchmark):
         cluster.members[0].check_connections()
         sample = self._parse(process.stdout)
         after = os.times()
-        if self._writes and subject.backend != ETCD:
-            # Otherwise the flush would slow down etcd's sample instead.
-            time.sleep(FLUSH_WAIT_S)
+        if self._writes:
+            wait_for_flush(subject)
         generator_s = after.children_user - before.children_user
         generator_s += after.children_system - before.children_system
         sample["generator_us"] = generator_s * 1e6 / self._total
