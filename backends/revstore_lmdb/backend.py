@@ -21,8 +21,8 @@ import shutil
 import threading
 import time
 import weakref
-from collections.abc import Generator, Sequence
-from contextlib import suppress
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from itertools import count
 from pathlib import Path
 from typing import BinaryIO
@@ -335,28 +335,34 @@ class LmdbBackend(Backend):
             _freeze_all([snapshot])
             snapshot.end(reason)
 
-    def stats(self) -> BackendStats:
-        """See ``Backend.stats``."""
+    @contextmanager
+    def _short_read(self) -> Iterator[lmdb.Transaction[bytes]]:
+        """Read the latest commit while the map cannot be resized or replaced."""
         with self._resize_lock:
             self._check_open()
             try:
                 with self._env.begin() as txn:
-                    info = self._env.info()
-                    pages = 2
-                    entries = 0
-                    databases = [None] + [
-                        database
-                        for space in self._spaces.values()
-                        for database in (space.rows, space.layers)
-                    ]
-                    for database in databases:
-                        stat = txn.stat(database)
-                        pages += stat["branch_pages"] + stat["leaf_pages"]
-                        pages += stat["overflow_pages"]
-                        entries += stat["entries"]
-                    page_bytes = self._env.stat()["psize"]
+                    yield txn
             except lmdb.Error as exc:
                 raise StorageError(f"lmdb: {exc}") from exc
+
+    def stats(self) -> BackendStats:
+        """See ``Backend.stats``."""
+        with self._short_read() as txn:
+            info = self._env.info()
+            pages = 2
+            entries = 0
+            databases = [None] + [
+                database
+                for space in self._spaces.values()
+                for database in (space.rows, space.layers)
+            ]
+            for database in databases:
+                stat = txn.stat(database)
+                pages += stat["branch_pages"] + stat["leaf_pages"]
+                pages += stat["overflow_pages"]
+                entries += stat["entries"]
+            page_bytes = self._env.stat()["psize"]
         size = (info["last_pgno"] + 1) * page_bytes
         return BackendStats(
             size_bytes=size,
@@ -372,14 +378,8 @@ class LmdbBackend(Backend):
 
     def batch_rows(self, keyspace: str) -> int:
         """See ``Backend.batch_rows``."""
-        with self._resize_lock:
-            self._check_open()
-            try:
-                with self._env.begin() as txn:
-                    stat = txn.stat(self._spaces[keyspace].rows)
-            except lmdb.Error as exc:
-                raise StorageError(f"lmdb: {exc}") from exc
-        return rows_per_batch(stat["leaf_pages"])
+        with self._short_read() as txn:
+            return rows_per_batch(txn.stat(self._spaces[keyspace].rows)["leaf_pages"])
 
     # -- maintenance -----------------------------------------------------------------
 
