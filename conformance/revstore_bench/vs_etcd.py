@@ -174,7 +174,7 @@ class ToolBenchmark(Benchmark):
         sample = self._parse(process.stdout)
         after = os.times()
         if self._writes:
-            wait_for_flush(subject)
+            wait_for_flush(subject)  # Its CPU time belongs to this sample.
         generator_s = after.children_user - before.children_user
         generator_s += after.children_system - before.children_system
         sample["generator_us"] = generator_s * 1e6 / self._total

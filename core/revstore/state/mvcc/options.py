@@ -6,7 +6,7 @@ import msgspec
 
 
 class StoreOptions(msgspec.Struct, frozen=True):
-    """Store limits. The defaults keep memory usage in the tens of megabytes."""
+    """Store limits. They trade memory for cheaper flushes."""
 
     flush_bytes: int = 0
     """Flush once the overlay's rows reach this size; 0 uses
