@@ -8,6 +8,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from revstore.common.extras import install_hint
 from revstore.errors import PluginError
 from revstore.hookspecs import BackendPlugin, hookimpl
 from revstore.interfaces.backend import Backend, BackendCapabilities, Durability
@@ -55,7 +56,7 @@ def make_backend(directory: Path, keyspaces: Sequence[str], options: Any) -> Bac
         if exc.name != "lmdb":
             raise
         raise PluginError(
-            "the lmdb backend requires py-lmdb: pip install 'revstore[lmdb]'"
+            f"the lmdb backend requires py-lmdb: {install_hint('lmdb')}"
         ) from exc
     return LmdbBackend(directory, keyspaces, options or LmdbOptions())
 

@@ -8,6 +8,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from revstore.common.extras import install_hint
 from revstore.errors import PluginError
 from revstore.hookspecs import BackendPlugin, hookimpl
 from revstore.interfaces.backend import Backend, BackendCapabilities, Durability
@@ -65,7 +66,7 @@ def make_backend(directory: Path, keyspaces: Sequence[str], options: Any) -> Bac
         if exc.name != "rocksdict":
             raise
         raise PluginError(
-            "the rocksdb backend requires rocksdict: pip install 'revstore[rocksdb]'"
+            f"the rocksdb backend requires rocksdict: {install_hint('rocksdb')}"
         ) from exc
     return RocksdbBackend(directory, keyspaces, options or RocksdbOptions())
 

@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from revstore.common.extras import install_hint
 from revstore.errors import UsageError
 
 
@@ -159,7 +160,7 @@ def _arrow() -> tuple[Any, Any]:
     try:
         import pyarrow.parquet
     except ModuleNotFoundError as exc:
-        raise UsageError("pyarrow is required: pip install 'revstore[bench]'") from exc
+        raise UsageError(f"pyarrow is required: {install_hint('bench')}") from exc
     return pyarrow, pyarrow.parquet
 
 

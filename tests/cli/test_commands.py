@@ -175,12 +175,12 @@ def test_plugins_doctor(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
     assert code == 1
     assert "ok    backend memory\n" in out
     assert "FAIL  backend lmdb\n" in out
-    assert "pip install 'revstore[lmdb]'" in out
+    assert "pip install 'lmdb>=" in out
     assert "plugins cannot be used" in err
     _, out, _ = cli.run("plugins doctor --json")
     problems = {report["name"]: report["problem"] for report in json.loads(out)}
     assert problems["memory"] == ""
-    assert "revstore[lmdb]" in problems["lmdb"]
+    assert "pip install 'lmdb>=" in problems["lmdb"]
 
 
 @pytest.fixture

@@ -55,7 +55,7 @@ def test_missing_command_names_what_to_install(site: Any, capsys: Any) -> None:
     """If a command cannot be imported, the error names the distribution to install."""
     add(site, "one", "fake_absent:greet")
     assert command_line.main(["greet"]) == 1
-    assert "install it with: pip install 'one'" in capsys.readouterr().err
+    assert "-m pip install one" in capsys.readouterr().err
 
 
 def test_broken_and_shadowed_commands_are_reported(site: Any) -> None:

@@ -213,8 +213,8 @@ def test_newer_format_is_rejected() -> None:
 def test_missing_pyarrow(monkeypatch: pytest.MonkeyPatch) -> None:
     """The error names the extra to install."""
     monkeypatch.setitem(sys.modules, "pyarrow", None)
-    with pytest.raises(ConfigError, match=r"pip install 'revstore\[arrow\]'"):
+    with pytest.raises(ConfigError, match=r"pip install 'pyarrow"):
         layout.arrow()
     monkeypatch.setattr(layout, "find_spec", lambda name: None)
-    with pytest.raises(ConfigError, match=r"pip install 'revstore\[arrow\]'"):
+    with pytest.raises(ConfigError, match=r"pip install 'pyarrow"):
         layout.require_arrow()

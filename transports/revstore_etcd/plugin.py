@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from revstore.common.extras import install_hint
 from revstore.errors import PluginError
 from revstore.hookspecs import NoOptions, TransportPlugin, hookimpl
 from revstore.interfaces.transport import Transport, TransportCapabilities
@@ -18,7 +19,7 @@ def make(options: NoOptions) -> Transport:
     except ModuleNotFoundError as exc:
         raise PluginError(
             "the 'etcd' transport requires aiohttp; install it with: "
-            "pip install 'revstore[etcd]'"
+            + install_hint("etcd")
         ) from exc
     return EtcdTransport()
 

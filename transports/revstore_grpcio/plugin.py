@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from revstore.common.extras import install_hint
 from revstore.errors import PluginError
 from revstore.hookspecs import NoOptions, TransportPlugin, hookimpl
 from revstore.interfaces.transport import Transport, TransportCapabilities
@@ -21,7 +22,7 @@ def make(options: NoOptions) -> Transport:
         if error.name is None or error.name.partition(".")[0] != "grpc":
             raise
         raise PluginError(
-            'the "grpcio" transport requires grpcio: pip install "revstore[grpc]"'
+            'the "grpcio" transport requires grpcio: ' + install_hint("grpc")
         ) from error
     return GrpcioTransport()
 

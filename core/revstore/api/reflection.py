@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from revstore.common.extras import install_hint
 from revstore.errors import ApiError, ConfigError
 from revstore.interfaces.transport import Method, MethodKind, Stream, StreamHandler
 from revstore.interfaces.transport_tools import services_of
@@ -30,8 +31,8 @@ def methods(paths: Iterable[str]) -> list[Method]:
         )
     except ImportError as exc:
         raise ConfigError(
-            "grpc-reflection requires the grpcio-reflection package; run: pip install "
-            "'revstore[reflection]'"
+            "grpc-reflection requires the grpcio-reflection package; run: "
+            + install_hint("reflection")
         ) from exc
     servicer = package.ReflectionServicer(services_of([*paths, *PATHS]), POOL)
     stream = partial(_Reflection, servicer, messages.ServerReflectionRequest.FromString)

@@ -18,6 +18,7 @@ from msgspec.structs import asdict
 import revstore
 from revstore.cli import output
 from revstore.common import logs
+from revstore.common.extras import install_hint
 from revstore.common.suggest import did_you_mean
 from revstore.errors import PluginError, UsageError
 from revstore.plugin.doctor import diagnose
@@ -122,7 +123,7 @@ def doctor(name: str, as_json: bool) -> None:
         lines.append(f"FAIL  {title}\n      {problem}" if problem else f"ok    {title}")
     output.result(as_json, results, lines)
     if find_spec("pyarrow") is None:
-        output.warn("clusters require pyarrow; run: pip install 'revstore[arrow]'")
+        output.warn(f"clusters require pyarrow; run: {install_hint('arrow')}")
     if broken := sum(bool(result["problem"]) for result in results):
         raise click.ClickException(f"{broken} of {len(results)} plugins cannot be used")
 
@@ -162,7 +163,7 @@ def _describe(detail: dict[str, Any]) -> Iterator[str]:
         return
     yield f"  api version   {detail['api_version']}"
     if detail["extra"]:
-        yield f"  driver        pip install '{distribution}[{detail['extra']}]'"
+        yield f"  driver        {install_hint(detail['extra'], distribution)}"
     yield "  capabilities"
     for name, value in detail["capabilities"].items():
         yield f"    {name} = {value}"

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from revstore.common.extras import install_hint
 from revstore.common.suggest import did_you_mean
 from revstore.config import unsupported
 from revstore.config.builder import ConfigBuilder, PluginOption
@@ -108,7 +109,7 @@ def read_yaml(path: Path, config: ConfigBuilder) -> None:
     try:
         yaml: Any = importlib.import_module("yaml")
     except ImportError as exc:
-        hint = "run: pip install 'revstore[yaml]'"
+        hint = f"run: {install_hint('yaml')}"
         raise ConfigError(f"{path}: reading YAML requires PyYAML; {hint}") from exc
     try:
         loader = yaml.SafeLoader(_read(path))

@@ -15,6 +15,7 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 
 from revstore.common import logs
+from revstore.common.extras import install_hint
 from revstore.config.flags import ServerConfig
 from revstore.config.formats import host_and_port
 from revstore.errors import ConfigError
@@ -104,7 +105,7 @@ def _lookup(domain: str, suffix: str, resolver: Any) -> Iterable[Record]:
     try:
         dns: Any = importlib.import_module("dns.resolver")
     except ImportError as exc:
-        hint = "run: pip install 'revstore[srv]'"
+        hint = f"run: {install_hint('srv')}"
         raise ConfigError(f"discovery-srv requires dnspython; {hint}") from exc
     for scheme in SERVICES:
         name = _name(scheme, suffix, domain)

@@ -9,13 +9,14 @@ from typing import Any
 import msgspec
 from msgspec import inspect as types
 
+from revstore.common.extras import install_hint
 from revstore.errors import CodecError, PluginError
 from revstore.library.values import KeyValue, WatchEvent
 
 try:
     import pyarrow as arrow
 except ImportError as exc:
-    raise PluginError("to_arrow needs pyarrow: pip install 'revstore[arrow]'") from exc
+    raise PluginError(f"to_arrow needs pyarrow: {install_hint('arrow')}") from exc
 
 _SCALAR_TYPES: dict[type, Any] = {
     types.BoolType: arrow.bool_(),

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from revstore.common.extras import install_hint
 from revstore.errors import PluginError
 from revstore.hookspecs import COMMANDS_GROUP, CommandPlugin
 from revstore.plugin.load import make_hook_manager
@@ -41,10 +42,10 @@ class Command(msgspec.Struct, frozen=True):
         try:
             command: click.Command = getattr(importlib.import_module(module), name)
         except (ImportError, AttributeError) as exc:
-            extra = f"[{self.plugin.extra}]" if self.plugin.extra else ""
+            hint = install_hint(self.plugin.extra, self.distribution)
             raise PluginError(
                 f"the command {self.plugin.name!r} cannot be imported ({exc}); install "
-                f"it with: pip install '{self.distribution}{extra}'"
+                f"it with: {hint}"
             ) from exc
         return command
 

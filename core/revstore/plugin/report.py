@@ -6,6 +6,7 @@ import re
 
 import msgspec
 
+from revstore.common.extras import install_hint
 from revstore.hookspecs import Plugin
 from revstore.plugin.sources import CORE_DISTRIBUTION, IN_PROCESS
 
@@ -49,4 +50,4 @@ def install_advice(plugin: Plugin, distribution: str) -> str:
     if not plugin.extra:
         return f"see the {distribution} documentation"
     package = CORE_DISTRIBUTION if distribution == IN_PROCESS else distribution
-    return f"install it with: pip install '{package}[{plugin.extra}]'"
+    return f"install it with: {install_hint(plugin.extra, package)}"

@@ -17,6 +17,7 @@ from typing import Any
 from revstore import errors
 from revstore.common import logs
 from revstore.common.durations import parse_seconds
+from revstore.common.extras import install_hint
 from revstore.errors import ApiError, ConfigError
 from revstore.state.auth.info import AuthInfo
 from revstore.state.auth.tokens import TokenProvider
@@ -110,7 +111,7 @@ def _load_keys(method: str, options: Mapping[str, str]) -> tuple[Any, Any]:
     if private is None and public is None:
         raise _error(f"{method} requires priv-key=FILE, or pub-key=FILE to verify only")
     if method not in jwt.algorithms.get_default_algorithms():
-        raise _error(f"{method} requires cryptography: pip install 'pyjwt[crypto]'")
+        raise _error(f"{method} requires cryptography: {install_hint('jwt')}")
     sign_key = verify_key = None
     if private is not None:
         sign_key = _parse_key(method, "priv-key", private)

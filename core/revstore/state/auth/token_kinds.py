@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable
 from random import Random
 
+from revstore.common.extras import install_hint
 from revstore.errors import ConfigError
 from revstore.interfaces.ports import Clock
 from revstore.state.auth.tokens import SimpleTokens, TokenProvider
@@ -40,7 +41,7 @@ def _make_jwt(spec: str, wall_now: Callable[[], float]) -> TokenProvider:
     try:
         from revstore.state.auth.signed_tokens import SignedTokens
     except ImportError as exc:
-        message = "auth-token 'jwt' requires PyJWT: pip install 'pyjwt[crypto]'"
+        message = f"auth-token 'jwt' requires PyJWT: {install_hint('jwt')}"
         raise ConfigError(message) from exc
     options: dict[str, str] = {}
     for part in text.split(",") if text else ():

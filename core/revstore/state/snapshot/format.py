@@ -17,6 +17,7 @@ from types import ModuleType
 import google_crc32c
 import msgspec
 
+from revstore.common.extras import install_hint
 from revstore.errors import ConfigError, CorruptionError, FormatError
 from revstore.state.mvcc.tables import KEYSPACES, META
 from revstore.types import ConfState, SnapshotMeta
@@ -59,16 +60,17 @@ class SnapshotHeader(msgspec.Struct, frozen=True, kw_only=True):
         return SnapshotMeta(self.index, self.term, self.conf_state)
 
 
-ARROW_MISSING = (
-    "a multi-member cluster needs pyarrow for snapshots; install it with: "
-    "pip install 'revstore[arrow]'"
-)
+ARROW_MISSING = "a multi-member cluster needs pyarrow for snapshots"
+
+
+def _arrow_missing() -> ConfigError:
+    return ConfigError(f"{ARROW_MISSING}; install it with: {install_hint('arrow')}")
 
 
 def require_arrow() -> None:
     """Raise ConfigError if pyarrow is not installed, without importing it."""
     if find_spec("pyarrow") is None:
-        raise ConfigError(ARROW_MISSING)
+        raise _arrow_missing()
 
 
 def arrow() -> ModuleType:
@@ -77,7 +79,7 @@ def arrow() -> ModuleType:
         import pyarrow
         import pyarrow.ipc
     except ImportError as exc:
-        raise ConfigError(ARROW_MISSING) from exc
+        raise _arrow_missing() from exc
     module: ModuleType = pyarrow
     return module
 
