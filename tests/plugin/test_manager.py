@@ -214,7 +214,8 @@ def test_missing_driver_shows_in_the_listing(site: Any) -> None:
         file.write("Requires-Dist: no-such-dist>=1; extra == 'drv'\n")
     report = get_report(PluginManager({}), "driven")
     assert report.status == "driver missing"
-    assert "no-such-dist is not installed; install it with: pip" in report.detail
+    assert report.detail.startswith("no-such-dist is not installed; install it with: ")
+    assert report.detail.endswith(" -m pip install 'no-such-dist>=1'")
 
 
 @pytest.mark.parametrize(
