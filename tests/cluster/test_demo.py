@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import socket
 from pathlib import Path
 
 import psutil
@@ -22,16 +23,21 @@ def count_servers(data_dir: Path) -> int:
 
 @pytest.mark.slow
 def test_demo_runs_until_ctrl_c(tmp_path: Path) -> None:
-    """The demo starts three members, shows the leader, and stops all processes."""
+    """The demo avoids a used port, shows the leader, and stops all its processes."""
     data_dir = tmp_path / "data"
+    host = free_host()
     command = [
-        *(REVSTORE, "demo", f"--host={free_host()}", f"--data-dir={data_dir}"),
+        *(REVSTORE, "demo", f"--host={host}", f"--data-dir={data_dir}"),
         "--backends=lmdb,rocksdb,memory",
     ]
-    with LoggingProcess(command, tmp_path / "demo.log", None) as demo:
+    with (
+        socket.create_server((host, 2380)),
+        LoggingProcess(command, tmp_path / "demo.log", None) as demo,
+    ):
         demo.spawn()
         demo.wait_for_log(lambda text: "is the leader" in text or None)
         assert count_servers(data_dir) == 3
+        assert f"http://{host}:2479" in demo.log_text
         os.kill(demo.pid, signal.SIGINT)
         assert demo.wait() == 0
         assert "all members have stopped" in demo.log_text

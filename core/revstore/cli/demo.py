@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import signal
+import socket
 import sys
 import time
 from contextlib import AsyncExitStack, nullcontext, suppress
@@ -20,6 +22,7 @@ from revstore.library.methods import STATUS
 from revstore.plugin.manager import PluginManager
 from revstore.proto import rpc_pb2
 
+DEFAULT_PORT = 2379
 PORT_STEP = 10_000
 POLL_INTERVAL_S = 0.5
 STOP_TIMEOUT_S = 20.0
@@ -31,14 +34,18 @@ START_TIMEOUT_S = 60.0
 @click.option("--data-dir", help="Data directory (default: a temporary directory).")
 @click.option(
     "--port",
-    default=2379,
     type=click.IntRange(1024, 20000),
-    help="The first member's client port; each additional member adds 10000.",
+    help="The first member's client port; each additional member adds 10000 "
+    f"(default: {DEFAULT_PORT}, or a higher one if that is in use).",
 )
 @click.option("--host", default="127.0.0.1", help="Address to listen on.")
 @click.option("--peer-transport", default="tcp", help="Transport between members.")
 def demo(
-    backends: str, data_dir: str | None, port: int, host: str, peer_transport: str
+    backends: str,
+    data_dir: str | None,
+    port: int | None,
+    host: str,
+    peer_transport: str,
 ) -> int:
     """Run a multi-member cluster on this machine until Ctrl-C.
 
@@ -53,6 +60,7 @@ def demo(
         plugins.find("backend", name)
     if not plugins.find("transport", peer_transport).capabilities.peers:
         raise ConfigError(f"transport {peer_transport!r} does not support peers")
+    port = port or _first_free_port(host, len(names))
     with (
         nullcontext(data_dir)
         if data_dir
@@ -64,6 +72,26 @@ def demo(
             for n, backend in enumerate(names)
         ]
         return asyncio.run(_run(members, peer_transport, plugins))
+
+
+def _first_free_port(host: str, members: int) -> int:
+    """Return a client port for which no member collides with a running server."""
+    for port in range(DEFAULT_PORT, DEFAULT_PORT + 1000, 100):
+        clients = range(port, port + PORT_STEP * members, PORT_STEP)
+        if not any(
+            _is_in_use(host, p + offset) for p in clients for offset in (-1, 0, 1)
+        ):
+            return port
+    raise ConfigError("the usual ports are all in use; choose another with --port")
+
+
+def _is_in_use(host: str, port: int) -> bool:
+    try:
+        socket.create_server((host, port)).close()
+    except OSError as exc:
+        # The members report any other problem with the address.
+        return exc.errno == errno.EADDRINUSE
+    return False
 
 
 class DemoMember:
@@ -175,7 +203,7 @@ def _print_instructions(members: list[DemoMember]) -> None:
         urls = f"{member.client_url}  {member.tcp_url}"
         click.echo(f"{member.name}  {member.backend:8}  {urls}  log {member.log_path}")
     endpoints = ",".join(member.client_url for member in members)
-    click.echo(f"\ntry:  export ETCDCTL_API=3 ENDPOINTS={endpoints}")
-    click.echo("      etcdctl --endpoints $ENDPOINTS put hello world")
-    click.echo("      etcdctl --endpoints $ENDPOINTS endpoint status -w table")
+    click.echo(f"\ntry:  export ETCDCTL_ENDPOINTS={endpoints}")
+    click.echo("      revstore ctl put hello world")
+    click.echo("      revstore ctl endpoint status")
     click.echo("press Ctrl-C to stop\n")
