@@ -31,6 +31,7 @@ from revstore.interfaces.consensus import (
     ConsensusCapabilities,
     ConsensusStart,
 )
+from revstore.interfaces.inspection import BackendInspection, LogInspection
 from revstore.interfaces.transport import Transport, TransportCapabilities
 from revstore.interfaces.wal import Wal, WalCapabilities
 
@@ -74,6 +75,8 @@ class BackendPlugin(_Descriptor, frozen=True, kw_only=True):
     """``factory(directory, keyspaces, options)``; the directory exists."""
     small_options: Mapping[str, Any] = {}
     """Options that shrink files and buffers so conformance checks can fill them."""
+    inspect: Callable[[Path, Any], BackendInspection] | None = None
+    """``inspect(directory, options)`` reads the files for ``revstore check``."""
 
 
 class WalPlugin(_Descriptor, frozen=True, kw_only=True):
@@ -83,6 +86,8 @@ class WalPlugin(_Descriptor, frozen=True, kw_only=True):
     factory: Callable[[Path, bytes, bool, Any], Wal]
     """``factory(directory, metadata, threaded, options)``; see ``Wal``."""
     small_options: Mapping[str, Any] = {}
+    """See ``BackendPlugin``."""
+    inspect: Callable[[Path, Any], LogInspection] | None = None
     """See ``BackendPlugin``."""
 
 

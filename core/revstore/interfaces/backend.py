@@ -274,6 +274,14 @@ class Backend(ABC):
         """
         return 20_000
 
+    def set_quota(self, size_bytes: int) -> None:  # noqa: B027 - optional
+        """Announce the store's quota, which the caller enforces.
+
+        An engine may size its buffers by it. It may also close a read view that is
+        several writes old and keeps the files growing far beyond the quota.
+        Raises: same as ``stats``.
+        """
+
     @abstractmethod
     def checkpoint(self, path: Path) -> None:
         """Write a copy of the current data that can be opened as a backend.
