@@ -97,10 +97,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _report_error(exc: Exception, *, debug: bool) -> int:
+    from revstore.common.extras import missing_module_hint
     from revstore.errors import RevstoreError, UsageError
 
     output.exception(exc, debug=debug)
-    if not isinstance(exc, RevstoreError | OSError):
+    if hint := missing_module_hint(exc):
+        output.error(f"an optional package is missing; install it with: {hint}")
+    elif not isinstance(exc, RevstoreError | OSError):
         output.error(
             f"this is a bug in revstore ({type(exc).__name__}); run again with "
             "'revstore --debug ...' and report the output"

@@ -7,7 +7,6 @@ import importlib.util
 import re
 import shlex
 import sys
-from importlib import metadata
 from pathlib import Path
 from typing import Any
 
@@ -24,7 +23,23 @@ def install_hint(extra: str, distribution: str = "revstore") -> str:
     installer look for revstore on PyPI, where it is not published.
     """
     fallback = f"{distribution}[{extra}]" if extra else distribution
-    return install_command(*_requirements(distribution, extra) or [fallback])
+    return install_command(*requirements_by_extra(distribution).get(extra, [fallback]))
+
+
+def missing_module_hint(exc: BaseException) -> str:
+    """Return the command that installs the module that ``exc`` reports as missing.
+
+    The result is empty for other errors, and for modules that no extra provides.
+    """
+    if not isinstance(exc, ModuleNotFoundError) or not exc.name:
+        return ""
+    name = exc.name.replace("_", "-")
+    candidates = [
+        requirements
+        for requirements in requirements_by_extra("revstore").values()
+        if name in map(package_name, requirements)
+    ]
+    return install_command(*min(candidates, key=len)) if candidates else ""
 
 
 def install_command(*packages: str) -> str:
@@ -49,15 +64,22 @@ def import_x509(purpose: str) -> Any:
         raise ConfigError(f"{purpose} needs the cryptography package; {hint}") from exc
 
 
-def _requirements(distribution: str, extra: str) -> list[str]:
-    """Return the requirements that an installed distribution lists for an extra."""
+def requirements_by_extra(distribution: str) -> dict[str, list[str]]:
+    """Return the requirements of each extra of an installed distribution."""
+    from importlib import metadata
+
     try:
         declared = metadata.requires(distribution) or []
     except metadata.PackageNotFoundError:
-        return []
-    found = []
+        return {}
+    extras: dict[str, list[str]] = {}
     for line in declared:
         requirement, _, marker = line.partition(";")
-        if extra in _EXTRA_MARKER.findall(marker):
-            found.append(requirement.strip())
-    return found
+        for extra in _EXTRA_MARKER.findall(marker):
+            extras.setdefault(extra, []).append(requirement.strip())
+    return extras
+
+
+def package_name(requirement: str) -> str:
+    """Return the name in a requirement, without extras and versions."""
+    return re.split(r"[^\w.-]", requirement)[0]

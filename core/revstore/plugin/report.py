@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import re
-
 import msgspec
 
-from revstore.common.extras import install_hint
+from revstore.common.extras import install_hint, package_name, requirements_by_extra
 from revstore.hookspecs import Plugin
 from revstore.plugin.sources import CORE_DISTRIBUTION, IN_PROCESS
 
@@ -37,12 +35,7 @@ def missing_requirements(plugin: Plugin, distribution: str) -> list[str]:
         return []
     from importlib import metadata
 
-    try:
-        requirements = "\n".join(metadata.requires(distribution) or [])
-    except metadata.PackageNotFoundError:
-        return []
-    pattern = rf"^\s*([\w.-]+).*;.*extra\s*==\s*['\"]{re.escape(plugin.extra)}['\"]"
-    names = re.findall(pattern, requirements, re.MULTILINE)
+    names = map(package_name, requirements_by_extra(distribution).get(plugin.extra, []))
     return [name for name in names if not any(metadata.distributions(name=name))]
 
 
