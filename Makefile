@@ -6,10 +6,10 @@ DATA ?= data
 ARGS ?=
 STAMP := $(VENV)/.installed
 
-.PHONY: help setup tools serve test check fix bench targets vs-etcd growth bench-docs choose soak proto lock build clean
+.PHONY: help setup tools serve test test-slow test-install check fix bench targets vs-etcd growth bench-docs choose soak proto lock build clean
 
 help: ## list the available targets
-	@grep -E '^[a-z-]+:.*##' Makefile | sed -E 's/:.*## /\t/' | expand -t 10
+	@grep -E '^[a-z-]+:.*##' Makefile | sed -E 's/:.*## /\t/' | expand -t 14
 
 $(STAMP): pyproject.toml constraints.txt
 	$(PYTHON) -c 'import sys; sys.exit("revstore needs Python 3.11 or newer") if sys.version_info < (3, 11) else None'
@@ -31,8 +31,16 @@ $(TOOLS)/etcd: tests/tools/etcd/go.mod tests/tools/etcd/go.sum
 serve: $(STAMP) ## start a single-member server (ARGS="--backend rocksdb ...")
 	$(BIN)/revstore serve --data-dir $(DATA) $(ARGS)
 
-test: $(STAMP) ## run the whole suite in parallel (ARGS="-k lease ...")
-	$(BIN)/pytest -n auto --dist worksteal $(ARGS)
+PYTEST := $(BIN)/pytest -n auto --dist worksteal
+
+test: $(STAMP) ## run the quick tests of every area (ARGS="-k lease ...")
+	$(PYTEST) -m "not slow" $(ARGS)
+
+test-slow: $(STAMP) ## run all other tests: crashes, real clusters, simulation, etcd
+	$(PYTEST) -m slow $(ARGS)
+
+test-install: build ## install in fresh environments, and follow the README and the tutorial
+	$(BIN)/python -m tests.tools.installs dist/*.whl
 
 check: $(STAMP) ## check formatting, lint, types and import contracts without changing files
 	$(BIN)/ruff format --check .
@@ -79,7 +87,7 @@ choose: $(STAMP) ## generate docs/choosing-a-backend.md from the results in docs
 	  --guide docs/choosing-a-backend.md
 
 soak: $(STAMP) ## run the long crash, fault, fuzz and differential tests
-	$(BIN)/pytest -n auto --dist worksteal tests/crash tests/differential tests/faults tests/fuzz --long $(ARGS)
+	$(PYTEST) tests/crash tests/differential tests/faults tests/fuzz --long $(ARGS)
 
 proto: ## regenerate the protobuf code with the pinned compiler version
 	$(PYTHON) -m venv .proto-venv
@@ -88,7 +96,6 @@ proto: ## regenerate the protobuf code with the pinned compiler version
 	rm -rf .proto-venv
 
 lock: $(STAMP) ## refresh constraints.txt
-	$(BIN)/python -m pip install -q uv
 	$(BIN)/uv pip compile pyproject.toml --all-extras --group dev --universal --no-header --no-annotate -U -o constraints.txt
 
 build: $(STAMP) ## build sdist and wheel into dist/ and check the wheel

@@ -112,10 +112,10 @@ def test_generated_sync_modules_are_up_to_date() -> None:
 def test_readme_commands_exist() -> None:
     """Every ``make`` target mentioned in the README exists."""
     targets = set(
-        re.findall(r"^([a-z]+):", (REPOSITORY / "Makefile").read_text(), re.M)
+        re.findall(r"^([a-z-]+):", (REPOSITORY / "Makefile").read_text(), re.M)
     )
     readme = (REPOSITORY / "README.md").read_text()
-    named = set(re.findall(r"`?make ([a-z]+)", readme))
+    named = set(re.findall(r"`?make ([a-z-]+)", readme))
     assert named <= targets, named - targets
 
 

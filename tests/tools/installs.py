@@ -1,0 +1,108 @@
+"""Installs revstore as users do, without extras, and uses each installation.
+
+    python -m tests.tools.installs WHEEL
+
+Each trial runs in a clean shell and an empty folder, on the default ports.
+"""
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+
+from tests.tidy.files import REPOSITORY, relative, tracked
+from tests.tools.pages import script
+
+BIN = Path(sys.executable).parent
+TIMEOUT_S = 600
+
+SMOKE_TEST = """
+for backend in lmdb rocksdb; do
+  printf 'name: smoke\\ndata-dir: %s\\n' "served-$backend" >etcd.yml
+  revstore serve --config-file etcd.yml --backend $backend 2>server.log &
+  server=$!
+  revstore ctl --command-timeout 60s --dial-timeout 60s put greeting hello
+  revstore ctl get greeting | grep -qx hello
+  $python -c 'import urllib.request as http
+assert b"etcd_server_has_leader 1" in http.urlopen("http://127.0.0.1:2379/metrics").read()'
+  kill -TERM $server
+  wait $server
+  grep -q "\\"backend\\":\\"$backend\\"" server.log
+  $python -c 'import revstore, sys
+with revstore.open("embedded-" + sys.argv[1], backend=sys.argv[1]) as store:
+    store.put("greeting", "hello")
+    assert store.get("greeting") is not None' $backend
+done
+hint=$(revstore conformance run memory --quick 2>&1 | sed -n 's/.*install it with: //p' || true)
+eval "$hint"
+$python -c 'import hypothesis'
+"""
+
+
+def trials(wheel):
+    """Yield the name, the working directory and the script of each trial."""
+    readme = (REPOSITORY / "README.md").read_text("utf-8")
+    # CI runs the README's test commands itself.
+    yield "README", "revstore", script(readme, check_output=True, skip=("make test",))
+    start = "set -ex -o pipefail\nPATH=$PWD/bin:$PATH\n"
+    yield (
+        "wheel, with uv",
+        ".",
+        f"{start}export UV_TOOL_DIR=$PWD/tools UV_TOOL_BIN_DIR=$PWD/bin\n"
+        f"mkdir bin; ln -s '{BIN}/uv' bin; uv tool install -q '{wheel}'\n"
+        f"python=tools/revstore/bin/python\n{SMOKE_TEST}",
+    )
+    yield (
+        "git URL, with pipx",
+        ".",
+        f"{start}export PIPX_HOME=$PWD/pipx PIPX_BIN_DIR=$PWD/bin PIPX_MAN_DIR=$PWD\n"
+        f"mkdir bin; ln -s '{BIN}/pipx' bin; pipx install -q 'git+file://{REPOSITORY}'\n"
+        f"python=pipx/venvs/revstore/bin/python\n{SMOKE_TEST}",
+    )
+    tutorial = (REPOSITORY / "docs/plugins/writing.md").read_text("utf-8")
+    yield "plugin tutorial", ".", script(tutorial, check_output=False)
+
+
+def run(directory, commands):
+    """Run a script beside a copy of the repository; return True if it succeeds."""
+    environment = {**os.environ, "PIP_CONSTRAINT": str(REPOSITORY / "constraints.txt")}
+    environment["UV_CONSTRAINT"] = environment["PIP_CONSTRAINT"]
+    environment["UV_SYSTEM_CERTS"] = "true"
+    environment.pop("VIRTUAL_ENV", None)
+    path = environment["PATH"].split(os.pathsep)
+    environment["PATH"] = os.pathsep.join(part for part in path if Path(part) != BIN)
+    with tempfile.TemporaryDirectory() as folder:
+        for source in tracked():
+            target = Path(folder, "revstore", relative(source))
+            target.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(source, target)
+        shell = subprocess.Popen(
+            ["bash", "--norc", "-c", commands],
+            cwd=Path(folder, directory),
+            env=environment,
+            start_new_session=True,
+        )
+        try:
+            return shell.wait(TIMEOUT_S) == 0
+        finally:
+            # A failed script leaves its servers behind.
+            with suppress(ProcessLookupError):
+                os.killpg(shell.pid, signal.SIGKILL)
+
+
+def main(wheel, *only):
+    """Run the trials, or those whose name starts with one of ``only``."""
+    for name, directory, commands in trials(Path(wheel).resolve()):
+        if name.startswith(only or ""):
+            if not run(directory, commands):
+                return f"FAILED: {name}"
+            print(f"passed: {name}", flush=True)  # noqa: T201
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]))
