@@ -1,0 +1,79 @@
+"""Data directories and backups of every release open with nothing missing."""
+
+import gzip
+import json
+
+import pytest
+
+import revstore
+from tests.released import stored
+
+pytestmark = pytest.mark.slow
+
+
+def files(pattern):
+    paths = sorted(stored.DATA.glob(f"*/{pattern}"))
+    assert paths
+    return [pytest.param(path, id=f"{path.parent.name}/{path.name}") for path in paths]
+
+
+def expected(file):
+    return json.loads(file.with_name("contents.json").read_text())
+
+
+def change(store):
+    """Write on top of the old data, and return the new contents."""
+    before = store.count(prefix="")
+    lease = min(store.leases())
+    leased = store.time_to_live(lease, keys=True).keys
+    store.revoke(lease)
+    store.put(next(iter(store.range(prefix=""))).key, "overwritten")
+    store.compact(store.revision - 1, physical=True)
+    assert store.count(prefix="") == before - len(leased)
+    return stored.contents(store)
+
+
+def check_embedded(directory, wanted):
+    with revstore.open(directory) as store:
+        assert stored.contents(store) == wanted["contents"]
+        changed = change(store)
+    with revstore.open(directory) as store:
+        assert stored.contents(store) == changed
+
+
+def check_server(directory, backend, wanted):
+    with stored.serve(directory, backend) as server:
+        with stored.as_root(server) as client:
+            assert stored.contents(client) == wanted["contents"]
+            assert stored.accounts(client) == wanted["accounts"]
+            changed = change(client)
+        server.restart(kill=True)
+        with stored.as_root(server) as client:
+            assert stored.contents(client) == changed
+            assert stored.accounts(client) == wanted["accounts"]
+
+
+@pytest.mark.parametrize("archive", files("embedded-*.tar.gz"))
+def test_embedded_directory_opens(archive, tmp_path):
+    """An old embedded store has all its data, accepts writes, and opens again."""
+    check_embedded(stored.unpack(archive, tmp_path), expected(archive))
+
+
+@pytest.mark.parametrize("archive", files("server-*.tar.gz"))
+def test_server_directory_opens(archive, tmp_path):
+    """An old member has all its data and accounts, and survives another crash."""
+    backend = archive.name.split("-")[1]
+    check_server(stored.unpack(archive, tmp_path), backend, expected(archive))
+
+
+@pytest.mark.parametrize("backend", stored.BACKENDS)
+@pytest.mark.parametrize("backup", files("backup.db.gz"))
+def test_backup_restores(backup, backend, tmp_path):
+    """An old backup restores to every backend with all its data."""
+    file, directory = tmp_path / "backup.db", tmp_path / "data"
+    file.write_bytes(gzip.decompress(backup.read_bytes()))
+    revstore.restore(file, directory, backend=backend)
+    if backend == stored.BACKENDS[0]:
+        check_server(directory, backend, expected(backup))
+    else:
+        check_embedded(directory, expected(backup))
