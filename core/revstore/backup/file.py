@@ -1,4 +1,7 @@
-"""Backup files in etcd's format: a bbolt database and its SHA-256 (32 bytes)."""
+"""Backup files in etcd's format: a bbolt database and its SHA-256 (32 bytes).
+
+The first release wrote a ``dump`` instead of the database.
+"""
 
 from __future__ import annotations
 
@@ -9,6 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from revstore.backup.bolt.reader import BoltFile
+from revstore.backup.dump import DumpFile, is_dump
 from revstore.common.paths import AnyPath, absolute_path
 from revstore.errors import CorruptionError, StorageError
 from revstore.replica.snapshot_inbox import FileSpool
@@ -18,6 +22,8 @@ BLOCK_BYTES = 512
 """Database sizes are multiples of this, so a remainder indicates a checksum."""
 READ_BYTES = 1 << 20
 
+Database = BoltFile | DumpFile
+"""The contents of a backup file, as etcd's buckets."""
 Progress = Callable[[int], None]
 """Called with the number of bytes processed since the last call."""
 
@@ -28,7 +34,7 @@ def no_progress(size: int) -> None:
 
 def open_snapshot(
     path: Path, *, skip_hash_check: bool = False, progress: Progress = no_progress
-) -> BoltFile:
+) -> Database:
     """Verify a backup file and open its database.
 
     Raises:
@@ -41,9 +47,11 @@ def open_snapshot(
         raise StorageError(f"the snapshot {path} cannot be read: {exc}") from exc
     has_digest = size % BLOCK_BYTES == DIGEST_BYTES
     # This detects a truncated file, with a better message than the checks below.
-    database = BoltFile(path, size - DIGEST_BYTES * has_digest)
+    reader = DumpFile if is_dump(path) else BoltFile
+    database = reader(path, size - DIGEST_BYTES * has_digest)
     try:
-        if skip_hash_check:
+        # The first release's client dropped the checksum, but each frame has its own.
+        if skip_hash_check or (reader is DumpFile and not has_digest):
             return database
         if not has_digest:
             raise CorruptionError(

@@ -14,8 +14,7 @@ import msgspec
 from google.protobuf.message import DecodeError
 
 from revstore.backup import schema
-from revstore.backup.bolt.reader import BoltFile
-from revstore.backup.file import Progress, no_progress
+from revstore.backup.file import Database, Progress, no_progress
 from revstore.errors import CorruptionError, FormatError
 from revstore.interfaces.backend import Backend, Pair
 from revstore.interfaces.consensus import ConfChange, ConfChangeSingle, ConfChangeType
@@ -34,7 +33,7 @@ from revstore.types import ConfState
 _FLUSH_ROWS = 50_000
 
 
-def read_state(database: BoltFile) -> StoreState:
+def read_state(database: Database) -> StoreState:
     """Read the ``meta`` bucket. Raises FormatError for an unsupported etcd version.
 
     The current revision is not included; it comes from the last history row.
@@ -93,7 +92,7 @@ def load_history(
 
 
 def load_store(
-    database: BoltFile, backend: Backend, progress: Progress, bump_revision: int = 0
+    database: Database, backend: Backend, progress: Progress, bump_revision: int = 0
 ) -> Store:
     """Load everything but the membership: history, leases, alarms, users and roles."""
     state, history = read_state(database), database.rows(schema.KEY)
@@ -116,7 +115,7 @@ def load_store(
     return store
 
 
-def _load_auth(database: BoltFile, store: Store) -> None:
+def _load_auth(database: Database, store: Store) -> None:
     auth = AuthState(store)
     for _, row in _rows(database, schema.ROLES):
         auth.put_role(Role.FromString(row))
@@ -141,7 +140,7 @@ def add_member(cluster: Cluster, context: bytes) -> None:
 
 
 def load_member(
-    database: BoltFile, backend: Backend, progress: Progress = no_progress
+    database: Database, backend: Backend, progress: Progress = no_progress
 ) -> Store:
     """Load all of a member's data, including the cluster membership."""
     store = load_store(database, backend, progress)
@@ -179,6 +178,6 @@ def _decode_conf_state(row: bytes) -> ConfState:
         raise CorruptionError(f"malformed confState in snapshot: {exc}") from exc
 
 
-def _rows(database: BoltFile, bucket: bytes) -> Iterator[Pair]:
+def _rows(database: Database, bucket: bytes) -> Iterator[Pair]:
     for batch in database.rows(bucket):
         yield from batch
