@@ -45,10 +45,12 @@ def recommend(
             raise RuntimeError(f"no backend could be measured: {problems}")
         winner, reason = decide(verdict, results)
         table = tables.plain(tables.details(bench.comparison, results))
+        # Results carry names without secrets; the next round needs the full text.
+        winner = names[[subject.name for subject in subjects].index(winner)]
         return winner, f"    {reason}\n\n{table}"
 
     winner, evidence = choose(backends or _usable_backends())
-    lines = [f"Backend: {winner}", evidence]
+    lines = [f"Backend: {parse_subject(winner).name}", evidence]
     if workload.writes:
         separator = "," if ":" in winner else ":"
         winner, evidence = choose([winner, f"{winner}{separator}{LARGER_BATCHES}"])

@@ -13,6 +13,7 @@ from pathlib import Path
 import click
 
 from revstore.errors import UsageError
+from revstore.redaction import redact
 from revstore.replica.settings import FLUSH_INTERVAL_S
 from revstore_bench.measure import Sample, Task, fill, measure, shrink
 from revstore_bench.operations import Generator
@@ -177,7 +178,7 @@ def _record_failure(result: Result) -> Iterator[None]:
         yield
     except Exception as exc:
         prefix = "" if isinstance(exc, MeasurementError) else f"{type(exc).__name__}: "
-        result.problem = result.problem or f"{prefix}{exc}"
+        result.problem = result.problem or redact(f"{prefix}{exc}")
 
 
 class WorkloadBenchmark(Benchmark):

@@ -97,7 +97,8 @@ def _toml_value(section: str, name: str, text: str) -> str:
     if plugin := section.partition(".")[2]:
         kind: Kind = "wal" if section.startswith("wal.") else "backend"
         parsed = PluginManager().convert_options(kind, plugin, {name: OptionText(text)})
-        value = getattr(parsed, name.replace("-", "_"))
+        shown = {name: getattr(parsed, name.replace("-", "_"))}
+        value = PluginManager().redact_options(kind, plugin, shown)[name]
     return json.dumps(value, default=str)
 
 
@@ -108,7 +109,7 @@ def parse_subject(text: str) -> Subject:
     for part in filter(None, rest.split(",")):
         name, equals, value = part.partition("=")
         if not equals:
-            raise UsageError(f"{text}: specify options as NAME:option=value,...")
+            raise UsageError(f"{backend}: specify options as NAME:option=value,...")
         options[name] = value
     subject = Subject(text, backend, options)
     if backend in RAW or backend == ETCD:
@@ -123,15 +124,28 @@ def parse_subject(text: str) -> Subject:
         others = ", ".join([*known, *RAW, ETCD])
         raise UsageError(f"unknown backend {backend!r}; valid names: {others}")
     plugins.convert_options("backend", backend, subject.arguments()["backend_options"])
-    return subject
+    # The name goes into every table and file.
+    return msgspec.structs.replace(subject, name=_public_name(subject, plugins))
+
+
+def _public_name(subject: Subject, plugins: PluginManager) -> str:
+    """Return the subject's name with the values of secret options redacted."""
+    options = subject._sections()[f"backend.{subject.backend}"]
+    shown = plugins.redact_options("backend", subject.backend, options)
+    if shown == options:
+        return subject.name
+    parts = (f"{name}={value}" for name, value in (subject.options | shown).items())
+    return f"{subject.backend}:{','.join(parts)}"
 
 
 def parse_subjects(names: Sequence[str], level: str) -> list[Subject]:
     """Parse subjects and check that they can run at ``level``."""
     subjects: list[Subject] = []
+    public_names: list[str] = []
     for name in names:
-        subject, copies = parse_subject(name), names[: len(subjects)].count(name)
-        if copies:
+        subject = parse_subject(name)
+        public_names.append(name := subject.name)
+        if copies := public_names.count(name) - 1:
             # Comparing a subject with itself reveals the noise level.
             subject = msgspec.structs.replace(subject, name=f"{name} ({copies + 1})")
         if subject.backend in RAW and level != EMBEDDED:

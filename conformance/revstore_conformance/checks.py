@@ -73,7 +73,7 @@ def run_check(check: Check, harness: PluginUnderTest, reraise: bool = False) -> 
         outcome = replace(outcome, failed_clauses=outcome.clauses[:1])
     elif isinstance(error, ClauseError) and error.clause:
         outcome = replace(outcome, failed_clauses=(error.clause,))
-    outcome = replace(outcome, explanation=explanation)
+    outcome = replace(outcome, explanation=explanation).redacted()
     if reraise:
         error.add_note(outcome.failure_text(clause_texts(harness.subject.kind)))
         raise error

@@ -22,7 +22,7 @@ from revstore.errors import PluginError, UsageError
 from revstore.interfaces import channel, peers
 from revstore.plugin.document import clauses
 from revstore.plugin.manager import PluginManager
-from revstore.plugin.options import OptionText, convert_options
+from revstore.plugin.options import OptionText, convert_options, redact_options
 from revstore_conformance.failures import Unsupported, child_error, summarize
 from revstore_conformance.recorder import recordable
 from revstore_conformance.system_calls import CHILD_TIMEOUT_S, child_environment
@@ -60,10 +60,24 @@ class Subject(msgspec.Struct, frozen=True, kw_only=True):
         cls: type[PluginUnderTest] = load_suite(self.kind).HARNESS
         return cls(self, root, call_timeout_s)
 
+    def descriptor(self) -> Any:
+        plugins: list[Any] = []
+        module = import_module(self.module)
+        getattr(module, f"revstore_register_{self.kind}")(plugins.append)
+        return {plugin.name: plugin for plugin in plugins}[self.name]
+
+    def redacted(self) -> Subject:
+        """Return a copy without the values of secret options, for reports."""
+        model = self.descriptor().options if self.options else None
+        return msgspec.structs.replace(
+            self, options=redact_options(model, self.options)
+        )
+
     def replay_command(self, check: Check) -> str:
         name = self.display_name or self.name
         parts = [f"revstore conformance run {name} --check {short_name(check)}"]
-        parts += [f"--option {key}={self.options[key]}" for key in sorted(self.options)]
+        options = self.redacted().options
+        parts += [f"--option {key}={options[key]}" for key in sorted(options)]
         parts += [f"--seed {self.seed}"] if self.seed else []
         return " ".join([*parts, "--quick"] if self.quick else parts)
 
@@ -101,10 +115,7 @@ class PluginUnderTest(Closing):
     def __init__(self, subject: Subject, root: Path, timeout_s: float = 60.0) -> None:
         self.subject = subject
         self.seed = subject.seed
-        plugins: list[Any] = []
-        module = import_module(subject.module)
-        getattr(module, f"revstore_register_{subject.kind}")(plugins.append)
-        self.plugin = {plugin.name: plugin for plugin in plugins}[subject.name]
+        self.plugin = subject.descriptor()
         self.capabilities = self.plugin.capabilities
         if (subject.module, subject.name) in _hung_plugins:
             timeout_s = min(timeout_s, TIMEOUT_AFTER_HANG_S)

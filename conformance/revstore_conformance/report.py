@@ -123,9 +123,9 @@ def make_report(subject: Subject, outcomes: list[Outcome], seconds: float) -> Re
         versions = {subject.distribution: subject.version, **versions}
     return Report(
         verdict=overall_verdict(verdicts.values()),
-        subject=subject,
+        subject=subject.redacted(),
         clauses=verdicts,
-        outcomes=outcomes,
+        outcomes=[outcome.redacted() for outcome in outcomes],
         seconds=round(seconds, 1),
         time=datetime.now(UTC).isoformat(timespec="seconds"),
         versions=versions,

@@ -12,6 +12,8 @@ from enum import StrEnum
 
 import msgspec
 
+from revstore.redaction import redact, redact_all
+
 
 class Verdict(StrEnum):
     """The result of a check or clause, worst first."""
@@ -63,6 +65,13 @@ class Outcome(msgspec.Struct, frozen=True):
     explanation: Explanation | None = None
     failed_clauses: tuple[str, ...] = ()
     """The violated clauses; empty if it could be any of ``clauses``."""
+
+    def redacted(self) -> Outcome:
+        """Return a copy whose messages contain no secrets."""
+        parts = redact_all(msgspec.to_builtins(self.explanation))
+        explanation = parts and msgspec.convert(parts, Explanation)
+        reason = redact(self.reason)
+        return msgspec.structs.replace(self, reason=reason, explanation=explanation)
 
     def tested_clauses(self) -> tuple[str, ...]:
         return self.failed_clauses or self.clauses

@@ -34,9 +34,14 @@ from __future__ import annotations
 from enum import IntEnum
 from functools import partial
 
+from revstore.redaction import redact
+
 
 class RevstoreError(Exception):
     """Base class for all errors that revstore raises deliberately."""
+
+    def __str__(self) -> str:
+        return redact(super().__str__())
 
 
 class UsageError(RevstoreError):

@@ -10,6 +10,8 @@ from typing import Any
 
 import click
 
+from revstore.redaction import redact
+
 OK = 0
 FAILURE = 1
 USAGE = 2
@@ -32,12 +34,12 @@ def table(header: Sequence[str], rows: Iterable[Sequence[object]]) -> Iterator[s
 def warn(*warnings: str) -> None:
     """Print warnings, one per line."""
     for text in warnings:
-        click.echo(f"warning: {text}", err=True)
+        click.echo(f"warning: {redact(text)}", err=True)
 
 
 def error(text: str) -> None:
     """Print each line of ``text`` as a separate error."""
-    for problem in text.splitlines() or [""]:
+    for problem in redact(text).splitlines() or [""]:
         click.echo(f"error: {problem}", err=True)
 
 
@@ -46,7 +48,7 @@ def exception(exc: BaseException, *, debug: bool = False) -> None:
     context = click.get_current_context(silent=True)
     debug |= context is not None and bool(context.find_root().params.get("debug"))
     if debug or os.environ.get("REVSTORE_DEBUG", "") not in ("", "0"):
-        click.echo("".join(traceback.format_exception(exc)), err=True, nl=False)
+        click.echo(redact("".join(traceback.format_exception(exc))), err=True, nl=False)
     # Use the plain message: the advice in API errors is aimed at programmers, and
     # commands print their own hints.
     error(str(getattr(exc, "message", exc)) or type(exc).__name__)

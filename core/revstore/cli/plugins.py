@@ -6,10 +6,12 @@ import logging
 import os
 import re
 from collections.abc import Iterator
+from enum import Enum, EnumType
 from importlib.util import find_spec
 from itertools import chain
 from pathlib import Path
-from typing import Any
+from types import UnionType
+from typing import Annotated, Any, Literal, Union, get_args, get_origin
 
 import click
 import msgspec
@@ -22,8 +24,9 @@ from revstore.common.extras import install_hint
 from revstore.common.suggest import did_you_mean
 from revstore.errors import PluginError, UsageError
 from revstore.plugin.doctor import diagnose
-from revstore.plugin.load import TRACE_VARIABLE
+from revstore.plugin.load import TRACE_VARIABLE, api_version
 from revstore.plugin.manager import PluginManager
+from revstore.plugin.options import is_secret, redact_options
 from revstore.plugin.report import PluginReport
 
 EXAMPLES = {
@@ -86,7 +89,9 @@ def list_plugins(as_json: bool) -> None:
 def show(name: str, as_json: bool) -> None:
     """Show a plugin's capabilities and options."""
     manager = _manager()
-    details = [_details(manager, report) for report in _find_reports(manager, name)]
+    details = [
+        _details(manager, report, as_json) for report in _find_reports(manager, name)
+    ]
     output.result(as_json, details, chain(*map(_describe, details)))
 
 
@@ -128,7 +133,9 @@ def doctor(name: str, as_json: bool) -> None:
         raise click.ClickException(f"{broken} of {len(results)} plugins cannot be used")
 
 
-def _details(manager: PluginManager, report: PluginReport) -> dict[str, Any]:
+def _details(
+    manager: PluginManager, report: PluginReport, as_json: bool
+) -> dict[str, Any]:
     detail = asdict(report)
     if report.status not in ("ok", "driver missing"):
         return detail
@@ -137,18 +144,41 @@ def _details(manager: PluginManager, report: PluginReport) -> dict[str, Any]:
     except PluginError as exc:
         return detail | {"detail": str(exc)}
     detail["extra"] = plugin.extra
-    detail["api_version"] = plugin.api_version
-    detail["capabilities"] = msgspec.to_builtins(plugin.capabilities)
-    default = plugin.options()
+    detail["api_version"] = api_version(plugin, report.distribution)
+    detail["capabilities"] = {
+        name: value.name if isinstance(value, Enum) and not as_json else value
+        for name, value in asdict(plugin.capabilities).items()
+    }
+    defaults = redact_options(plugin.options, asdict(plugin.options()))
+    flags = {option: f"--{flag}" for flag, option in plugin.flag_options.items()}
     detail["options"] = [
         {
             "name": field.name,
-            "type": getattr(field.type, "__name__", str(field.type)),
-            "default": msgspec.to_builtins(getattr(default, field.name), enc_hook=str),
+            "type": _type_name(field.type),
+            "default": msgspec.to_builtins(defaults[field.name], enc_hook=str),
+            "secret": is_secret(field.type),
+            "flag": flags.get(field.name, ""),
         }
         for field in msgspec.structs.fields(plugin.options)
     ]
     return detail
+
+
+def _type_name(annotation: Any) -> str:
+    """Format a type as it is written in Python, listing the choices if it has any."""
+    origin, parts = get_origin(annotation), get_args(annotation)
+    if origin is Annotated:
+        return _type_name(parts[0])
+    if origin is Literal:
+        return " | ".join(map(repr, parts))
+    if origin in (Union, UnionType):
+        return " | ".join(map(_type_name, parts))
+    if origin is not None:
+        return f"{origin.__name__}[{', '.join(map(_type_name, parts))}]"
+    if isinstance(annotation, EnumType):
+        return " | ".join(repr(member.value) for member in list[Enum](annotation))
+    names = {type(None): "None", Ellipsis: "..."}
+    return str(names.get(annotation) or getattr(annotation, "__name__", annotation))
 
 
 def _describe(detail: dict[str, Any]) -> Iterator[str]:
@@ -169,7 +199,9 @@ def _describe(detail: dict[str, Any]) -> Iterator[str]:
         yield f"    {name} = {value}"
     yield "  options" if detail["options"] else "  options       none"
     for option in detail["options"]:
-        yield f"    {option['name']} ({option['type']}) = {option['default']!r}"
+        kind = option["type"] + (", secret" if option["secret"] else "")
+        flag = option["flag"] and f"  (follows {option['flag']})"
+        yield f"    {option['name']} ({kind}) = {option['default']!r}{flag}"
 
 
 def make_repository(kind: str, name: str, parent: Path) -> Path:

@@ -20,6 +20,7 @@ from typing import Any
 import msgspec
 
 from revstore.errors import ConfigError
+from revstore.redaction import has_secrets, redact, redact_all
 
 LEVELS: dict[str, int] = {
     "debug": logging.DEBUG,
@@ -124,7 +125,7 @@ class ConsoleFormatter(logging.Formatter):
         if fields := get_fields(record):
             text += "\t" + _to_json(fields)
         if record.exc_info:
-            text += "\n" + self.formatException(record.exc_info)
+            text += "\n" + redact(self.formatException(record.exc_info))
         return text
 
 
@@ -141,15 +142,17 @@ def _standard_fields(record: logging.LogRecord) -> dict[str, Any]:
         "ts": time.strftime("%Y-%m-%dT%H:%M:%S.%fZ"),  # As in etcd 3.6.
         "logger": record.name,
         "caller": f"{path.parent.name}/{path.name}:{record.lineno}",
-        "msg": record.getMessage(),
+        "msg": redact(record.getMessage()),
     }
 
 
 def _to_json(value: dict[str, Any]) -> str:
     try:
+        if has_secrets():
+            value = redact_all(msgspec.to_builtins(value, enc_hook=str))
         return msgspec.json.encode(value, enc_hook=str).decode()
     except (TypeError, ValueError, RecursionError, UnicodeError):
-        strings = {str(key): ascii(item) for key, item in value.items()}
+        strings = {str(key): redact(ascii(item)) for key, item in value.items()}
         return msgspec.json.encode(strings).decode()
 
 

@@ -54,6 +54,12 @@ def load_source(source: Source, *, trace: bool = False) -> list[Plugin]:
     return plugins
 
 
+def api_version(plugin: Plugin, distribution: str) -> int:
+    """Return the API version that a plugin targets, even if it declares none."""
+    is_builtin = distribution == CORE_DISTRIBUTION
+    return plugin.api_version or (API_VERSION if is_builtin else API_VERSION_OLDEST)
+
+
 def check_descriptor(plugin: Plugin, where: str) -> None:
     """Raise a PluginError, prefixed with ``where``, if the descriptor is invalid."""
     version = plugin.api_version or API_VERSION

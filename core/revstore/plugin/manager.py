@@ -33,7 +33,7 @@ from revstore.interfaces.transport import Transport
 from revstore.interfaces.wal import Wal
 from revstore.plugin.kinds import KINDS, TYPES, Kind, get_kind
 from revstore.plugin.load import TRACE_VARIABLE, check_descriptor, load_source
-from revstore.plugin.options import convert_options
+from revstore.plugin.options import convert_options, redact_options, safe_cause
 from revstore.plugin.report import PluginReport, install_advice, missing_requirements
 from revstore.plugin.sources import (
     BUILTIN,
@@ -120,6 +120,16 @@ class PluginManager:
         model = self.find(kind, name).options
         return convert_options(model, options or {}, f"{kind} {name!r}")
 
+    def redact_options(
+        self, kind: Kind, name: str, options: Mapping[str, Any]
+    ) -> dict[str, Any]:
+        """Return options for display; all are hidden if the plugin is unusable."""
+        try:
+            model = self.find(kind, name).options if options else None
+        except PluginError:
+            model = None
+        return redact_options(model, options)
+
     def make_backend(
         self,
         name: str,
@@ -163,18 +173,21 @@ class PluginManager:
         owner, advice = f"{kind} {name!r}", f"report this bug to {source.distribution}"
         try:
             instance = factory(*args, converted)
-        except RevstoreError:
+        except RevstoreError as exc:
+            if safe_cause(exc) is None:
+                raise exc from None
             raise
         except ImportError as exc:
             raise PluginError(
                 f"{owner} needs a driver that cannot be imported ({exc}); "
                 f"{install_advice(plugin, source.distribution)}"
-            ) from exc
+            ) from safe_cause(exc)
         except OSError as exc:
-            raise StorageError(f"{owner} cannot be opened: {exc}") from exc
+            raise StorageError(f"{owner} cannot be opened: {exc}") from safe_cause(exc)
         except Exception as exc:
             cause = f"{type(exc).__name__}: {exc}"
-            raise PluginError(f"{owner} cannot be created: {cause}; {advice}") from exc
+            text = f"{owner} cannot be created: {cause}; {advice}"
+            raise PluginError(text) from safe_cause(exc)
         if not isinstance(instance, interface := TYPES[kind].interface):
             types = f"{type(instance).__name__} instead of {interface.__name__}"
             raise PluginError(f"the factory for {owner} returned {types}; {advice}")

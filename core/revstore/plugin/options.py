@@ -7,15 +7,22 @@ variables are ``OptionText`` strings, which are converted to the model's types.
 from __future__ import annotations
 
 import os
+import traceback
 from collections.abc import Mapping
 from difflib import get_close_matches
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any, get_args
 
 import msgspec
 
 from revstore.common.paths import absolute_path
 from revstore.errors import ConfigError, PluginError
+from revstore.redaction import REDACTED, add_secret, redact
+
+SECRET = msgspec.Meta(extra={"secret": True})
+"""Marks an option of any type as secret: ``Annotated[bytes, SECRET]``."""
+Secret = Annotated[str, SECRET]
+"""A text option, such as a password, whose value revstore never prints."""
 
 
 class OptionText(str):
@@ -38,19 +45,61 @@ def convert_options(
     fields = {field.name: field for field in msgspec.structs.fields(model)}
     converted = {}
     for key, value in values.items():
+        if (field := fields.get(key.replace("-", "_"))) and is_secret(field.type):
+            add_secret(value)
+    for key, value in values.items():
         name = key.replace("-", "_")
         field = fields.get(name)
         if field is None:
             raise ConfigError(_unknown_option(key, sorted(fields), owner))
         converted[name] = _convert_value(field.type, value, name, owner)
     try:
-        return model(**converted)
+        options = model(**converted)
     except ValueError as exc:
-        raise ConfigError(f"invalid options for {owner}: {exc}") from exc
+        raise ConfigError(f"invalid options for {owner}: {exc}") from safe_cause(exc)
     except Exception as exc:
         raise PluginError(
             f"cannot build the options for {owner}: {type(exc).__name__}: {exc}"
-        ) from exc
+        ) from safe_cause(exc)
+    # A default may come from the environment, and conversion may change the spelling.
+    for name, field in fields.items():
+        if is_secret(field.type):
+            add_secret(getattr(options, name))
+    return options
+
+
+def is_secret(annotation: Any) -> bool:
+    """Return True if an option's type, or any part of it, is marked as secret."""
+    if isinstance(annotation, msgspec.Meta):
+        return bool((annotation.extra or {}).get("secret"))
+    if isinstance(annotation, type) and issubclass(annotation, msgspec.Struct):
+        fields = msgspec.structs.fields(annotation)
+        return any(
+            is_secret(f.type) for f in fields if annotation not in _parts(f.type)
+        )
+    return any(map(is_secret, get_args(annotation)))
+
+
+def redact_options(
+    model: type[msgspec.Struct] | None, values: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Return options for display. An unknown option may be a misspelled secret."""
+    fields = msgspec.structs.fields(model) if model else ()
+    public = {field.name for field in fields if not is_secret(field.type)}
+    return {
+        key: value if key.replace("-", "_") in public or value == "" else REDACTED
+        for key, value in values.items()
+    }
+
+
+def safe_cause(error: BaseException) -> BaseException | None:
+    """Return ``error`` to chain it, or None if its traceback would show a secret."""
+    text = "".join(traceback.format_exception(error))
+    return error if redact(text) == text else None
+
+
+def _parts(annotation: Any) -> list[Any]:
+    return [annotation, *(part for arg in get_args(annotation) for part in _parts(arg))]
 
 
 def _convert_value(expected: Any, value: Any, name: str, owner: str) -> Any:
@@ -63,9 +112,10 @@ def _convert_value(expected: Any, value: Any, name: str, owner: str) -> Any:
             dec_hook=_decode,
         )
     except msgspec.ValidationError as exc:
+        shown = REDACTED if is_secret(expected) else repr(value)
         raise ConfigError(
-            f"option {name!r} for {owner}: {exc}; the value is {value!r}"
-        ) from exc
+            f"option {name!r} for {owner}: {exc}; the value is {shown}"
+        ) from safe_cause(exc)
 
 
 def _decode(expected: type, value: Any) -> Any:
