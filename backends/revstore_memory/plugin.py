@@ -26,7 +26,7 @@ def revstore_register_backend(register: Callable[[BackendPlugin], None]) -> None
     register(
         BackendPlugin(
             name="memory",
-            summary="sorted tables in memory; all data is lost on close",
+            summary="sorted tables in memory; the log restores them after a restart",
             capabilities=CAPABILITIES,
             factory=make_backend,
         )

@@ -65,6 +65,8 @@ class _Descriptor(msgspec.Struct, frozen=True, kw_only=True):
     """The package extra that installs the driver."""
     api_version: int = 0
     """The API version that the plugin targets. Only built-ins may use 0 (current)."""
+    flag_options: Mapping[str, str] = {}
+    """Server flags, each with the option it sets when it differs from its default."""
 
 
 class BackendPlugin(_Descriptor, frozen=True, kw_only=True):
@@ -89,6 +91,9 @@ class WalPlugin(_Descriptor, frozen=True, kw_only=True):
     """See ``BackendPlugin``."""
     inspect: Callable[[Path, Any], LogInspection] | None = None
     """See ``BackendPlugin``."""
+    flag_options: Mapping[str, str] = msgspec.field(
+        default_factory=lambda: {"unsafe-no-fsync": "unsafe_no_fsync"}
+    )
 
 
 class ConsensusPlugin(_Descriptor, frozen=True, kw_only=True):
@@ -96,6 +101,8 @@ class ConsensusPlugin(_Descriptor, frozen=True, kw_only=True):
 
     capabilities: ConsensusCapabilities
     factory: Callable[[ConsensusStart, Any], Consensus]
+    options_unsafe_with_etcd: Sequence[str] = ()
+    """Options that must be off if other members of the cluster may be etcd servers."""
 
 
 class TransportPlugin(_Descriptor, frozen=True, kw_only=True):

@@ -18,5 +18,7 @@ def revstore_register_consensus(register: Callable[[ConsensusPlugin], None]) -> 
             capabilities=CAPABILITIES,
             factory=RaftConsensus,
             options=RaftOptions,
+            flag_options={"pre-vote": "pre_vote"},
+            options_unsafe_with_etcd=("lease_reads",),
         )
     )

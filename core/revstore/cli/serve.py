@@ -153,6 +153,7 @@ def _effective_values(loaded: LoadedConfig) -> Iterator[tuple[str, Any, str]]:
         if value and name in SECRETS:
             value = "<redacted>"
         yield name, value, format_value(fmt, value)
-    for kind, options in loaded.plugin_options.items():
-        for option, value in options.items():
-            yield f"{kind}.{loaded.config.get(kind)}.{option}", value, str(value)
+    manager = PluginManager()
+    for _, kind, plugin, options in loaded.selected_plugins():
+        for option, value in manager.redact_options(kind, plugin, options).items():
+            yield f"{kind}.{plugin}.{option}", value, str(value)

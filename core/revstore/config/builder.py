@@ -39,6 +39,7 @@ class ConfigBuilder:
         self.values = {name: setting.default for name, setting in SETTINGS.items()}
         self.origins = dict.fromkeys(SETTINGS, DEFAULT_ORIGIN)
         self.options: list[PluginOption] = []
+        self.peer_transport_options: dict[str, Any] = {}
         self.warnings: list[str] = []
         self.problems: list[str] = []
 
@@ -142,7 +143,10 @@ class ConfigBuilder:
             for kind in kinds:
                 options[kind][field] = value
                 self.origins[f"{kind}.{plugin}.{field}"] = origin
-            if not kinds:
+            if self["peer-transport"] == plugin and given_kind in ("", "transport"):
+                self.peer_transport_options[field] = value
+                self.origins[f"transport.{plugin}.{field}"] = origin
+            elif not kinds:
                 log = self.problems if isinstance(value, OptionText) else self.warnings
                 log.append(
                     f"{origin}: {name} has no effect: plugin {plugin!r} is not in use "

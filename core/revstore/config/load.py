@@ -7,6 +7,7 @@ file, the profile, the defaults.
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
@@ -49,6 +50,18 @@ class LoadedConfig(msgspec.Struct, frozen=True):
     plugin_options: dict[Kind, dict[str, Any]]
     """Options for the selected plugins, to pass to ``PluginManager.make_*``."""
     warnings: list[str]
+    peer_transport_options: dict[str, Any] = {}
+
+    def selected_plugins(self) -> list[tuple[str, Kind, str, dict[str, Any]]]:
+        """Return the selecting flag, kind, name and options of each plugin in use."""
+        peer, peer_options = self.config.peer_transport, self.peer_transport_options
+        plugins: list[tuple[str, Kind, str, dict[str, Any]]] = [
+            (kind, kind, self.config.get(kind), self.plugin_options[kind])
+            for kind in KINDS
+        ]
+        if peer != self.config.transport:
+            plugins.append(("peer-transport", "transport", peer, peer_options))
+        return plugins
 
 
 def load_config(
@@ -88,7 +101,11 @@ def load_config(
         raise ConfigProblems(config.problems)
     values = {name.replace("-", "_"): value for name, value in config.values.items()}
     return LoadedConfig(
-        ServerConfig(**values), config.origins, options, config.warnings
+        ServerConfig(**values),
+        config.origins,
+        options,
+        config.warnings,
+        config.peer_transport_options,
     )
 
 
@@ -135,7 +152,8 @@ def _add_overrides(
 
 
 def _add_option_variables(config: ConfigBuilder, environ: Mapping[str, str]) -> None:
-    plugins = {config[kind].upper().replace("-", "_"): config[kind] for kind in KINDS}
+    names = [config[flag] for flag in (*KINDS, "peer-transport")]
+    plugins = {name.upper().replace("-", "_"): name for name in names}
     for variable, text in sorted(environ.items()):
         if not variable.startswith(OPTION_PREFIX):
             continue
@@ -163,6 +181,8 @@ def _add_option_flags(config: ConfigBuilder, texts: str | list[str]) -> None:
             option = PluginOption(kind, plugin, name, OptionText(value), "flag --set")
             config.options.append(option)
         else:
+            # The value may be a secret, so show only what looks like an option's name.
+            shown = re.sub(r"(?s)([^\w.-]).+", r"\1...", text)
             config.problems.append(
-                f"flag --set: {text!r} is not of the form plugin.option=value"
+                f"flag --set: {shown!r} is not of the form plugin.option=value"
             )

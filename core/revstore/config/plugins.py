@@ -8,7 +8,6 @@ from revstore.config.flags import ServerConfig
 from revstore.config.formats import SCHEMES
 from revstore.config.load import LoadedConfig
 from revstore.errors import ConfigError, PluginError
-from revstore.plugin.kinds import KINDS
 from revstore.plugin.manager import PluginManager
 
 
@@ -19,12 +18,11 @@ def plugin_problems(loaded: LoadedConfig, manager: PluginManager) -> list[str]:
     """
     config = loaded.config
     problems = []
-    for kind in KINDS:
-        name = getattr(config, kind)
+    for flag, kind, name, options in loaded.selected_plugins():
         try:
-            manager.convert_options(kind, name, loaded.plugin_options[kind])
+            manager.convert_options(kind, name, options)
         except PluginError as exc:
-            problems.append(f"{loaded.origins[kind]}: {exc}")
+            problems.append(f"{loaded.origins[flag]}: {exc}")
         except ConfigError as exc:
             problems.append(f"{_option_origin(loaded, kind, str(exc))}: {exc}")
     return problems or [
@@ -41,13 +39,9 @@ def _capability_problems(
     if (count := len(config.initial_cluster)) > 1 and not clustered:
         reason = f"consensus {config.consensus!r} supports only one; use consensus=raft"
         yield "initial-cluster", f"initial-cluster has {count} members but {reason}"
-    try:
-        peer = manager.find("transport", config.peer_transport)
-    except PluginError as exc:
-        yield "peer-transport", str(exc)
-    else:
-        if clustered and not peer.capabilities.peers:
-            yield "peer-transport", f"transport {peer.name!r} does not support peers"
+    peer = manager.find("transport", config.peer_transport)
+    if clustered and not peer.capabilities.peers:
+        yield "peer-transport", f"transport {peer.name!r} does not support peers"
     client = manager.find("transport", config.transport).capabilities
     if not client.clients:
         yield "transport", f"transport {config.transport!r} does not serve clients"

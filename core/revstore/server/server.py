@@ -35,13 +35,10 @@ from revstore.interfaces.transport import Call, ClientServer, Traffic
 from revstore.plugin.manager import PluginManager
 from revstore.replica.busy_wait import BusyWait
 from revstore.replica.peers.peering import PeerSettings
-from revstore.replica.settings import (
-    FLUSH_INTERVAL_S,
-    MemberSettings,
-    PluginChoice,
-)
+from revstore.replica.settings import FLUSH_INTERVAL_S, MemberSettings
 from revstore.server.asyncio_shell import AsyncNode
 from revstore.server.listeners import Listener, groups_calls, listen, make_listeners
+from revstore.server.plugin_choices import plugin_choice
 from revstore.server.security_warnings import security_warnings
 from revstore.server.tls_settings import peer_tls
 from revstore.version import revstore_version
@@ -62,20 +59,14 @@ def has_feature(config: ServerConfig, name: str) -> bool:
 
 def member_settings(loaded: LoadedConfig) -> MemberSettings:
     """Derive the member settings from the configuration."""
-    config, options = loaded.config, loaded.plugin_options
-    wal_options = dict(options.get("wal", {}))
-    consensus_options = dict(options.get("consensus", {}))
-    if not config.pre_vote and config.consensus == "raft":
-        consensus_options["pre_vote"] = False
-    if config.unsafe_no_fsync:
-        wal_options["unsafe_no_fsync"] = True
+    config, plugins = loaded.config, PluginManager()
     return MemberSettings(
         data_dir=Path(config.data_dir),
         wal_dir=Path(config.wal_dir) if config.wal_dir else None,
         name=config.name,
-        backend=PluginChoice(config.backend, options.get("backend", {})),
-        wal=PluginChoice(config.wal, wal_options),
-        consensus=PluginChoice(config.consensus, consensus_options),
+        backend=plugin_choice(loaded, "backend", plugins),
+        wal=plugin_choice(loaded, "wal", plugins),
+        consensus=plugin_choice(loaded, "consensus", plugins),
         peer_urls=config.initial_advertise_peer_urls,
         client_urls=config.advertise_client_urls,
         initial_cluster=config.initial_cluster,
@@ -116,18 +107,23 @@ def member_settings(loaded: LoadedConfig) -> MemberSettings:
 
 
 def peer_settings(
-    config: ServerConfig, plugins: PluginManager, consensus_options: Mapping[str, Any]
+    config: ServerConfig,
+    plugins: PluginManager,
+    consensus_options: Mapping[str, Any],
+    transport_options: Mapping[str, Any] | None = None,
 ) -> PeerSettings | None:
     """Derive the peer settings, or return None for single-member consensus."""
     consensus = plugins.find("consensus", config.consensus)
     if not consensus.capabilities.multi_member:
         return None
-    transport = plugins.make_transport(config.peer_transport, {})
-    if transport.capabilities.etcd_peers and consensus_options.get("lease_reads"):
-        raise ConfigError(
-            "raft.lease_reads relies on guarantees that etcd members lack; disable "
-            "it, or choose another --peer-transport"
-        )
+    transport = plugins.make_transport(config.peer_transport, transport_options)
+    options = plugins.convert_options("consensus", consensus.name, consensus_options)
+    for option in consensus.options_unsafe_with_etcd:
+        if transport.capabilities.etcd_peers and getattr(options, option):
+            raise ConfigError(
+                f"{consensus.name}.{option} relies on guarantees that etcd members "
+                "lack; disable it, or choose another --peer-transport"
+            )
     return PeerSettings(
         peer_transport(config.peer_transport, transport),
         config.listen_peer_urls,
@@ -194,7 +190,9 @@ async def serve(loaded: LoadedConfig) -> int:
     open_file_limit.raise_limit()
     plugins = PluginManager()
     listeners = make_listeners(loaded, plugins)
-    peers = peer_settings(config, plugins, loaded.plugin_options.get("consensus", {}))
+    peers = peer_settings(
+        config, plugins, settings.consensus.options, loaded.peer_transport_options
+    )
     node = await _open_node(AsyncNode.open(settings, plugins, peers=peers), stop)
     if node is None:
         LOG.info("stopped during startup")
