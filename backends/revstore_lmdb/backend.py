@@ -30,8 +30,10 @@ from typing import BinaryIO
 import lmdb
 
 from revstore.common.directory_lock import DirectoryLock
+from revstore.common.disk_space import check_room_for_copy
 from revstore.common.platform import free_in_background
 from revstore.errors import (
+    CorruptionError,
     PoisonedError,
     StorageError,
     UsageError,
@@ -43,24 +45,25 @@ from revstore.interfaces.backend import (
     Snapshot,
     WriteBatch,
 )
-from revstore.interfaces.backend_tools import FORKED, check_batch, guard_forks
+from revstore.interfaces.backend_tools import FORKED, check_batch, guard_forks, paced
 from revstore_lmdb.batch_size import rows_per_batch
 from revstore_lmdb.defragment import Rewrite
 from revstore_lmdb.directory import (
     DATA_FILE,
     LOCK_FILE,
     check_format,
-    check_free_space,
     describe_failure,
     sync_path,
     write_format,
 )
 from revstore_lmdb.environment import (
-    is_out_of_memory,
+    MAP_BYTES_MIN,
+    is_damage,
     open_databases,
     open_environment,
-    open_error,
+    storage_error,
 )
+from revstore_lmdb.guard import Guard
 from revstore_lmdb.long_keys import FIRST_LAYER, NEXT_ID_ROW, Keyspace
 from revstore_lmdb.plugin import CAPABILITIES, LmdbOptions
 from revstore_lmdb.snapshot import LmdbSnapshot
@@ -68,11 +71,18 @@ from revstore_lmdb.writes import apply_changes
 
 COPY_PREFIX = "copy-"
 """Directory prefix for the copies that back old read views after the map grows."""
-MAP_BYTES_MIN = 1 << 20
 BUSY_POLL_S = 0.0002
 LARGE_BATCH_ROWS = 1000
 """Batches that change at least this many rows trigger ``_release_pages``."""
+STALLED_WRITES = 2
+"""Minimum age of a stalled read view. The store renews its own after every write."""
+FILE_QUOTAS_MAX = 1.5
+"""File size, as a multiple of the quota, at which stalled read views are closed."""
 CLOSED = "the lmdb backend is closed"
+STALLED = (
+    "the read took so long that the database file outgrew its quota; read faster, or "
+    "raise --quota-backend-bytes"
+)
 
 
 class LmdbBackend(Backend):
@@ -88,6 +98,8 @@ class LmdbBackend(Backend):
         self._options = options
         self._closed_reason = ""
         self._poison_reason = ""
+        self._quota_bytes = 0
+        self.writes = 0
         self._copy_numbers = count(1)
         self._copies: dict[Path, lmdb.Environment] = {}
         self._old_files: dict[Path, BinaryIO] = {}
@@ -101,6 +113,7 @@ class LmdbBackend(Backend):
             for stale in directory.glob(COPY_PREFIX + "*"):
                 shutil.rmtree(stale, ignore_errors=True)
             check_format(directory, options.engine)
+            self.guard = Guard(directory, options.engine)
             self._map_bytes = max(options.map_bytes, MAP_BYTES_MIN)
             self._env = self._open_environment()
             try:
@@ -108,6 +121,7 @@ class LmdbBackend(Backend):
                 # LMDB does not sync the directory, so a power failure could otherwise
                 # lose the new file's directory entry.
                 sync_path(directory)
+                self.guard.attach(self._env.stat()["psize"])
             except BaseException:
                 self._env.close()
                 raise
@@ -119,18 +133,14 @@ class LmdbBackend(Backend):
     # -- opening ---------------------------------------------------------------------
 
     def _open_environment(self) -> lmdb.Environment:
-        while True:
-            try:
-                env = open_environment(
-                    self._directory, self._map_bytes, self._options, self._names
-                )
-                env.reader_check()
-                return env
-            except (lmdb.MemoryError, lmdb.Error) as exc:
-                if is_out_of_memory(exc) and self._map_bytes > MAP_BYTES_MIN:
-                    self._map_bytes = max(self._map_bytes // 4, MAP_BYTES_MIN)
-                    continue
-                raise open_error(self._directory, exc) from exc
+        try:
+            env = open_environment(
+                self._directory, self._map_bytes, self._options, self._names
+            )
+        except lmdb.Error as exc:
+            raise storage_error(self._directory, "cannot be opened", exc) from exc
+        self._map_bytes = env.info()["map_size"]
+        return env
 
     def _open_keyspaces(self) -> dict[str, Keyspace]:
         while True:
@@ -139,7 +149,7 @@ class LmdbBackend(Backend):
             except lmdb.MapFullError:
                 self._env.set_mapsize(self._double_map_size())
             except lmdb.Error as exc:
-                raise open_error(self._directory, exc) from exc
+                raise storage_error(self._directory, "cannot be opened", exc) from exc
 
     # -- writing ---------------------------------------------------------------------
 
@@ -149,18 +159,47 @@ class LmdbBackend(Backend):
             self._check_usable()
             check_batch(batch, durability, self._spaces, self.capabilities)
             try:
+                self.guard.check()
+                self._close_stalled_views(batch)
                 while not self._try_write(batch):
                     self._grow()
+                self.writes += 1
                 if self._rewrite is not None:
                     self._rewrite.record(batch)
                 changes = batch.keyspaces.values()
                 rows = sum(len(part.puts) + len(part.deletes) for part in changes)
                 if rows >= LARGE_BATCH_ROWS:
                     self._release_pages()
+                self.guard.remember()
                 if durability >= Durability.SYNC:
                     self._env.sync(True)
-            except (lmdb.Error, OSError) as exc:
+            except (lmdb.Error, OSError, CorruptionError) as exc:
                 raise self._poisoned("a write", exc) from exc
+
+    def set_quota(self, size_bytes: int) -> None:
+        """See ``Backend.set_quota``."""
+        self._quota_bytes = size_bytes
+
+    def _close_stalled_views(self, batch: WriteBatch) -> None:
+        """Close old read views that would make the file outgrow the quota.
+
+        LMDB cannot reuse any page that was freed after its oldest reader started.
+        """
+        size = self.guard.size_bytes
+        stalled = [
+            view
+            for view in self._open_snapshots()
+            if not view.on_release
+            and view.opened_at[0] + STALLED_WRITES <= self.writes
+            and view.opened_at[1] < size
+        ]
+        if not stalled or not self._quota_bytes:
+            return
+        for part in batch.keyspaces.values():
+            size += sum(len(key) + len(value) for key, value in paced(part.puts))
+        if size > self._quota_bytes * FILE_QUOTAS_MAX:
+            for view in stalled:
+                self.release(view, STALLED)
 
     def _try_write(self, batch: WriteBatch) -> bool:
         """Commit a batch; return False if the map is full and nothing was written."""
@@ -203,6 +242,10 @@ class LmdbBackend(Backend):
             f"{operation} to {self._directory} failed ({reason}); reopen the backend "
             "after fixing the cause"
         )
+        if isinstance(exc, CorruptionError):
+            return CorruptionError(str(exc))
+        if is_damage(exc):
+            return self.read_error(exc)
         return StorageError(self._poison_reason)
 
     # -- resizing --------------------------------------------------------------------
@@ -316,6 +359,7 @@ class LmdbBackend(Backend):
         """See ``Backend.snapshot``."""
         with self._resize_lock:
             self._check_usable()
+            self._check_file()
             try:
                 snapshot = LmdbSnapshot(self, self._env.begin(), self._spaces)
             except lmdb.ReadersFullError as exc:
@@ -324,9 +368,22 @@ class LmdbBackend(Backend):
                     "some or raise the readers_max option"
                 ) from exc
             except lmdb.Error as exc:
-                raise StorageError(f"lmdb: {exc}") from exc
+                raise self.read_error(exc) from exc
             self._snapshots.add(snapshot)
             return snapshot
+
+    def _check_file(self) -> None:
+        """Check the meta pages before LMDB uses them, unless a write has just done so."""
+        if self._poison_reason or not self._write_lock.acquire(blocking=False):
+            return
+        try:
+            self.guard.check()
+        finally:
+            self._write_lock.release()
+
+    def read_error(self, exc: Exception) -> StorageError:
+        """Translate the error of a failed read."""
+        return storage_error(self._directory, "cannot be read", exc)
 
     def release(self, snapshot: LmdbSnapshot, reason: str) -> None:
         """Close a read view, waiting for any read or resize in progress."""
@@ -340,11 +397,12 @@ class LmdbBackend(Backend):
         """Read the latest commit while the map cannot be resized or replaced."""
         with self._resize_lock:
             self._check_open()
+            self._check_file()
             try:
                 with self._env.begin() as txn:
                     yield txn
             except lmdb.Error as exc:
-                raise StorageError(f"lmdb: {exc}") from exc
+                raise self.read_error(exc) from exc
 
     def stats(self) -> BackendStats:
         """See ``Backend.stats``."""
@@ -407,7 +465,7 @@ class LmdbBackend(Backend):
         self._check_usable()
         if self._rewrite is not None:
             raise StorageError(f"{self._directory} is already being defragmented")
-        check_free_space(self._directory, self.stats().size_in_use_bytes)
+        check_room_for_copy(self._directory, self.stats().size_in_use_bytes)
         try:
             with self._resize_lock:
                 self._rewrite = Rewrite(
@@ -416,6 +474,8 @@ class LmdbBackend(Backend):
             yield from self._rewrite.steps()
             self._switch_to(self._rewrite)
         except (lmdb.Error, OSError) as exc:
+            if is_damage(exc) and not self._closed_reason:
+                raise self.read_error(exc) from exc
             reason = self._closed_reason or describe_failure(exc, self._directory)
             raise StorageError(
                 f"{self._directory} could not be defragmented ({reason}); it is "
@@ -428,7 +488,11 @@ class LmdbBackend(Backend):
 
     def _open_copy(self, path: Path) -> tuple[lmdb.Environment, dict[str, Keyspace]]:
         env = open_environment(path, self._map_bytes, self._options, self._names)
-        return env, open_databases(env, self._names)
+        try:
+            return env, open_databases(env, self._names)
+        except BaseException:
+            env.close()
+            raise
 
     def _switch_to(self, rewrite: Rewrite) -> None:
         """Swap in the new data file; open read views keep using the old one."""
@@ -444,8 +508,11 @@ class LmdbBackend(Backend):
             old = self._env
             views = [view for view in self._open_snapshots() if not view.on_release]
             self._env, self._spaces = rewrite.detach()
+            self.guard.close()
             self._retain_until_closed(views, path, old)
+            self._map_bytes = self._env.info()["map_size"]
             try:
+                self.guard.attach(self._env.stat()["psize"])
                 sync_path(self._directory)
             except OSError as exc:
                 raise self._poisoned("a sync", exc) from exc
@@ -484,6 +551,7 @@ class LmdbBackend(Backend):
                 raise StorageError(f"the final sync failed: {exc}") from exc
             finally:
                 self._env.close()
+                self.guard.close()
                 self._lock.release()
 
     def after_fork_in_child(self) -> None:

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from pathlib import Path
 
 import lmdb
@@ -30,7 +29,6 @@ APPLY_BYTES = 64 << 20
 ROW_COST = 100
 """Fixed per-row overhead, in bytes, counted toward ``STEP_BYTES``."""
 BATCHES_FILE = "batches"
-ENGINE_LOCK_FILE = "lock.mdb"
 _LENGTH_BYTES = 8
 
 Spaces = dict[str, Keyspace]
@@ -61,7 +59,12 @@ class Rewrite:
         self._written_bytes = 0
         self._failure: Exception | None = None
         self._detached = False
-        self._copy, self._copy_spaces = open_copy(path)
+        try:
+            self._copy, self._copy_spaces = open_copy(path)
+        except BaseException:
+            self._batches.close()
+            shutil.rmtree(path, ignore_errors=True)
+            raise
         self._txn = env.begin()
         expected_databases = 2 * len(spaces)
         if self._txn.stat()["entries"] != expected_databases:
@@ -120,6 +123,10 @@ class Rewrite:
                 copied, _ = cursor.putmulti(_step_rows(rows), append=True)
             yield
             self._check()
+        # Appending silently drops a key that is out of order.
+        with self._copy.begin() as txn:
+            if txn.stat(target)["entries"] != self._txn.stat(source)["entries"]:
+                raise lmdb.CorruptedError("rows are missing or out of order")
 
     def _apply_recorded(self) -> bool:
         """Replay up to ``APPLY_BYTES`` of batches; return True once caught up.
@@ -153,9 +160,6 @@ class Rewrite:
             OSError: the rename failed; the data file is unchanged.
         """
         (self._path / DATA_FILE).rename(directory / DATA_FILE)
-        with suppress(OSError):
-            # Other processes reading the data file need the matching lock file.
-            (self._path / ENGINE_LOCK_FILE).rename(directory / ENGINE_LOCK_FILE)
 
     def detach(self) -> tuple[lmdb.Environment, Spaces]:
         """Transfer ownership of the copy to the caller."""

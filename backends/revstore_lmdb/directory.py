@@ -11,14 +11,15 @@ from __future__ import annotations
 
 import errno
 import os
-import shutil
+import re
 import tempfile
 from pathlib import Path
 
 import lmdb
 
+from revstore.common.damage import damaged
 from revstore.common.platform import sync_directory, sync_file
-from revstore.errors import CorruptionError, FormatError, StorageError
+from revstore.errors import FormatError
 
 LOCK_FILE = "owner.lock"
 FORMAT_FILE = "format"
@@ -27,35 +28,43 @@ LAYOUT = 1
 """Version of the layout described in docs/design/backends.md."""
 PROBE_BYTES = 1 << 20
 
+_FORMAT = re.compile(r"revstore-lmdb layout (\d+)(?: engine (\S+))?.*")
+
 
 def check_format(directory: Path, engine: str) -> None:
     """Validate the format file, or create it if the directory is new.
 
     Raises:
         FormatError: the layout or the LMDB version differs.
-        CorruptionError: the data file exists but the format file does not.
+        CorruptionError: the format file is damaged or lost.
         OSError: an I/O error.
     """
-    try:
-        stored = (directory / FORMAT_FILE).read_text("ascii", "replace").split()
-    except FileNotFoundError:
-        if (directory / DATA_FILE).exists():
-            raise CorruptionError(
-                f"{directory} has {DATA_FILE} but no {FORMAT_FILE!r} file; "
-                "it is not a complete revstore store"
-            ) from None
+    stored = read_format(directory)
+    if stored is None:
         write_format(directory, engine)
-        return
-    if stored[:3] != ["revstore-lmdb", "layout", str(LAYOUT)]:
+    elif stored != engine:
         raise FormatError(
-            f"{directory} has format {' '.join(stored)!r}, but this version reads "
-            f"layout {LAYOUT}; use a newer revstore"
+            f"{directory} was written by LMDB {stored}; set the engine option to match"
         )
-    if stored[3:] != ["engine", engine]:
+
+
+def read_format(directory: Path) -> str | None:
+    """Return the LMDB version, or None for a new store. Raises: see ``check_format``."""
+    path = directory / FORMAT_FILE
+    if not path.exists():
+        if (directory / DATA_FILE).exists():
+            raise damaged(path, "is missing, so this is not a complete revstore store")
+        return None
+    text = path.read_text("ascii", "replace").strip()
+    match = _FORMAT.fullmatch(text)
+    if match is not None and int(match[1]) > LAYOUT:
         raise FormatError(
-            f"{directory} has format {' '.join(stored)!r}; set the engine option "
-            "to match"
+            f"{directory} has format {text!r}, but this version reads layout {LAYOUT}; "
+            "use a newer revstore"
         )
+    if match is None or int(match[1]) < LAYOUT or match[2] not in ("0.9", "1.0"):
+        raise damaged(path, f"is damaged: it contains {text[:60]!r}")
+    return match[2]
 
 
 def write_format(directory: Path, engine: str) -> None:
@@ -65,16 +74,6 @@ def write_format(directory: Path, engine: str) -> None:
     sync_path(partial)
     partial.rename(directory / FORMAT_FILE)
     sync_path(directory)
-
-
-def check_free_space(directory: Path, needed_bytes: int) -> None:
-    """Raise StorageError unless the disk has room for a copy of the data."""
-    free = shutil.disk_usage(directory).free
-    if free < needed_bytes:
-        raise StorageError(
-            f"defragmenting {directory} needs {needed_bytes >> 20} MiB for a copy, but"
-            f" only {free >> 20} MiB are free; free up space first"
-        )
 
 
 def describe_failure(exc: Exception, directory: Path) -> str:

@@ -8,12 +8,24 @@ from pathlib import Path
 
 import lmdb
 
-from revstore.errors import CorruptionError, FormatError, StorageError
+from revstore.common.damage import damaged
+from revstore.errors import StorageError
+from revstore_lmdb.directory import DATA_FILE
 from revstore_lmdb.long_keys import Keyspace
 from revstore_lmdb.plugin import LmdbOptions
 
 ENGINES = {"0.9": 0, "1.0": 1}
 """Maps LMDB versions to py-lmdb's ``lib_version``."""
+MAP_BYTES_MIN = 1 << 20
+ENGINE_LOCK_FILE = "lock.mdb"
+
+_NOT_DAMAGE = (
+    lmdb.DbsFullError,
+    lmdb.MapFullError,
+    lmdb.PanicError,
+    lmdb.ReadersFullError,
+    lmdb.TxnFullError,
+)
 
 
 def open_databases(env: lmdb.Environment, names: Sequence[str]) -> dict[str, Keyspace]:
@@ -33,17 +45,29 @@ def open_databases(env: lmdb.Environment, names: Sequence[str]) -> dict[str, Key
 def open_environment(
     directory: Path, map_bytes: int, options: LmdbOptions, names: Sequence[str]
 ) -> lmdb.Environment:
-    return lmdb.open(
-        str(directory),
-        map_size=map_bytes,
-        max_dbs=2 * len(names),
-        max_readers=options.readers_max,
-        metasync=False,
-        lib_version=ENGINES[options.engine],
-    )
+    """Open an environment with the largest map up to ``map_bytes`` that fits."""
+    while True:
+        try:
+            env = lmdb.open(
+                str(directory),
+                map_size=map_bytes,
+                max_dbs=2 * len(names),
+                max_readers=options.readers_max,
+                metasync=False,
+                lib_version=ENGINES[options.engine],
+            )
+        except lmdb.Error as exc:
+            if not _is_out_of_memory(exc) or map_bytes <= MAP_BYTES_MIN:
+                raise
+            map_bytes = max(map_bytes // 4, MAP_BYTES_MIN)
+        else:
+            # No other process may use the reader table. Without a name, it cannot be
+            # overwritten or truncated while it is mapped.
+            (directory / ENGINE_LOCK_FILE).unlink(missing_ok=True)
+            return env
 
 
-def is_out_of_memory(exc: lmdb.Error) -> bool:
+def _is_out_of_memory(exc: lmdb.Error) -> bool:
     """Return True if a map was rejected because of its size."""
     return isinstance(exc, lmdb.MemoryError) or exc.code in (
         errno.ENOMEM,
@@ -52,10 +76,16 @@ def is_out_of_memory(exc: lmdb.Error) -> bool:
     )
 
 
-def open_error(directory: Path, exc: lmdb.Error) -> StorageError:
-    """Translate an LMDB error raised while opening an environment."""
-    if isinstance(exc, lmdb.VersionMismatchError):
-        return FormatError(f"{directory} was written by another version of LMDB: {exc}")
-    if isinstance(exc, lmdb.InvalidError | lmdb.CorruptedError):
-        return CorruptionError(f"{directory}: LMDB cannot read the file: {exc}")
-    return StorageError(f"{directory} cannot be opened: {exc}")
+def is_damage(exc: Exception) -> bool:
+    """Return True if an error can only be caused by damaged pages."""
+    if isinstance(exc, _NOT_DAMAGE):
+        return False
+    # LMDB's own codes are negative.
+    return isinstance(exc, lmdb.CorruptedError) or getattr(exc, "code", 0) < 0
+
+
+def storage_error(directory: Path, problem: str, exc: Exception) -> StorageError:
+    """Translate an LMDB error."""
+    if is_damage(exc):
+        return damaged(directory / DATA_FILE, f"is damaged: {exc}")
+    return StorageError(f"{directory} {problem}: {exc}")

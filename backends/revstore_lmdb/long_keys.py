@@ -29,6 +29,8 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import TYPE_CHECKING
 
+from lmdb import CorruptedError
+
 from revstore.interfaces.backend import Pair
 
 if TYPE_CHECKING:
@@ -204,6 +206,8 @@ def count(
         if hi is not None and block[-1] >= hi:
             return total + bisect_left(block, hi), None
         total += len(block)
+        if block[-1] < lo:
+            raise CorruptedError("keys are out of order")
         if total >= limit:
             return total, block[-1] + b"\0"
         size = min(2 * size, COUNT_ROWS_MAX, limit)
@@ -265,6 +269,9 @@ def walk(
             if len(row) != MARKER_BYTES:
                 yield bytes(path) + row[skip:] if skip else row, value
                 continue
+            if len(value) != ID_BYTES or value <= prefix:
+                # A layer is newer than its parent, so this would be a cycle.
+                raise CorruptedError("a marker points to an invalid layer")
             path += row[skip:-1]
             inner = level.bound if level.bound_continues_in(row) else None
             stack.append(

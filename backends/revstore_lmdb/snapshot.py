@@ -53,6 +53,9 @@ class LmdbSnapshot(Snapshot):
         spaces: dict[str, Keyspace],
     ) -> None:
         self._backend = backend
+        self.guard = backend.guard
+        self.opened_at = (backend.writes, backend.guard.size_bytes)
+        """The number of writes and the file's size when this view was opened."""
         self._layered: dict[str, bool] = {}
         self.closed_reason = ""
         """Why the read view is closed; empty if it is still usable."""
@@ -133,7 +136,7 @@ class LmdbSnapshot(Snapshot):
                 return self.txn.get(key, None, space.rows)
             return long_keys.get(self.txn, space, key)
         except lmdb.Error as exc:
-            raise StorageError(f"lmdb: {exc}") from exc
+            raise self._backend.read_error(exc) from exc
         finally:
             self.busy -= 1
 
@@ -180,7 +183,7 @@ class LmdbSnapshot(Snapshot):
         try:
             return long_keys.count(self.txn, self._spaces[keyspace], lo, hi, limit)
         except lmdb.Error as exc:
-            raise StorageError(f"lmdb: {exc}") from exc
+            raise self._backend.read_error(exc) from exc
         finally:
             self.busy -= 1
 
@@ -199,7 +202,7 @@ class LmdbSnapshot(Snapshot):
                     rows = self._rows_from(txn, keyspace, lo)
                 block = list(islice(rows, min(size, remaining)))
             except lmdb.Error as exc:
-                raise StorageError(f"lmdb: {exc}") from exc
+                raise self._backend.read_error(exc) from exc
             finally:
                 self.busy -= 1
             if hi is not None and block and block[-1][0] >= hi:
@@ -227,7 +230,7 @@ class LmdbSnapshot(Snapshot):
                     rows = self._rows_below(txn, keyspace, lo, hi)
                 block = list(islice(rows, min(size, remaining)))
             except lmdb.Error as exc:
-                raise StorageError(f"lmdb: {exc}") from exc
+                raise self._backend.read_error(exc) from exc
             finally:
                 self.busy -= 1
             if block and block[-1][0] < lo:

@@ -25,16 +25,21 @@ def find_problems(
         lmdb.Error: a row could not be read.
         OSError: the file could not be read.
     """
-    try:
-        findings = verify(str(directory))  # type: ignore[no-untyped-call] # no stubs
-        problems = list(map(str, findings))
-    except VerifyError as exc:
-        problems = [str(exc)]
+    problems = page_problems(directory)
     for name, space in spaces.items():
         problems += [
             f"keyspace {name}: {problem}" for problem in _layer_problems(txn, space)
         ]
     return problems
+
+
+def page_problems(directory: Path) -> list[str]:
+    """Verify every page, without using LMDB. Raises: OSError."""
+    try:
+        findings = verify(str(directory))  # type: ignore[no-untyped-call] # no stubs
+    except VerifyError as exc:
+        return [str(exc)]
+    return list(map(str, findings))
 
 
 def _layer_problems(txn: lmdb.Transaction[bytes], space: Keyspace) -> list[str]:

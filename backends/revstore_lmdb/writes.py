@@ -107,7 +107,8 @@ def _delete_range(
         cursor.set_range(long_keys.row_bound(b"", lo))
         key = cursor.key()
         while key and (hi is None or key < hi):
-            cursor.delete()
+            if not cursor.delete():
+                raise lmdb.CorruptedError("a row cannot be deleted")
             key = cursor.key()
 
 
@@ -127,5 +128,8 @@ def _delete_range_layered(
                 break
         if not to_delete:
             return
+        if to_delete[-1] < lo:
+            raise lmdb.CorruptedError("keys are out of order")
         for key in to_delete:
             long_keys.delete(txn, space, key)
+        lo = to_delete[-1] + b"\0"

@@ -5,8 +5,7 @@ Invariants:
 1. All keyspaces share one column family. RocksDB guarantees an atomic batch with a
    single sequence number, and consistent read views, only within a column family (B-01,
    B-05).
-2. Prefix 0 is reserved for the format version and the keyspace-to-prefix map. Prefixes
-   are never reused.
+2. Prefix 0 is reserved (``layout``). Prefixes are never reused.
 3. Writes are synced by ``flush_wal`` after RocksDB's write call, and never stall inside
    it. Otherwise they would block every thread in the process.
 4. Batches are written, and iterators are pinned, while holding ``_view_lock``, so no write
@@ -24,17 +23,19 @@ import shutil
 import threading
 import time
 import weakref
-from collections.abc import Generator, Sequence
-from contextlib import suppress
-from operator import itemgetter
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from itertools import chain, pairwise
 from pathlib import Path
 from traceback import clear_frames
 from typing import Any
 
 import rocksdict
 
+from revstore.common.damage import damaged
+from revstore.common.directory_lock import DirectoryLock
 from revstore.common.fork import make_immortal
-from revstore.errors import FormatError, PoisonedError, StorageError, UsageError
+from revstore.errors import PoisonedError, StorageError, UsageError
 from revstore.interfaces.backend import (
     Backend,
     BackendStats,
@@ -44,13 +45,15 @@ from revstore.interfaces.backend import (
     WriteBatch,
 )
 from revstore.interfaces.backend_tools import FORKED, check_batch, guard_forks, paced
-from revstore_rocksdb import deleted_runs
+from revstore_rocksdb import compaction, deleted_runs
 from revstore_rocksdb.engine import (
     engine_options,
+    is_damage,
     is_stall,
     open_database,
     storage_error,
 )
+from revstore_rocksdb.guard import Witness, validate
 from revstore_rocksdb.ingest import (
     TABLE_FILE,
     ingest_table,
@@ -58,23 +61,28 @@ from revstore_rocksdb.ingest import (
     sorted_rows,
     write_table,
 )
+from revstore_rocksdb.layout import (
+    FORMAT,
+    FORMAT_ROW,
+    NAME_ROWS,
+    RESERVED_PREFIX,
+    marker,
+    read_last_batch,
+    read_prefixes,
+    scan_prefix,
+)
 from revstore_rocksdb.plugin import CAPABILITIES, RocksdbOptions
 from revstore_rocksdb.snapshot import RocksdbSnapshot
 
-FORMAT = b"1"
-"""Version of the layout described in docs/design/backends.md."""
-
-RESERVED_PREFIX = b"\x00"
-FORMAT_ROW = RESERVED_PREFIX + b"format"
-NAME_ROWS = RESERVED_PREFIX + b"name:"
+LOCK_FILE = "owner.lock"
 PREFIX_MAX = 0xFE
 POINT_DELETES_MAX = 100
 """Ranges of up to this many rows are deleted row by row, because a range tombstone
 slows down all later reads near it."""
 LEVEL_0_FILES_MAX = 16
 """Ingestion stops here; RocksDB slows writes down at 20 files."""
-COMPACT_BYTES = 128 << 20
-"""Approximate bytes merged per compaction step."""
+BUFFERS_PER_QUOTA = 16
+BUFFER_BYTES_MIN = 64 * 1024
 STALL_WAIT_MIN_S = 0.0005
 STALL_WAIT_MAX_S = 0.05
 CLOSED = "the rocksdb backend is closed"
@@ -97,7 +105,7 @@ class RocksdbBackend(Backend):
     def __init__(
         self, directory: Path, keyspaces: Sequence[str], options: RocksdbOptions
     ) -> None:
-        self._directory = directory
+        self.directory = directory
         self._options = options
         self._closed_reason = ""
         self._poison_reason = ""
@@ -111,28 +119,25 @@ class RocksdbBackend(Backend):
         """False until the last batch has been synced; protected by ``_write_lock``."""
         self._write_options = rocksdict.WriteOptions()
         self._write_options.no_slowdown = True
-        self._db = open_database(directory, options)
-        with suppress(OSError):
-            (directory / TABLE_FILE).unlink()
-        try:
+        self._witness = Witness(directory)
+        with ExitStack() as on_error:
+            # RocksDB's own lock does not cover the validation.
+            self._lock = DirectoryLock(directory / LOCK_FILE)
+            on_error.callback(self._lock.release)
+            validate(directory, options)
+            self._db = open_database(directory, options)
+            on_error.callback(self._db.close)
+            with suppress(OSError):
+                (directory / TABLE_FILE).unlink()
             self._prefixes = self._load_prefixes(keyspaces)
-        except BaseException:
-            self._db.close()
-            raise
+            on_error.pop_all()
         guard_forks(self)
 
     def _load_prefixes(self, keyspaces: Sequence[str]) -> dict[str, bytes]:
         try:
-            stored = self._db.get(FORMAT_ROW)
-            if stored not in (None, FORMAT):
-                raise FormatError(
-                    f"{self._directory} has rocksdb layout {stored!r}, but this version "
-                    f"reads {FORMAT!r}; use a newer revstore"
-                )
-            names = {
-                row[len(NAME_ROWS) :].decode(): prefix
-                for row, prefix in _scan_prefix(self._db, NAME_ROWS)
-            }
+            names = read_prefixes(self._db, self.directory)
+            self._batch = self._opened_at = read_last_batch(self._db, self.directory)
+            """Number of the newest batch; see ``layout``."""
             batch = rocksdict.WriteBatch(raw_mode=True)
             batch.put(FORMAT_ROW, FORMAT)
             used = {prefix[0] for prefix in names.values()}
@@ -146,7 +151,7 @@ class RocksdbBackend(Backend):
         except (StorageError, StopIteration):
             raise
         except Exception as exc:
-            raise storage_error(f"{self._directory} cannot be opened", exc) from exc
+            raise storage_error(self.directory, "cannot be opened", exc) from exc
         return {name: names[name] for name in keyspaces}
 
     # -- writing ---------------------------------------------------------------------
@@ -181,17 +186,20 @@ class RocksdbBackend(Backend):
         )
 
     def _ingest(self, batch: WriteBatch) -> None:
-        path = self._directory / TABLE_FILE
+        path = self.directory / TABLE_FILE
         try:
-            rows = sorted_rows(batch, self._prefixes)
+            markers = [(marker(self._batch), None), (marker(self._batch + 1), b"")]
+            rows = chain(markers, sorted_rows(batch, self._prefixes))
             emptied = write_table(self._db, path, rows, engine_options(self._options))
             # Otherwise ingestion would flush the memtable while it holds the GIL.
             self._db.flush()
             with self._view_lock:
                 self._writes += 1
                 ingest_table(self._db, path)
+                self._batch += 1
                 if emptied:
                     self._mark_empty(emptied)
+            self._record_durable()
         except Exception as exc:
             clear_frames(exc.__traceback__)  # An iterator would keep the database open.
             with suppress(OSError):
@@ -215,6 +223,8 @@ class RocksdbBackend(Backend):
         try:
             # A RocksDB batch can be used only once, even if the write is rejected.
             prepared = rocksdict.WriteBatch(raw_mode=True)
+            prepared.delete(marker(self._batch))
+            prepared.put(marker(self._batch + 1), b"")
             for name, changes in batch.keyspaces.items():
                 self._add(prepared, self._prefixes[name], changes)
         except (TypeError, KeyError):
@@ -231,6 +241,7 @@ class RocksdbBackend(Backend):
             if is_stall(exc):
                 return False
             raise self._poisoned("a write", exc) from exc
+        self._batch += 1
         return True
 
     def _add(
@@ -309,15 +320,22 @@ class RocksdbBackend(Backend):
     def _sync(self, operation: str) -> None:
         try:
             self._db.flush_wal(True)
+            self._record_durable()
         except Exception as exc:
             raise self._poisoned(operation, exc) from exc
         self._is_synced = True
 
+    def _record_durable(self, *, sync: bool = False) -> None:
+        if self._batch != self._opened_at:
+            self._witness.record(self._batch, sync=sync)
+
     def _poisoned(self, operation: str, cause: object) -> StorageError:
         self._poison_reason = (
-            f"{operation} to {self._directory} failed ({cause}); reopen the backend "
+            f"{operation} to {self.directory} failed ({cause}); reopen the backend "
             "after fixing the cause"
         )
+        if is_damage(cause):
+            return damaged(self.directory, f"is damaged: {operation} failed ({cause})")
         return StorageError(self._poison_reason)
 
     # -- reading ---------------------------------------------------------------------
@@ -329,7 +347,7 @@ class RocksdbBackend(Backend):
             try:
                 reader, cursor = self._db.snapshot(), self._db.iter()
             except Exception as exc:
-                raise storage_error("rocksdb", exc) from exc
+                raise storage_error(self.directory, "cannot be read", exc) from exc
             snapshot = RocksdbSnapshot(
                 self, reader, cursor, self._prefixes, self._writes
             )
@@ -359,24 +377,39 @@ class RocksdbBackend(Backend):
         """See ``Backend.stats``."""
         with self._view_lock:
             self._check_open()
-            size = 0
             try:
                 engine: dict[str, int | float | str] = {
                     name: self._db.property_int_value("rocksdb." + name) or 0
                     for name in STAT_PROPERTIES
                 }
                 live = self._db.property_int_value("rocksdb.estimate-live-data-size")
-                with os.scandir(self._directory) as entries:
-                    for entry in entries:
-                        size += _file_size(entry)
+                with os.scandir(self.directory) as entries:
+                    sizes = {entry.name: _file_size(entry) for entry in entries}
             except Exception as exc:
-                raise storage_error("rocksdb", exc) from exc
+                raise storage_error(self.directory, "cannot be read", exc) from exc
         engine["stalls"] = self._stalls
         engine["snapshots"] = len(self._snapshots)
-        in_use = (live or 0) + int(engine["cur-size-all-mem-tables"])
+        size = sum(sizes.values())
+        logged = sum(sizes[name] for name in sizes if name.endswith(".log"))
+        in_use = (live or 0) + min(logged, int(engine["cur-size-all-mem-tables"]))
         return BackendStats(
             size_bytes=size, size_in_use_bytes=min(size, in_use), engine=engine
         )
+
+    def set_quota(self, size_bytes: int) -> None:
+        """See ``Backend.set_quota``; overwritten rows count until they are merged."""
+        buffer_bytes = max(size_bytes // BUFFERS_PER_QUOTA, BUFFER_BYTES_MIN)
+        if buffer_bytes >= self._options.write_buffer_bytes:
+            return
+        self._check_usable()
+        options = {
+            "write_buffer_size": str(buffer_bytes),
+            "level0_file_num_compaction_trigger": "2",
+        }
+        try:
+            self._db.set_options(options)
+        except Exception as exc:
+            raise storage_error(self.directory, "cannot be configured", exc) from exc
 
     # -- maintenance -----------------------------------------------------------------
 
@@ -391,43 +424,28 @@ class RocksdbBackend(Backend):
                 rocksdict.Checkpoint(self._db).create_checkpoint(str(path))
             except Exception as exc:
                 shutil.rmtree(path, ignore_errors=True)
-                raise storage_error(f"the checkpoint to {path} failed", exc) from exc
+                raise storage_error(
+                    self.directory, f"cannot be copied to {path}", exc
+                ) from exc
 
     def compact(self) -> Generator[None, None, None]:
         """See ``Backend.compact``; each step merges the rows of a few files."""
-        options = rocksdict.CompactOptions()
-        options.set_bottommost_level_compaction(
-            rocksdict.BottommostLevelCompaction.force_optimized()
-        )
-        first: bytes | None = None
-        for end in (*self._compaction_bounds(), None):
-            self._check_usable()
-            try:
-                self._db.compact_range(first, end, options)
-            except Exception as exc:
-                raise storage_error("compaction failed", exc) from exc
-            first = end
+        with self._compacting():
+            bounds = compaction.plan(self._db, self.directory)
+        for first, end in pairwise((None, *bounds, None)):
+            with self._compacting():
+                compaction.merge(self._db, self.directory, first, end)
             yield
 
-    def _compaction_bounds(self) -> list[bytes]:
-        """Return keys that split the last level into parts of ``COMPACT_BYTES``."""
+    @contextmanager
+    def _compacting(self) -> Iterator[None]:
         self._check_usable()
         try:
-            # Deletions that are still in memory must be merged with the files, too.
-            self._db.flush()
-            files: list[dict[str, Any]] = self._db.live_files()
+            yield
+        except StorageError:
+            raise
         except Exception as exc:
-            raise storage_error("compaction failed", exc) from exc
-        last = max((file["level"] for file in files), default=0)
-        bounds: list[bytes] = []
-        size = 0
-        for file in sorted(files, key=itemgetter("start_key")):
-            if file["level"] == last:
-                if size >= COMPACT_BYTES:
-                    bounds.append(file["start_key"])
-                    size = 0
-                size += file["size"]
-        return bounds
+            raise storage_error(self.directory, "cannot be defragmented", exc) from exc
 
     def verify(self) -> list[str]:
         """See ``Backend.verify``; reads all rows, so RocksDB checks all checksums."""
@@ -435,7 +453,7 @@ class RocksdbBackend(Backend):
         try:
             return _find_problems(self._db)
         except Exception as exc:
-            raise storage_error("verification could not run", exc) from exc
+            raise storage_error(self.directory, "cannot be verified", exc) from exc
 
     def close(self) -> None:
         """See ``Backend.close``."""
@@ -448,10 +466,11 @@ class RocksdbBackend(Backend):
             try:
                 if not self._poison_reason:
                     self._db.flush_wal(True)
+                    self._record_durable(sync=True)
                     # Otherwise RocksDB has to replay its log when it is opened again.
                     self._db.flush()
             except Exception as exc:
-                raise storage_error("the final sync failed", exc) from exc
+                raise storage_error(self.directory, "cannot be synced", exc) from exc
             finally:
                 self._close_engine()
 
@@ -461,7 +480,9 @@ class RocksdbBackend(Backend):
         except Exception as exc:
             # RocksDB re-raises background errors here that we have already reported.
             if not self._poison_reason:
-                raise storage_error("failed to close the database", exc) from exc
+                raise storage_error(self.directory, "cannot be closed", exc) from exc
+        finally:
+            self._lock.release()
 
     def after_fork_in_child(self) -> None:
         """Reject further use in a forked child (B-13)."""
@@ -483,23 +504,9 @@ class RocksdbBackend(Backend):
             raise PoisonedError(self._poison_reason)
 
 
-def _scan_prefix(db: rocksdict.Rdict, prefix: bytes) -> list[tuple[bytes, bytes]]:
-    cursor = db.iter()
-    cursor.seek(prefix)
-    rows = []
-    row = cursor.key()
-    while row is not None and row.startswith(prefix):
-        rows.append((row, cursor.value()))
-        cursor.next()
-        row = cursor.key()
-    if row is None:
-        cursor.status()
-    return rows
-
-
 def _find_problems(db: rocksdict.Rdict) -> list[str]:
     known = {RESERVED_PREFIX[0]} | {
-        prefix[0] for _, prefix in _scan_prefix(db, NAME_ROWS)
+        prefix[0] for _, prefix in scan_prefix(db, NAME_ROWS)
     }
     problems = []
     cursor = db.iter()

@@ -11,6 +11,7 @@
   the upper one, so we set no bounds and compare keys ourselves.
 - ``write`` holds the GIL, even during a stall or a sync; ``flush_wal`` does not. We
   therefore never let ``write`` itself sync or stall.
+- ``compact_range`` ignores errors.
 - A range delete whose end is before its start corrupts the open database.
 - The database stays locked while one of its iterators or snapshots exists, and none of
   these objects can be destroyed in a forked child.
@@ -23,7 +24,8 @@ from pathlib import Path
 
 import rocksdict
 
-from revstore.errors import CorruptionError, LockedError, StorageError
+from revstore.common.damage import damaged
+from revstore.errors import LockedError, StorageError
 from revstore_rocksdb.plugin import RocksdbOptions
 
 COMPRESSIONS = {
@@ -40,9 +42,17 @@ METADATA_BLOCK_BYTES = 64 * 1024
 """Index and filter partition size."""
 MEMTABLE_BLOOM_RATIO = 0.03
 """Bloom filter size as a fraction of the memtable: about 30 bits per row."""
+DAMAGE_SIGNS = (
+    "Corruption",
+    "No such file or directory",
+    "While pread",
+    "While reading",
+)
 
 
-def open_database(directory: Path, options: RocksdbOptions) -> rocksdict.Rdict:
+def open_database(
+    directory: Path, options: RocksdbOptions, *, read_only: bool = False
+) -> rocksdict.Rdict:
     """Open or create the database.
 
     Raises:
@@ -54,7 +64,14 @@ def open_database(directory: Path, options: RocksdbOptions) -> rocksdict.Rdict:
         engine = engine_options(options)
         # Name the column family explicitly. Otherwise an existing database ignores
         # these options and uses its stored ones, with an 8 MB cache.
-        return rocksdict.Rdict(str(directory), engine, column_families={FAMILY: engine})
+        kinds = rocksdict.AccessType
+        engine.create_if_missing(not read_only)
+        return rocksdict.Rdict(
+            str(directory),
+            engine,
+            column_families={FAMILY: engine},
+            access_type=kinds.read_only(False) if read_only else kinds.read_write(),
+        )
     except Exception as exc:
         text = str(exc)
         if "LOCK" in text and ("lock" in text.lower()):
@@ -62,7 +79,7 @@ def open_database(directory: Path, options: RocksdbOptions) -> rocksdict.Rdict:
                 f"{directory} is open in another process or by another backend; "
                 f"close that one first ({text})"
             ) from exc
-        raise storage_error(f"{directory} cannot be opened", exc) from exc
+        raise storage_error(directory, "cannot be opened", exc) from exc
 
 
 def engine_options(options: RocksdbOptions) -> rocksdict.Options:
@@ -83,7 +100,6 @@ def engine_options(options: RocksdbOptions) -> rocksdict.Options:
     if options.bloom_bits:
         table.set_bloom_filter(options.bloom_bits, False)
     engine = rocksdict.Options(raw_mode=True)
-    engine.create_if_missing(True)
     engine.set_block_based_table_factory(table)
     engine.set_write_buffer_size(options.write_buffer_bytes)
     engine.set_max_write_buffer_number(options.write_buffers)
@@ -112,14 +128,18 @@ def is_stall(exc: Exception) -> bool:
     return "Write stall" in str(exc)
 
 
-def storage_error(context: str, exc: Exception) -> StorageError:
+def is_damage(cause: object) -> bool:
+    """Return True if a RocksDB error means that a file is damaged or lost."""
+    return any(sign in str(cause) for sign in DAMAGE_SIGNS)
+
+
+def storage_error(directory: Path, problem: str, exc: Exception) -> StorageError:
     """Translate a RocksDB exception.
 
     Clears the traceback frames: an iterator in one of them would keep the
     database locked as long as the caller keeps the exception.
     """
     traceback.clear_frames(exc.__traceback__)
-    text = f"{context}: {exc}"
-    if "Corruption" in text:
-        return CorruptionError(text)
-    return StorageError(text)
+    if is_damage(exc):
+        return damaged(directory, f"{problem}: {exc}")
+    return StorageError(f"{directory} {problem}: {exc}")

@@ -19,6 +19,7 @@ CAPABILITIES = BackendCapabilities(
     checkpoint=True,
     verify=True,
     compact=True,
+    reuses_space=True,
 )
 
 

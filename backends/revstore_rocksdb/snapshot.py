@@ -311,7 +311,7 @@ class RocksdbSnapshot(Snapshot):
             )
         if isinstance(exc, TypeError | KeyError):
             return exc
-        return storage_error("rocksdb", exc)
+        return storage_error(self._backend.directory, "cannot be read", exc)
 
     def close(self) -> None:
         """See ``Snapshot.close``."""

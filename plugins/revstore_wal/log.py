@@ -18,11 +18,13 @@ Invariants:
 
 from __future__ import annotations
 
+import errno
 import threading
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from revstore.common.damage import damaged
 from revstore.errors import (
     InvariantViolation,
     PoisonedError,
@@ -52,7 +54,7 @@ from revstore_wal.index import LogIndex, Sample
 from revstore_wal.options import SegmentOptions
 from revstore_wal.reader import Reader
 from revstore_wal.scan import Scanner
-from revstore_wal.segments import LOCK_NAME, PREPARED_NAME, Segment, list_segments
+from revstore_wal.segments import LOCK_NAME, Segment, list_segments, read_witness
 from revstore_wal.writer import (
     BatchWriter,
     Item,
@@ -123,43 +125,38 @@ class SegmentWal(Wal):
     def _recover(self, metadata: bytes) -> None:
         files = self._files
         directory = self._directory
-        if PREPARED_NAME in files.listdir(directory):
-            files.remove(directory / PREPARED_NAME)
-        self._segments = list_segments(files, directory)
-        if not self._segments:
+        witness = read_witness(files, directory)
+        self._segments = list_segments(files, directory, witness)
+        is_new = not self._segments
+        if is_new:
             size = self._options.segment_bytes
             self._segments = [create_log(files, directory, metadata, size)]
-        scanner = Scanner(files, directory, self._index, self._options.sample_bytes)
+        scanner = Scanner(files, directory, self._index, self._options, witness)
         end = scanner.run(self._segments)
+        self._recovery = scanner.recovery(end)
         self._writer = SegmentWriter(
             files, directory, self._segments[-1], end, self._options.segment_bytes
         )
         try:
-            self._writer.repair(scanner.synced)
+            self._writer.make_durable(scanner.synced)
+            # The caller may still reject this log, so leave any evidence in place
+            # until the first write.
+            if is_new or (witness and not self._recovery.truncated_bytes):
+                self._writer.begin()
         except BaseException:
             self._writer.close()
             raise
-        assert scanner.metadata is not None
         assert scanner.crc is not None
         self._batches = BatchWriter(
             self._writer, self._index, self._lock, self._options.sample_bytes
         )
-        self._metadata = scanner.metadata
+        self._metadata = self._recovery.metadata
         self._hard_state = scanner.hard_state
         self._crc = scanner.crc
         self._used_bytes = end
         """Upper bound on the newest segment's length once the queue is drained."""
         self._preamble_bytes = end
         """Preamble length. A segment that holds nothing else never counts as full."""
-        index = self._index
-        self._recovery = WalRecovery(
-            metadata=scanner.metadata,
-            hard_state=scanner.hard_state,
-            snapshot=index.snapshot,
-            first_index=index.first,
-            last_index=index.last,
-            truncated_bytes=max(scanner.content_end - end, 0),
-        )
 
     def recovery(self) -> WalRecovery:
         return self._recovery
@@ -384,7 +381,8 @@ class SegmentWal(Wal):
                     self._index.free_segments(oldest.sequence)
                 self._reader.close()
                 try:
-                    self._files.remove(self._directory / oldest.name)
+                    with suppress(FileNotFoundError):
+                        self._files.remove(self._directory / oldest.name)
                     self._files.fsync_dir(self._directory)
                 except OSError as error:
                     self._poison = error
@@ -509,4 +507,6 @@ class SegmentWal(Wal):
         try:
             yield
         except OSError as error:
+            if action == "read" and error.errno in (errno.ENOENT, errno.EIO):
+                raise damaged(self._directory, f"cannot be read: {error}") from error
             raise StorageError(f"cannot {action} the log in {self._directory}: {error}")

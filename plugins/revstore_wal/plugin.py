@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from revstore.hookspecs import WalPlugin, hookimpl
+from revstore.interfaces.inspection import LogInspection
 from revstore.interfaces.wal import Wal, WalCapabilities
 from revstore_wal.options import SegmentOptions
 
@@ -17,6 +18,12 @@ def _open(directory: Path, metadata: bytes, threaded: bool, options: Any) -> Wal
     return SegmentWal(directory, metadata, threaded, options)
 
 
+def _inspect(directory: Path, options: Any) -> LogInspection:
+    from revstore_wal.inspection import SegmentInspection
+
+    return SegmentInspection(directory, options or SegmentOptions())
+
+
 @hookimpl
 def revstore_register_wal(register: Callable[[WalPlugin], None]) -> None:
     register(
@@ -25,6 +32,7 @@ def revstore_register_wal(register: Callable[[WalPlugin], None]) -> None:
             summary="Preallocated segments in etcd's format, group commit, CRC-32C.",
             capabilities=WalCapabilities(persistent=True),
             factory=_open,
+            inspect=_inspect,
             options=SegmentOptions,
             small_options={
                 "segment_bytes": 8192,

@@ -12,16 +12,21 @@ Invariants:
    of zeros. An invalid record without such a sector is corrupt.
 4. Other records (file preambles, unsynced hard states, and anything written by etcd)
    are checked one by one, as in etcd.
+5. A torn write never shrinks a preallocated file, and never affects data that the
+   witness records as durable.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from revstore.errors import CorruptionError
+from revstore.interfaces.wal import WalRecovery
 from revstore.types import Entry, HardState
 from revstore_wal.decode import (
+    BatchHeader,
     Frame,
     FrameError,
     MalformedError,
@@ -35,7 +40,8 @@ from revstore_wal.decode import (
 from revstore_wal.encode import CRC, ENTRY, METADATA, SNAPSHOT, STATE
 from revstore_wal.files import Files
 from revstore_wal.index import LogIndex, Sample
-from revstore_wal.segments import Segment, corruption_error
+from revstore_wal.options import SegmentOptions
+from revstore_wal.segments import Segment, Witness, corruption_error
 
 SECTOR_BYTES = 512
 _ZERO_BLOCK_BYTES = 1 << 16
@@ -49,7 +55,8 @@ class Scanner:
     _files: Files
     _directory: Path
     _index: LogIndex
-    _sample_bytes: int
+    _options: SegmentOptions
+    _witness: Witness | None
     metadata: bytes | None = None
     hard_state: HardState = field(default_factory=HardState)
     crc: int | None = None
@@ -75,10 +82,31 @@ class Scanner:
         self._index.reset(max(segments[0].first, 1))
         for segment in segments:
             offset = self._read_segment(segment, segment is segments[-1])
+        if (
+            self._witness is not None
+            and (self._segment.sequence, offset) < self._witness
+        ):
+            raise self._corrupt(
+                offset,
+                f"it was durable up to offset {self._witness[1]}, so it has been cut "
+                "short, overwritten or replaced by an older copy",
+            )
         self._finish_snapshot()
         if self.metadata is None or self.crc is None:
             raise self._corrupt(0, "the file has no metadata")
         return offset
+
+    def recovery(self, end: int) -> WalRecovery:
+        """Return the recovered state, given the result of ``run``."""
+        assert self.metadata is not None
+        return WalRecovery(
+            metadata=self.metadata,
+            hard_state=self.hard_state,
+            snapshot=self._index.snapshot,
+            first_index=self._index.first,
+            last_index=self._index.last,
+            truncated_bytes=max(self.content_end - end, 0),
+        )
 
     def _path(self) -> Path:
         return self._directory / self._segment.name
@@ -209,7 +237,7 @@ class Scanner:
         if (
             not is_next
             or self._sampled_at is None
-            or offset - self._sampled_at >= self._sample_bytes
+            or offset - self._sampled_at >= self._options.sample_bytes
         ):
             index.add_sample(Sample(entry.index, self._segment.sequence, offset, crc))
             self._sampled_at = offset
@@ -267,6 +295,9 @@ class Scanner:
     def _is_torn(self, error: FrameError, start: int) -> bool:
         """Return True if the invalid data may be a torn write."""
         size = len(self._data)
+        runs_past_eof = error.offset + max(error.size, 8) > size
+        if runs_past_eof and self._has_headers and size < self._options.segment_bytes:
+            return False  # Invariant 5.
         if self._batch_end is not None:
             end = self._batch_end
             if self.content_end > end:
@@ -308,19 +339,24 @@ class Scanner:
 
     def _was_durable(self, offset: int) -> bool:
         """Return True if a later header proves that ``offset`` had been synced."""
-        match = self._data.find(_HEADER_START, offset + 8, self.content_end)
-        while match >= 0:
-            start = match - 8
-            if start % 8 == 0 and start > offset:
-                try:
-                    frame = read_frame(self._data, start, len(self._data), 0)
-                    header = read_batch_header(frame)
-                except FrameError:
-                    header = None
-                if header is not None and header.synced > offset:
-                    return True
-            match = self._data.find(_HEADER_START, match + 1, self.content_end)
-        return False
+        header = find_header(self._data, offset, self.content_end)
+        while header is not None and header.synced <= offset:
+            header = find_header(self._data, header.offset, self.content_end)
+        return header is not None
+
+
+def find_header(data: bytes, after: int, end: int) -> BatchHeader | None:
+    """Return the first valid batch header between two offsets."""
+    match = data.find(_HEADER_START, after + 9, end)
+    while match >= 0:
+        if match % 8 == 0:
+            with suppress(FrameError):
+                if header := read_batch_header(
+                    read_frame(data, match - 8, len(data), 0)
+                ):
+                    return header
+        match = data.find(_HEADER_START, match + 1, end)
+    return None
 
 
 def _find_content_end(data: bytes) -> int:

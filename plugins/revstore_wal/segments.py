@@ -7,6 +7,8 @@ from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
+from revstore.common.damage import damaged
+from revstore.common.witness import WITNESS_BYTES, WITNESS_NAME, decode_witness
 from revstore.errors import CorruptionError
 from revstore_wal.files import Files
 
@@ -33,25 +35,41 @@ class Segment(NamedTuple):
         return f"{self.sequence:016x}-{self.first:016x}.wal"
 
 
-def list_segments(files: Files, directory: Path) -> list[Segment]:
-    """Return the segments in order. Raises CorruptionError if there is a gap."""
-    segments = []
-    for name in files.listdir(directory):
-        match = _NAME.fullmatch(name)
-        if match:
-            segments.append(Segment(int(match[1], 16), int(match[2], 16)))
-    segments.sort()
+Witness = tuple[int, int]
+"""A segment's sequence number, and the offset up to which it is durable."""
+
+
+def read_witness(files: Files, directory: Path) -> Witness | None:
+    """Return the log's witness, or None if it is missing or damaged."""
+    if WITNESS_NAME not in files.listdir(directory):
+        return None
+    handle = files.open(directory / WITNESS_NAME)
+    try:
+        return decode_witness(files.read(handle, WITNESS_BYTES, 0))
+    finally:
+        files.close(handle)
+
+
+def find_segments(files: Files, directory: Path) -> list[Segment]:
+    """Return the segments that exist, in order."""
+    matches = filter(None, map(_NAME.fullmatch, files.listdir(directory)))
+    return sorted(Segment(int(match[1], 16), int(match[2], 16)) for match in matches)
+
+
+def list_segments(
+    files: Files, directory: Path, witness: Witness | None = None
+) -> list[Segment]:
+    """Return the segments in order. Raises CorruptionError if one is missing."""
+    segments = find_segments(files, directory)
     for previous, segment in pairwise(segments):
         if segment.sequence != previous.sequence + 1:
-            raise CorruptionError(
-                f"{directory / segment.name}: the previous file is missing (found "
-                f"{previous.name}); restore it or the whole directory from a backup"
-            )
+            problem = f"follows {previous.name}, so the file between them is missing"
+            raise damaged(directory / segment.name, problem)
+    if witness is not None and (not segments or segments[-1].sequence < witness[0]):
+        raise damaged(directory / f"{witness[0]:016x}-*.wal", "is missing")
     return segments
 
 
 def corruption_error(path: Path, offset: int, reason: str) -> CorruptionError:
-    return CorruptionError(
-        f"{path} is corrupt at offset {offset}: {reason}; nothing was changed; "
-        "restore the file from a backup or remove this member and add it again"
-    )
+    problem = f"is corrupt at offset {offset}: {reason}; nothing was changed"
+    return damaged(path, problem)

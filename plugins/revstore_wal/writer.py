@@ -7,6 +7,7 @@ after one.
 from __future__ import annotations
 
 import threading
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from time import perf_counter
@@ -14,6 +15,7 @@ from time import perf_counter
 import msgspec
 
 from revstore.common.histogram import DISK_BOUNDS_S, Histogram
+from revstore.common.witness import WITNESS_NAME, encode_witness
 from revstore.errors import StorageError
 from revstore.interfaces.wal import OnDurable
 from revstore.types import HardState, SnapshotMeta
@@ -140,10 +142,13 @@ class SegmentWriter:
         self._segment_bytes = segment_bytes
         self._prepared_handle: int | None = None
         self._prepare_threshold = segment_bytes // 2
+        self._witness_handle: int | None = None
+        """None until ``begin``."""
+        self._witness_is_synced = True
         self._handle = files.open(directory / segment.name)
 
-    def repair(self, synced: int) -> None:
-        """Make the tail of the log durable and discard anything after it.
+    def make_durable(self, synced: int) -> None:
+        """Make the tail of the log durable, without changing a byte.
 
         Data after ``synced`` may only be in the page cache. After a failed sync, the
         kernel considers these pages clean and will not write them again, so we rewrite
@@ -153,17 +158,37 @@ class SegmentWriter:
         for start in range(synced, self.offset, REPAIR_CHUNK_BYTES):
             size = min(REPAIR_CHUNK_BYTES, self.offset - start)
             files.pwrite(self._handle, files.read(self._handle, size, start), start)
+        files.fdatasync(self._handle)
+        files.fsync_dir(self._directory)
+
+    def begin(self) -> None:
+        """Prepare for writing: discard anything after the tail, and open the witness."""
+        files = self._files
         if files.size(self._handle) != self.offset:
             files.truncate(self._handle, self.offset)
         files.fallocate(self._handle, max(self._segment_bytes, self.offset))
         files.fdatasync(self._handle)
-        files.fsync_dir(self._directory)
+        is_new = WITNESS_NAME not in files.listdir(self._directory)
+        self._witness_handle = files.open(self._directory / WITNESS_NAME, is_new)
+        if is_new:
+            self._write_witness(sync=True)
+            files.fsync_dir(self._directory)
+
+    def _write_witness(self, *, sync: bool) -> None:
+        assert self._witness_handle is not None
+        data = encode_witness(self.segment.sequence, self.synced)
+        self._files.pwrite(self._witness_handle, data, 0)
+        if sync:
+            self._files.fdatasync(self._witness_handle)
+        self._witness_is_synced = sync
 
     def write(self, pieces: list[bytes], size: int, crc: int, must_sync: bool) -> int:
         """Write records and return their offset; ``crc`` is the running checksum.
 
         With ``must_sync`` they get a batch header and one ``fdatasync``.
         """
+        if self._witness_handle is None:
+            self.begin()
         if must_sync:
             header = encode_batch_header(self.synced, self.offset, size, crc)
             pieces.insert(0, header)
@@ -179,16 +204,21 @@ class SegmentWriter:
             self._files.fdatasync(self._handle)
             self.syncs.observe(perf_counter() - started_at)
             self.synced = self.offset
+            self._write_witness(sync=False)
         return start
 
     def sync(self) -> None:
-        """Sync any records that are not durable yet."""
+        """Sync any records that are not durable yet, and the witness."""
         if self.synced != self.offset:
             self._files.fdatasync(self._handle)
             self.synced = self.offset
+        if not self._witness_is_synced:
+            self._write_witness(sync=True)
 
     def cut(self, segment: Segment, preamble: bytes) -> None:
         """Switch to a new segment that starts with ``preamble``."""
+        if self._witness_handle is None:
+            self.begin()
         self._files.truncate(self._handle, self.offset)
         self._files.fdatasync(self._handle)
         self.prepare()
@@ -199,9 +229,12 @@ class SegmentWriter:
         publish(self._files, self._directory, handle, segment, preamble)
         self.segment = segment
         self.offset = self.synced = len(preamble)
+        self._write_witness(sync=True)
 
     def needs_next_segment(self) -> bool:
-        return self._prepared_handle is None and self.offset > self._prepare_threshold
+        if self._prepared_handle is not None or self._witness_handle is None:
+            return False
+        return self.offset > self._prepare_threshold
 
     def maybe_prepare(self) -> None:
         """Create the next segment if this one is half full. Never raises.
@@ -226,13 +259,18 @@ class SegmentWriter:
         if self._prepared_handle is not None:
             handle, self._prepared_handle = self._prepared_handle, None
             self._files.close(handle)
-            self._files.remove(self._directory / PREPARED_NAME)
+            with suppress(FileNotFoundError):
+                self._files.remove(self._directory / PREPARED_NAME)
+        if self._witness_handle is not None:
+            self._files.close(self._witness_handle)
         self._files.close(self._handle)
 
 
 def preallocate_segment(files: Files, directory: Path, segment_bytes: int) -> int:
     """Create a preallocated file with a temporary name."""
     path = directory / PREPARED_NAME
+    if PREPARED_NAME in files.listdir(directory):
+        files.remove(path)  # Left over from a crash.
     handle = files.open(path, create=True)
     try:
         files.fallocate(handle, segment_bytes)

@@ -22,7 +22,7 @@ from revstore_lmdb import defragment
 from revstore_lmdb import directory as lmdb_directory
 from revstore_lmdb.backend import LmdbBackend
 from revstore_lmdb.plugin import LmdbOptions
-from revstore_rocksdb import backend as rocksdb_backend
+from revstore_rocksdb import compaction
 from revstore_rocksdb.backend import RocksdbBackend
 from revstore_rocksdb.plugin import RocksdbOptions
 
@@ -90,7 +90,7 @@ def test_reads_and_writes_between_steps(
 ) -> None:
     """Writes between steps are kept, even after a crash at any step."""
     monkeypatch.setattr(defragment, "STEP_BYTES", 100_000)
-    monkeypatch.setattr(rocksdb_backend, "COMPACT_BYTES", 100_000)
+    monkeypatch.setattr(compaction, "COMPACT_BYTES", 100_000)
     random = Random(seed)
     expected: Content = {name: {} for name in NAMES}
     backend = open_backend(tmp_path / "store")
@@ -170,7 +170,7 @@ def test_copy_needs_free_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     """If the copy does not fit, the error reports required and available space."""
     backend = open_lmdb(tmp_path)
     monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=100))
-    with pytest.raises(StorageError, match=r"needs 0 MiB .* 0 MiB are free"):
+    with pytest.raises(StorageError, match=r"needs 2 MiB .* 0 MiB are free"):
         next(backend.compact())
     backend.close()
 

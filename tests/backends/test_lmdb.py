@@ -134,7 +134,7 @@ def test_lock_is_released_after_a_failed_open(tmp_path: Path) -> None:
     open_lmdb(tmp_path).close()
     (tmp_path / "data.mdb").write_bytes(b"no database" * 1000)
     for _ in range(2):
-        with pytest.raises(CorruptionError, match="not an LMDB file"):
+        with pytest.raises(CorruptionError, match="a meta page is missing"):
             open_lmdb(tmp_path)
     (tmp_path / "data.mdb").unlink()
     open_lmdb(tmp_path).close()

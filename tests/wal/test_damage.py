@@ -8,6 +8,7 @@ from random import Random
 import pytest
 from tests.wal.support import DIRECTORY, FIRST_SEGMENT, flip, open_wal, segment_paths
 
+from revstore.common.witness import WITNESS_NAME
 from revstore.errors import CorruptionError
 from revstore.types import Entry, HardState
 from revstore_conformance.simulated_disk import SECTOR_BYTES, SimulatedFiles
@@ -15,6 +16,7 @@ from revstore_wal.log import SegmentWal
 from revstore_wal.options import SegmentOptions
 
 OPTIONS = SegmentOptions(segment_bytes=16384)
+WITNESS = DIRECTORY / WITNESS_NAME
 PREAMBLE_BYTES = 96
 """Number of leading bytes to corrupt in each file."""
 SIZES = (5, 300, 0, 900, 40, 700, 10, 1300, 64)
@@ -41,6 +43,7 @@ class SmallLog:
             self.counts.append(len(self.entries))
         wal.close()
         self.content = self.files.content(FIRST_SEGMENT)
+        self.witness = self.files.content(WITNESS)
 
     def end(self) -> int:
         """Return the offset after the last record."""
@@ -50,8 +53,9 @@ class SmallLog:
         """Return the number of the batch at ``offset``; 0 is the preamble."""
         return sum(end <= offset for end in self.ends)
 
-    def read(self, content: bytes) -> list[Entry]:
-        """Overwrite the file, open the log and return its entries."""
+    def read(self, content: bytes, witness: bytes = b"") -> list[Entry]:
+        """Overwrite the files, open the log and return its entries."""
+        self.files.replace(WITNESS, witness)
         self.files.replace(FIRST_SEGMENT, content)
         with closing(open_wal(self.files, OPTIONS)) as wal:
             return wal.read(1, wal.last_index() + 1)
@@ -63,13 +67,44 @@ def log() -> SmallLog:
 
 
 @pytest.mark.slow
-def test_truncated_file_keeps_complete_batches(log: SmallLog) -> None:
-    """Truncating the file at any byte leaves exactly the complete batches."""
-    for size in range(log.ends[0], log.ends[-1] + 1):
-        count = log.counts[log.batch_at(size) - 1]
-        assert log.read(log.content[:size]) == log.entries[:count], (
-            f"truncated at {size}"
-        )
+def test_truncated_file_is_corrupt_even_without_a_witness(log: SmallLog) -> None:
+    """Only a cut between two batches is accepted, since a crash can leave one."""
+    for size in range(log.ends[0], log.ends[-1] + 1, 2):
+        if size in log.ends:
+            count = log.counts[log.batch_at(size) - 1]
+            assert log.read(log.content[:size]) == log.entries[:count]
+        else:
+            with pytest.raises(CorruptionError, match="nothing was changed"):
+                log.read(log.content[:size])
+
+
+def test_witness_exposes_lost_batches(log: SmallLog) -> None:
+    """A file that was cut between batches, or an older copy of it, is rejected."""
+    for end in log.ends[:-1]:
+        for content in (log.content[:end], log.content[:end].ljust(16384, b"\0")):
+            with pytest.raises(CorruptionError, match="replaced by an older copy"):
+                log.read(content, log.witness)
+            assert log.files.content(FIRST_SEGMENT) == content
+
+
+def test_damaged_witness_is_ignored(log: SmallLog) -> None:
+    """The log is intact, so it opens."""
+    for offset in range(len(log.witness)):
+        assert log.read(log.content, flip(log.witness, offset, 0x40)) == log.entries
+
+
+def test_lost_newest_segments_are_detected() -> None:
+    """The remaining files form a valid log, or none at all, but it is rejected."""
+    files = SimulatedFiles()
+    with closing(open_wal(files)) as wal:
+        for index in range(1, 6):
+            wal.append(None, [Entry(1, index, b"x" * 3000)])
+    for path in reversed(segment_paths(files)):
+        files.remove(path)
+        before = files.contents(DIRECTORY)
+        with pytest.raises(CorruptionError, match=r"0004-\*.wal is missing"):
+            open_wal(files)
+        assert files.contents(DIRECTORY) == before
 
 
 def test_truncated_preamble_is_corrupt(log: SmallLog) -> None:

@@ -24,6 +24,7 @@ from tests.wal.support import (
     segment_paths,
 )
 
+from revstore.common.witness import WITNESS_NAME
 from revstore.errors import ConfigError, CorruptionError, PoisonedError, StorageError
 from revstore.types import Entry, HardState, SnapshotMeta
 from revstore_conformance.simulated_disk import Operation, SimulatedFiles
@@ -35,9 +36,9 @@ TIMEOUT_S = 20.0
 
 
 def take_operations(files: SimulatedFiles) -> list[str]:
-    """Return the file operations since the last call."""
+    """Return the file operations since the last call, except for the witness's."""
     assert files.trace is not None
-    operations = [operation.kind for operation in files.trace]
+    operations = [op.kind for op in files.trace if not op.path.endswith(WITNESS_NAME)]
     files.trace.clear()
     return operations
 
@@ -216,22 +217,26 @@ def test_recovery_rewrites_pages_after_a_failed_sync(files: SimulatedFiles) -> N
     assert open_wal(files).last_index() == index
 
 
-def test_torn_batch_is_overwritten_with_zeros(files: SimulatedFiles) -> None:
-    """After a torn batch is removed, the rest of the file is zero-filled."""
+def test_torn_batch_is_removed_by_the_first_write(files: SimulatedFiles) -> None:
+    """Opening changes nothing; the next write zero-fills the rest of the file."""
     wal = open_wal(files)
     wal.append(None, make_entries(1, 1))
     wal.sync()
-    end = len(files.content(FIRST_SEGMENT).rstrip(b"\0"))
+    witness = files.content(DIRECTORY / WITNESS_NAME)
     wal.append(None, make_entries(2, 1, size=2000))
     wal.close()
     torn = bytearray(files.content(FIRST_SEGMENT))
     torn[1024:1536] = bytes(512)
     files.replace(FIRST_SEGMENT, bytes(torn))
-    wal = open_wal(files)
-    assert wal.recovery().truncated_bytes > 1000
-    assert wal.last_index() == 1
-    assert not any(files.content(FIRST_SEGMENT)[end:])
-    wal.close()
+    files.replace(DIRECTORY / WITNESS_NAME, witness)
+    before = files.contents(DIRECTORY)
+    open_wal(files).close()
+    assert files.contents(DIRECTORY) == before
+    with closing(open_wal(files)) as wal:
+        assert wal.recovery().truncated_bytes > 1000
+        assert wal.last_index() == 1
+        wal.append(None, make_entries(2, 1))
+    assert not any(files.content(FIRST_SEGMENT)[512:])
 
 
 def test_exception_in_a_callback_stops_the_log(files: SimulatedFiles) -> None:

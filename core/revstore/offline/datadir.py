@@ -61,6 +61,7 @@ def open_stopped_member(
     stack.callback(directory.close)
     backend = plugins.make_backend(name, directory.backend_path, tables.KEYSPACES, {})
     stack.callback(backend.close)
+    directory.complete()
     return directory, backend
 
 

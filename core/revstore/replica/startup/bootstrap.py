@@ -23,6 +23,7 @@ from random import Random
 from typing import Any, NamedTuple, Protocol
 
 from revstore.common import logs
+from revstore.common.damage import damaged
 from revstore.errors import ConfigError, CorruptionError, OutdatedError, StorageError
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.consensus import (
@@ -52,6 +53,7 @@ from revstore.state.apply.cluster import Cluster
 from revstore.state.auth.store import AuthStore
 from revstore.state.lease.lessor import Lessor
 from revstore.state.mvcc import tables
+from revstore.state.mvcc.meta_row import STATE_KEY, decode_state
 from revstore.state.mvcc.options import StoreOptions
 from revstore.state.mvcc.store import Store
 from revstore.state.watch.delivery_and_catchup import WatchHub, WatchOptions
@@ -89,6 +91,10 @@ class MemberStorage(NamedTuple):
     backend: Path
     wal: Path
     inbox: Inbox
+
+
+class _LostLogError(CorruptionError):
+    """The log plugin found no log, and has created an empty one."""
 
 
 class PluginFactory(Protocol):
@@ -154,8 +160,13 @@ def open_member(
             random=random,
             unix_time=unix_time,
             joining=joining,
+            has_log=not directory.is_new
+            and joining in (None, IDS_FROM_LOG)
+            and plugins.find("wal", settings.wal.name).capabilities.persistent,
         )
-    except BaseException:
+    except BaseException as exc:
+        if isinstance(exc, _LostLogError):
+            directory.remove_new_log()
         directory.close()
         raise
     member = Member(replica, directory)
@@ -177,17 +188,22 @@ def open_replica(
     random: Random,
     unix_time: float,
     joining: JoinInfo | None = None,
+    has_log: bool = False,
 ) -> Replica:
-    """Like ``open_member``, but for storage that is simulated or already locked."""
+    """Like ``open_member``, but for storage that is simulated or already locked.
+
+    With ``has_log``, a missing log is an error instead of the sign of a new member.
+    """
     with ExitStack() as on_error:
-        name, options = settings.backend.name, dict(settings.backend.options)
-        backend = plugins.make_backend(name, storage.backend, tables.KEYSPACES, options)
-        on_error.callback(_close_quietly, backend.close)
         initial, metadata = _initial_identity(settings, joining, unix_time)
-        name, options = settings.wal.name, dict(settings.wal.options)
-        wal = plugins.make_wal(name, storage.wal, metadata, threaded, options)
-        on_error.callback(_close_quietly, wal.close)
-        finish_install(backend, wal, storage.inbox)
+        backend, wal = _open_storage(
+            settings,
+            plugins,
+            storage,
+            None if has_log else metadata,
+            threaded,
+            on_error,
+        )
         store_options = StoreOptions(
             compaction_batch_limit=settings.compaction_batch_limit,
             flush_events=settings.flush_events,
@@ -207,8 +223,37 @@ def open_replica(
         seed = start.id ^ (int(unix_time * 1000) << 20)
         replica = Replica(settings, parts, shell, start.id, cluster_id, seed, wall_now)
         replica.log_id = start.log_id
+        if settings.quota_bytes > 0:
+            backend.set_quota(settings.quota_bytes)
         on_error.pop_all()
         return replica
+
+
+def _open_storage(
+    settings: MemberSettings,
+    plugins: PluginFactory,
+    storage: MemberStorage,
+    new_metadata: bytes | None,
+    threaded: bool,
+    on_error: ExitStack,
+) -> tuple[Backend, Wal]:
+    """Open the log and the backend, and check that they fit together.
+
+    The log comes first, because some engines rewrite files when they are opened.
+    """
+    metadata = new_metadata or entries.encode_metadata(*IDS_FROM_LOG)
+    name, options = settings.wal.name, dict(settings.wal.options)
+    wal = plugins.make_wal(name, storage.wal, metadata, threaded, options)
+    on_error.callback(_close_quietly, wal.close)
+    if new_metadata is None and wal.recovery().metadata == metadata:
+        raise _LostLogError(damaged(storage.wal, "has lost its log files"))
+    name, options = settings.backend.name, dict(settings.backend.options)
+    backend = plugins.make_backend(name, storage.backend, tables.KEYSPACES, options)
+    on_error.callback(_close_quietly, backend.close)
+    finish_install(backend, wal, storage.inbox)
+    applied = read_applied_index(backend)
+    check_log_range(storage, applied, wal.first_index(), wal.last_index())
+    return backend, wal
 
 
 def _initial_identity(
@@ -240,7 +285,6 @@ def _recover(
     if initial and wal.last_index() == 0 and store.applied_index == 0:
         changes = [add_voter(member) for member in initial]
         hard_state = append_changes(wal, changes, BOOTSTRAP_TERM, vote=0)
-    _check_log_range(settings.data_dir, wal, store)
     log_id = entries.decode_log_id(recovery.metadata)
     _check_owner(settings, local_id, initial, store)
     if settings.force_new_cluster and wal.last_index():
@@ -348,21 +392,29 @@ def _check_owner(
             )
 
 
-def _check_log_range(path: Path, wal: Wal, store: Store) -> None:
-    """Check invariants 1 and 2."""
-    applied, first, last = store.applied_index, wal.first_index(), wal.last_index()
+def check_log_range(
+    storage: MemberStorage, applied: int, first: int, last: int
+) -> None:
+    """Check invariants 1 and 2. Raises: CorruptionError."""
     if applied > last:
-        raise CorruptionError(
-            f"data directory {path}: the backend has applied entry {applied} but the "
-            f"write-ahead log ends at {last}; the log is incomplete - restore it, or "
-            "start from a snapshot"
+        raise damaged(
+            storage.wal,
+            f"ends at entry {last}, but the backend has applied entry {applied}: the log "
+            "is incomplete",
         )
     if first > applied + 1:
-        raise CorruptionError(
-            f"data directory {path}: the backend needs log entry {applied + 1} but the "
-            f"write-ahead log begins at {first}; the backend is incomplete - restore "
-            "it, or start from a snapshot"
+        raise damaged(
+            storage.backend,
+            f"needs log entry {applied + 1}, but the write-ahead log begins at {first}: "
+            "the backend is incomplete",
         )
+
+
+def read_applied_index(backend: Backend) -> int:
+    """Return the applied index of a backend in any data format, without changing it."""
+    with backend.snapshot() as snapshot:
+        row = snapshot.get(tables.META, STATE_KEY)
+    return 0 if row is None else decode_state(row).applied_index
 
 
 def _attributes(replica: Replica) -> membership_pb2.Attributes:

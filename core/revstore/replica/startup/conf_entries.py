@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import cast
 
 from revstore.common import logs
+from revstore.errors import ConfigError
+from revstore.interfaces.backend import Pair
 from revstore.interfaces.consensus import ConfChange, ConfChangeSingle, ConfChangeType
 from revstore.interfaces.wal import Wal
 from revstore.proto import membership_pb2
@@ -13,7 +16,9 @@ from revstore.state.apply.cluster import (
     decode_conf_change,
     encode_conf_change,
     member_context,
+    promotion_context,
 )
+from revstore.state.mvcc import tables
 from revstore.state.mvcc.store import Store
 from revstore.types import ConfState, Entry, EntryType, HardState
 
@@ -49,17 +54,37 @@ def force_new_cluster(
 
     Unlike etcd, this keeps entries that are not known to be committed, since they may
     have been acknowledged. If they were not, keeping them is as safe as dropping them.
+
+    Raises:
+        ConfigError: the changes would be rejected when applied; nothing was written.
     """
     state = wal.recovery().hard_state
-    is_voter, joint = _latest_membership(wal, store)
-    changes = [ConfChange(())] if joint else []
-    if not is_voter.get(local_id):
+    draft = Cluster(cast("Store", _Draft(store)))
+    changes = [ConfChange(())] if _replay(wal, store.applied_index, draft) else []
+    if draft.is_removed(local_id):
+        raise ConfigError(
+            f"member {local_id:x} was removed from its cluster, so --force-new-cluster "
+            "cannot revive it, and nothing was changed; use another member, or start a "
+            "cluster from its data with 'revstore check DATA_DIR --salvage NEW_DIR'"
+        )
+    local = draft.member(local_id)
+    if local is None:
         urls = membership_pb2.RaftAttributes(peer_urls=sorted(peer_urls))
-        member = membership_pb2.Member(ID=local_id, raft_attributes=urls)
-        changes.append(add_voter(member))
-    peers = sorted(is_voter.keys() - {local_id})
+        local = membership_pb2.Member(ID=local_id, raft_attributes=urls)
+        changes.append(add_voter(local))
+    elif local.raft_attributes.is_learner:
+        step = ConfChangeSingle(ConfChangeType.ADD_NODE, local_id)
+        changes.append(ConfChange((step,), context=promotion_context(local_id)))
+    peers = [member.ID for member in draft.members() if local_id != member.ID]
     removals = [ConfChangeSingle(ConfChangeType.REMOVE_NODE, peer) for peer in peers]
     changes += [ConfChange((removal,)) for removal in removals]
+    for change in changes:
+        if (error := draft.check_change(change)) is not None:
+            raise ConfigError(
+                f"--force-new-cluster cannot make this member the only one ({error}); "
+                "nothing was changed"
+            )
+        draft.apply_change(change)
     LOG.warn(
         "creating a new single-member cluster",
         removed=len(peers),
@@ -68,23 +93,36 @@ def force_new_cluster(
     return append_changes(wal, changes, state.term, state.vote)
 
 
-def _latest_membership(wal: Wal, store: Store) -> tuple[dict[int, bool], bool]:
-    """Replay unapplied changes; return ({member: is a voter}, in joint consensus)."""
-    conf = Cluster(store).conf_state() or ConfState()
-    is_voter = dict.fromkeys(conf.learners + conf.learners_next, False)
-    is_voter |= dict.fromkeys(conf.voters + conf.voters_outgoing, True)
-    joint = bool(conf.voters_outgoing)
-    index = max(store.applied_index + 1, wal.first_index())
+class _Draft:
+    """A copy of the membership rows, which ``Cluster`` can change without effect."""
+
+    def __init__(self, store: Store) -> None:
+        self._rows = dict(store.system_scan(tables.CLUSTER))
+
+    def system_get(self, keyspace: str, key: bytes) -> bytes | None:
+        return self._rows.get(key)
+
+    def system_scan(self, keyspace: str, lo: bytes, hi: bytes) -> list[Pair]:
+        return sorted(pair for pair in self._rows.items() if lo <= pair[0] < hi)
+
+    def system_put(self, keyspace: str, key: bytes, value: bytes) -> None:
+        self._rows[key] = value
+
+    def system_delete(self, keyspace: str, key: bytes) -> None:
+        self._rows.pop(key, None)
+
+
+def _replay(wal: Wal, applied_index: int, draft: Cluster) -> bool:
+    """Apply the unapplied changes; return True if they end in joint consensus."""
+    joint = bool((draft.conf_state() or ConfState()).voters_outgoing)
+    index = max(applied_index + 1, wal.first_index())
     while index <= wal.last_index():
         for entry in wal.read(index, wal.last_index() + 1, READ_BYTES):
             index = entry.index + 1
             if entry.type is EntryType.NORMAL:
                 continue
-            steps = decode_conf_change(entry).changes
-            joint = len(steps) > 1
-            for step in steps:
-                if step.type is ConfChangeType.REMOVE_NODE:
-                    is_voter.pop(step.node_id, None)
-                elif step.type is not ConfChangeType.UPDATE_NODE:
-                    is_voter[step.node_id] = step.type is ConfChangeType.ADD_NODE
-    return is_voter, joint
+            change = decode_conf_change(entry)
+            if draft.check_change(change) is None:
+                draft.apply_change(change)
+                joint = len(change.changes) > 1
+    return joint

@@ -6,6 +6,7 @@
         revstore.json      the manifest: format number, plugins, directory ID
         lock               locked by the process that has the directory open
         open               exists while the directory is open; see ``open_marker``
+        member/manifest.spare   see ``manifest``
         member/wal/        the write-ahead log, unless ``wal-dir`` is set
         member/<backend>/  the backend's files
 
@@ -15,6 +16,7 @@ The server and the embedded library share this layout. Invariants:
    ``revstore.json.new``. An interrupted or failed creation is rolled back.
 2. The log and backend directories record the data directory's ID. This detects
    subdirectories copied from elsewhere, as well as an unmounted WAL disk.
+3. An existing directory is not changed before ``complete``, apart from its lock.
 """
 
 from __future__ import annotations
@@ -25,8 +27,8 @@ import secrets
 import shutil
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
+from revstore.common.damage import damaged
 from revstore.common.directory_lock import DirectoryLock
 from revstore.common.platform import (
     check_platform,
@@ -34,7 +36,16 @@ from revstore.common.platform import (
     sync_directory,
     sync_file,
 )
-from revstore.errors import ConfigError, FormatError, StorageError
+from revstore.errors import ConfigError, StorageError
+from revstore.replica.startup.manifest import (
+    MANIFEST,
+    Manifest,
+    has_data,
+    is_foreign,
+    manifest_backend,
+    read_manifest,
+    save_spare,
+)
 from revstore.replica.startup.open_marker import (
     check_not_copied,
     remove_marker,
@@ -42,7 +53,19 @@ from revstore.replica.startup.open_marker import (
 )
 from revstore.version import DATA_FORMAT, revstore_version
 
-MANIFEST = "revstore.json"
+__all__ = [
+    "ID_FILE",
+    "LOCK",
+    "MANIFEST",
+    "MEMBER",
+    "UNFINISHED",
+    "DataDir",
+    "check_ids",
+    "has_data",
+    "manifest_backend",
+    "read_manifest",
+]
+
 UNFINISHED = "revstore.json.new"
 LOCK = "lock"
 MEMBER = "member"
@@ -71,13 +94,14 @@ class DataDir:
         self.wal_path = Path(os.path.realpath(wal_dir or path / MEMBER / "wal"))
         self._lock: DirectoryLock | None = None
         self._unfinished = self._marked = False
+        self._log_files: set[Path] = set()
         self._new_lock = not (path / LOCK).exists()
         self._new_directories = [*_missing_dirs(path), *_missing_dirs(self.wal_path)]
         check_platform()
         try:
             make_durable(path)
             self._lock = DirectoryLock(path / LOCK)
-            if (path / MANIFEST).exists():
+            if has_data(path):
                 self._open(backend, wal)
             else:
                 self._create(backend, wal)
@@ -98,35 +122,16 @@ class DataDir:
                     f"data directory {self.path} was created with {kind} {actual!r}; "
                     f"keep that setting, or use a new directory for {expected!r}"
                 )
-        self._check_ids(manifest)
+        check_ids(self.path, self.backend_path, self.wal_path, manifest)
         for subdir in (self.backend_path, self.wal_path):
             make_durable(subdir)
-        self._mark_open()
+        self._log_files = set(_list_files(self.wal_path))
+        self._keep()
 
-    def _mark_open(self) -> None:
-        """Set the open marker. From here on, ``close`` has nothing to roll back."""
+    def _keep(self) -> None:
+        """From here on, ``close`` has nothing to roll back."""
         self._unfinished = self._new_lock = False
         self._new_directories.clear()
-        self._marked = True
-        set_marker(self.path)
-
-    def _check_ids(self, manifest: dict[str, Any]) -> None:
-        """Check invariant 2. The backend may be missing if the log is complete."""
-        expected = manifest.get("id")
-        if _read_id(self.backend_path) not in (expected, None):
-            raise ConfigError(
-                f"{self.backend_path} was copied from another data directory; restore "
-                f"all of {self.path} from one backup"
-            )
-        actual = _read_id(self.wal_path)
-        if expected == actual:
-            return
-        problem = "belongs to another data directory" if actual else "has no log"
-        raise ConfigError(
-            f"data directory {self.path} needs its write-ahead log, but "
-            f"{self.wal_path} {problem}; mount the log's disk, or point wal-dir at the "
-            f"log (originally in {manifest.get('wal_dir', 'the data directory')})"
-        )
 
     # ----- creating a directory
 
@@ -137,6 +142,8 @@ class DataDir:
 
     def _create(self, backend: str, wal: str) -> None:
         self._remove_unfinished()
+        if any(self.path.glob(f"{MEMBER}/*/{ID_FILE}")):
+            raise damaged(self.path / MANIFEST, "is missing")
         if (self.path / MEMBER).exists():
             raise ConfigError(
                 f"{self.path} has a {MEMBER!r} directory but no {MANIFEST}: it was not "
@@ -169,18 +176,42 @@ class DataDir:
             _write(subdir / ID_FILE, directory_id)
 
     def complete(self) -> None:
-        """Finish creating the directory, if it is new. Raises: StorageError.
+        """Accept the directory: finish creating or mend it, and mark it as open.
 
-        This must be called before any write is acknowledged.
+        This must be called before any write is acknowledged. Raises: StorageError.
         """
-        if not self._unfinished:
-            return
         try:
-            (self.path / UNFINISHED).rename(self.path / MANIFEST)
-            self._mark_open()
-            sync_directory(self.path)
+            is_new = self._unfinished
+            if is_new:
+                (self.path / UNFINISHED).rename(self.path / MANIFEST)
+            self._keep()
+            self._marked = True
+            set_marker(self.path)
+            if is_new:
+                sync_directory(self.path)
         except OSError as exc:
             raise StorageError(f"data directory {self.path}: {exc}") from exc
+        with suppress(OSError):  # A full disk must not prevent a start.
+            self._mend()
+
+    def _mend(self) -> None:
+        """Rewrite the small files that are damaged or lost."""
+        manifest = read_manifest(self.path)
+        save_spare(self.path, manifest)
+        stored = None
+        with suppress(FileNotFoundError, ValueError):
+            stored = json.loads((self.path / MANIFEST).read_bytes())
+        if stored != manifest:
+            _write(self.path / MANIFEST, json.dumps(manifest, indent=2))
+        for subdir in (self.backend_path, self.wal_path):
+            if _read_id(subdir) != manifest.get("id"):
+                _write(subdir / ID_FILE, manifest.get("id", ""))
+
+    def remove_new_log(self) -> None:
+        """Remove the files that have appeared in the log's directory since opening."""
+        with suppress(OSError):
+            for path in set(_list_files(self.wal_path)) - self._log_files:
+                path.unlink()
 
     def _remove_unfinished(self) -> None:
         """Roll back an interrupted creation. Raises: OSError."""
@@ -210,33 +241,6 @@ class DataDir:
         while self._new_directories:
             with suppress(OSError):
                 self._new_directories.pop().rmdir()
-
-
-def read_manifest(path: Path, name: str = MANIFEST) -> dict[str, Any]:
-    """Read a manifest. Raises: FormatError if it is corrupt or too new."""
-    try:
-        manifest = json.loads((path / name).read_text())
-        format_version = int(manifest["format"])
-    except (ValueError, KeyError, TypeError) as exc:
-        raise FormatError(f"{path / name} is corrupt: {exc}") from exc
-    if format_version > DATA_FORMAT:
-        raise FormatError(
-            f"data directory {path} has format {format_version}, but this version supports up "
-            f"to {DATA_FORMAT}; upgrade revstore (the data was written by "
-            f"{manifest.get('revstore', 'a newer version')})"
-        )
-    return dict(manifest)
-
-
-def has_data(path: Path) -> bool:
-    """Return whether the path is a complete data directory."""
-    return (path / MANIFEST).exists()
-
-
-def manifest_backend(path: Path) -> str | None:
-    """Return the directory's backend name, or None if there is no data yet."""
-    name = read_manifest(path).get("backend") if has_data(path) else None
-    return name if isinstance(name, str) else None
 
 
 def _check_separate(path: Path, wal_dir: Path) -> None:
@@ -273,11 +277,39 @@ def _clear_directory(directory: Path) -> None:
             path.unlink()
 
 
-def _read_id(log: Path) -> str | None:
+def _read_id(directory: Path) -> str | None:
     try:
-        return (log / ID_FILE).read_text().strip()
+        return (directory / ID_FILE).read_text("ascii", "replace").strip()
     except FileNotFoundError:
         return None
+
+
+def check_ids(
+    path: Path, backend_path: Path, wal_path: Path, manifest: Manifest
+) -> None:
+    """Check invariant 2. The backend may be missing if the log is complete."""
+    expected = manifest.get("id")
+    if is_foreign(_read_id(backend_path), expected):
+        raise ConfigError(
+            f"{backend_path} was copied from another data directory; restore "
+            f"all of {path} from one backup"
+        )
+    actual = _read_id(wal_path)
+    if actual == expected:
+        return
+    if is_foreign(actual, expected):
+        problem = "belongs to another data directory"
+    elif not wal_path.is_dir() or not _list_files(wal_path):
+        problem = "has no log"
+    elif wal_path == path / MEMBER / "wal" or str(wal_path) == manifest.get("wal_dir"):
+        return  # Only the ID file is damaged.
+    else:
+        problem = f"has no valid {ID_FILE}"
+    raise ConfigError(
+        f"data directory {path} needs its write-ahead log, but "
+        f"{wal_path} {problem}; mount the log's disk, or point wal-dir at the "
+        f"log (originally in {manifest.get('wal_dir', 'the data directory')})"
+    )
 
 
 def _write(path: Path, text: str) -> None:

@@ -1,0 +1,206 @@
+"""Reads LMDB's data file without LMDB, which trusts its pages and may crash on them.
+
+The layout is that of ``mdb.c``, versions 0.9 and 1.0, on a 64-bit host. Only the
+features that this backend uses are supported.
+"""
+
+from __future__ import annotations
+
+import mmap
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from struct import Struct, unpack_from
+from struct import error as struct_error
+from typing import NamedTuple
+
+from revstore.common.closing import Closing
+from revstore.interfaces.backend import Pair
+from revstore.interfaces.inspection import Gap
+
+MAGIC = 0xBEEFC0DE
+NO_PAGE = (1 << 64) - 1
+META_PAGES = 2
+META_BYTES = 160
+"""Enough for the page header and the meta record of either version."""
+DEPTH_MAX = 32
+
+_HEADER_BYTES = {"0.9": 16, "1.0": 24}
+_BRANCH, _LEAF = 1, 2
+_BIG_VALUE = 1
+_PAGE_SIZES = {512 << shift for shift in range(8)}
+_TREE = Struct("=IHHQQQQQ")
+_NODE = Struct("=IHH")
+
+
+class PageError(Exception):
+    """A page is not what its parent says it is."""
+
+
+class Tree(NamedTuple):
+    """An ``MDB_db`` record."""
+
+    page_bytes: int
+    """Only set for the free list."""
+    flags: int
+    depth: int
+    branch_pages: int
+    leaf_pages: int
+    overflow_pages: int
+    entries: int
+    root: int
+
+
+class Meta(NamedTuple):
+    """A meta page: the roots of one commit."""
+
+    transaction: int
+    slot: int
+    pages: int
+    free: Tree
+    main: Tree
+
+
+class Node(NamedTuple):
+    """An element of a page."""
+
+    key: bytes
+    size: int
+    """In a branch: the low 32 bits of the child's page number."""
+    flags: int
+    """In a branch: the high bits."""
+    value_at: int
+
+
+def decode_tree(record: bytes) -> Tree:
+    """Decode a value of the main tree. Raises: PageError."""
+    if len(record) != _TREE.size:
+        raise PageError(f"a database record has {len(record)} bytes")
+    return Tree._make(_TREE.unpack(record))
+
+
+class PageFile(Closing):
+    """A data file. Its methods raise PageError."""
+
+    def __init__(self, path: Path, engine: str) -> None:
+        """Raises: OSError."""
+        self._header_bytes = _HEADER_BYTES[engine]
+        self._is_new_layout = engine == "1.0"
+        self._handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        self.size_bytes = os.fstat(self._handle).st_size
+        first = self._meta(0, 0)
+        self.page_bytes = first.free.page_bytes if first else mmap.PAGESIZE
+        metas = filter(None, (first, self._meta(1, self.page_bytes)))
+        self.metas = sorted(metas, reverse=True)
+        """The readable meta pages, newest first."""
+
+    def close(self) -> None:
+        """Close the file."""
+        os.close(self._handle)
+
+    def _meta(self, slot: int, offset: int) -> Meta | None:
+        with suppress(PageError):
+            data = self._read(offset, META_BYTES)[self._header_bytes :]
+            free, main = decode_tree(data[24:72]), decode_tree(data[72:120])
+            last_page, transaction = unpack_from("=QQ", data, 120)
+            if unpack_from("=I", data)[0] == MAGIC and free.page_bytes in _PAGE_SIZES:
+                return Meta(transaction, slot, last_page + 1, free, main)
+        return None
+
+    def _read(self, offset: int, size: int) -> bytes:
+        if offset + size > self.size_bytes:
+            raise PageError(f"the file is cut short at {self.size_bytes} bytes")
+        try:
+            return os.pread(self._handle, size, offset)
+        except OSError as exc:
+            raise PageError(f"offset {offset} cannot be read: {exc}") from exc
+
+    def page(self, number: int) -> tuple[bool, bytes, list[Node | None]]:
+        """Return True for a leaf, the page's bytes, and its nodes; None if invalid."""
+        data = self._read(number * self.page_bytes, self.page_bytes)
+        header = self._header_bytes
+        base = header if self._is_new_layout else 0
+        kind, lower, upper = unpack_from("=HHH", data, header - 6)
+        if (
+            unpack_from("=Q", data)[0] != number
+            or kind not in (_BRANCH, _LEAF)
+            or not header < lower + base <= upper + base <= len(data)
+        ):
+            raise PageError(f"page {number} has an invalid header")
+        offsets = unpack_from(f"={(lower + base - header) // 2}H", data, header)
+        nodes = [self._node(data, at + base) if at >= upper else None for at in offsets]
+        return kind == _LEAF, data, nodes
+
+    def _node(self, data: bytes, offset: int) -> Node | None:
+        start = offset + _NODE.size
+        if start > len(data):
+            return None
+        size, flags, key_bytes = _NODE.unpack_from(data, offset)
+        end = start + key_bytes
+        padding = key_bytes % 2 if self._is_new_layout else 0
+        return (
+            Node(data[start:end], size, flags, end + padding)
+            if end <= len(data)
+            else None
+        )
+
+    def _value(self, data: bytes, node: Node) -> bytes:
+        if node.flags & _BIG_VALUE:
+            with suppress(struct_error):
+                offset = unpack_from("=Q", data, node.value_at)[0] * self.page_bytes
+                return self._read(offset + self._header_bytes, node.size)
+        elif node.value_at + node.size <= len(data):
+            return data[node.value_at : node.value_at + node.size]
+        raise PageError("a value extends beyond its page")
+
+    def rows(self, tree: Tree, lo: bytes = b"") -> Iterator[list[Pair] | Gap]:
+        """Yield a tree's rows, starting at the page of ``lo``. Never raises."""
+        stack = [] if tree.root == NO_PAGE else [(tree.root, 1)]
+        # Damage can make pages share children, which multiplies the paths.
+        visited = set()
+        while stack:
+            number, level = stack.pop()
+            try:
+                if number in visited or level > DEPTH_MAX:
+                    raise PageError(f"page {number} is reached twice")
+                visited.add(number)
+                is_leaf, data, nodes = self.page(number)
+            except PageError as exc:
+                yield Gap(str(exc))
+                continue
+            if None in nodes:
+                yield Gap(f"page {number} has an invalid element")
+            valid = [node for node in nodes if node is not None]
+            if is_leaf:
+                yield from self._leaf_rows(number, data, valid)
+                continue
+            while lo and len(valid) > 1 and valid[1].key <= lo:
+                del valid[0]
+            stack += [(n.size | n.flags << 32, level + 1) for n in reversed(valid)]
+
+    def _leaf_rows(
+        self, number: int, data: bytes, nodes: list[Node]
+    ) -> Iterator[list[Pair] | Gap]:
+        rows: list[Pair] = []
+        for node in nodes:
+            try:
+                rows.append((node.key, self._value(data, node)))
+            except PageError as exc:
+                yield Gap(f"page {number}: {exc}")
+            if rows and node.flags & _BIG_VALUE:
+                yield rows
+                rows = []
+        if rows:
+            yield rows
+
+    def all_rows(self, tree: Tree) -> list[Pair]:
+        """Return the rows of a small tree, which must be intact."""
+        rows: list[Pair] = []
+        for part in self.rows(tree):
+            if isinstance(part, Gap):
+                raise PageError(part.reason)
+            rows += part
+        if len(rows) != tree.entries:
+            raise PageError(f"the tree at page {tree.root} has lost or gained rows")
+        return rows

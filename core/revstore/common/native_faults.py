@@ -1,0 +1,85 @@
+"""Turns a crash inside a storage engine's C code into an orderly exit or restart.
+
+A damaged or truncated file can make an engine that maps it fault or fail an assertion.
+The call cannot be unwound, and Python's own signal handlers would run too late, so the
+handler is a ctypes callback on the faulting thread. Any other crash goes to the previous
+handler. See docs/adr/0011-fail-closed-on-damaged-files.md.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import faulthandler
+import os
+import signal
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from types import FrameType
+from typing import NamedTuple, NoReturn
+
+
+class Fault(NamedTuple):
+    """An engine's account of a crash in its code."""
+
+    message: str
+    restart_helps: bool
+    """True if the next start will diagnose the fault instead of repeating it."""
+
+
+Explain = Callable[[FrameType, str], Fault | None]
+"""Given the interrupted frame and the signal's name; None if the crash is elsewhere."""
+
+_SIGACTION_BYTES = 256
+"""More than ``struct sigaction`` needs on any platform. We never look inside."""
+
+_explainers: list[Explain] = []
+_previous: dict[int, ctypes.Array[ctypes.c_char]] = {}
+_restarts = False
+_libc = ctypes.CDLL(None) if os.name == "posix" else None
+
+
+def restart_after_faults() -> None:
+    """Execute the program again after a fault, instead of exiting with status 1."""
+    global _restarts
+    _restarts = True
+
+
+def catch_faults(explain: Explain) -> None:
+    """Handle the crashes that ``explain`` recognizes. Idempotent."""
+    if _libc is None or explain in _explainers:
+        return
+    _explainers.append(explain)
+    _libc.signal.restype = ctypes.c_void_p
+    for number in {signal.SIGBUS, signal.SIGSEGV, signal.SIGABRT} - _previous.keys():
+        previous = _previous[number] = ctypes.create_string_buffer(_SIGACTION_BYTES)
+        _libc.sigaction(number, None, previous)
+        if _libc.signal(number, _handler) and not faulthandler.is_enabled():
+            # The program handles this signal itself, as a Java or Go runtime does.
+            _libc.sigaction(number, previous, None)
+
+
+def _handle(number: int) -> None:
+    assert _libc is not None
+    try:
+        frame, name = sys._getframe().f_back, signal.Signals(number).name
+        for explain in _explainers:
+            if frame is not None and (fault := explain(frame, name)):
+                _leave(fault)
+    finally:
+        _libc.sigaction(number, _previous[number], None)
+        signal.raise_signal(number)
+
+
+def _leave(fault: Fault) -> NoReturn:
+    with suppress(OSError):
+        os.write(2, f"revstore: {fault.message}\n".encode(errors="replace"))
+    if _restarts and fault.restart_helps:
+        with suppress(OSError):
+            # The new program would inherit the blocked signal.
+            signal.pthread_sigmask(signal.SIG_SETMASK, ())
+            os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])
+    os._exit(1)
+
+
+_handler = ctypes.CFUNCTYPE(None, ctypes.c_int)(_handle)
