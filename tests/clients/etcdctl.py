@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
 import signal
 import tempfile
 from collections.abc import Callable
@@ -14,9 +13,9 @@ from subprocess import PIPE, Popen
 import msgspec
 
 from revstore.common.closing import Closing
-from tests.support.process import wait_for
+from tests.support.process import system_tool, wait_for
 
-ETCDCTL = shutil.which("etcdctl")
+ETCDCTL = system_tool("etcdctl")
 NO_ETCDCTL = "no etcdctl on this machine (Debian: apt-get install etcd-client)"
 RUN_TIMEOUT_S = 30.0
 ENV = {**os.environ, "ETCDCTL_API": "3"}

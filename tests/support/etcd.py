@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import signal
 import socket
 from contextlib import ExitStack
@@ -10,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.process import READY_S, format_flags
+from tests.support.process import READY_S, format_flags, system_tool
 from tests.support.server import ServerProcess
 
-ETCD = shutil.which("etcd")
+ETCD = system_tool("etcd")
 NO_ETCD = "no etcd on this machine (Debian: apt-get install etcd-server)"
 TOOLS = Path(__file__).parents[2] / ".tools" / "bin"
 NO_TOOLS = "etcd 3.7 is not built (make tools; needs Go)"

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -32,6 +34,16 @@ def wait_for(
         if time.monotonic() > deadline:
             raise TimeoutError(f"{what}: timed out after {timeout_s} s")
         pause.wait(POLL_S)
+
+
+def system_tool(name: str) -> str | None:
+    """Find a program on the path, ignoring the etcd 3.7 tools in ``.tools/bin``.
+
+    Tests that use the system's etcd expect the output of Debian's version.
+    """
+    folders = os.environ["PATH"].split(os.pathsep)
+    others = [folder for folder in folders if ".tools" not in Path(folder).parts]
+    return shutil.which(name, path=os.pathsep.join(others))
 
 
 def run_command(*command: object, status: int = 0, **options: Any) -> str:
