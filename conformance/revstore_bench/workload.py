@@ -11,7 +11,9 @@ from typing import Any, Literal
 
 import msgspec
 
-from revstore.errors import UsageError
+from revstore.common.quantities import parse_by_name
+from revstore.common.text_files import parse_toml, read_text
+from revstore.errors import ConfigError, UsageError
 
 WRITES = frozenset({"put", "insert", "update", "take"})
 """Operations that create a revision."""
@@ -95,16 +97,17 @@ def builtin_workloads() -> dict[str, Workload]:
 def find_workload(text: str) -> Workload:
     """Look up a built-in workload by name, or load one from a TOML file."""
     path = Path(text)
-    if path.suffix == ".toml":
+    if path.suffix.lower() == ".toml":
         try:
-            fields = tomllib.loads(path.read_text())
-        except (OSError, ValueError) as exc:
-            raise UsageError(f"cannot read workload {text}: {exc}") from exc
+            fields = parse_toml(read_text(path, comments=True), text)
+        except ConfigError as exc:
+            raise UsageError(f"cannot read workload: {exc}") from exc
         return _convert({"name": path.stem, **fields}, text)
     known = builtin_workloads()
-    if text not in known:
+    names = {name.lower(): name for name in known}
+    if text.lower() not in names:
         raise UsageError(f"{_unknown('workload', text, known)}, or a .toml file")
-    return known[text]
+    return known[names[text.lower()]]
 
 
 def find_workloads(names: Sequence[str]) -> list[Workload]:
@@ -131,8 +134,27 @@ def _unknown(kind: str, name: str, valid: Collection[str]) -> str:
     return f"unknown {kind} {name!r}{hint} Valid names: {', '.join(valid)}"
 
 
+def _normalize(fields: Mapping[str, Any]) -> dict[str, Any]:
+    """Fold the spellings of keys and choices, and parse sizes such as "4KiB"."""
+    types = {field.name: field.type for field in msgspec.structs.fields(Workload)}
+    normal: dict[str, Any] = {}
+    for key, value in fields.items():
+        name = key.lower().replace("-", "_")
+        if name in normal and name != "name":
+            raise ValueError(f"{name} is set twice")
+        if isinstance(value, dict):
+            normal[name] = _normalize(value)
+        elif not isinstance(value, str) or types.get(name, str) is str:
+            normal[name] = value
+        elif types[name] is int:
+            normal[name] = parse_by_name(name, value)
+        else:
+            normal[name] = value.strip().lower()
+    return normal
+
+
 def _convert(fields: Mapping[str, Any], source: str) -> Workload:
     try:
-        return msgspec.convert(fields, Workload)
-    except msgspec.ValidationError as exc:
+        return msgspec.convert(_normalize(fields), Workload)
+    except (msgspec.ValidationError, ValueError) as exc:
         raise UsageError(f"{source}, workload {fields['name']!r}: {exc}") from exc

@@ -54,10 +54,10 @@ def test_go_syntax(text: str, nanoseconds: int) -> None:
 
 
 @pytest.mark.parametrize(
-    "text", ["", "5", "s", "5 s", "1d", "1h30", "--1s", "1e3s", "\u0665s", "1.2.3s"]
+    "text", ["", "5", "s", "5 5s", "1x", "1h30", "--1s", "1e3s", "\u0665s", "1.2.3s"]
 )
 def test_invalid_duration_error_has_example(text: str) -> None:
-    """Input that Go rejects raises an error that shows a valid example."""
+    """Invalid input raises an error that shows a valid example."""
     with pytest.raises(ValueError, match="for example 100ms, 5s or 1h30m"):
         parse_duration(text)
 

@@ -54,6 +54,20 @@ REJECTED_ONLY_BY_REVSTORE = {
 }
 """Values that etcd replaces with its default, or that make a server unusable."""
 
+ACCEPTED_ONLY_BY_REVSTORE = {
+    Format.BOOLEAN: ["yes"],
+    Format.INTEGER: ["1e3"],
+    Format.SIZE: ["1e3"],
+    Format.MILLISECONDS: ["1e3", "10s", "5S"],
+    Format.SECONDS: ["1e3", "10s", "1h30m", "5S"],
+    Format.YEARS: ["1e3"],
+    Format.DURATION: ["5S"],
+    Format.RETENTION: ["5S"],
+    Format.URLS: ["http://127.0.0.1:1/"],
+    Format.BIND_URLS: ["http://127.0.0.1:1/"],
+}
+"""Spellings that etcd rejects, although they have only one meaning."""
+
 UNRELATED_ERRORS = re.compile(
     "set together|needs (peer-)?trusted-ca-file|has a URL without TLS"
     "|is not supported: "
@@ -100,12 +114,14 @@ def test_accepts_values_etcd_accepts(name: str) -> None:
 @pytest.mark.parametrize("name", sorted({*FLAGS} & {*SETTINGS}))
 def test_rejects_values_etcd_rejects(name: str) -> None:
     """A value of the wrong type is rejected as in etcd."""
-    if SETTINGS[name].format in (Format.TEXT, Format.LIST):
+    if SETTINGS[name].format in (Format.TEXT, Format.NAME, Format.LIST):
         return
     rejected = [value for value in VALUES if value not in FLAGS[name][1]]
     if name == "enable-log-rotation":
-        rejected = ["yes"]  # As in etcd, startup also requires a log file.
-    assert [value for value in rejected if not problems(name, value)] == []
+        rejected = ["10s"]  # As in etcd, startup also requires a log file.
+    friendlier = ACCEPTED_ONLY_BY_REVSTORE.get(SETTINGS[name].format, [])
+    accepted = [value for value in rejected if not problems(name, value)]
+    assert [value for value in accepted if value not in friendlier] == []
 
 
 @pytest.mark.parametrize("name", sorted({*FLAGS} & {*unsupported.FLAGS}))

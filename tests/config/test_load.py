@@ -247,7 +247,7 @@ def test_all_problems_are_reported_together(tmp_path: Path) -> None:
         "[server]\n"
         'nam = "x"\n'
         "max-txn-ops = true\n"
-        'pre-vote = "yes"\n'
+        'pre-vote = "maybe"\n'
         "corrupt-check-time = 5\n"
         "data-dir = 5\n"
         "max-request-bytes = 5\nmax_request_bytes = 6\n"
@@ -262,8 +262,8 @@ def test_all_problems_are_reported_together(tmp_path: Path) -> None:
     for part in (
         "top is outside a table; put it under [server]",
         "unknown setting nam; did you mean name?",
-        "expected an integer without quotes, not True",
-        "expected true or false without quotes, not 'yes'",
+        "expected an integer, not True",
+        "'maybe' is neither true nor false",
         "expected a quoted duration like '5s', not 5",
         "expected a string, not 5",
         "max_request_bytes and max-request-bytes are the same setting",
@@ -295,7 +295,7 @@ def test_native_toml_types(tmp_path: Path) -> None:
     [
         (None, "cannot be read: No such file"),
         (b"[server\n", "is not valid TOML: .*line 1"),
-        (b"\xff\xfe", "is not UTF-8"),
+        (b"\nname = '\xe9'", "is not UTF-8: line 2"),
     ],
 )
 def test_unreadable_file_errors(

@@ -9,8 +9,6 @@ import pytest
 from revstore.config import LoadedConfig, load_config, parse_flags
 from revstore.errors import ConfigError
 
-pytest.importorskip("yaml", reason="PyYAML is not installed")
-
 SAMPLE = """\
 name: 'm1'
 data-dir: /var/lib/m1

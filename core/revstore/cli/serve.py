@@ -25,6 +25,7 @@ from revstore.config.formats import Format, format_value
 from revstore.config.plugins import plugin_problems
 from revstore.config.profiles import PROFILES
 from revstore.plugin.manager import PluginManager
+from revstore.redaction import REDACTED
 
 RAW_ARGUMENTS = {"ignore_unknown_options": True, "help_option_names": []}
 """Leaves the flags to ``parse_flags``, because click does not support Go's syntax."""
@@ -34,7 +35,7 @@ Usage: revstore serve [FLAGS]
 
   Run a server that implements etcd's v3 API. All etcd 3.7 flags are accepted, in etcd's
   syntax: --name one, --name=one, -name one, --pre-vote, --pre-vote=false. Durations
-  are written as 100ms, 5s or 1h30m.
+  are written as 100ms, 1h30m or 7d, and sizes as 512MB or 8GiB.
 
   By default, a single member serves clients at http://localhost:2379 and stores its
   data in ./default.revstore.
@@ -116,11 +117,12 @@ def config() -> None:
 def check(file: Path) -> None:
     """Check a configuration file; exit code 1 if it has problems.
 
+    FILE is revstore's TOML or etcd's YAML. An unknown security setting is a problem.
     Flags and environment variables are ignored.
     """
     loaded = load_config({}, {}, file)
-    output.warn(*loaded.warnings)
-    if problems := plugin_problems(loaded, PluginManager()):
+    output.warn(*(text for text in loaded.warnings if text not in loaded.unsafe))
+    if problems := loaded.unsafe + plugin_problems(loaded, PluginManager()):
         raise ConfigProblems(problems)
     click.echo(f"{file}: ok")
 
@@ -135,8 +137,11 @@ def show(arguments: tuple[str, ...]) -> None:
         click.echo(_SHOW_HELP)
         return
     loaded = load_config(flags)
+    manager = PluginManager()
+    if problems := plugin_problems(loaded, manager):
+        raise ConfigProblems(problems)
     document, rows = {}, []
-    for name, value, text in _effective_values(loaded):
+    for name, value, text in _effective_values(loaded, manager):
         document[name] = {"value": value, "text": text, "origin": loaded.origins[name]}
         rows.append((name, text or "''", loaded.origins[name]))
     table = output.table(("SETTING", "VALUE", "FROM"), rows)
@@ -144,7 +149,9 @@ def show(arguments: tuple[str, ...]) -> None:
     output.warn(*loaded.warnings)
 
 
-def _effective_values(loaded: LoadedConfig) -> Iterator[tuple[str, Any, str]]:
+def _effective_values(
+    loaded: LoadedConfig, manager: PluginManager
+) -> Iterator[tuple[str, Any, str]]:
     """Yield (name, value, formatted value) for each setting and plugin option."""
     for name, setting in SETTINGS.items():
         value, fmt = loaded.config.get(name), setting.format
@@ -153,7 +160,10 @@ def _effective_values(loaded: LoadedConfig) -> Iterator[tuple[str, Any, str]]:
         if value and name in SECRETS:
             value = "<redacted>"
         yield name, value, format_value(fmt, value)
-    manager = PluginManager()
     for _, kind, plugin, options in loaded.selected_plugins():
+        converted = manager.convert_options(kind, plugin, options)
         for option, value in manager.redact_options(kind, plugin, options).items():
+            parsed = getattr(converted, option, None)
+            if value != REDACTED and isinstance(parsed, int | float | str):
+                value = parsed
             yield f"{kind}.{plugin}.{option}", value, str(value)

@@ -1,7 +1,8 @@
 """Durations in Go's syntax: ``300ms``, ``1.5h``, ``2h45m``.
 
 Values are integer nanoseconds, as in Go. ``format_duration`` matches Go's
-``Duration.String``, and ``parse_duration`` is its exact inverse.
+``Duration.String``, and ``parse_duration`` is its exact inverse. It also accepts days,
+weeks and years of fixed length, spaces, and units in words or capitals: ``7 Days``.
 """
 
 from __future__ import annotations
@@ -22,20 +23,43 @@ _UNITS = {
     "m": 60 * NANOSECONDS,
     "h": 3600 * NANOSECONDS,
 }
-_PART = re.compile(r"(?a:(\d+(?:\.\d*)?|\.\d+))(ns|us|\u00b5s|\u03bcs|ms|s|m|h)")
+_UNITS["d"] = 24 * _UNITS["h"]
+_UNITS["w"] = 7 * _UNITS["d"]
+_UNITS["y"] = 365 * _UNITS["d"]
+_WORDS = {
+    "ms": ("msec", "millisecond"),
+    "s": ("sec", "second"),
+    "m": ("min", "minute"),
+    "h": ("hr", "hour"),
+    "d": ("day",),
+    "w": ("week",),
+    "y": ("year",),
+}
+_UNITS |= {
+    word + plural: _UNITS[unit]
+    for unit, words in _WORDS.items()
+    for word in words
+    for plural in ("", "s")
+}
+_PART = re.compile(r"((?a:\d+(?:\.\d*)?|\.\d+))\s*([^\W\d_]+)\s*")
 _LIMIT = 2**63
 """Go stores a duration in a signed 64-bit integer."""
 
 
 def parse_duration(text: str) -> int:
     """Parse a duration into nanoseconds. Raises: ValueError."""
-    if not re.fullmatch(rf"[-+]?(0|(?:{_PART.pattern})+)", text):
+    written = text.strip()
+    parts = _PART.findall(written)
+    is_valid = re.fullmatch(rf"[-+]?(0|(?:{_PART.pattern})+)", written)
+    if not is_valid or any(unit.lower() not in _UNITS for _, unit in parts):
         raise ValueError(
             f"{text!r} is not a duration; write a number with a unit (ns, us, ms, s, "
-            "m, h), for example 100ms, 5s or 1h30m"
+            "m, h, d), for example 100ms, 5s or 1h30m"
         )
-    total = sum(int(Fraction(n) * _UNITS[unit]) for n, unit in _PART.findall(text))
-    nanoseconds = -total if text.startswith("-") else total
+    if [unit for _, unit in parts] == ["M"]:
+        raise ValueError(f"{text!r} is ambiguous; write m for minutes, or d for days")
+    total = sum(int(Fraction(n) * _UNITS[unit.lower()]) for n, unit in parts)
+    nanoseconds = -total if written.startswith("-") else total
     if not -_LIMIT <= nanoseconds < _LIMIT:
         raise ValueError(f"the duration {text!r} is too long")
     return nanoseconds

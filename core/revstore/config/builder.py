@@ -41,6 +41,7 @@ class ConfigBuilder:
         self.options: list[PluginOption] = []
         self.peer_transport_options: dict[str, Any] = {}
         self.warnings: list[str] = []
+        self.unsafe: list[str] = []
         self.problems: list[str] = []
 
     def __getitem__(self, name: str) -> Any:
@@ -58,6 +59,11 @@ class ConfigBuilder:
     def warn(self, name: str, reason: str) -> None:
         """Report a questionable setting."""
         self.warnings.append(f"{self.origins[name]}: {name} {reason}")
+
+    def warn_unsafe(self, message: str) -> None:
+        """Report a mistake that etcd starts with, but ``config check`` rejects."""
+        self.warnings.append(message)
+        self.unsafe.append(message)
 
     def warn_unknown(self, name: str, origin: str) -> None:
         """Warn about an unknown or obsolete name where it is not an error."""
@@ -138,6 +144,7 @@ class ConfigBuilder:
         options: dict[Kind, dict[str, Any]] = {kind: {} for kind in KINDS}
         in_use = ", ".join(f"{kind} {self[kind]}" for kind in KINDS)
         for given_kind, plugin, name, value, origin in self.options:
+            given_kind, plugin = given_kind.lower(), parse_value(Format.PLUGIN, plugin)
             kinds = [k for k in KINDS if self[k] == plugin and given_kind in ("", k)]
             field = name.replace("-", "_")
             for kind in kinds:

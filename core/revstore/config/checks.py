@@ -5,11 +5,14 @@ We reject and warn about the same combinations as etcd.
 
 from __future__ import annotations
 
+import re
+
 from revstore.common.ciphers import OPENSSL_NAMES
 from revstore.common.logs import parse_rotation
 from revstore.common.suggest import did_you_mean
 from revstore.config import unsupported
 from revstore.config.builder import ConfigBuilder
+from revstore.config.flags import SETTINGS
 from revstore.config.formats import (
     TLS_SCHEMES,
     Format,
@@ -43,7 +46,10 @@ _MUTUALLY_EXCLUSIVE = (
 
 def derive_defaults(config: ConfigBuilder) -> None:
     """Fill in the values that depend on other settings."""
-    if not config["data-dir"]:
+    config.values["cipher-suites"] = tuple(map(str.upper, config["cipher-suites"]))
+    if "\0" in config["name"]:
+        config.reject("name", "contains a NUL character")
+    elif not config["data-dir"]:
         path = parse_value(Format.PATH, f"./{config['name']}.revstore")
         config.set("data-dir", path, f"{_DERIVED} name")
     listen, advertise = "listen-client-urls", "advertise-client-urls"
@@ -56,8 +62,12 @@ def derive_defaults(config: ConfigBuilder) -> None:
         config.set("initial-cluster", members, f"{_DERIVED} name and {_PEER_URLS}")
     retention, mode = "auto-compaction-retention", config["auto-compaction-mode"]
     if config.is_set(retention):
+        text = config[retention].strip()
+        if mode == "periodic" and re.fullmatch(r"[1-9]\d{3,}", text):
+            reason = "hours is unusually long; add a unit, or use revision mode"
+            config.warn(retention, f"of {text} {reason}")
         try:
-            config.values[retention] = parse_retention(mode, config[retention])
+            config.values[retention] = parse_retention(mode, text)
         except ValueError as exc:
             unit = "revisions" if mode == "revision" else "hours, or a duration like 5m"
             config.reject(retention, f"must be a number of {unit} ({mode} mode): {exc}")
@@ -85,6 +95,7 @@ def check(config: ConfigBuilder) -> None:
     _check_gates(config)
     _check_token(config)
     _check_rotation(config)
+    _check_plausible(config)
     if config["unsafe-no-fsync"]:
         config.warn("unsafe-no-fsync", "loses acknowledged writes on power failure")
     if config["max-request-bytes"] > 10 * 1024**2:
@@ -94,6 +105,13 @@ def check(config: ConfigBuilder) -> None:
     mode, retention = "auto-compaction-mode", "auto-compaction-retention"
     if config.is_set(mode) and not config[retention]:
         config.warn(mode, f"has no effect without {retention}")
+
+
+def _check_plausible(config: ConfigBuilder) -> None:
+    for name, setting in SETTINGS.items():
+        is_written = config.is_set(name) and not _is_derived(config, name)
+        if is_written and (reason := setting.doubt(config[name])):
+            config.warn(name, reason)
 
 
 def _is_derived(config: ConfigBuilder, name: str) -> bool:

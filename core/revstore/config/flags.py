@@ -8,6 +8,7 @@ Flags that have no effect in revstore are listed in ``unsupported``.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
 from typing import Any, TypeVar
@@ -19,6 +20,7 @@ T = TypeVar("T")
 
 MAX_UINT32 = 4_294_967_295
 PLUGIN_GROUP = "Plugins and profile"
+SECURITY_GROUP = "Security"
 SECRETS = ("discovery-user", "discovery-password")
 """Settings that may contain a password, and must never be printed or logged."""
 _DEFAULT_FORMATS: dict[type, Format] = {
@@ -27,6 +29,14 @@ _DEFAULT_FORMATS: dict[type, Format] = {
     bool: Format.BOOLEAN,
     float: Format.DURATION,
     tuple: Format.LIST,
+}
+_QUOTES = ('"', "'", "\u2019", "\u201d")
+_UNIT_HINTS = {
+    Format.SIZE: "a bare number is bytes, so add a unit, as in 8MiB or 8GiB",
+    Format.MILLISECONDS: "a bare number is milliseconds, so add a unit, as in 1s",
+    Format.SECONDS: "a bare number is seconds, so add a unit, as in 5m",
+    Format.YEARS: "a bare number is years, so add a unit, as in 365d",
+    Format.DURATION: "a bare number in YAML is nanoseconds, so add a unit, as in 5s",
 }
 
 
@@ -45,13 +55,16 @@ class Setting:
     high: float | None = None
     zero: bool = False
     """If true, 0 selects the default."""
+    usual: tuple[float, float] = (0, math.inf)
+    """Positive values outside this range probably lack a unit, and cause a warning."""
 
     def validate(self, value: Any) -> Any:
         """Return the normalized value, or raise ValueError if it is not allowed."""
         if self.zero and value == 0:
             return self.default
         if self.choices:
-            canonical = self.aliases.get(value.lower(), value.lower())
+            word = value.strip().lower()
+            canonical = self.aliases.get(word, word)
             for choice in self.choices:
                 if choice.lower() == canonical:
                     return choice
@@ -63,6 +76,23 @@ class Setting:
         if self.high is not None and value > self.high:
             raise ValueError(f"must be at most {format_value(self.format, self.high)}")
         return value
+
+    def doubt(self, value: Any) -> str:
+        """Return the reason why a valid value is probably a mistake, if any."""
+        if self.format in (Format.TEXT, Format.PATH):
+            if value != value.strip():
+                return "begins or ends with white space, which is part of the value"
+            if value.endswith(_QUOTES):
+                return "ends with a quotation mark, which is part of the value"
+        elif self.format in _UNIT_HINTS and value > 0:
+            low, high = self.usual
+            if self.format is Format.DURATION:
+                low = low or 0.001
+            if not low <= value <= high:
+                text = format_value(self.format, value)
+                size = "small" if value < low else "large"
+                return f"of {text} is unusually {size}; {_UNIT_HINTS[self.format]}"
+        return ""
 
     def default_text(self) -> str:
         """Return the default in flag syntax."""
@@ -98,7 +128,7 @@ _member = _Group("Member and data")
 _cluster = _Group("Cluster")
 _clients = _Group("Clients and requests")
 _store = _Group("Store, compaction and checks")
-_security = _Group("Security")
+_security = _Group(SECURITY_GROUP)
 _logs = _Group("Logs and metrics")
 
 
@@ -106,14 +136,16 @@ _logs = _Group("Logs and metrics")
 class ServerConfig:
     """A server's effective settings; see ``docs/configuration.md``."""
 
-    backend: str = _plugins("lmdb", "Backend plugin that stores the data.")
-    wal: str = _plugins("segment", "Write-ahead log plugin.")
-    consensus: str = _plugins(
-        "raft", "Consensus plugin; solo supports a single member only."
+    backend: str = _plugins(
+        "lmdb", "Backend plugin that stores the data.", Format.PLUGIN
     )
-    transport: str = _plugins("grpc", "Transport plugin for clients.")
+    wal: str = _plugins("segment", "Write-ahead log plugin.", Format.PLUGIN)
+    consensus: str = _plugins(
+        "raft", "Consensus plugin; solo supports a single member only.", Format.PLUGIN
+    )
+    transport: str = _plugins("grpc", "Transport plugin for clients.", Format.PLUGIN)
     peer_transport: str = _plugins(
-        "tcp", "Transport plugin for connections between members."
+        "tcp", "Transport plugin for connections between members.", Format.PLUGIN
     )
     profile: str = _plugins(
         "",
@@ -180,11 +212,13 @@ class ServerConfig:
         Format.URLS,
     )
     heartbeat_interval: int = _cluster(
-        100, "Heartbeat interval in milliseconds.", low=1
+        100, "Heartbeat interval in milliseconds.", Format.MILLISECONDS, low=1
     )
     election_timeout: int = _cluster(
         1000,
         "Election timeout in milliseconds; at least 5 heartbeat intervals.",
+        Format.MILLISECONDS,
+        usual=(50, math.inf),
         low=1,
         high=50_000,
     )
@@ -220,7 +254,11 @@ class ServerConfig:
         Format.URLS,
     )
     max_request_bytes: int = _clients(
-        1_572_864, "Maximum request size in bytes; at most 255 MiB.", low=1
+        1_572_864,
+        "Maximum request size in bytes; at most 255 MiB.",
+        Format.SIZE,
+        low=1,
+        usual=(1024, math.inf),
     )
     max_txn_ops: int = _clients(
         128, "Maximum number of operations in a transaction branch.", low=1
@@ -254,7 +292,10 @@ class ServerConfig:
     )
 
     quota_backend_bytes: int = _store(
-        0, "Backend quota in bytes; 0 means 2 GiB, negative disables it."
+        0,
+        "Backend quota in bytes; 0 means 2 GiB, negative disables it.",
+        Format.SIZE,
+        usual=(1024**2, math.inf),
     )
     backend_batch_limit: int = _store(
         0, "Maximum changes per backend write; 0 lets the backend choose.", low=0
@@ -276,7 +317,11 @@ class ServerConfig:
         250, "Maximum revisions deleted per compaction step.", low=1, zero=True
     )
     compaction_sleep_interval: float = _store(
-        0.003, "Pause between compaction steps.", low=0, zero=True
+        0.003,
+        "Pause between compaction steps.",
+        low=0,
+        zero=True,
+        usual=(1e-5, math.inf),
     )
     corrupt_check_time: float = _store(
         0.0, "Interval between corruption checks; 0 disables them.", low=0
@@ -337,7 +382,12 @@ class ServerConfig:
         "authentication.",
     )
     self_signed_cert_validity: int = _security(
-        1, "Validity period of self-signed certificates in years.", low=1, zero=True
+        1,
+        "Validity period of self-signed certificates in years.",
+        Format.YEARS,
+        low=1,
+        zero=True,
+        usual=(1, 100),
     )
     cipher_suites: tuple[str, ...] = _security(
         (), "TLS 1.2 cipher suites, named as in etcd; empty means the defaults."
@@ -349,10 +399,15 @@ class ServerConfig:
         "", "Maximum TLS version; empty means any.", choices=("", "TLS1.2", "TLS1.3")
     )
     auth_token: str = _security(
-        "simple", "Token type: simple, or jwt,sign-method=...,pub-key=..."
+        "simple", "Token type: simple, or jwt,sign-method=...,pub-key=...", Format.TOKEN
     )
     auth_token_ttl: int = _security(
-        300, "Lifetime of simple tokens in seconds.", low=1, zero=True
+        300,
+        "Lifetime of simple tokens in seconds.",
+        Format.SECONDS,
+        low=1,
+        zero=True,
+        usual=(10, math.inf),
     )
     bcrypt_cost: int = _security(
         10, "bcrypt cost for password hashing.", low=4, zero=True, high=31
@@ -378,7 +433,9 @@ class ServerConfig:
         "Log rotation: maxsize (in MB) and maxbackups (files to keep).",
     )
     metrics: str = _logs(
-        "basic", "extensive adds RPC latency histograms; any other value means basic."
+        "basic",
+        "extensive adds RPC latency histograms; any other value means basic.",
+        Format.NAME,
     )
     warning_apply_duration: float = _logs(
         0.1, "Warn if applying a request takes longer than this.", low=0

@@ -11,23 +11,37 @@ from urllib.parse import urlsplit
 
 from revstore.common.durations import format_seconds, parse_seconds
 from revstore.common.paths import absolute_path
+from revstore.common.quantities import (
+    parse_boolean,
+    parse_integer,
+    parse_milliseconds,
+    parse_size,
+    parse_whole_seconds,
+    parse_years,
+)
+from revstore.config.unsupported import GATES
 from revstore.errors import UsageError
+from revstore.plugin.sources import BUILTIN, installed_sources
 
 SCHEMES = ("http", "https", "unix", "unixs", "tcp", "tcps")
 """URL schemes that are supported regardless of plugins."""
 TLS_SCHEMES = ("https", "unixs", "tcps")
-_TRUE = ("1", "t", "T", "TRUE", "true", "True")
-_FALSE = ("0", "f", "F", "FALSE", "false", "False")
-_INTEGER_LIMIT = 2**63
 
 
 class Format(StrEnum):
     """The syntax of a setting's value."""
 
     TEXT = "text"
+    NAME = "name"
+    """A word whose letter case does not matter."""
+    PLUGIN = "plugin"
     PATH = "path"
     """Converted to an absolute path; may be empty."""
     INTEGER = "integer"
+    SIZE = "size"
+    MILLISECONDS = "milliseconds"
+    SECONDS = "seconds"
+    YEARS = "years"
     BOOLEAN = "boolean"
     DURATION = "duration"
     LIST = "list"
@@ -36,8 +50,14 @@ class Format(StrEnum):
     URLS = "URLs"
     CLUSTER = "name=URL list"
     GATES = "name=boolean list"
+    TOKEN = "type and options"
+    """A word, followed by comma-separated ``name=value`` pairs."""
     RETENTION = "retention"
     """Duration, hours or revisions; kept as text until the mode is known."""
+
+    @property
+    def is_list(self) -> bool:
+        return self in _LIST_FORMATS
 
 
 def parse_value(fmt: Format, text: str) -> Any:
@@ -46,30 +66,36 @@ def parse_value(fmt: Format, text: str) -> Any:
 
 
 def convert_toml(fmt: Format, value: Any) -> Any:
-    """Convert a value from a TOML file, rejecting the wrong type."""
-    if fmt is Format.BOOLEAN:
-        if not isinstance(value, bool):
-            raise ValueError(f"expected true or false without quotes, not {value!r}")
-        return value
-    if fmt is Format.INTEGER:
-        if not isinstance(value, int) or isinstance(value, bool):
-            raise ValueError(f"expected an integer without quotes, not {value!r}")
-        return _check_int64(value)
-    if fmt is Format.RETENTION and isinstance(value, int):
-        return parse_value(fmt, str(value))
-    if fmt is Format.GATES and isinstance(value, Mapping):
-        return {
-            str(name): convert_toml(Format.BOOLEAN, on) for name, on in value.items()
-        }
+    """Convert a value from a TOML file. Strings have the syntax of flags."""
     if isinstance(value, str):
         return parse_value(fmt, value)
+    if fmt is Format.BOOLEAN:
+        if not isinstance(value, bool):
+            raise ValueError(f"expected true or false, not {value!r}")
+        return value
+    is_number = isinstance(value, int | float) and not isinstance(value, bool)
+    if fmt in _NUMBER_FORMATS:
+        if not is_number:
+            raise ValueError(f"expected an integer, not {value!r}")
+        if isinstance(value, float) and value < 1000:
+            # TOML has already turned 1.000, a thousand in much of the world, into 1.0.
+            raise ValueError(f"{value!r} is not an integer; write it without a point")
+        return parse_value(fmt, str(value))
     if fmt is Format.DURATION:
-        raise ValueError(f"expected a quoted duration like '5s', not {value!r}")
-    if isinstance(value, list) and fmt in _LIST_FORMATS:
+        if not is_number or value != 0:
+            raise ValueError(f"expected a quoted duration like '5s', not {value!r}")
+        return 0.0
+    if fmt is Format.GATES and isinstance(value, Mapping):
+        return {
+            _gate(name): convert_toml(Format.BOOLEAN, value[name]) for name in value
+        }
+    if fmt is Format.CLUSTER and isinstance(value, Mapping):
+        return {name: convert_toml(Format.URLS, value[name]) for name in value}
+    if isinstance(value, list) and fmt.is_list:
         if not all(isinstance(part, str) for part in value):
             raise ValueError("every list item must be a string")
         return parse_value(fmt, ",".join(value))
-    expected = "a string or a list of strings" if fmt in _LIST_FORMATS else "a string"
+    expected = "a string or a list of strings" if fmt.is_list else "a string"
     raise ValueError(f"expected {expected}, not {value!r}")
 
 
@@ -84,7 +110,7 @@ def format_value(fmt: Format, value: Any) -> str:
         return ",".join(f"{name}={url}" for name, url in pairs)
     if fmt is Format.GATES:
         return ",".join(f"{name}={str(on).lower()}" for name, on in value.items())
-    if fmt in _LIST_FORMATS:
+    if fmt.is_list:
         return ",".join(value)
     return str(value)
 
@@ -95,29 +121,28 @@ def host_and_port(url: str) -> tuple[str, int]:
     return parts.hostname or "", parts.port or 0
 
 
-def _boolean(text: str) -> bool:
-    if text not in _TRUE + _FALSE:
-        raise ValueError(f"{text!r} is neither true nor false")
-    return text in _TRUE
+def _name(text: str) -> str:
+    return text.strip().lower()
 
 
-def _integer(text: str) -> int:
-    # Go treats a leading zero as octal.
-    base = 8 if re.fullmatch(r"[+-]?0[0-7_]+", text) else 0
-    try:
-        value = int(text, base)
-    except ValueError:
-        raise ValueError(f"{text!r} is not an integer") from None
-    return _check_int64(value)
+def _plugin(text: str) -> str:
+    """Return a name in the letter case of the installed plugin, if there is one."""
+    name = text.strip()
+    if name in BUILTIN:
+        return name
+    known = [*BUILTIN, *(source.name for source in installed_sources({}))]
+    matches = (other for other in known if other.lower() == name.lower())
+    return name if name in known else next(matches, name)
 
 
-def _check_int64(value: int) -> int:
-    if not -_INTEGER_LIMIT <= value < _INTEGER_LIMIT:
-        raise ValueError(f"{value} does not fit in 64 bits")
-    return value
+def _token(text: str) -> str:
+    kind, comma, options = text.partition(",")
+    return _name(kind) + comma + re.sub(r"\s*([,=])\s*", r"\1", options.strip())
 
 
 def _path(text: str) -> str:
+    if "\0" in text:
+        raise ValueError(f"{text!r} contains a NUL character")
     try:
         return str(absolute_path(text)) if text else ""
     except UsageError as exc:
@@ -167,15 +192,15 @@ def _url(url: str) -> str:
         raise ValueError(f"{url!r} has no host; try http://127.0.0.1:2379")
     if port is None:
         raise ValueError(f"{url!r} has no port; try {url.rstrip('/')}:2379")
-    if parts.path or parts.query or parts.fragment or parts.username:
+    if parts.path.strip("/") or parts.query or parts.fragment or parts.username:
         raise ValueError(f"{url!r} must end after the port")
-    return url
+    return url.rstrip("/")
 
 
 def _cluster(text: str) -> dict[str, tuple[str, ...]]:
     members: dict[str, tuple[str, ...]] = {}
     for part in _list(text):
-        name, equals, url = part.partition("=")
+        name, equals, url = map(str.strip, part.partition("="))
         if not equals or not name:
             raise ValueError(f"{part!r} is not of the form name=http://host:2380")
         members[name] = (*members.get(name, ()), _url(url))
@@ -188,24 +213,34 @@ def _gates(text: str) -> dict[str, bool]:
         name, equals, value = part.partition("=")
         if not equals:
             raise ValueError(f"{part!r} is not of the form Name=true or Name=false")
-        gates[name.strip()] = _boolean(value.strip())
+        gates[_gate(name)] = parse_boolean(value)
     return gates
+
+
+def _gate(name: str) -> str:
+    return next((gate for gate in GATES if gate.lower() == _name(name)), name.strip())
 
 
 def parse_retention(mode: str, text: str) -> float:
     """Return how much history to keep, in revisions or (periodic mode) seconds."""
     if mode == "revision":
-        value: float = _integer(text)
+        value: float = parse_integer(text)
     else:
-        try:
-            value = int(text or "0") * 3600.0
-        except ValueError:
-            value = parse_seconds(text)
+        is_hours = re.fullmatch(r"\s*[+-]?\d[\d_]*\s*", text)
+        value = parse_seconds(f"{int(text)}h" if is_hours else text.strip() or "0")
     if value < 0:
         raise ValueError(f"{text!r} is negative")
     return value
 
 
+_NUMBER_FORMATS = (
+    Format.INTEGER,
+    Format.SIZE,
+    Format.MILLISECONDS,
+    Format.SECONDS,
+    Format.YEARS,
+    Format.RETENTION,
+)
 _LIST_FORMATS = (
     Format.LIST,
     Format.BIND_URLS,
@@ -217,8 +252,15 @@ _LIST_FORMATS = (
 _PARSERS: dict[Format, Callable[[str], Any]] = {
     Format.TEXT: str,
     Format.PATH: _path,
-    Format.INTEGER: _integer,
-    Format.BOOLEAN: _boolean,
+    Format.NAME: _name,
+    Format.PLUGIN: _plugin,
+    Format.TOKEN: _token,
+    Format.INTEGER: parse_integer,
+    Format.SIZE: parse_size,
+    Format.MILLISECONDS: parse_milliseconds,
+    Format.SECONDS: parse_whole_seconds,
+    Format.YEARS: parse_years,
+    Format.BOOLEAN: parse_boolean,
     Format.DURATION: parse_seconds,
     Format.LIST: _list,
     Format.BIND_URLS: _bind_urls,

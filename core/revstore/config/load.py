@@ -16,7 +16,7 @@ import msgspec
 
 from revstore.config import checks, unsupported
 from revstore.config.builder import ConfigBuilder, PluginOption
-from revstore.config.files import read_toml, read_yaml
+from revstore.config.files import read_file, read_yaml
 from revstore.config.flags import PLUGIN_GROUP, SETTINGS, ServerConfig
 from revstore.config.parser import COMMAND_FLAGS, KNOWN_FLAGS
 from revstore.errors import ConfigError
@@ -25,7 +25,6 @@ from revstore.plugin.options import OptionText
 
 PREFIXES = ("ETCD_", "REVSTORE_")
 OPTION_PREFIX = "REVSTORE_SET_"
-YAML_SUFFIXES = (".yaml", ".yml", ".json")
 
 RESERVED_VARIABLES = frozenset(
     {"REVSTORE_CONFIG", "REVSTORE_DEBUG", "REVSTORE_PLUGINS", "REVSTORE_TRACE_PLUGINS"}
@@ -51,6 +50,8 @@ class LoadedConfig(msgspec.Struct, frozen=True):
     """Options for the selected plugins, to pass to ``PluginManager.make_*``."""
     warnings: list[str]
     peer_transport_options: dict[str, Any] = {}
+    unsafe: list[str] = []
+    """The warnings about security settings that are ignored."""
 
     def selected_plugins(self) -> list[tuple[str, Kind, str, dict[str, Any]]]:
         """Return the selecting flag, kind, name and options of each plugin in use."""
@@ -81,8 +82,7 @@ def load_config(
     environ = os.environ if environ is None else environ
     config = ConfigBuilder()
     if file := file or str(flags.get("config") or environ.get("REVSTORE_CONFIG", "")):
-        read = read_yaml if Path(file).suffix in YAML_SUFFIXES else read_toml
-        read(Path(file), config)
+        read_file(Path(file), config)
     etcd_file = (
         flags.get("config-file")
         or environ.get("REVSTORE_CONFIG_FILE")
@@ -106,6 +106,7 @@ def load_config(
         options,
         config.warnings,
         config.peer_transport_options,
+        config.unsafe,
     )
 
 
@@ -134,7 +135,7 @@ def _add_overrides(
         if variable in RESERVED_VARIABLES or variable.startswith(OPTION_PREFIX):
             continue
         name = variable.partition("_")[2].lower().replace("_", "-")
-        if text and variable.startswith(PREFIXES) and applies(name, variable):
+        if text.strip() and variable.startswith(PREFIXES) and applies(name, variable):
             if name in KNOWN_FLAGS and name not in unsupported.REMOVED:
                 config.add(name, text, f"environment {variable}")
             else:
@@ -160,7 +161,10 @@ def _add_option_variables(config: ConfigBuilder, environ: Mapping[str, str]) -> 
         rest, origin = variable.removeprefix(OPTION_PREFIX), f"environment {variable}"
         if matches := [prefix for prefix in plugins if rest.startswith(f"{prefix}_")]:
             prefix = max(matches, key=len)
-            name, value = rest.removeprefix(f"{prefix}_").lower(), OptionText(text)
+            name, value = (
+                rest.removeprefix(f"{prefix}_").lower(),
+                OptionText(text.rstrip("\r")),
+            )
             config.options.append(
                 PluginOption("", plugins[prefix], name, value, origin)
             )
@@ -176,6 +180,8 @@ def _add_option_flags(config: ConfigBuilder, texts: str | list[str]) -> None:
     for text in [texts] if isinstance(texts, str) else texts:
         path, equals, value = text.partition("=")
         parts = path.strip().split(".")
+        # Spaces after "=" belong to the value, unless there are some before it too.
+        value = value.strip() if path != path.rstrip() else value
         if equals and len(parts) in (2, 3) and all(parts):
             kind, plugin, name = ["", *parts][-3:]
             option = PluginOption(kind, plugin, name, OptionText(value), "flag --set")

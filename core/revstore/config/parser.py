@@ -15,6 +15,7 @@ from revstore.config.flags import SETTINGS
 from revstore.config.formats import Format
 from revstore.errors import UsageError
 
+_LONG_DASHES = ("\u2013", "\u2014", "\u2212")
 COMMAND_SWITCHES = ("debug", "version", "help")
 COMMAND_FLAGS = ("config", "config-file", "set", *COMMAND_SWITCHES)
 """``serve`` flags that are not settings."""
@@ -38,10 +39,13 @@ def parse_flags(arguments: Iterable[str]) -> dict[str, str | list[str]]:
     remaining = list(arguments)
     while remaining and remaining != ["--"]:
         arg = remaining.pop(0)
+        if arg.startswith(_LONG_DASHES):
+            raise UsageError(f"{arg!r} starts with a long dash; type two hyphens")
         if not arg.startswith("-") or arg in ("-", "--"):
             raise UsageError(
                 f"{remaining[0] if arg == '--' else arg!r} is not a flag; a boolean "
-                "takes its value after '=', for example --pre-vote=false"
+                "takes its value after '=', for example --pre-vote=false, and a value "
+                "with spaces needs quotes"
             )
         arg = "--help" if arg == "-h" else arg
         name, equals, value = arg.removeprefix("-").removeprefix("-").partition("=")
@@ -54,6 +58,8 @@ def parse_flags(arguments: Iterable[str]) -> dict[str, str | list[str]]:
             if not remaining and not is_switch(name):
                 raise UsageError(f"--{name} needs a value: --{name}=VALUE")
             value = "true" if is_switch(name) else remaining.pop(0)
+        if (not equals and value == "=") or remaining[:1] == ["="]:
+            raise UsageError(f"--{name} has spaces around '='; remove them")
         flags[name] = [*flags.get(name, []), value] if name == "set" else value
     return flags
 

@@ -1,0 +1,109 @@
+"""Reads text files that users write, however their editor or shell saved them."""
+
+from __future__ import annotations
+
+import codecs
+import os
+import re
+import tomllib
+import unicodedata
+from pathlib import Path
+from typing import Any
+
+from revstore.errors import ConfigError
+
+_BYTE_ORDER_MARKS = (
+    (codecs.BOM_UTF32_LE, "UTF-32-LE"),  # Before UTF-16, whose mark it starts with.
+    (codecs.BOM_UTF32_BE, "UTF-32-BE"),
+    (codecs.BOM_UTF16_LE, "UTF-16-LE"),
+    (codecs.BOM_UTF16_BE, "UTF-16-BE"),
+)
+_LOOKALIKE = re.compile("[\u00a0\u2000-\u200d\u2018-\u201f\u202f\u2060\u3000\ufeff]")
+"""Spaces and quotes that word processors and web pages put in place of ASCII's."""
+_UNDECODABLE = re.compile("[\udc80-\udcff]")
+_COMMENT = re.compile(r"""^[ \t]*#.*|[ \t]#[^"'\n]*$""", re.MULTILINE)
+"""A comment that cannot be part of a one-line quoted string."""
+
+
+def read_text(
+    path: str | os.PathLike[str], *, comments: bool = False, keep_newlines: bool = False
+) -> str:
+    """Return a file's text; see ``decode_text``. Raises: ConfigError."""
+    try:
+        data = Path(path).read_bytes()
+    except (OSError, ValueError) as exc:
+        reason = getattr(exc, "strerror", None) or exc
+        raise ConfigError(f"{path} cannot be read: {reason}") from exc
+    return decode_text(data, str(path), comments=comments, keep_newlines=keep_newlines)
+
+
+def decode_text(
+    data: bytes, source: str, *, comments: bool = False, keep_newlines: bool = False
+) -> str:
+    """Decode UTF-8, UTF-16 or UTF-32, and drop the byte order mark.
+
+    Lines end in a line feed and DOS's end-of-file mark is dropped, unless
+    ``keep_newlines`` is set. With ``comments``, a ``#`` comment may be in any encoding.
+
+    Raises:
+        ConfigError: the data has another encoding, which is never guessed. The message
+            begins with ``source``.
+    """
+    encoding = _detect_encoding(data)
+    try:
+        text = data.decode(encoding, "surrogateescape").lstrip("\ufeff")
+    except UnicodeDecodeError as exc:
+        message = f"{source} is not valid {encoding} ({exc.reason}); save it as UTF-8"
+        raise ConfigError(message) from exc
+    if not keep_newlines:
+        text = re.sub(r"\r+\n|\r", "\n", text).removesuffix("\x1a")
+    if comments:
+        text = _COMMENT.sub(lambda match: _UNDECODABLE.sub("?", match[0]), text)
+    if bad := _UNDECODABLE.search(text):
+        line = text.count("\n", 0, bad.start()) + 1
+        raise ConfigError(
+            f"{source} is not {encoding}: line {line} has the byte "
+            f"{ord(bad[0]) & 0xFF:#x}; save it as UTF-8"
+        )
+    return text
+
+
+def parse_toml(text: str, source: str) -> dict[str, Any]:
+    """Parse TOML. Raises: ConfigError, which names the likely cause."""
+    try:
+        return tomllib.loads(text)
+    except (ValueError, RecursionError) as exc:
+        position = re.search(r"at line (\d+)", str(exc))
+        line = text.split("\n")[int(position[1]) - 1 if position else -1]
+        raise ConfigError(f"{source} is not valid TOML: {exc}{_cause(line)}") from exc
+
+
+def lookalike_hint(text: str) -> str:
+    """Return "; replace ..." if the text has a character that only looks like ASCII."""
+    if match := _LOOKALIKE.search(text):
+        name = unicodedata.name(match[0]).lower()
+        return f"; replace the {name} (U+{ord(match[0]):04X}) with plain ASCII"
+    return ""
+
+
+def _detect_encoding(data: bytes) -> str:
+    for mark, encoding in _BYTE_ORDER_MARKS:
+        if data.startswith(mark):
+            return encoding
+    # Without a mark, UTF-16 shows in the zero halves of its first ASCII characters.
+    zeros = [byte == 0 for byte in data[:4]]
+    if zeros == [False, True, False, True]:
+        return "UTF-16-LE"
+    return "UTF-16-BE" if zeros == [True, False, True, False] else "UTF-8"
+
+
+def _cause(line: str) -> str:
+    if hint := lookalike_hint(line):
+        return hint
+    if re.search(r'"[^"]*\\', line):
+        return "; put a value with backslashes in single quotes"
+    if re.search(r"=\s*(?i:true|false)\b", line) and line != line.lower():
+        return "; write true and false in lower case"
+    if re.search(r"=\s*(?!true\b|false\b)[\d.]*\s?[A-Za-z/~]", line):
+        return '; put text, sizes and durations in quotes, as in "8GiB"'
+    return ""

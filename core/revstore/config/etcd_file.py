@@ -1,0 +1,178 @@
+"""Maps the keys of etcd's YAML (or JSON) configuration file to settings."""
+
+from __future__ import annotations
+
+import re
+from difflib import get_close_matches
+
+from revstore.common.suggest import did_you_mean
+from revstore.common.text_files import lookalike_hint
+from revstore.config import unsupported
+from revstore.config.builder import ConfigBuilder
+from revstore.config.flags import SECURITY_GROUP, SETTINGS
+from revstore.config.formats import Format
+from revstore.config.parser import COMMAND_FLAGS, KNOWN_FLAGS
+from revstore.config.yaml_tree import Entry, Node, parse_yaml
+from revstore.errors import ConfigError
+
+_TLS_KEYS = (
+    "cert-file",
+    "key-file",
+    "client-cert-file",
+    "client-key-file",
+    "client-cert-auth",
+    "trusted-ca-file",
+    "auto-tls",
+)
+_TIMEOUTS = ("dial-timeout", "request-timeout", "keepalive-time", "keepalive-timeout")
+_DISCOVERY_TLS_KEYS = (
+    "cert",
+    "key",
+    "cacert",
+    "insecure-transport",
+    "insecure-skip-tls-verify",
+)
+_SECURITY_SECTIONS: dict[str, dict[str, str]] = {
+    "client-transport-security": {
+        **{key: key for key in _TLS_KEYS},
+        "allowed-cn": "client-cert-allowed-cn",
+        "allowed-hostname": "client-cert-allowed-hostname",
+        "crl-file": "client-crl-file",
+        "skip-client-san-verification": "",  # Client addresses are never checked.
+    },
+    "peer-transport-security": {
+        **{key: f"peer-{key}" for key in (*_TLS_KEYS, "crl-file")},
+        "allowed-cn": "peer-cert-allowed-cn",
+        "allowed-hostname": "peer-cert-allowed-hostname",
+        "skip-client-san-verification": "peer-skip-client-san-verification",
+    },
+    "discovery-config.client.secure": {
+        key: f"discovery-{key}" for key in _DISCOVERY_TLS_KEYS
+    },
+    "discovery-config.client.auth": {
+        "username": "discovery-user",
+        "password": "discovery-password",
+    },
+}
+SECTIONS: dict[str, dict[str, str]] = {
+    **_SECURITY_SECTIONS,
+    "socket-options": {key: f"socket-{key}" for key in ("reuse-port", "reuse-address")},
+    "discovery-config": {key: f"discovery-{key}" for key in ("endpoints", "token")},
+    "discovery-config.client": {
+        key: f"discovery-{key}" for key in ("endpoints", *_TIMEOUTS)
+    },
+}
+"""Flag names by section and key. Top-level keys are already flag names."""
+
+_TOP_LEVEL = {
+    name: name
+    for name in KNOWN_FLAGS
+    if name not in COMMAND_FLAGS and name not in unsupported.REMOVED
+}
+_SECURITY_NAMES = frozenset(
+    {
+        *_SECURITY_SECTIONS,
+        *_SECURITY_SECTIONS["peer-transport-security"],
+        *(name for name in SETTINGS if SETTINGS[name].group == SECURITY_GROUP),
+    }
+)
+_RETYPED = re.compile(r"(?i:y|n|yes|no|on|off)|0[\dxob]\w*|\d+\.\d*0|\d+_[\d_]+")
+"""Scalars that lose their spelling if they are read as a boolean or a number."""
+
+
+def add_yaml(text: str, source: str, config: ConfigBuilder) -> None:
+    """Add an etcd file to ``config``. Raises ConfigError if it cannot be parsed."""
+    root, warnings = parse_yaml(text, source)
+    if not isinstance(root.value, dict):
+        raise ConfigError(f"{source} contains no settings; expected NAME: VALUE")
+    config.warnings += warnings
+    _add_section("", root.value, source, config)
+
+
+def _add_section(
+    section: str, entries: dict[str, Entry], source: str, config: ConfigBuilder
+) -> None:
+    names = SECTIONS.get(section, _TOP_LEVEL)
+    for key, entry in _in_order_of_effect(entries):
+        origin, value = f"{source}:{entry.line}", entry.node.value
+        path = f"{section}.{key}".lstrip(".")
+        if hint := lookalike_hint(key):
+            # Such a line looks indented or complete, but its setting would be lost.
+            config.problems.append(f"{origin}: {key!r} is not a setting{hint}")
+        elif path in SECTIONS:
+            if isinstance(value, dict):
+                _add_section(path, value, source, config)
+            elif value is not None:
+                reason = "must contain indented NAME: VALUE lines"
+                config.problems.append(f"{origin}: {path} {reason}")
+        elif key not in names:
+            _report_unknown(section, key, entry.node, origin, config)
+        elif names[key] and value not in (None, []):
+            _add_setting(names[key], entry.node, origin, config)
+
+
+def _in_order_of_effect(entries: dict[str, Entry]) -> list[tuple[str, Entry]]:
+    """Fold the keys' case. Of two spellings, etcd applies the one that sorts last."""
+    items = [(key.lower(), key, entry) for key, entry in entries.items()]
+    first = {name: index for index, (name, _, _) in reversed(list(enumerate(items)))}
+    items.sort(key=lambda item: (first[item[0]], item[1]))
+    return [(name, entry) for name, _, entry in items]
+
+
+def _add_setting(name: str, node: Node, origin: str, config: ConfigBuilder) -> None:
+    setting = SETTINGS.get(unsupported.RENAMED.get(name, name))
+    fmt = setting.format if setting else Format.LIST
+    try:
+        text = _flag_text(node, fmt)
+    except ValueError as exc:
+        config.problems.append(f"{origin}: {name}: {exc}")
+        return
+    if fmt is Format.DURATION and re.fullmatch(r"[+-]?\d[\d_]*(\.\d+)?e\+?\d\d?", text):
+        text = f"{float(text):.0f}"
+    if fmt is Format.DURATION and re.fullmatch(r"[+-]?\d[\d_]*", text):
+        text = f"{text.replace('_', '')}ns"  # The only format that etcd accepts here.
+    if fmt in (Format.TEXT, Format.PATH) and node.is_plain and _RETYPED.fullmatch(text):
+        config.warnings.append(
+            f"{origin}: {name} is read as text, exactly as written; put it in quotes, "
+            "because YAML takes it for a number or a boolean"
+        )
+    config.add(name, text, origin)
+
+
+def _flag_text(node: Node, fmt: Format) -> str:
+    """Return a value in flag syntax. Raises: ValueError."""
+    value = node.value
+    if isinstance(value, list) and fmt.is_list:
+        return ",".join(_flag_text(item, Format.TEXT) for item in value)
+    if isinstance(value, dict) and (fmt in (Format.GATES, Format.CLUSTER) or not value):
+        return ",".join(
+            f"{key}={_flag_text(entry.node, Format.TEXT)}"
+            for key, entry in value.items()
+        )
+    if isinstance(value, list | dict):
+        found = "a list" if isinstance(value, list) else "a mapping"
+        raise ValueError(f"expected a single value, not {found}; put text in quotes")
+    return value or ""
+
+
+def _report_unknown(
+    section: str, key: str, node: Node, origin: str, config: ConfigBuilder
+) -> None:
+    """Warn about a key that etcd would ignore; old files often list removed flags."""
+    path = f"{section}.{key}".lstrip(".")
+    # A misspelled section name drops the whole section.
+    lookalikes = get_close_matches(key.replace("_", "-"), _SECURITY_NAMES, 1, 0.85)
+    if section in _SECURITY_SECTIONS:
+        hint = did_you_mean(key, SECTIONS[section])
+    elif lookalikes and not (node.is_reused and lookalikes[0] not in SECTIONS):
+        hint = f"; did you mean {lookalikes[0]!r}?"
+        if lookalikes == [key]:
+            hint = "; indent it under its security section"
+    elif node.is_reused or node.value in (None, []):
+        return  # The key only holds an anchor, or nothing.
+    elif isinstance(node.value, dict) and not _SECURITY_NAMES.isdisjoint(node.value):
+        hint = "; TLS settings go in client- or peer-transport-security"
+    else:
+        config.warn_unknown(path, origin)
+        return
+    config.warn_unsafe(f"{origin}: ignoring unknown security setting {path}{hint}")

@@ -1,0 +1,168 @@
+"""Parses YAML as etcd does; see ``docs/adr/0008-read-yaml-as-etcd-does.md``.
+
+PyYAML supplies the events. Its own loader is not used, because it retypes scalars and
+treats merge keys and repeated anchors differently from Go's library.
+"""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+
+import yaml
+
+from revstore.common.text_files import lookalike_hint
+from revstore.errors import ConfigError
+
+DEPTH_MAX = 64
+_NULLS = ("", "~", "null", "Null", "NULL")
+_TAG = "tag:yaml.org,2002:"
+
+
+@dataclass
+class Node:
+    """A YAML value. Scalars stay text, since only the setting knows their type."""
+
+    value: str | list[Node] | dict[str, Entry] | None
+    is_plain: bool = False
+    """True for a scalar without quotes or a tag."""
+    is_reused: bool = False
+    """True if an alias refers to this node."""
+
+
+@dataclass(frozen=True)
+class Entry:
+    """A mapping's value, with the line of its key."""
+
+    line: int
+    node: Node
+
+
+def parse_yaml(text: str, source: str) -> tuple[Node, list[str]]:
+    """Return the first document, and warnings about the text that it overrides.
+
+    Raises:
+        ConfigError: the text is not YAML.
+    """
+    # Go's parser is a port of libyaml. Both accept tabs where the Python one does not.
+    loader = getattr(yaml, "CBaseLoader", yaml.BaseLoader)
+    composer = _Composer(yaml.parse(text, loader), source)
+    try:
+        return composer.first_document(), composer.warnings
+    except yaml.YAMLError as exc:
+        raise ConfigError(f"{source} is not valid YAML: {_explain(exc, text)}") from exc
+
+
+class _Composer:
+    def __init__(self, events: Iterator[Any], source: str) -> None:
+        self._events = events
+        self._source = source
+        self._anchors: dict[str, Node] = {}
+        self.warnings: list[str] = []
+
+    def first_document(self) -> Node:
+        next(self._events)
+        if isinstance(next(self._events), yaml.StreamEndEvent):
+            return Node(None)
+        root = self._node(next(self._events), 0)
+        try:
+            has_more = any(getattr(event, "value", "") for event in self._events)
+        except yaml.YAMLError:
+            has_more = True
+        if has_more:
+            self.warnings.append(
+                f"{self._source}: ignoring everything after the first YAML document"
+            )
+        return root
+
+    def _node(self, event: Any, depth: int) -> Node:
+        if depth > DEPTH_MAX:
+            raise self._error(event, "the values are nested too deeply")
+        if isinstance(event, yaml.AliasEvent):
+            if (node := self._anchors.get(event.anchor or "")) is None:
+                raise self._error(event, f"*{event.anchor} has no anchor before it")
+            node.is_reused = True
+            return node
+        self._anchors.pop(event.anchor, None)  # A value cannot contain itself.
+        if isinstance(event, yaml.ScalarEvent):
+            node = self._scalar(event)
+        elif isinstance(event, yaml.SequenceStartEvent):
+            node = Node([self._node(item, depth + 1) for item in self._children()])
+        else:
+            node = Node(self._mapping(depth + 1))
+        if event.anchor:
+            self._anchors[event.anchor] = node
+        return node
+
+    def _children(self) -> Iterator[Any]:
+        while not isinstance(event := next(self._events), yaml.CollectionEndEvent):
+            yield event
+
+    def _scalar(self, event: Any) -> Node:
+        is_plain = not event.style and not event.tag
+        if event.tag == f"{_TAG}null" or (is_plain and event.value in _NULLS):
+            return Node(None)
+        if event.tag != f"{_TAG}binary":
+            return Node(event.value, is_plain)
+        try:
+            return Node(base64.b64decode(event.value).decode())
+        except ValueError:
+            raise self._error(event, "!!binary needs UTF-8 text in base64") from None
+
+    def _mapping(self, depth: int) -> dict[str, Entry]:
+        entries: dict[str, Entry] = {}
+        written: set[str] = set()
+        for event in self._children():
+            key = self._node(event, depth)
+            node = self._node(next(self._events), depth)
+            line = event.start_mark.line + 1
+            if not isinstance(key.value, str):
+                raise self._error(event, "a key must be text")
+            tag = getattr(event, "tag", None)
+            is_merge = key.value == "<<" and (key.is_plain or tag == f"{_TAG}merge")
+            added = {key.value: Entry(line, node)}
+            if is_merge:
+                added = self._merged(event, node)
+            # In etcd, a merge key also overrides the keys that are written above it.
+            for name in sorted(written.intersection(added)):
+                if not _is_same(entries[name].node, added[name].node):
+                    self.warnings.append(
+                        f"{self._source}:{entries[name].line}: {name} is overridden by "
+                        f"{'the merge key on ' if is_merge else ''}line {line}"
+                    )
+            entries |= added
+            written = written - added.keys() if is_merge else written | added.keys()
+        return entries
+
+    def _merged(self, event: Any, node: Node) -> dict[str, Entry]:
+        """Return a merge key's entries; in a list of mappings, the first one wins."""
+        entries: dict[str, Entry] = {}
+        for part in node.value if isinstance(node.value, list) else [node]:
+            if not isinstance(part.value, dict):
+                raise self._error(event, "<< needs a mapping or a list of mappings")
+            entries = part.value | entries
+        return entries
+
+    def _error(self, event: Any, reason: str) -> ConfigError:
+        line = event.start_mark.line + 1
+        return ConfigError(f"{self._source} is not valid YAML: line {line}: {reason}")
+
+
+def _is_same(first: Node, second: Node) -> bool:
+    is_scalar = isinstance(first.value, str | None)
+    return first is second or (is_scalar and first.value == second.value)
+
+
+def _explain(error: yaml.YAMLError, text: str) -> str:
+    if not isinstance(error, yaml.MarkedYAMLError) or error.problem_mark is None:
+        return str(error).partition("\n")[0]
+    lines = text.removesuffix("\n").split("\n")
+    index = min(error.problem_mark.line, len(lines) - 1)
+    hint = lookalike_hint(lines[index])
+    if lines[index].lstrip(" ").startswith("\t"):
+        hint = "; indent with spaces, not tabs"
+    elif "escape" in str(error.problem) or "hexdecimal" in str(error.problem):
+        hint = "; put a value with backslashes in single quotes"
+    return f"line {index + 1}: {error.problem}{hint}"
