@@ -15,6 +15,7 @@ RevstoreError
 │   └── ClosedError            the program has closed the store
 ├── StorageError               the disk or an engine failed
 │   ├── CorruptionError        stored data failed verification
+│   │   └── DivergedError      the data is readable, but contradicts other members'
 │   ├── PoisonedError          an earlier failure made the store reject requests
 │   ├── OutdatedError          the data is missing acknowledged entries
 │   ├── LockedError            another process has the data directory open
@@ -136,6 +137,13 @@ class StorageError(RevstoreError):
 
 class CorruptionError(StorageError):
     """Stored data failed verification; the message gives the file and offset."""
+
+
+class DivergedError(CorruptionError):
+    """The data is readable, but contradicts the data of other members.
+
+    Either side may be right, so the member stops instead of repairing itself.
+    """
 
 
 class PoisonedError(StorageError):

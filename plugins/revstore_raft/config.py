@@ -42,6 +42,8 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     library ignores them, so without pre-vote a candidate that gets no other messages
     from this member may never learn the current term.
     """
+    detect_divergence: bool = False
+    """Stop if the leader's log contradicts ours; see ``divergence.py``."""
 
     log_id: int = 0
     """See ``ConsensusStart``."""

@@ -5,14 +5,14 @@
 
 from __future__ import annotations
 
-from revstore.errors import OutdatedError
 from revstore.interfaces.consensus import Message, MessageType, Role, Snapshot
-from revstore_raft import changes, reads
+from revstore_raft import changes, divergence, reads
 from revstore_raft.state import Raft
 
 
 def handle_append(raft: Raft, message: Message) -> None:
     """Append the leader's entries, or reject them with a hint about where to retry."""
+    divergence.check_append(raft, message)
     log = raft.log
     sender, index = message.sender, message.index
     # A stale append must not replace committed entries. The logs match up to the commit
@@ -43,15 +43,9 @@ def handle_heartbeat(raft: Raft, message: Message) -> None:
     The response does not depend on persistent state, so it need not wait for the disk.
 
     Raises:
-        OutdatedError: the log has lost entries. The leader only sends commit indexes
-            that this member has acknowledged.
+        OutdatedError: the log has lost entries.
     """
-    last = raft.log.last_index
-    if message.commit > last:
-        raise OutdatedError(
-            f"the leader has committed entry {message.commit}, but the log ends at "
-            f"{last}"
-        )
+    divergence.check_heartbeat(raft, message)
     # We have acknowledged the entries up to this index, so they match the leader's.
     raft.log.commit_to(message.commit)
     reads.promise_not_to_vote(raft)

@@ -25,7 +25,7 @@ from revstore.interfaces.consensus import (
     Status,
 )
 from revstore.types import ConfState, Entry, EntryType, SnapshotMeta
-from revstore_raft import changes, reads, replication, step, storage_reports
+from revstore_raft import changes, reads, replication, responses, step, storage_reports
 from revstore_raft.config import READS_MAX, REMOTE_READS_MAX, RaftConfig, RaftOptions
 from revstore_raft.membership import InvalidChangeError, encode_change
 from revstore_raft.output import Output, OutputCollector
@@ -42,6 +42,7 @@ CAPABILITIES = ConsensusCapabilities(
     joint=True,
     check_quorum=True,
     lease_read=True,
+    rebuild=True,
 )
 
 _LOCAL_ONLY_TYPES = LOCAL_TYPES | {MessageType.FORGET_LEADER}
@@ -80,6 +81,7 @@ class RaftConsensus(Consensus):
             heartbeat_ticks=start.heartbeat_ticks,
             log_id=start.log_id,
             respond_to_stale_candidates=True,
+            detect_divergence=True,
             **msgspec.structs.asdict(options or RaftOptions()),
         )
         self._raft = make_raft(
@@ -210,6 +212,9 @@ class RaftConsensus(Consensus):
     def report_snapshot(self, member: int, ok: bool) -> None:
         kind = MessageType.SNAP_STATUS
         step.step(self._raft, Message(kind, sender=member, reject=not ok))
+
+    def report_new_log(self, member: int) -> None:
+        responses.forget_progress(self._raft, member)
 
     # ---- output ----
 
@@ -377,7 +382,9 @@ class RaftConsensus(Consensus):
     def _request_read(self, context: bytes) -> None:
         self._last_read_request = self._raft.ticks
         entry = Entry(0, 0, context, EntryType.NORMAL)
-        step.step(self._raft, Message(MessageType.READ_INDEX, entries=(entry,)))
+        # The response repeats our commit index, for ``divergence.check_read``.
+        kind, commit = MessageType.READ_INDEX, self._raft.log.committed
+        step.step(self._raft, Message(kind, entries=(entry,), commit=commit))
 
     def _take_reads(
         self, confirmed: list[ReadState]

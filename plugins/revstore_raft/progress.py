@@ -76,7 +76,8 @@ class Progress:
     inflights: Inflights
     learner: bool = False
     match: int = 0
-    """Highest index acknowledged as durable. Never decreases within a term."""
+    """Highest index acknowledged as durable. Within a term, it only decreases if the
+    follower's log is replaced."""
     state: ProgressState = _PROBE
     pending_snapshot: int = 0
     """Index of the snapshot that was sent; valid in SNAPSHOT."""
@@ -90,7 +91,7 @@ class Progress:
     """Last commit index sent. Lowered when messages may have been lost."""
 
     def reset(self, next: int) -> None:
-        """Reset everything except ``learner`` at the start of a term."""
+        """Reset everything except ``learner``, for a new term or a new log."""
         self.match = 0
         self.next = next
         self.recent_active = False

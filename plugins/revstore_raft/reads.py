@@ -12,7 +12,7 @@ on check-quorum, which can take two election timeouts to depose a stale leader.
 from __future__ import annotations
 
 from revstore.interfaces.consensus import Message, MessageType, ReadState
-from revstore_raft import replication
+from revstore_raft import divergence, replication
 from revstore_raft.config import REMOTE_READS_MAX
 from revstore_raft.state import NONE, Raft
 
@@ -62,6 +62,7 @@ def handle_confirmation(raft: Raft, message: Message) -> None:
 def handle_response(raft: Raft, message: Message) -> None:
     """Handle the leader's response to a forwarded read."""
     if len(message.entries) == 1:
+        divergence.check_read(raft, message)
         context = message.entries[0].data
         raft.read_states.append(ReadState(message.index, context))
 
@@ -107,9 +108,12 @@ def _respond(raft: Raft, request: Message, index: int) -> None:
     if request.sender in (NONE, raft.id):
         raft.read_states.append(ReadState(index, request.entries[0].data))
     else:
+        progress = raft.tracker.get(request.sender)
         raft.send(
             MessageType.READ_INDEX_RESP,
             request.sender,
             index=index,
             entries=request.entries,
+            commit=request.commit,
+            context=divergence.fingerprint_for(raft, progress, index),
         )

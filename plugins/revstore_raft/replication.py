@@ -8,9 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from msgspec.structs import replace
+
 from revstore.errors import InvariantViolation
 from revstore.interfaces.consensus import Message, MessageType
 from revstore.types import Entry
+from revstore_raft import divergence
 from revstore_raft.progress import Progress, ProgressState
 from revstore_raft.sizes import payload_size
 from revstore_raft.state import Raft
@@ -71,11 +74,13 @@ def maybe_send_append(
     if not entries and not send_if_empty:
         return False
     committed = log.committed
-    raft.messages.append(
-        Message(
-            _APP, to, raft.id, raft.term, previous_term, previous, entries, committed
-        )
+    message = Message(
+        _APP, to, raft.id, raft.term, previous_term, previous, entries, committed
     )
+    if progress.state is not _REPLICATE:
+        context = divergence.fingerprint_for(raft, progress, previous)
+        message = replace(message, context=context)
+    raft.messages.append(message)
     progress.sent_entries(len(entries), payload_size(entries))
     progress.sent_commit = committed
     return True
@@ -111,7 +116,10 @@ def broadcast_heartbeat(raft: Raft) -> None:
             continue
         # The follower must not commit entries after ``match``, because they may differ.
         commit = min(progress.match, committed)
-        raft.send(MessageType.HEARTBEAT, member, commit=commit, context=context)
+        term = (raft.log.term(commit) or 0) if raft.config.detect_divergence else 0
+        raft.send(
+            MessageType.HEARTBEAT, member, log_term=term, commit=commit, context=context
+        )
         progress.sent_commit = commit
 
 

@@ -27,6 +27,9 @@ def handle_append_response(raft: Raft, message: Message) -> None:
     if message.reject:
         _handle_rejection(raft, message, progress)
         return
+    # The follower has committed entries that we lack; see ``divergence.py``.
+    if message.index > raft.log.last_index and raft.config.detect_divergence:
+        return
     if not _advance(raft, progress, message.index):
         return
     is_follower = member != raft.id
@@ -110,6 +113,13 @@ def handle_unreachable(raft: Raft, message: Message) -> None:
     progress = raft.tracker.get(message.sender)
     if progress is not None and progress.state is _REPLICATE:
         progress.become_probe()
+
+
+def forget_progress(raft: Raft, member: int) -> None:
+    """Forget a follower's acknowledgements, because it has a new, empty log."""
+    progress = raft.tracker.get(member)
+    if progress is not None and member != raft.id:
+        progress.reset(raft.log.last_index + 1)
 
 
 def _mark_active(raft: Raft, progress: Progress) -> None:

@@ -194,7 +194,11 @@ def _follow_sender(handler: Handler) -> Handler:
 def _forward(raft: Raft, message: Message) -> None:
     if raft.leader != NONE:
         raft.send(
-            message.type, raft.leader, sender=message.sender, entries=message.entries
+            message.type,
+            raft.leader,
+            sender=message.sender,
+            entries=message.entries,
+            commit=message.commit,
         )
 
 

@@ -75,6 +75,9 @@ def _health(replica: Replica, call: HttpCall) -> None:
         else:
             call.respond(200, TEXT, body.encode())
 
+    if replica.damage is not None:
+        respond(f"DAMAGED: {replica.damage}")
+        return
     alarms = [rpc_pb2.AlarmType.Name(m.alarm) for m in replica.alarms.members()]
     if active := [name for name in alarms if name not in call.query.get("exclude", [])]:
         respond(f"ALARM {active[0]}")
@@ -94,6 +97,9 @@ def _linearizable_read(replica: Replica, on_result: OnResult) -> None:
 
 
 def _data_corruption(replica: Replica, on_result: OnResult) -> None:
+    if replica.damage is not None:
+        on_result(f"{replica.damage}")
+        return
     corrupt = replica.alarms.members(rpc_pb2.CORRUPT)
     on_result("alarm activated: CORRUPT" if corrupt else "")
 

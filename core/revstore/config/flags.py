@@ -323,6 +323,15 @@ class ServerConfig:
         zero=True,
         usual=(1e-5, math.inf),
     )
+    scrub_interval: float = _store(
+        30.0, "Pause between scrubs of the stored data; 0 disables them.", low=0
+    )
+    scrub_rate_bytes: int = _store(
+        8 << 20, "Maximum bytes that a scrub reads per second.", low=1
+    )
+    self_repair: bool = _store(
+        True, "Set damaged data aside and rebuild it from the other members."
+    )
     corrupt_check_time: float = _store(
         0.0, "Interval between corruption checks; 0 disables them.", low=0
     )

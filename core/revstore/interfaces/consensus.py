@@ -33,7 +33,7 @@ from typing import Protocol
 
 import msgspec
 
-from revstore.errors import RevstoreError
+from revstore.errors import RevstoreError, UsageError
 from revstore.types import ConfState, Entry, HardState, SnapshotMeta
 
 
@@ -209,6 +209,8 @@ class ConsensusCapabilities(msgspec.Struct, frozen=True):
     joint: bool = False
     check_quorum: bool = False
     lease_read: bool = False
+    rebuild: bool = False
+    """Implements ``report_new_log``, so a damaged member can repair itself."""
 
 
 class LogReader(Protocol):
@@ -323,6 +325,14 @@ class Consensus(ABC):
     @abstractmethod
     def report_snapshot(self, member: int, ok: bool) -> None:
         """Report whether a snapshot reached ``member``. Raises: nothing."""
+
+    def report_new_log(self, member: int) -> None:
+        """Report that ``member`` has an empty log and must be sent everything again.
+
+        Raises:
+            UsageError: the plugin lacks the ``rebuild`` capability.
+        """
+        raise UsageError("this consensus plugin cannot rebuild a member")
 
     @abstractmethod
     def has_ready(self) -> bool:

@@ -9,6 +9,8 @@ Invariants:
    is raised for the whole cluster.
 3. The leader does a linearizable read first, to make sure that its own data is current.
 4. Unresponsive members are skipped. Hashing never blocks the loop.
+5. A member that cannot hash its data stops. If it reports the failure instead, as older
+   releases do, it counts as corrupt.
 """
 
 from __future__ import annotations
@@ -20,7 +22,8 @@ import msgspec
 
 from revstore import errors
 from revstore.common import logs
-from revstore.errors import ApiError
+from revstore.common.steps import Steps
+from revstore.errors import ApiError, CorruptionError, StorageError
 from revstore.proto import rpc_pb2
 from revstore.replica.peers.calls import PeerCalls
 from revstore.replica.proposals import Proposer
@@ -80,6 +83,8 @@ class ComparisonResult(msgspec.Struct, frozen=True):
     other_reports: Mapping[int, HashReport]
     """Reports from the peers that responded, by member ID."""
     cluster_size: int
+    unreadable: frozenset[int] = frozenset()
+    """Peers that failed to read their data (invariant 5)."""
 
     def groups(self) -> list[set[int]]:
         """Group the members by hash, with this member's group first."""
@@ -97,7 +102,17 @@ class ComparisonResult(msgspec.Struct, frozen=True):
 
     def corrupt_members(self) -> set[int]:
         """Return the members to raise the alarm for."""
-        groups = self.groups()
+        return self._outside_majority(self.groups()) | self.unreadable
+
+    def blame_for(self, ahead: set[int]) -> set[int]:
+        """Return the members to raise the alarm for if some are ahead of this one.
+
+        This member may be the one that has lost revisions.
+        """
+        others = {self.local_id, *self.other_reports} - ahead
+        return self._outside_majority([others, ahead]) if ahead else set()
+
+    def _outside_majority(self, groups: list[set[int]]) -> set[int]:
         if len(groups) == 1:
             return set()
         majority = next((group for group in groups if self.is_majority(group)), None)
@@ -183,10 +198,12 @@ class Corruption:
                 self._reads.read(partial(self._after_read, partial(finish, result)))
 
         def finish(result: ComparisonResult) -> None:
-            # After a second linearizable read, any member still ahead of us is corrupt.
+            # After a second linearizable read, no member can be ahead of us.
             ahead = result.members_ahead(store.revision, store.compact_revision)
             self._checking = False
-            self._raise_alarms(result, result.corrupt_members() | ahead)
+            self._raise_alarms(
+                result, result.corrupt_members() | result.blame_for(ahead)
+            )
             LOG.info("finished peer corruption check", **result.log_fields())
 
         self._compare(store.revision, on_compared)
@@ -257,16 +274,20 @@ class Corruption:
         members = [member.ID for member in replica.members()]
         waiting = {local_id, *members}
         reports: dict[int, HashReport] = {}
+        unreadable: set[int] = set()
 
         def on_finished(member: int) -> None:
             waiting.remove(member)
             if not waiting and not replica.stopped:
-                local = reports.pop(local_id)
-                done(ComparisonResult(revision, local_id, local, reports, len(members)))
+                local, size = reports.pop(local_id), len(members)
+                failed = frozenset(unreadable)
+                done(ComparisonResult(revision, local_id, local, reports, size, failed))
 
         def on_response(peer: int, response: bytes | ApiError) -> None:
             try:
                 if isinstance(response, ApiError):
+                    if _is_read_failure(response):
+                        unreadable.add(peer)
                     raise response.fresh()
                 reports[peer] = decode_hash_report(response)
             except (ApiError, msgspec.MsgspecError) as exc:
@@ -330,7 +351,9 @@ class Corruption:
         replica, store = self._replica, self._replica.store
 
         def on_hash(result: HashResult | ApiError) -> None:
-            if isinstance(result, ApiError):
+            if replica.stopped:
+                done(errors.STOPPED)
+            elif isinstance(result, ApiError):
                 done(result)
             else:
                 done(HashReport(result.hash, result.compact_revision, store.revision))
@@ -341,9 +364,23 @@ class Corruption:
             hashes = {item.hash_revision: item for item in store.compaction_hashes()}
             on_hash(hashes.get(request.revision, NO_COMPACTION_HASH))
         else:
-            try:
-                job = store.hash_kv_job(request.revision)
-            except ApiError as exc:
-                done(exc)
-                return
-            replica.read_scheduler.run(hash_kv(job), on_hash, lambda: replica.stopped)
+            steps = self._hash_or_stop(request.revision)
+            replica.read_scheduler.run(steps, on_hash, lambda: replica.stopped)
+
+    def _hash_or_stop(self, revision: int) -> Steps[HashResult]:
+        """Hash the data, or stop the member (invariant 5). Raises: ApiError."""
+        replica = self._replica
+        try:
+            return (yield from hash_kv(replica.store.hash_kv_job(revision)))
+        except ApiError:
+            raise
+        except StorageError as exc:
+            replica.fail(exc)
+        except Exception as exc:
+            replica.fail(CorruptionError(f"the data cannot be hashed: {exc!r}"))
+        raise errors.STOPPED.fresh()
+
+
+def _is_read_failure(error: ApiError) -> bool:
+    prefix = errors.storage_failure(StorageError()).message
+    return error.code == errors.Code.INTERNAL or error.message.startswith(prefix)

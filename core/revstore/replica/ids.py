@@ -6,6 +6,9 @@ from collections.abc import Iterable, Sequence
 from hashlib import sha1
 from struct import pack
 
+_REPLACEMENT_PREFIX = 0x7E_B1_D0
+_SERIAL_BITS = 40
+
 
 def member_id(
     peer_urls: Sequence[str], token: str, unix_seconds: int | None = None
@@ -15,9 +18,20 @@ def member_id(
     return _hash("".join([*sorted(peer_urls), token, suffix]).encode())
 
 
-def log_id(member: int, unix_time: float) -> int:
-    """Return the ID for a log created at ``unix_time``."""
-    return _hash(pack(">Qd", member, unix_time)) or 1
+def log_id(member: int, unix_time: float, *, replacement: bool = False) -> int:
+    """Return the ID for a log created at ``unix_time``.
+
+    The ID shows whether the log replaces a damaged one (``damage.rebuild``).
+    """
+    value = _hash(pack(">Qd", member, unix_time)) or 1
+    if replacement:
+        return _REPLACEMENT_PREFIX << _SERIAL_BITS | value % (1 << _SERIAL_BITS)
+    return value ^ 1 << _SERIAL_BITS if is_replacement(value) else value
+
+
+def is_replacement(log_id: int) -> bool:
+    """Return whether a log ID belongs to a log that replaces a damaged one."""
+    return log_id >> _SERIAL_BITS == _REPLACEMENT_PREFIX
 
 
 def cluster_id(voter_ids: Iterable[int]) -> int:

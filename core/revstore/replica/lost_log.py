@@ -4,6 +4,9 @@ Every log gets an ID when it is created. A member publishes the ID along with it
 and includes it in votes and vote requests (``ConsensusStart.log_id``). Any log other
 than the published one is missing entries that the member acknowledged. Ignoring its
 votes makes a restart on an empty disk harmless, even if no peer is reachable at first.
+
+A log that replaces a damaged one is exempt: its member does not vote until it has
+caught up (``damage.rebuild``), and a lagging peer may not know the new ID yet.
 """
 
 from __future__ import annotations
@@ -11,6 +14,7 @@ from __future__ import annotations
 from revstore.common import logs
 from revstore.errors import OutdatedError
 from revstore.interfaces.consensus import Message, MessageType
+from revstore.replica.ids import is_replacement
 from revstore.state.apply.cluster import Cluster
 
 LOG = logs.get(__name__)
@@ -39,7 +43,17 @@ def check_log_not_lost(cluster: Cluster, member_id: int, log_id: int) -> None:
         raise OutdatedError(f"member {member_id:x} has lost its original log")
 
 
+def is_rebuilding(cluster: Cluster, member_id: int, log_id: int) -> bool:
+    """Return whether the log replaces a damaged one and has not caught up yet."""
+    if not is_replacement(log_id):
+        return False
+    member = cluster.member(member_id)
+    return member is None or member.member_attributes.log_id != log_id
+
+
 def _matches_published(cluster: Cluster, member_id: int, log_id: int) -> bool:
+    if is_replacement(log_id):
+        return True
     member = cluster.member(member_id)
     # Members whose log predates log IDs publish 0.
     return member is None or member.member_attributes.log_id in (0, log_id)

@@ -23,7 +23,7 @@ from collections.abc import Callable, Sequence
 
 from revstore import errors
 from revstore.common import logs
-from revstore.errors import ApiError, InvariantViolation, OutdatedError, StorageError
+from revstore.errors import ApiError, InvariantViolation, StorageError
 from revstore.interfaces.consensus import (
     Message,
     MessageType,
@@ -36,6 +36,7 @@ from revstore.replica.applier import Applier
 from revstore.replica.background import BackgroundTask
 from revstore.replica.compaction import Compaction
 from revstore.replica.corruption import Corruption
+from revstore.replica.damage.rebuild import Rebuild, RebuildService
 from revstore.replica.flusher import Flusher
 from revstore.replica.forwarding import Forwarding
 from revstore.replica.leadership import Leadership
@@ -103,6 +104,8 @@ class Replica(ReplicaView):
             self, self.calls, self.reads, self.leases, self.membership
         )
         self.corruption = Corruption(self, self.calls, self.proposer, self.reads)
+        self.rebuild = Rebuild(self, self.calls, self.flusher)
+        RebuildService(self, self.calls, self.proposer)
         self.applier = Applier(
             self,
             self.machine,
@@ -147,14 +150,16 @@ class Replica(ReplicaView):
             if is_snapshot and not self.snapshots.is_expected(message):
                 LOG.warn("ignored an inline snapshot", sender=f"{message.sender:x}")
                 continue
-            if message.type in VOTE_TYPES and has_lost_log(self.cluster, message):
+            if self.rebuild.active and not self.rebuild.admits(message):
                 continue
             try:
+                if message.type in VOTE_TYPES and has_lost_log(self.cluster, message):
+                    continue
                 self.consensus.step(message)
             except ProposalDropped:
                 if not self.leader or not self.proposer.backlog.maybe_postpone(message):
                     LOG.debug("dropped a forwarded proposal", sender=message.sender)
-            except (OutdatedError, InvariantViolation) as exc:
+            except (StorageError, InvariantViolation) as exc:
                 self.fail(exc)
                 return
         self.shell.request_pump()
@@ -364,8 +369,12 @@ class Replica(ReplicaView):
         self.pump()
 
     def _tick(self, now: float) -> None:
-        self.consensus.tick()
-        self.leadership.tick(now)
+        if self.rebuild.active:
+            # Without ticks, consensus never campaigns.
+            self.rebuild.tick()
+        else:
+            self.consensus.tick()
+            self.leadership.tick(now)
         self.proposer.pending.expire(now, self._timeout_error)
         self.reads.expire(now)
         self.membership.expire(now)
@@ -391,6 +400,8 @@ class Replica(ReplicaView):
         self.is_only_member = len(cluster.members()) < 2
         if self.on_membership_changed is not None:
             self.on_membership_changed()
+        if self.on_members is not None:
+            self.on_members()
 
     def fail(self, error: Exception) -> None:
         """Stop after a storage failure or an invariant violation (invariant 4)."""

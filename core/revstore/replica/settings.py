@@ -79,6 +79,10 @@ class MemberSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Interval between the leader's corruption checks; 0 disables them."""
     compact_hash_check_s: Seconds = 0.0
     """Interval between the leader's compaction hash checks; 0 disables them."""
+    scrub_interval_s: Seconds = 30.0
+    """Pause between scrubs of the stored data; 0 disables them."""
+    scrub_rate_bytes: Positive = 8 << 20
+    """Limit on the bytes that a scrub reads per second."""
     slow_apply_s: Seconds = inf
     """Entries that take longer than this to apply are logged."""
     slow_request_s: Seconds = inf

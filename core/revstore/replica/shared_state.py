@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from revstore import errors
-from revstore.errors import ApiError, OutdatedError
+from revstore.errors import ApiError, CorruptionError, OutdatedError
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.consensus import Consensus, Message, Role
 from revstore.interfaces.wal import Wal
@@ -20,6 +20,7 @@ from revstore.replica.snapshot_inbox import Inbox
 from revstore.requests import ReplicaStatus
 from revstore.state.apply.alarms import Alarms
 from revstore.state.apply.cluster import Cluster
+from revstore.state.apply.entries import decode_log_id
 from revstore.state.auth.store import AuthStore
 from revstore.state.lease.lessor import Lessor
 from revstore.state.mvcc.store import Store
@@ -52,8 +53,8 @@ class ReplicaView(ABC):
     on_membership_changed: Callable[[], None] | None = None
     on_leader_lost: Callable[[], None] | None = None
     """Called after three election timeouts without a known leader."""
-    log_id = 0
-    """See ``lost_log``; 0 if the log has no ID."""
+    on_members: Callable[[], None] | None = None
+    """Like ``on_membership_changed``, for the shell."""
 
     def __init__(
         self,
@@ -81,6 +82,8 @@ class ReplicaView(ABC):
         """Returns the Unix time; used only to derive new member IDs."""
         self.member_id = member_id
         self.cluster_id = cluster_id
+        self.log_id = decode_log_id(parts.wal.recovery().metadata)
+        """See ``lost_log``; 0 if the log has no ID."""
         self.role = Role.FOLLOWER
         self.leader = 0
         """The leader's member ID, or 0 if unknown."""
@@ -126,6 +129,12 @@ class ReplicaView(ABC):
         """True if this member is the leader."""
         return self.role == Role.LEADER
 
+    @property
+    def damage(self) -> CorruptionError | OutdatedError | None:
+        """The damage that has stopped this member, if any."""
+        failure = self.failure
+        return failure if isinstance(failure, CorruptionError | OutdatedError) else None
+
     def is_standalone(self) -> bool:
         """Return whether this member has no peers, either configured or stored."""
         settings = self.settings
@@ -163,7 +172,9 @@ class ReplicaView(ABC):
         if self.failure is None:
             return errors.STOPPED
         text = f"revstore: storage failed, restart the member: {self.failure}"
-        if isinstance(self.failure, OutdatedError):
+        if isinstance(self.failure, CorruptionError):
+            text = f"revstore: this member's data is damaged: {self.failure}"
+        elif isinstance(self.failure, OutdatedError):
             text = f"revstore: {self.failure}"
         return ApiError(errors.Code.UNAVAILABLE, text)
 

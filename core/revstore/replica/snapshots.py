@@ -13,6 +13,7 @@ Invariants:
 3. There is at most one outgoing snapshot per peer, and one incoming snapshot. A new one
    supersedes the previous one, unless its term is older.
 4. The outcome of each requested snapshot is reported to consensus exactly once.
+   Consensus retries at once, so repeated failures are reported after growing pauses.
 5. During a transfer and for a while afterwards, the log retains everything from the
    snapshot's last entry onward so that the receiver can catch up.
 """
@@ -58,6 +59,9 @@ LOG = logs.get(__name__)
 
 LOG_RETENTION_S = 30.0
 """See invariant 5. etcd uses the same value."""
+RETRY_TIMEOUTS_MAX = 30
+"""Longest pause before a failed transfer is retried, in election timeouts."""
+NO_INDEX = 1 << 64
 
 OnInstalled = Callable[[Exception | None], None]
 
@@ -228,6 +232,8 @@ class Snapshots:
         self._inbox = inbox
         self.codec = SnapshotCodec()
         self._sending: dict[int, OutgoingSnapshot] = {}
+        self._retry_pauses_s: dict[int, float] = {}
+        """The pause that follows each peer's next failure."""
         self._retained: list[tuple[float, int]] = []
         """(deadline, first index) for each recent transfer (invariant 5)."""
         self._incoming: IncomingSnapshot | None = None
@@ -274,17 +280,30 @@ class Snapshots:
         """Report a transfer's outcome. Must not be called during a ``read``."""
         outgoing.close()
         replica, to = self._replica, outgoing.message.to
-        if self._sending.get(to) is outgoing:
-            del self._sending[to]
+        pause_s = self._retry_pauses_s.pop(to, 0.0)
         if failure:
+            settings = replica.settings
+            limit_s = RETRY_TIMEOUTS_MAX * settings.election_timeout_s
+            self._retry_pauses_s[to] = min(2 * pause_s or settings.heartbeat_s, limit_s)
             LOG.warn("failed to send database snapshot", to=f"{to:x}", reason=failure)
         else:
             index = outgoing.first_needed_index
             self._retained.append((replica.clock.now() + LOG_RETENTION_S, index))
             LOG.info("sent database snapshot", to=f"{to:x}", index=index)
+        if failure and pause_s:
+            # A retry starts with a newer snapshot, so the log need not be retained.
+            outgoing.first_needed_index = NO_INDEX
+            replica.shell.schedule(partial(self._report, outgoing, False), pause_s)
+        else:
+            self._report(outgoing, not failure)
+
+    def _report(self, outgoing: OutgoingSnapshot, ok: bool) -> None:
+        replica, to = self._replica, outgoing.message.to
+        if self._sending.get(to) is outgoing:
+            del self._sending[to]
         if outgoing.is_obsolete or replica.stopped:
             return  # Only the latest transfer is reported.
-        replica.consensus.report_snapshot(to, not failure)
+        replica.consensus.report_snapshot(to, ok)
         replica.shell.request_pump()
 
     def purgeable(self, index: int) -> int:

@@ -96,6 +96,8 @@ def member_settings(loaded: LoadedConfig) -> MemberSettings:
             if has_feature(config, "CompactHashCheck")
             else 0.0
         ),
+        scrub_interval_s=config.scrub_interval,
+        scrub_rate_bytes=config.scrub_rate_bytes,
         slow_apply_s=config.warning_apply_duration,
         slow_request_s=config.warning_unary_request_duration,
         lease_checkpoints=has_feature(config, "LeaseCheckpoint"),

@@ -34,7 +34,7 @@ from revstore.interfaces.wal import Wal
 from revstore.plugin.manager import PluginManager
 from revstore.proto import membership_pb2
 from revstore.replica import ids
-from revstore.replica.lost_log import check_log_not_lost
+from revstore.replica.lost_log import check_log_not_lost, is_rebuilding
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings
 from revstore.replica.shared_state import Parts
@@ -78,6 +78,10 @@ class JoinInfo(NamedTuple):
 
     member_id: int
     cluster_id: int
+
+
+class RejoinInfo(JoinInfo):
+    """Identifies a member whose new, empty log replaces a damaged one."""
 
 
 IDS_FROM_LOG = JoinInfo(0, 0)
@@ -222,7 +226,6 @@ def open_replica(
         parts = Parts(backend, store, wal, consensus, hub, lessor, auth, storage.inbox)
         seed = start.id ^ (int(unix_time * 1000) << 20)
         replica = Replica(settings, parts, shell, start.id, cluster_id, seed, wall_now)
-        replica.log_id = start.log_id
         if settings.quota_bytes > 0:
             backend.set_quota(settings.quota_bytes)
         on_error.pop_all()
@@ -266,7 +269,9 @@ def _initial_identity(
         initial = initial_members(settings)
         local_id = initial_member_id(settings, initial)
         cluster_id = ids.cluster_id(member.ID for member in initial)
-    log_id = ids.log_id(local_id, unix_time)
+    log_id = ids.log_id(
+        local_id, unix_time, replacement=isinstance(joining, RejoinInfo)
+    )
     return initial, entries.encode_metadata(local_id, cluster_id, log_id)
 
 
@@ -282,10 +287,16 @@ def _recover(
             "remove it and start again"
         )
     hard_state = recovery.hard_state
-    if initial and wal.last_index() == 0 and store.applied_index == 0:
+    log_id = entries.decode_log_id(recovery.metadata)
+    if is_rebuilding(Cluster(store), local_id, log_id):
+        if settings.force_new_cluster:
+            raise ConfigError(
+                f"the member in {settings.data_dir} has not finished its repair, so "
+                "its data is incomplete; use --force-new-cluster on another member"
+            )
+    elif initial and wal.last_index() == 0 and store.applied_index == 0:
         changes = [add_voter(member) for member in initial]
         hard_state = append_changes(wal, changes, BOOTSTRAP_TERM, vote=0)
-    log_id = entries.decode_log_id(recovery.metadata)
     _check_owner(settings, local_id, initial, store)
     if settings.force_new_cluster and wal.last_index():
         hard_state = force_new_cluster(wal, store, local_id, settings.peer_urls)

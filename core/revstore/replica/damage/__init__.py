@@ -1,0 +1,1 @@
+"""Finds damaged data and repairs it; see docs/design/repair.md."""
