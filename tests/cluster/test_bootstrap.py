@@ -117,7 +117,7 @@ def test_member_with_lost_data_does_not_start(cluster: Cluster) -> None:
 
 
 def test_member_with_stale_data_stops(cluster: Cluster) -> None:
-    """A member running on a stale copy of its data stops and refuses to restart."""
+    """A member with a stale copy of its data stops unless it may repair itself."""
     stale = cluster.followers()[0]
     stale.stop()
     shutil.copytree(stale.data_dir, cluster.path / "copy")
@@ -127,8 +127,12 @@ def test_member_with_stale_data_stops(cluster: Cluster) -> None:
     stale.stop()
     shutil.rmtree(stale.data_dir)
     (cluster.path / "copy").rename(stale.data_dir)
+    stale.command = cluster.command(stale, "--self-repair=false")
     for _ in range(2):
         assert "lost or replaced by an old copy" in start_expecting_failure(stale)
+    stale.command = cluster.command(stale)
+    stale.start()
+    assert cluster.ctl("get", "more", "--consistency=s", on=stale) == "more\n1\n"
 
 
 def test_force_new_cluster(cluster: Cluster) -> None:

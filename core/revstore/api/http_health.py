@@ -34,6 +34,16 @@ def add_probes(routes: HttpRoutes, replica: Replica) -> None:
             )
 
 
+def add_damage_probes(routes: HttpRoutes, damage: Exception) -> None:
+    """Register the probes of a member that is being repaired: alive, but not ready."""
+    not_ready = f"[-]data_corruption failed: {damage}\n\n".encode(errors="replace")
+    routes.register("/health", lambda call: _report_health(call, _damaged(damage)))
+    for path in ("/livez", "/livez/"):
+        routes.register(path, lambda call: call.respond(200, NO_SNIFF, b"ok\n"))
+    for path in ("/readyz", "/readyz/"):
+        routes.register(path, lambda call: call.respond(503, NO_SNIFF, not_ready))
+
+
 def add_version(routes: HttpRoutes, replica: Replica) -> None:
     """Register /version (member, cluster and storage versions) and /debug/vars."""
 
@@ -66,17 +76,9 @@ def _health(replica: Replica, call: HttpCall) -> None:
     if not call.require_get():
         return
     serializable = call.query.get("serializable", [""])[0] == "true"
-
-    def respond(reason: str) -> None:
-        healthy = "false" if reason else "true"
-        body = json.dumps({"health": healthy, "reason": reason}, separators=(",", ":"))
-        if reason:
-            call.respond(503, NO_SNIFF, f"{body}\n".encode())
-        else:
-            call.respond(200, TEXT, body.encode())
-
+    respond = partial(_report_health, call)
     if replica.damage is not None:
-        respond(f"DAMAGED: {replica.damage}")
+        respond(_damaged(replica.damage))
         return
     alarms = [rpc_pb2.AlarmType.Name(m.alarm) for m in replica.alarms.members()]
     if active := [name for name in alarms if name not in call.query.get("exclude", [])]:
@@ -86,6 +88,19 @@ def _health(replica: Replica, call: HttpCall) -> None:
     else:
         check = _local_read if serializable else _linearizable_read
         check(replica, lambda error: respond(error and f"RANGE ERROR:{error}"))
+
+
+def _report_health(call: HttpCall, reason: str) -> None:
+    healthy = "false" if reason else "true"
+    body = json.dumps({"health": healthy, "reason": reason}, separators=(",", ":"))
+    if reason:
+        call.respond(503, NO_SNIFF, f"{body}\n".encode())
+    else:
+        call.respond(200, TEXT, body.encode())
+
+
+def _damaged(damage: Exception) -> str:
+    return f"DAMAGED: {damage}"
 
 
 def _local_read(replica: Replica, on_result: OnResult) -> None:

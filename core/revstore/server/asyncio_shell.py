@@ -18,13 +18,15 @@ from typing import TypeVar
 from revstore.common import gil, logs
 from revstore.common.clock import MonotonicClock
 from revstore.common.histogram import NETWORK_BOUNDS_S, Histogram
-from revstore.errors import ApiError, CorruptionError, Unavailable
+from revstore.errors import INSTALLING, ApiError, DivergedError, Unavailable
 from revstore.plugin.manager import PluginManager
 from revstore.replica.batching import Pump
+from revstore.replica.damage import files
 from revstore.replica.peers.peering import Peering, PeerSettings
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import (
+    JoinInfo,
     Member,
     announce,
     close_member,
@@ -62,6 +64,8 @@ class AsyncNode:
         self._ticker: asyncio.TimerHandle | None = None
         self.loop_delays = Histogram(NETWORK_BOUNDS_S)
         """Event loop lag, sampled at each heartbeat."""
+        self.repairs = 0
+        """The number of repairs that this process has made; set by the server."""
         self._closed = False
         self.replica: Replica
         """The member's replica; set by ``open``."""
@@ -75,22 +79,24 @@ class AsyncNode:
         plugins: PluginManager | None = None,
         random: Random | None = None,
         peers: PeerSettings | None = None,
+        joining: JoinInfo | None = None,
     ) -> AsyncNode:
         """Open a member and wait until it is ready to serve requests.
 
         ``peers`` configures the links to other members; omit it for a single member.
+        ``joining`` identifies a member without data; by default, the peers are asked.
 
         Raises:
             ConfigError, PluginError, StorageError: see ``open_member``.
-            CorruptionError: the data differs from other members'
+            CorruptionError, OutdatedError: the data is damaged or stale.
+            DivergedError: the data differs from other members'
                 (``initial_corrupt_check``).
             Unavailable: the member stopped during startup.
         """
         node = cls(asyncio.get_running_loop())
         random_source = random or SystemRandom()
         try:
-            joining = None
-            if peers is not None and _is_first_start(settings):
+            if joining is None and peers is not None and _is_first_start(settings):
                 joining = await request_membership(settings, peers)
             node._member = open_member(
                 settings,
@@ -108,26 +114,43 @@ class AsyncNode:
             node._worker.shutdown()
             raise
         try:
-            if peers is not None:
-                peering_type = peering_class(peers.transport)
-                node.peering = await peering_type.join(
-                    node.replica, peers, random_source
-                )
-            node._tick()
-            await node._wait_until_ready()
-            if settings.initial_corrupt_check:
-                await node._check_corruption()
-            await node._announce()
-        except BaseException:
+            await node._start(peers, random_source)
+        except BaseException as exc:
             await node.close()
+            if isinstance(exc, Unavailable) and node.replica.damage is not None:
+                raise node.replica.damage from None
             raise
         return node
+
+    async def _start(self, peers: PeerSettings | None, random: Random) -> None:
+        replica = self.replica
+        if peers is not None:
+            peering_type = peering_class(peers.transport)
+            self.peering = await peering_type.join(replica, peers, random)
+        self._tick()
+        await self._wait_until_ready()
+        if replica.settings.initial_corrupt_check:
+            await self._check_corruption()
+        await self._announce()
+        replica.on_members = self._save_contacts
+        self._save_contacts()
+
+    def _save_contacts(self) -> None:
+        """Save the peers' addresses, because a repair cannot read the member list."""
+        replica, data_dir = self.replica, self.replica.settings.data_dir
+        others = [m for m in replica.members() if replica.member_id != m.ID]
+        if others or (data_dir / files.CONTACTS).exists():
+            urls = tuple(url for member in others for url in member.peerURLs)
+            contacts = files.Contacts(replica.member_id, replica.cluster_id, urls)
+            save = partial(files.save_contacts, data_dir, contacts)
+            self.run_in_thread(save, lambda result: None)
 
     async def _wait_until_ready(self) -> None:
         """Wait until the log is replayed and reads can be served."""
         while True:
             self.request_pump()
-            error = await self._try_read()
+            is_rebuilding = self.replica.rebuild.active
+            error = INSTALLING if is_rebuilding else await self._try_read()
             if error is None:
                 return
             if self.replica.stopped:
@@ -154,7 +177,7 @@ class AsyncNode:
                 raise Unavailable("the member stopped while starting")
             await asyncio.wait([mismatch], timeout=self.replica.settings.heartbeat_s)
         if mismatch.result():
-            raise CorruptionError(mismatch.result())
+            raise DivergedError(mismatch.result())
 
     async def _announce(self) -> None:
         """Wait until the member list contains this member's name and client URLs.

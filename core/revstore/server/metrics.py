@@ -70,6 +70,7 @@ class MetricsPage:
             *_mvcc(replica),
             *_disk(replica),
             *_identity(replica),
+            *_damage(node),
         ]
         families += self._rpcs()
         if node.peering is not None:
@@ -214,6 +215,13 @@ def _disk(replica: Replica) -> Iterator[Metric]:
         if not isinstance(value, str)
     ]
     yield gauge("revstore_backend_engine", "Storage engine statistics.", statistics)
+
+
+def _damage(node: AsyncNode) -> Iterator[Metric]:
+    replica = node.replica
+    is_damaged = replica.damage is not None
+    yield gauge("revstore_damaged", "1 if this member's data is damaged.", is_damaged)
+    yield counter("revstore_repairs_total", "Repairs by this process.", node.repairs)
 
 
 def _identity(replica: Replica) -> Iterator[Metric]:

@@ -3,7 +3,7 @@
 Clients are served only after the log has been replayed. On SIGTERM or SIGINT the server
 rejects new calls, drains pending ones, syncs its data and exits with status 0; a second
 signal makes it exit immediately. A storage failure results in status 1, so that a
-supervisor will restart it.
+supervisor will restart it. Damaged data is repaired if possible (``repair``).
 """
 
 from __future__ import annotations
@@ -39,6 +39,7 @@ from revstore.replica.settings import FLUSH_INTERVAL_S, MemberSettings
 from revstore.server.asyncio_shell import AsyncNode
 from revstore.server.listeners import Listener, groups_calls, listen, make_listeners
 from revstore.server.plugin_choices import plugin_choice
+from revstore.server.repair import Repairs
 from revstore.server.security_warnings import security_warnings
 from revstore.server.tls_settings import peer_tls
 from revstore.version import revstore_version
@@ -195,22 +196,25 @@ async def serve(loaded: LoadedConfig) -> int:
     peers = peer_settings(
         config, plugins, settings.consensus.options, loaded.peer_transport_options
     )
-    node = await _open_node(AsyncNode.open(settings, plugins, peers=peers), stop)
-    if node is None:
-        LOG.info("stopped during startup")
-        return 0
-    try:
-        for text in security_warnings(config, peers, node.replica.auth.enabled):
-            LOG.warn(text)
-        calls_grouped = groups_calls(listeners)
-        node.replica.log_appender.may_sync_on_loop = calls_grouped
-        node.pump.delay.calls_arrive_singly = not calls_grouped
-        await _serve(node, listeners, config, stop)
-    finally:
-        await node.close()
-    if node.replica.failure is not None:
-        return 1
-    LOG.info("stopped")
+    repairs = Repairs(settings, plugins, peers, listeners, config)
+    damage = None
+    while node := await _open_node(repairs.open_node(damage), stop):
+        try:
+            for text in security_warnings(config, peers, node.replica.auth.enabled):
+                LOG.warn(text)
+            calls_grouped = groups_calls(listeners)
+            node.replica.log_appender.may_sync_on_loop = calls_grouped
+            node.pump.delay.calls_arrive_singly = not calls_grouped
+            await _serve(node, listeners, config, stop)
+        finally:
+            await node.close()
+        if node.replica.failure is None:
+            LOG.info("stopped")
+            return 0
+        if (damage := node.replica.damage) is None or stop.is_set():
+            return 1
+        gc.unfreeze()  # The damaged member is garbage now.
+    LOG.info("stopped during startup")
     return 0
 
 

@@ -25,7 +25,7 @@ from revstore.proto import membership_pb2, rpc_pb2
 from revstore.replica.flusher import Flusher
 from revstore.replica.ids import is_replacement
 from revstore.replica.lost_log import is_rebuilding
-from revstore.replica.peers.calls import PeerCalls
+from revstore.replica.peers.calls import NOT_SENT, PeerCalls
 from revstore.replica.proposals import Proposer
 from revstore.replica.shared_state import ReplicaView
 from revstore.requests import OnResponse, Tag
@@ -92,13 +92,14 @@ class Rebuild:
         self._calls.call(leader, FENCE, body, 2 * timeout_s, self._on_response)
 
     def _on_response(self, response: bytes | ApiError) -> None:
-        if isinstance(response, ApiError) or len(response) != _NUMBER.size:
+        if isinstance(response, bytes) and len(response) == _NUMBER.size:
+            (term,) = _NUMBER.unpack(response)
+            self._fence_term = max(term, self._fence_term or 0)
+        elif response != NOT_SENT:  # At first, the leader's address is unknown.
             LOG.warn("the leader has not accepted the new log", reason=f"{response!r}")
             pause_s = self._replica.settings.election_timeout_s
             self._replica.shell.schedule(self._end_call, pause_s)
             return
-        (term,) = _NUMBER.unpack(response)
-        self._fence_term = max(term, self._fence_term or 0)
         self._end_call()
 
     def _end_call(self) -> None:

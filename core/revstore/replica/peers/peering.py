@@ -34,6 +34,7 @@ from revstore.interfaces.peers import (
     PeerTransport,
 )
 from revstore.proto import membership_pb2, rpc_pb2
+from revstore.replica.damage import health
 from revstore.replica.peers.calls import FIRST_BYTE
 from revstore.replica.peers.codec import MessageEncoder, decode_message, message_lane
 from revstore.replica.peers.snapshot_streams import SnapshotStreams
@@ -290,8 +291,10 @@ class Peering(PeerHandler):
         return "" if leaving else REMOVED
 
     def on_question(self, question: bytes) -> bytes:
-        """Return the member list to a member that wants to join."""
+        """Return the member list to a member that wants to join, or our health."""
         replica = self._replica
+        if question == health.HEALTH_REQUEST:
+            return health.encode_health(health.describe_health(replica))
         if question != MEMBER_LIST_REQUEST:
             return b""
         response = rpc_pb2.MemberListResponse(members=replica.members())

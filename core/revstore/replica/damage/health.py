@@ -1,0 +1,76 @@
+"""The question that a damaged member asks its peers before it gives up its files."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+import msgspec
+
+from revstore.replica.shared_state import ReplicaView
+
+HEALTH_REQUEST = b"health"
+
+
+class KnownMember(msgspec.Struct, frozen=True):
+    """An entry in a member list."""
+
+    id: int
+    peer_urls: tuple[str, ...]
+    has_started: bool
+
+
+class PeerHealth(msgspec.Struct, frozen=True):
+    """A running member's view of its cluster."""
+
+    member_id: int
+    cluster_id: int
+    members: tuple[KnownMember, ...]
+    voter_sets: tuple[tuple[int, ...], ...]
+    """The voters; during joint consensus, those of both configurations."""
+    active: frozenset[int]
+    """The members that follow this one, and itself; empty unless it is the leader."""
+
+    def find(self, peer_urls: Collection[str]) -> KnownMember | None:
+        """Return the member that has one of these URLs."""
+        urls = set(peer_urls)
+        return next((m for m in self.members if urls.intersection(m.peer_urls)), None)
+
+    def has_quorum_without(self, member: int) -> bool:
+        """Return whether this is a leader that can commit without ``member``."""
+        active = self.active - {member}
+        return self.member_id in active and all(
+            len(active.intersection(voters)) > len(voters) // 2
+            for voters in self.voter_sets
+        )
+
+
+def describe_health(replica: ReplicaView) -> PeerHealth | None:
+    """Return this member's response, or None if it cannot help with a repair."""
+    if replica.stopped or not replica.consensus.capabilities.rebuild:
+        return None
+    status = replica.consensus.status()
+    conf = status.conf_state
+    active = {row.id for row in status.progress if row.recent_active}
+    return PeerHealth(
+        replica.member_id,
+        replica.cluster_id,
+        tuple(
+            KnownMember(member.ID, tuple(member.peerURLs), bool(member.clientURLs))
+            for member in replica.members()
+        ),
+        tuple(voters for voters in (conf.voters, conf.voters_outgoing) if voters),
+        frozenset({replica.member_id, *active} if replica.is_leader else ()),
+    )
+
+
+def encode_health(health: PeerHealth | None) -> bytes:
+    """Encode a response to ``HEALTH_REQUEST``."""
+    return b"" if health is None else msgspec.msgpack.encode(health)
+
+
+def decode_health(response: bytes) -> PeerHealth | None:
+    """Decode a response. etcd and older releases send something else, or nothing."""
+    try:
+        return msgspec.msgpack.decode(response, type=PeerHealth)
+    except msgspec.MsgspecError:
+        return None
