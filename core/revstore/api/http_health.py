@@ -37,7 +37,7 @@ def add_probes(routes: HttpRoutes, replica: Replica) -> None:
 def add_damage_probes(routes: HttpRoutes, damage: Exception) -> None:
     """Register the probes of a member that is being repaired: alive, but not ready."""
     not_ready = f"[-]data_corruption failed: {damage}\n\n".encode(errors="replace")
-    routes.register("/health", lambda call: _report_health(call, _damaged(damage)))
+    routes.register("/health", lambda call: _report_health(call, f"DAMAGED: {damage}"))
     for path in ("/livez", "/livez/"):
         routes.register(path, lambda call: call.respond(200, NO_SNIFF, b"ok\n"))
     for path in ("/readyz", "/readyz/"):
@@ -77,9 +77,6 @@ def _health(replica: Replica, call: HttpCall) -> None:
         return
     serializable = call.query.get("serializable", [""])[0] == "true"
     respond = partial(_report_health, call)
-    if replica.damage is not None:
-        respond(_damaged(replica.damage))
-        return
     alarms = [rpc_pb2.AlarmType.Name(m.alarm) for m in replica.alarms.members()]
     if active := [name for name in alarms if name not in call.query.get("exclude", [])]:
         respond(f"ALARM {active[0]}")
@@ -99,10 +96,6 @@ def _report_health(call: HttpCall, reason: str) -> None:
         call.respond(200, TEXT, body.encode())
 
 
-def _damaged(damage: Exception) -> str:
-    return f"DAMAGED: {damage}"
-
-
 def _local_read(replica: Replica, on_result: OnResult) -> None:
     on_result(errors.STOPPED.message if replica.stopped else "")
 
@@ -112,9 +105,6 @@ def _linearizable_read(replica: Replica, on_result: OnResult) -> None:
 
 
 def _data_corruption(replica: Replica, on_result: OnResult) -> None:
-    if replica.damage is not None:
-        on_result(f"{replica.damage}")
-        return
     corrupt = replica.alarms.members(rpc_pb2.CORRUPT)
     on_result("alarm activated: CORRUPT" if corrupt else "")
 
