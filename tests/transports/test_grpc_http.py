@@ -9,16 +9,18 @@ from typing import Any
 import pytest
 from tests.transports.certificates import Authority
 from tests.transports.support import LocalServer, assert_echoes, exchange, open_socket
-from tests.transports.virtual import attach
+from tests.transports.virtual import Pipe, attach
 
 from revstore.api.http import HttpCall, HttpRoutes
 from revstore.interfaces.transport import ServeOptions
 from revstore_conformance.transport.server import TIMEOUT_S, until
+from revstore_grpc.http1 import EVENTS_PER_ITERATION
 from revstore_grpc.limits import HTTP_HEAD_BYTES_MAX, HTTP_IDLE_S, JSON_EXPANSION
-from revstore_grpc.server import GrpcServer
+from revstore_grpc.server import GrpcServer, ServerLink
 from revstore_http2.limits import Limits
 
-CHUNKED = b"POST / HTTP/1.1\r\ntransfer-encoding: chunked\r\n"
+POST = b"POST / HTTP/1.1\r\nhost: test\r\n"
+CHUNKED = POST + b"transfer-encoding: chunked\r\n"
 
 
 def serve_http(routes: Mapping[str, Any], **options: Any) -> LocalServer:
@@ -86,7 +88,10 @@ async def test_registered_paths() -> None:
 async def test_pipelined_requests() -> None:
     """Pipelined requests are served in order, however the input is split."""
     routes = {"/": lambda call: call.text(200, call.path)}
-    requests = b"GET /1 HTTP/1.1\r\n\r\nGET /2 HTTP/1.1\r\n\r\n" + get("/3")
+    requests = (
+        b"GET /1 HTTP/1.1\r\nhost: t\r\n\r\nGET /2 HTTP/1.1\r\nhost: t\r\n\r\n"
+        + get("/3")
+    )
     async with serve_http(routes) as server:
         responses = await exchange(server.url, requests)
         assert (
@@ -101,7 +106,7 @@ async def test_drain_waits_for_response() -> None:
     """A response that is pending when draining starts still reaches the client."""
     parked: list[HttpCall] = []
     async with serve_http({"/": parked.append}) as server:
-        request = b"GET / HTTP/1.1\r\n\r\n"
+        request = b"GET / HTTP/1.1\r\nhost: t\r\n\r\n"
         pending = asyncio.create_task(exchange(server.url, request))
         await until(lambda: bool(parked), "the request")
         drain = asyncio.create_task(server.impl.drain(TIMEOUT_S))
@@ -135,27 +140,37 @@ async def test_chunked_bodies() -> None:
         (CHUNKED + b"\r\n1\r\nabc", 400),
         (CHUNKED + b"\r\n+1\r\na\r\n", 400),
         (CHUNKED + b"\r\n" + b"1" * 10_000, 400),
-        (CHUNKED + b"\r\n7fffffff\r\n", 413),
-        (CHUNKED + b"transfer-encoding: identity\r\n\r\n", 400),
+        (CHUNKED + b"transfer-encoding: identity\r\n\r\n", 501),
+        (POST + b"transfer-encoding: \x0bchunked\r\n\r\n0\r\n\r\n", 400),
+        (POST + b"transfer-encoding : chunked\r\n\r\n0\r\n\r\n", 400),
+        (POST + b"x: 1\rcontent-length: 5\r\n\r\n", 400),
+        (POST + b"x\x00: 1\r\n\r\n", 400),
+        (POST + b"host: other\r\n\r\n", 400),
+        (CHUNKED + b"\r\n1;x\ny\r\na\r\n0\r\n\r\n", 400),
+        (b"GET / HTTP/1.1\r\n\r\n", 400),
+        (b"CONNECT / HTTP/1.1\r\nhost: test\r\n\r\n", 501),
+        (POST + b"x: " + b"x" * HTTP_HEAD_BYTES_MAX + b"\r\n\r\n", 431),
         (CHUNKED + b"content-length: 3\r\n\r\n", 400),
-        (b"POST / HTTP/1.1\r\ntransfer-encoding: gzip, chunked\r\n\r\n", 501),
+        (POST + b"transfer-encoding: gzip, chunked\r\n\r\n", 501),
         (b"POST / HTTP/1.0\r\ntransfer-encoding: chunked\r\n\r\n", 501),
-        (b"POST / HTTP/1.1\r\ncontent-length: -1\r\n\r\n", 400),
-        (b"POST / HTTP/1.1\r\ncontent-length: 1\r\ncontent-length: 2\r\n\r\n", 400),
+        (POST + b"content-length: -1\r\n\r\n", 400),
+        (POST + b"content-length: 1\r\ncontent-length: 2\r\n\r\n", 400),
         (
-            b"POST / HTTP/1.1\r\ncontent-length: %d\r\n\r\n"
+            POST
+            + b"content-length: %d\r\n\r\n"
             % (JSON_EXPANSION * ServeOptions([]).request_bytes_max + 1),
             413,
         ),
         (b"GET / HTTP/1.1\r\nx: " + b"x" * HTTP_HEAD_BYTES_MAX, 431),
     ],
+    ids=lambda value: repr(value)[-50:],
 )
 async def test_bad_requests(request_bytes: bytes, status: int) -> None:
     """A malformed request gets an error and closes only its own connection."""
     async with serve_http({}) as server:
         response = await exchange(server.url, request_bytes)
         assert response.startswith(b"HTTP/1.1 %d " % status), response
-        assert b"connection: close" in response
+        assert b"connection: close" in response.lower()
         await assert_echoes(server.channel())
 
 
@@ -188,9 +203,72 @@ async def test_unread_response_pauses_pipelined_requests() -> None:
     http = HttpRoutes()
     http.register("/", lambda call: call.text(200, "x" * 1_000_000))
     link = GrpcServer({}, Limits(plain_http=True), http).make_link()
-    pipe = attach(link, b"GET / HTTP/1.1\r\n\r\n" * 10)
+    pipe = attach(link, b"GET / HTTP/1.1\r\nhost: t\r\n\r\n" * 10)
     await asyncio.sleep(1.0)
     assert len(pipe.writes) == 0
     link.resume_writing()
     await asyncio.sleep(1.0)
     assert len(pipe.writes) == 1
+
+
+def echo_link(body_bytes_max: int = 100_000) -> ServerLink:
+    """Return a connection that responds with the request's path and body."""
+    http = HttpRoutes()
+    http.register("/", lambda call: call.text(200, f"<{call.path} {call.body!r}>"))
+    http.register("/large", lambda call: call.text(200, "x" * 1_000_000))
+    http.register("/odd", lambda call: call.respond(499, {"x": "\u00e9\r\ny: 1"}, b""))
+    limits = Limits(plain_http=True, body_bytes_max=body_bytes_max)
+    return GrpcServer({}, limits, http).make_link()
+
+
+@pytest.mark.usefixtures("virtual_time")
+@pytest.mark.parametrize(
+    ("request_bytes", "expected"),
+    [
+        (POST + b"x: 1\ncontent-length: 2\r\n\r\nhi", b"</ b'hi'>"),
+        (b"GET http://test/a?b HTTP/1.1\r\nhost: test\r\n\r\n", b"</a b''>"),
+        (b"GET /a HTTP/1.0\r\n\r\n", b"</a b''>"),
+        (get("/a", "upgrade: h2c"), b"</a b''>"),
+        (POST + b"expect: 100-continue\r\ncontent-length: 1\r\n\r\n", b" 100 Continue"),
+        (CHUNKED + b"\r\n" + b"1\r\nx\r\n" * 500 + b"0\r\n\r\n", b"x" * 500),
+        (CHUNKED + b"\r\n7fffffff\r\n" + bytes(100_001), b" 413 "),
+        (get("/odd"), b" 499 \r\nx: \xc3\xa9 y: 1\r\n"),
+    ],
+    ids=lambda value: repr(value)[-40:],
+)
+async def test_unusual_requests(request_bytes: bytes, expected: bytes) -> None:
+    """Unusual but unambiguous messages are framed as a proxy would frame them."""
+    link = echo_link()
+    pipe = Pipe(link)
+    link.connection_made(pipe)
+    link.data_received(request_bytes)
+    await link.closed
+    assert len(pipe.writes) == 1
+    assert expected in pipe.writes[0][1]
+
+
+@pytest.mark.usefixtures("virtual_time")
+async def test_tiny_chunks_are_parsed_in_steps() -> None:
+    """Other callbacks run while a body of many chunks is parsed."""
+    pipe = attach(echo_link(), CHUNKED + b"\r\n" + b"1\r\nx\r\n" * 2000 + b"0\r\n\r\n")
+    iterations = 0
+    while not pipe.writes:
+        iterations += 1
+        await asyncio.sleep(0)
+    assert iterations >= 2000 // EVENTS_PER_ITERATION
+
+
+@pytest.mark.usefixtures("virtual_time")
+@pytest.mark.parametrize("header", [b"", b"connection: close\r\n"])
+async def test_client_that_stops_reading(header: bytes) -> None:
+    """An unread response counts as backlog, and is dropped once reading stops."""
+    link = echo_link()
+    pipe = Pipe(link)
+    pipe.close = lambda: None  # A real socket stays open until its output is sent.
+    link.connection_made(pipe)
+    link.data_received(b"GET /large HTTP/1.1\r\nhost: t\r\n" + header + b"\r\n")
+    assert link.server.backlog.total > 1_000_000
+    pipe.writes[0] = 0.0, pipe.writes[0][1][1000:]  # The client reads a little.
+    await link.closed
+    assert link.loop.time() == 2 * HTTP_IDLE_S
+    assert link.server.backlog.total == 0

@@ -30,6 +30,7 @@ from revstore.interfaces.transport import (
 )
 from revstore.interfaces.transport_tools import INTERNAL_ERROR, unimplemented
 from revstore_grpc.calls import GrpcStream, UnaryBatch, UnaryCall
+from revstore_grpc.http1 import Http1
 from revstore_grpc.limits import (
     DEADLINE_RESOLUTION_S,
     HEADER_BLOCK_BYTES_MAX,
@@ -43,7 +44,7 @@ from revstore_grpc.limits import (
     UNFINISHED_BYTES_MAX,
 )
 from revstore_grpc.link import Link
-from revstore_grpc.plain_http import Http1, Http2Response
+from revstore_grpc.plain_http import Http2Response
 from revstore_http2.codes import DEFAULT_FRAME_BYTES, PREFACE
 from revstore_http2.events import (
     Cancelled,
@@ -246,7 +247,7 @@ class ServerLink(Link):
             self._has_partial_request
             or self.connection.buffered_bytes > SMALL_MESSAGE_BYTES
         ):
-            self._track_partial(self.connection.buffered_bytes)
+            self.track_partial(self.connection.buffered_bytes)
 
     def _unsent_bytes(self) -> int:
         # Errors and control frames skip the streams' queues, even while we are paused.
@@ -431,7 +432,7 @@ class ServerLink(Link):
 
     def _receive_http1(self, http1: Http1, data: bytes) -> None:
         http1.receive(data)
-        self._track_partial(http1.buffered_bytes)
+        self.track_partial(http1.buffered_bytes)
 
     def _update_reading(self) -> None:
         reading = not (self._output_full or self._requests_full)
@@ -442,9 +443,9 @@ class ServerLink(Link):
             self.transport.resume_reading()
         else:
             self.transport.pause_reading()
-        self._track_partial(self.connection.buffered_bytes)
+        self.track_partial(self.connection.buffered_bytes)
 
-    def _track_partial(self, size: int) -> None:
+    def track_partial(self, size: int) -> None:
         """Account for the memory held by partially received requests."""
         self._has_partial_request = self._reading and size > SMALL_MESSAGE_BYTES
         self.server.partial_requests.set(self, size if self._has_partial_request else 0)
