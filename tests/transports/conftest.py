@@ -5,10 +5,18 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
+from tests.support.dns import FakeDns
 from tests.transports.certificates import Authority
 from tests.transports.support import Logs
 
 from revstore_conformance.transport.members import captured_logs
+
+
+@pytest.fixture(autouse=True)
+def dns() -> Iterator[FakeDns]:
+    """Replace the system's resolver, so that no query leaves the process."""
+    with FakeDns() as fake:
+        yield fake
 
 
 @pytest.fixture

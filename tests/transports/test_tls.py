@@ -174,24 +174,24 @@ async def test_rotation(ca: Authority, files: tuple[str, str], kind: str) -> Non
         assert (await handshake(server.url, ca.ssl_context("h2")))[0] == "member"
 
 
-def test_peers_reload_certificates(
+async def test_peers_reload_certificates(
     ca: Authority, files: tuple[str, str], caplog: pytest.LogCaptureFixture
 ) -> None:
     """Both peer contexts reload their files. A missing file is logged only once."""
     caplog.set_level("INFO")
-    server, client = peer_contexts(PeerTls(*files, ca.path("ca.crt")))
+    contexts = peer_contexts(PeerTls(*files, ca.path("ca.crt")))
 
-    def connect() -> None:
-        server.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_side=True)
-        client.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_hostname="localhost")
+    async def connect() -> None:
+        for context in contexts:
+            await context.refresh()
 
     os.unlink(files[0])
     with pytest.raises(ConfigError, match="cannot read the certificate file"):
         peer_contexts(PeerTls(*files))
     for _ in range(3):
-        connect()
-    assert caplog.text.count("keeping the current one") == 2
+        await connect()
+    assert caplog.text.count("cannot reload the certificate") == 2
     for path in files:
         rotate(ca, path)
-    connect()
+    await connect()
     assert caplog.text.count("reloaded the certificate") == 2

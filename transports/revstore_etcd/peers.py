@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import AsyncIterable
-from functools import partial
 
-from aiohttp import ClientError, ClientSession, ClientTimeout, TCPConnector
+from aiohttp import ClientError, ClientSession, ClientTimeout, TCPConnector, TraceConfig
+from aiohttp.abc import AbstractResolver, ResolveResult
 
-from revstore.errors import TransportError
+from revstore.errors import ConfigError, TransportError
 from revstore.interfaces.etcd_peers import EtcdPeers, HttpReply
 from revstore.interfaces.peers import Lane, PeerHandler, PeerOptions
 from revstore_etcd.identity import request_headers
 from revstore_etcd.lanes import PROBE_PATH, PipelineLane, StreamLane
 from revstore_etcd.server import PeerServer
 from revstore_net.addresses import HTTP_SCHEMES, Address, parse_url
-from revstore_net.name_and_crl_checks import certificate_error
+from revstore_net.link import resolve
 from revstore_net.peers.base import BasePeers, Peer
 from revstore_net.peers.dialer import Dialer
 from revstore_net.peers.lanes import BaseLane
@@ -25,19 +26,54 @@ READ_BUFFER_BYTES = 1 << 20
 
 def parse_address(url: str) -> Address:
     """Parse a peer URL. Raises: ConfigError."""
-    return parse_url(url, HTTP_SCHEMES, "use http://HOST:PORT or https://HOST:PORT")
+    hint = "use http://HOST:PORT or https://HOST:PORT"
+    address = parse_url(url, HTTP_SCHEMES, hint)
+    if address.path:
+        raise ConfigError(f"the 'etcd' transport cannot use the socket {url!r}; {hint}")
+    return address
 
 
 def client_session(dialer: Dialer) -> ClientSession:
     """Create an HTTP client that uses the dialer's TLS settings."""
-    context, tls = dialer.context, dialer.tls
-    if context is not None and tls is not None and not tls.self_signed:
-        context.verifier = partial(certificate_error, tls)
+    context, hooks = dialer.context, []
+    if context is not None:
+        context.verifier = dialer.rules.error if dialer.rules else None
+
+        async def refresh(*_: object) -> None:
+            await context.refresh()
+
+        hooks = [TraceConfig()]
+        hooks[0].on_connection_create_start.append(refresh)
     return ClientSession(
-        connector=TCPConnector(limit=0, ssl=context or False),
+        connector=TCPConnector(
+            limit=0, ssl=context or False, resolver=_Resolver(), use_dns_cache=False
+        ),
         read_bufsize=READ_BUFFER_BYTES,
         auto_decompress=False,
+        trace_configs=hooks,
     )
+
+
+class _Resolver(AbstractResolver):
+    """Replaces aiohttp's resolver, whose thread pool dead names can fill."""
+
+    async def resolve(
+        self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_INET
+    ) -> list[ResolveResult]:
+        return [
+            ResolveResult(
+                hostname=host,
+                host=address,
+                port=port,
+                family=socket.AF_INET6 if ":" in address else socket.AF_INET,
+                proto=socket.IPPROTO_TCP,
+                flags=socket.AI_NUMERICHOST,
+            )
+            for address in await resolve(host)
+        ]
+
+    async def close(self) -> None:
+        """Do nothing, because lookups end on their own."""
 
 
 class RaftHttpPeers(BasePeers, EtcdPeers):

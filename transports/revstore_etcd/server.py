@@ -10,7 +10,6 @@ import json
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
-from urllib.parse import urlsplit
 
 from aiohttp import ClientError
 from aiohttp.web import BaseRequest, Response, Server, StreamResponse
@@ -131,13 +130,9 @@ class PeerServer:
         return sender
 
     def _check_certificate(self, request: BaseRequest, sender: int) -> None:
-        hosts = [request.remote or ""]
-        if sender and self._owner.peer(sender) is None:
-            # We don't know this member yet, so use the URLs that it advertises.
-            urls = request.headers.get(identity.URLS, "").split(",")
-            hosts += [urlsplit(url).hostname or "" for url in urls]
+        address = request.remote or ""
         certificate = request.get_extra_info("peercert")
-        if reason := self._owner.certificate_error(sender, certificate, *hosts):
+        if reason := self._owner.certificate_error(sender, certificate, address):
             raise _rejection(request, sender, 403, reason)
 
     async def _send_messages(

@@ -12,7 +12,7 @@ CAPABILITIES = TransportCapabilities(
     peers=True,
     tls=True,
     http=True,
-    channel_schemes=("http", "https", "unix"),
+    channel_schemes=("http", "https", "unix", "unixs"),
     groups_calls=True,
 )
 

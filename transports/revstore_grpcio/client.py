@@ -15,6 +15,7 @@ from typing import Any
 import grpc
 import grpc.aio
 
+from revstore.common.urls import socket_path
 from revstore.errors import ApiError, Code, ConfigError
 from revstore.interfaces.channel import (
     NO_METADATA,
@@ -24,7 +25,9 @@ from revstore.interfaces.channel import (
     ChannelTls,
     NotSent,
 )
+from revstore_grpcio.tls import trust_anchors
 from revstore_net import deadlines
+from revstore_net.addresses import parse_http_url
 from revstore_net.channels import CHANNEL_CLOSED
 from revstore_net.tls import read_pem
 
@@ -110,8 +113,8 @@ class GrpcioClient(Channel):
         options: Sequence[tuple[str, Any]] = (),
         connect_timeout_s: float = CONNECT_TIMEOUT_S,
     ) -> None:
-        scheme, _, rest = url.partition("://")
-        target = f"unix:{rest}" if scheme == "unix" else rest
+        path = socket_path(url)
+        target = url.partition("://")[2] if path is None else f"unix:{path}"
         settings = (*_UNBOUNDED, *options)
         self._url = url
         self._connect_timeout_s = connect_timeout_s
@@ -215,11 +218,14 @@ def open_channel(url: str, options: ChannelOptions) -> GrpcioClient:
             ("grpc.http2.max_pings_without_data", 0),
         ]
     credentials = None
-    if url.startswith("https://"):
+    if url.startswith(("https://", "unixs:")):
         tls = options.tls or ChannelTls()
         credentials = _credentials(tls)
-        if tls.server_name:
-            settings.append(("grpc.ssl_target_name_override", tls.server_name))
+        name = tls.server_name
+        if not name and socket_path(url):
+            name = parse_http_url(url).server_name
+        if name:
+            settings.append(("grpc.ssl_target_name_override", name))
     return GrpcioClient(url, credentials, settings, options.connect_timeout_s)
 
 
@@ -232,7 +238,7 @@ def _credentials(tls: ChannelTls) -> grpc.ChannelCredentials:
     if bool(tls.cert_file) != bool(tls.key_file):
         raise ConfigError("a client certificate and its key must be set together")
     return grpc.ssl_channel_credentials(
-        root_certificates=_read("trusted CA file", tls.trusted_ca_file),
+        root_certificates=trust_anchors(tls.trusted_ca_file),
         private_key=_read("key file", tls.key_file),
         certificate_chain=_read("certificate file", tls.cert_file),
     )

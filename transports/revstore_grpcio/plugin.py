@@ -10,7 +10,10 @@ from revstore.hookspecs import NoOptions, TransportPlugin, hookimpl
 from revstore.interfaces.transport import Transport, TransportCapabilities
 
 CAPABILITIES = TransportCapabilities(
-    clients=True, peers=False, tls=True, channel_schemes=("http", "https", "unix")
+    clients=True,
+    peers=False,
+    tls=True,
+    channel_schemes=("http", "https", "unix", "unixs"),
 )
 
 

@@ -6,6 +6,8 @@ If they are invalid, the server keeps using the old certificate.
 
 from __future__ import annotations
 
+import base64
+import ssl
 from functools import lru_cache
 from typing import Any
 
@@ -14,12 +16,32 @@ import grpc
 from revstore.common.extras import import_x509
 from revstore.errors import ConfigError
 from revstore.interfaces.transport import TlsOptions
-from revstore_net.name_and_crl_checks import Certificate
-from revstore_net.tls import CertificateFiles, read_pem, server_context
+from revstore_net.name_and_crl_checks import Certificate, CertificateRules
+from revstore_net.tls import load_pair, read_pem, read_trusted, server_context
+from revstore_net.watched_files import WatchedFiles
+
+_TRUST_FOR_TLS = bytes.fromhex("3016 3014 06082b06010505070301 06082b06010505070302")
+"""OpenSSL's trust settings for a certificate, in DER: serverAuth and clientAuth."""
 
 
-def server_credentials(options: TlsOptions) -> grpc.ServerCredentials:
-    """Create the server credentials. Raises: ConfigError.
+def trust_anchors(path: str) -> bytes | None:
+    """Read a CA file, if there is one. Raises: ConfigError.
+
+    grpcio only accepts a chain that ends in a root CA or in a certificate with explicit
+    trust settings. Adding those lets an intermediate CA end a chain, as in Go.
+    """
+    blocks = [
+        b"-----BEGIN TRUSTED CERTIFICATE-----\n%b-----END TRUSTED CERTIFICATE-----\n"
+        % base64.encodebytes(certificate + _TRUST_FOR_TLS)
+        for certificate in read_trusted(path)
+    ]
+    return b"".join(blocks) or None
+
+
+def server_credentials(
+    options: TlsOptions,
+) -> tuple[grpc.ServerCredentials, CertificateRules | None]:
+    """Return the credentials and the rules for clients. Raises: ConfigError.
 
     As in etcd, a trusted CA makes client certificates mandatory.
     """
@@ -35,30 +57,36 @@ def server_credentials(options: TlsOptions) -> grpc.ServerCredentials:
             "transport"
         )
     # Validate the files first, because grpcio's own error messages are unhelpful.
-    server_context(options)
-    ca = None
-    if options.trusted_ca_file:
+    context = server_context(options)
+    ca = trust_anchors(options.trusted_ca_file)
+    if ca is not None:
         import_x509("a client certificate with the grpcio transport")
-        ca = read_pem("trusted CA file", options.trusted_ca_file)
-    files = CertificateFiles(options.cert_file, options.key_file)
 
     def load() -> grpc.ServerCertificateConfiguration:
-        certificate = read_pem("certificate file", files.cert_file)
-        key = read_pem("key file", files.key_file)
+        certificate = read_pem("certificate file", options.cert_file)
+        key = read_pem("key file", options.key_file)
+        scratch = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        load_pair(scratch, options.cert_file, options.key_file)
         return grpc.ssl_server_certificate_configuration([(key, certificate)], ca)
+
+    files = WatchedFiles("certificate", (options.cert_file, options.key_file), load)
+    current = files.value
 
     def reload() -> grpc.ServerCertificateConfiguration | None:
         # grpcio calls this before each handshake, serially, on its own threads.
-        try:
-            return load() if files.changed() else None
-        except ConfigError:
-            return None  # The files changed again in the meantime.
+        nonlocal current
+        files.refresh_blocking()
+        if context.rules is not None and context.rules.crl is not None:
+            context.rules.crl.refresh_blocking()
+        previous, current = current, files.value
+        return None if current is previous else current
 
-    return grpc.dynamic_ssl_server_credentials(
-        load(),
+    credentials = grpc.dynamic_ssl_server_credentials(
+        current,
         reload,  # type: ignore[arg-type] # None means no change
         require_client_authentication=ca is not None,
     )
+    return credentials, context.rules
 
 
 def client_certificate(context: Any) -> Certificate:

@@ -37,7 +37,6 @@ from revstore_grpcio.tls import client_certificate, server_credentials
 from revstore_net import deadlines
 from revstore_net.addresses import Address, host_port, numeric_host, parse_listen_url
 from revstore_net.listen import check_unix_socket_unused, client_addresses
-from revstore_net.tls import client_verifier
 from revstore_net.unread_responses import SMALL_MESSAGE_BYTES, TOO_SLOW, Backlog
 
 _log = logs.get(__name__)
@@ -62,8 +61,9 @@ class GrpcioServer(ClientServer, grpc.GenericRpcHandler):
     def __init__(self, table: ServiceTable, options: ServeOptions) -> None:
         self.backlog = Backlog(time.monotonic)
         self._addresses, tls = client_addresses(options, parse_listen_url)
-        self._credentials = None if tls is None else server_credentials(tls)
-        self._verifier = None if tls is None else client_verifier(tls)
+        self._credentials, self._rules = (
+            server_credentials(tls) if tls else (None, None)
+        )
         self._urls: Sequence[str] = ()
         self._streams: set[GrpcioStream] = set()
         self._services = services_of(table)
@@ -126,8 +126,8 @@ class GrpcioServer(ClientServer, grpc.GenericRpcHandler):
         method.counts.started += 1
         try:
             # grpcio cannot reject a CA-signed certificate during the handshake.
-            verify = self._verifier
-            if verify and (reason := verify(client_certificate(context))):
+            rules = self._rules
+            if rules and (reason := rules.error(client_certificate(context))):
                 text = f"revstore: certificate rejected: {reason}"
                 await abort(context, ApiError(Code.UNAUTHENTICATED, text))
             if isinstance(request, bytes) and len(request) > self._size_max:

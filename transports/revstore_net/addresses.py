@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-import socket
+import os
 from collections.abc import Mapping
 from functools import partial
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 
 import msgspec
 
 from revstore.common.paths import absolute_path
+from revstore.common.resolver import resolve_all
+from revstore.common.urls import UNIX_SCHEMES, socket_path
 from revstore.errors import ConfigError
 
 HTTP_SCHEMES = {"http": False, "https": True}
@@ -24,6 +26,12 @@ class Address(msgspec.Struct, frozen=True):
     port: int = 0
     path: str = ""
     tls: bool = False
+
+    @property
+    def server_name(self) -> str:
+        """The name that the server's certificate must have."""
+        # As in etcd's client, a socket's file name stands for the host and port.
+        return (self.host or os.path.basename(self.path).partition(":")[0]).rstrip(".")
 
     def bound_url(self, port: int) -> str:
         """Return the URL with the port that was actually bound."""
@@ -40,11 +48,12 @@ def parse_url(
     Raises:
         ConfigError: the URL is invalid. The message ends with ``hint``.
     """
-    if url.startswith("unix://"):
-        path = url.removeprefix("unix://")
+    if (path := socket_path(url)) is not None:
         if not path:
             raise ConfigError(f"{what} {url!r} has no path; {hint}")
-        return Address(url=url, scheme="unix", path=str(absolute_path(path)))
+        scheme = url.partition(":")[0]
+        path = str(absolute_path(path))
+        return Address(url, scheme, path=path, tls=UNIX_SCHEMES[scheme])
     try:
         parts = urlsplit(url)
         host, port = parts.hostname, parts.port
@@ -61,6 +70,8 @@ def parse_url(
         raise ConfigError(f"{what} {url!r} has no host; {hint}")
     if port is None:
         raise ConfigError(f"{what} {url!r} has no port; {hint}")
+    # In a URL, the "%" before an IPv6 zone is escaped (RFC 6874).
+    host = unquote(host) if "%25" in host else host
     return Address(url, scheme, host, port, tls=schemes[scheme])
 
 
@@ -79,13 +90,9 @@ def numeric_host(address: Address) -> str:
     Raises:
         ConfigError: the name cannot be resolved.
     """
-    try:
-        infos = socket.getaddrinfo(address.host, None, type=socket.SOCK_STREAM)
-    except OSError as error:
-        raise ConfigError(
-            f"URL {address.url!r}: cannot resolve {address.host!r}"
-        ) from error
-    hosts = [str(entry[4][0]) for entry in infos]
+    hosts = resolve_all([address.host])[address.host]
+    if not hosts:
+        raise ConfigError(f"URL {address.url!r}: cannot resolve {address.host!r}")
     return next((host for host in hosts if ":" not in host), hosts[0])
 
 

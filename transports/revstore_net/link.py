@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-import ssl
 from collections.abc import Callable, Iterable
+from ssl import SSLError
 from typing import Any, TypeVar, cast
 
-from revstore.common import logs
+from revstore.common import logs, resolver
 from revstore_net.addresses import Address, host_port
 from revstore_net.name_and_crl_checks import Certificate
+from revstore_net.tls import FileContext
 
 CLOSE_S = 1.0
 """How long a closing connection gets to flush its output and shut down TLS."""
 HANDSHAKE_TIMEOUT_S = 10.0
 WRITE_HIGH_WATER = 256 * 1024
+FAILED_ADDRESSES_MAX = 1024
 
 INTERRUPTS = (KeyboardInterrupt, SystemExit)
 """A signal handler can raise these at any point, leaving the protocol state half
@@ -22,6 +24,9 @@ updated, so the connection must be aborted.
 """
 
 _log = logs.get(__name__)
+
+_failed_at: dict[tuple[str, int], float] = {}
+"""When each address and port last failed to connect."""
 
 
 class BaseLink(asyncio.Protocol):
@@ -51,8 +56,8 @@ class BaseLink(asyncio.Protocol):
         self.transport.set_write_buffer_limits(high=WRITE_HIGH_WATER)
         peer = transport.get_extra_info("peername")
         if isinstance(peer, tuple):
-            self.peer_name = host_port(peer[0], peer[1])
-            self.peer_host = peer[0].partition("%")[0]
+            self.peer_host = source_host(peer)
+            self.peer_name = host_port(self.peer_host, peer[1])
         else:
             self.peer_name = f"unix:{peer or ''}"
         self.on_connect()
@@ -102,22 +107,48 @@ LinkT = TypeVar("LinkT", bound=BaseLink)
 async def dial(
     address: Address,
     factory: Callable[[], LinkT],
-    context: ssl.SSLContext | None,
+    context: FileContext | None,
     server_name: str = "",
 ) -> LinkT:
     """Open a connection. ``server_name`` overrides the TLS host. Raises: OSError."""
     loop = asyncio.get_running_loop()
+    tls: dict[str, Any] = {}
+    if address.tls:
+        assert context is not None
+        await context.refresh()
+        name = server_name or address.server_name
+        tls = {"ssl": context, "server_hostname": name, "ssl_shutdown_timeout": CLOSE_S}
     if address.path:
-        return (await loop.create_unix_connection(factory, address.path))[1]
-    _, link = await loop.create_connection(
-        factory,
-        address.host,
-        address.port,
-        ssl=context if address.tls else None,
-        server_hostname=(server_name or address.host) if address.tls else None,
-        ssl_shutdown_timeout=CLOSE_S if address.tls else None,
-    )
-    return link
+        return (await loop.create_unix_connection(factory, address.path, **tls))[1]
+    # The loop would look the name up in a small thread pool, which dead names can fill.
+    targets = [(host, address.port) for host in await resolve(address.host)]
+    # An address that drops packets uses up the caller's timeout, so try it last.
+    targets.sort(key=lambda target: _failed_at.get(target, -1.0))
+    errors: list[OSError] = []
+    for target in targets:
+        if len(_failed_at) >= FAILED_ADDRESSES_MAX:
+            _failed_at.clear()
+        _failed_at[target] = loop.time()
+        try:
+            _, link = await loop.create_connection(factory, *target, **tls)
+        except OSError as error:
+            errors.append(error)
+        else:
+            _failed_at.pop(target, None)
+            return link
+    # A failed handshake says more than a refusal at the host's other address.
+    raise next((error for error in errors if isinstance(error, SSLError)), errors[0])
+
+
+async def resolve(host: str) -> tuple[str, ...]:
+    """Return a host's IP addresses. Raises: OSError."""
+    answer = resolver.lookup(host)
+    return answer.result() if answer.done() else await asyncio.wrap_future(answer)
+
+
+def source_host(peer: tuple[Any, ...]) -> str:
+    """Return the IP address in a socket address."""
+    return resolver.normalize_ip(peer[0].partition("%")[0])
 
 
 async def close_all(*links: BaseLink) -> None:

@@ -15,14 +15,15 @@ import socket
 import ssl
 import stat
 from collections.abc import Callable, Sequence
-from typing import Literal
+from typing import Any, Literal
 
 from revstore.common import logs, open_file_limit
 from revstore.errors import ConfigError
 from revstore.interfaces.peers import PeerOptions
 from revstore.interfaces.transport import ServeOptions, TlsOptions
-from revstore_net.addresses import Address, numeric_host
-from revstore_net.link import CLOSE_S, HANDSHAKE_TIMEOUT_S
+from revstore_net.addresses import Address, host_port, numeric_host
+from revstore_net.link import CLOSE_S, HANDSHAKE_TIMEOUT_S, source_host
+from revstore_net.tls import FileContext
 
 _log = logs.get(__name__)
 
@@ -33,6 +34,11 @@ ACCEPT_RETRY_S = 1.0
 """How long to stop accepting after running out of file descriptors."""
 REJECTION_LOG_INTERVAL_S = 10.0
 
+KEEPALIVE_IDLE_S = 30
+"""As in etcd, the kernel probes idle connections, to detect hosts that are gone."""
+
+_WILDCARDS = ("0.0.0.0", "::")
+_HUNG_UP = (ConnectionResetError, BrokenPipeError, ssl.SSLEOFError)
 _RESOURCE_ERRNOS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 
 
@@ -66,8 +72,11 @@ def client_addresses(
 def check_unix_socket_unused(address: Address) -> None:
     """Raise ConfigError if another server is listening on the Unix socket."""
     with socket.socket(socket.AF_UNIX) as probe:
+        probe.setblocking(False)
         try:
             probe.connect(address.path)
+        except BlockingIOError:
+            pass  # A server is listening, but its queue is full.
         except OSError:
             return
     raise ConfigError(f"cannot listen on {address.url!r}: another server is using it")
@@ -101,16 +110,15 @@ class Listener:
         self,
         addresses: Sequence[Address],
         factory: Callable[[], asyncio.Protocol],
-        context: ssl.SSLContext | None,
+        context: FileContext | None,
     ) -> None:
         """Listen on all of the addresses or none of them. Raises: ConfigError."""
         self._factory = factory
         self._fd_limit = open_file_limit.ceiling(self._reserved_fds)
         try:
             for address in addresses:
-                self._start_accepting(
-                    self._listen(address), context if address.tls else None
-                )
+                sock = self._listen(address, addresses)
+                self._start_accepting(sock, context if address.tls else None)
         except OSError as error:
             self.close()
             reason = error.strerror or str(error)
@@ -142,7 +150,7 @@ class Listener:
         if self._accepting:
             await asyncio.wait(tuple(self._accepting))
 
-    def _listen(self, address: Address) -> socket.socket:
+    def _listen(self, address: Address, others: Sequence[Address]) -> socket.socket:
         if address.path:
             check_unix_socket_unused(address)
             with contextlib.suppress(FileNotFoundError):
@@ -155,6 +163,14 @@ class Listener:
             self.urls.append(address.url)
         else:
             host = numeric_host(address)
+            # As in Go, a wildcard accepts both IPv4 and IPv6, unless the port has a
+            # separate URL for the other family.
+            families = {":" in a.host for a in others if a.port == address.port}
+            dual_stack = host in _WILDCARDS and (len(families) == 1 or not address.port)
+            if dual_stack and not socket.has_dualstack_ipv6():
+                host, dual_stack = "0.0.0.0", False
+            elif dual_stack:
+                host = "::"
             family = socket.AF_INET6 if ":" in host else socket.AF_INET
             # asyncio only disables Nagle's algorithm if the protocol is explicit.
             sock = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
@@ -162,18 +178,24 @@ class Listener:
             # Allow a restart while old connections are still closing. This does not
             # let two servers share a port.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            sock.bind((host, address.port))
+            if family == socket.AF_INET6:
+                sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, not dual_stack)
+            # Accepted connections inherit these options.
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            if option := getattr(socket, "TCP_KEEPIDLE", None):
+                sock.setsockopt(socket.IPPROTO_TCP, option, KEEPALIVE_IDLE_S)
+            sock.bind(_socket_address(host, address.port))
             self.urls.append(address.bound_url(sock.getsockname()[1]))
         sock.setblocking(False)
         sock.listen(BACKLOG)
         return sock
 
     def _start_accepting(
-        self, listener: socket.socket, context: ssl.SSLContext | None
+        self, listener: socket.socket, context: FileContext | None
     ) -> None:
         self._loop.add_reader(listener.fileno(), self._accept, listener, context)
 
-    def _accept(self, listener: socket.socket, context: ssl.SSLContext | None) -> None:
+    def _accept(self, listener: socket.socket, context: FileContext | None) -> None:
         for _ in range(ACCEPT_MAX):
             try:
                 sock, _address = listener.accept()
@@ -213,10 +235,12 @@ class Listener:
             self._last_logged = now
 
     async def _establish(
-        self, sock: socket.socket, context: ssl.SSLContext | None
+        self, sock: socket.socket, context: FileContext | None
     ) -> None:
         peer = _peer_name(sock)  # getpeername fails once the socket is closed.
         try:
+            if context is not None:
+                await context.refresh()
             await self._loop.connect_accepted_socket(
                 self._factory,
                 sock,
@@ -227,7 +251,9 @@ class Listener:
         except (OSError, TimeoutError) as error:
             reason = str(error) or type(error).__name__
             message = f"rejected connection on {self._endpoint} endpoint"
-            _log.warn(message, peer=peer, reason=reason)
+            # TCP health checks connect and hang up.
+            log = _log.debug if isinstance(error, _HUNG_UP) else _log.warn
+            log(message, peer=peer, reason=reason)
             sock.close()
 
     def _on_established(self, task: asyncio.Task[None]) -> None:
@@ -236,7 +262,7 @@ class Listener:
         if task.cancelled():
             sock.close()
 
-    def _pause(self, listener: socket.socket, context: ssl.SSLContext | None) -> None:
+    def _pause(self, listener: socket.socket, context: FileContext | None) -> None:
         self._loop.remove_reader(listener.fileno())
 
         def resume() -> None:
@@ -249,6 +275,12 @@ class Listener:
 
 def _peer_name(sock: socket.socket) -> str:
     try:
-        return str(sock.getpeername())
+        peer = sock.getpeername()
     except OSError:
         return "unknown"
+    return host_port(source_host(peer), peer[1]) if isinstance(peer, tuple) else "unix:"
+
+
+def _socket_address(host: str, port: int) -> tuple[Any, ...]:
+    """Return the argument for ``bind``, which needs an IPv6 zone as a number."""
+    return socket.getaddrinfo(host, port, flags=socket.AI_NUMERICHOST)[0][4]

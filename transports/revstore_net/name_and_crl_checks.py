@@ -9,19 +9,47 @@ alternative name (SAN) of the same type, IP or DNS. ``*.`` matches exactly one l
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterable, Mapping, Sequence
-from functools import lru_cache
-from ipaddress import ip_address
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from revstore.common.extras import import_x509
+from revstore.common.resolver import normalize_ip
 from revstore.errors import ConfigError
 from revstore.interfaces.peers import PeerTls
 from revstore.interfaces.transport import TlsOptions
+from revstore_net.watched_files import WatchedFiles
 
 Certificate = Mapping[str, Any]
+
+
+class CertificateRules:
+    """The allow lists and the revocation list for verified certificates."""
+
+    def __init__(self, options: TlsOptions | PeerTls) -> None:
+        """Read the revocation list, if there is one. Raises: ConfigError."""
+        self._options = options
+        self.crl: WatchedFiles[Any] | None = None
+        if path := options.crl_file:
+            load = partial(_read_crl, import_x509("a revocation list"), path)
+            self.crl = WatchedFiles("revocation list", [path], load)
+
+    def error(self, certificate: Certificate) -> str:
+        """Check a certificate, without touching any file."""
+        options, crl = self._options, self.crl
+        error = allow_list_error(
+            certificate, options.allowed_cns, options.allowed_hostnames
+        )
+        if error or crl is None:
+            return error
+        crl.refresh_soon()
+        if crl.error:
+            return crl.error  # Fail closed while the file is unreadable.
+        serial = int(str(certificate.get("serialNumber", "0")), 16)
+        if crl.value.get_revoked_certificate_by_serial_number(serial) is None:
+            return ""
+        return f"its serial number {serial:x} has been revoked"
 
 
 def common_name(certificate: Certificate | None) -> str:
@@ -36,31 +64,32 @@ def common_name(certificate: Certificate | None) -> str:
 
 def valid_for(certificate: Certificate, host: str) -> bool:
     """Return True if the certificate is valid for a host name or an IP address."""
-    address = _normalize_ip(host)
+    address = normalize_ip(host.partition("%")[0])
     if address:
         return any(
-            _normalize_ip(name) == address for name in _alt_names(certificate, "IP")
+            normalize_ip(name) == address for name in _alt_names(certificate, "IP")
         )
     name = host.lower().rstrip(".")
     return bool(name) and any(
         _matches(pattern.lower().rstrip("."), name)
-        for pattern in _alt_names(certificate, "DNS")
+        for pattern in dns_names(certificate)
     )
 
 
-def certificate_error(rules: TlsOptions | PeerTls, certificate: Certificate) -> str:
-    """Check a verified certificate against the allow lists and the CRL."""
-    error = allow_list_error(certificate, rules.allowed_cns, rules.allowed_hostnames)
-    if error or not rules.crl_file:
-        return error
-    try:
-        crl = read_crl(rules.crl_file)
-    except ConfigError as exc:
-        return str(exc)  # Fail closed while the file is unreadable.
-    serial = int(str(certificate.get("serialNumber", "0")), 16)
-    if crl.get_revoked_certificate_by_serial_number(serial) is None:
+def dns_names(certificate: Certificate) -> list[str]:
+    """Return the DNS SANs."""
+    return _alt_names(certificate, "DNS")
+
+
+def host_error(certificate: Certificate, host: str) -> str:
+    """Check that a server's certificate is valid for the host that was dialed."""
+    if valid_for(certificate, host):
         return ""
-    return f"its serial number {serial:x} has been revoked"
+    kind = "IP address" if normalize_ip(host) else "host name"
+    names = ", ".join(map(repr, _host_names(certificate)))
+    if not names:
+        return f"it has no subject alternative name; reissue it for {host!r}"
+    return f"{kind} mismatch: it is valid for {names}, not {host!r}"
 
 
 def allow_list_error(
@@ -75,18 +104,21 @@ def allow_list_error(
 
 
 def address_error(certificate: Certificate, hosts: Iterable[str]) -> str:
-    """Check that the SANs, if there are any, match one of ``hosts``, as etcd does."""
-    if not certificate.get("subjectAltName"):
+    """Check that the DNS and IP SANs, if any, match one of ``hosts``, as etcd does."""
+    if not _host_names(certificate):
         return ""
     if any(valid_for(certificate, host) for host in hosts):
         return ""
     return "it is not valid for the caller's address"
 
 
-def read_crl(path: str) -> Any:
+def _read_crl(x509: Any, path: str) -> Any:
     """Read a PEM or DER revocation list (RFC 5280, section 5). Raises: ConfigError."""
     try:
-        return _parse_crl(path, file_stamp(path))
+        data = Path(path).read_bytes()
+        if b"-----BEGIN" in data:
+            return x509.load_pem_x509_crl(data)
+        return x509.load_der_x509_crl(data)
     except OSError as exc:
         reason = exc.strerror or str(exc)
         raise ConfigError(
@@ -96,31 +128,13 @@ def read_crl(path: str) -> Any:
         raise ConfigError(f"{path!r} contains no revocation list: {exc}") from exc
 
 
-def file_stamp(path: str) -> tuple[int, int, int]:
-    """Return a value that changes whenever the file does. Raises: OSError."""
-    stat = os.stat(path)
-    return stat.st_mtime_ns, stat.st_size, stat.st_ino
-
-
-@lru_cache(maxsize=8)
-def _parse_crl(path: str, _stamp: object) -> Any:
-    x509 = import_x509("a revocation list")
-    data = Path(path).read_bytes()
-    if b"-----BEGIN" in data:
-        return x509.load_pem_x509_crl(data)
-    return x509.load_der_x509_crl(data)
+def _host_names(certificate: Certificate) -> list[str]:
+    return dns_names(certificate) + _alt_names(certificate, "IP")
 
 
 def _alt_names(certificate: Certificate, kind: str) -> list[str]:
     alt_names = certificate.get("subjectAltName", ())
     return [str(name) for key, name in alt_names if str(key).startswith(kind)]
-
-
-def _normalize_ip(text: str) -> str:
-    try:
-        return str(ip_address(text.strip().strip("[]")))
-    except ValueError:
-        return ""
 
 
 def _matches(pattern: str, name: str) -> bool:

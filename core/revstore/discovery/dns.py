@@ -8,14 +8,14 @@ host names, so the local member's record is found by comparing resolved addresse
 from __future__ import annotations
 
 import importlib
-import socket
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from dataclasses import replace
 from typing import Any, NamedTuple
 
 from revstore.common import logs
 from revstore.common.extras import install_hint
+from revstore.common.resolver import resolve_all
+from revstore.common.urls import url_host
 from revstore.config.flags import ServerConfig
 from revstore.config.formats import host_and_port
 from revstore.errors import ConfigError
@@ -56,7 +56,10 @@ def discover(config: ServerConfig, resolver: Any = None) -> ServerConfig:
             f"discovery-srv: {domain} has no SRV records for "
             f"{' or '.join(_name(service, suffix, domain) for service in SERVICES)}"
         )
-    local = find_local_record(records, config.initial_advertise_peer_urls, resolve_host)
+    urls = config.initial_advertise_peer_urls
+    # Look up all names at once, so that a dead member's name delays no other.
+    addresses = resolve_all([*(r.host for r in records), *map(url_host, urls)])
+    local = find_local_record(records, urls, lambda host, _: frozenset(addresses[host]))
     if local is None:
         raise ConfigError(
             "discovery-srv: none of "
@@ -79,7 +82,7 @@ def find_local_record(
     local_addresses = {
         (url.partition(":")[0], port, address)
         for url in urls
-        for host, port in [host_and_port(url)]
+        for host, port in [(url_host(url), host_and_port(url)[1])]
         for address in resolve(host, port)
     }
     for record in records:
@@ -87,13 +90,6 @@ def find_local_record(
             if (record.scheme, record.port, address) in local_addresses:
                 return record
     return None
-
-
-def resolve_host(host: str, port: int) -> frozenset[str]:
-    with suppress(OSError):
-        infos = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-        return frozenset(str(info[4][0]) for info in infos)
-    return frozenset()
 
 
 def _name(scheme: str, suffix: str, domain: str) -> str:

@@ -103,6 +103,8 @@ class PeerTls(msgspec.Struct, frozen=True):
     """Revocation list, PEM or DER."""
     self_signed: bool = False
     """Accept any server certificate. Traffic is encrypted but not authenticated."""
+    member_hosts: Sequence[str] = ()
+    """Hosts that an unknown member's certificate may name, such as when joining."""
     limits: TlsLimits = TlsLimits()
 
 

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import chain
 from pathlib import Path
 
+from revstore.common.urls import url_host
 from revstore.config.flags import ServerConfig
-from revstore.config.formats import host_and_port
 from revstore.interfaces.peers import PeerTls
 from revstore.interfaces.transport import TlsLimits, TlsOptions
 from revstore.server.self_signed import self_signed_pair
@@ -47,6 +48,7 @@ def peer_tls(config: ServerConfig) -> PeerTls | None:
         allowed_hostnames=config.peer_cert_allowed_hostname,
         skip_client_san_verification=config.peer_skip_client_san_verification,
         crl_file=config.peer_crl_file,
+        member_hosts=_hosts(chain(*config.initial_cluster.values())),
         limits=_limits(config),
     )
 
@@ -60,6 +62,9 @@ def _limits(config: ServerConfig) -> TlsLimits:
 def _self_signed(
     config: ServerConfig, port: str, urls: Iterable[str]
 ) -> tuple[str, str]:
-    hosts = [host_and_port(url)[0] for url in urls if not url.startswith("unix")]
     directory = Path(config.data_dir) / "fixtures" / port
-    return self_signed_pair(directory, hosts, config.self_signed_cert_validity)
+    return self_signed_pair(directory, _hosts(urls), config.self_signed_cert_validity)
+
+
+def _hosts(urls: Iterable[str]) -> tuple[str, ...]:
+    return tuple(filter(None, map(url_host, urls)))

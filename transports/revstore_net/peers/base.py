@@ -14,6 +14,7 @@ import asyncio
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Self
+from weakref import WeakSet
 
 from revstore.common import logs
 from revstore.common.histogram import NETWORK_BOUNDS_S, Histogram
@@ -33,11 +34,8 @@ from revstore_net.addresses import Address
 from revstore_net.errors import ProtocolError
 from revstore_net.link import CLOSE_S, BaseLink, wait_all
 from revstore_net.listen import Listener, ParseUrl, listen_addresses
-from revstore_net.name_and_crl_checks import (
-    Certificate,
-    address_error,
-    certificate_error,
-)
+from revstore_net.name_and_crl_checks import Certificate, address_error, dns_names
+from revstore_net.peers.caller_names import CallerNames, CheckedConnection
 from revstore_net.peers.dialer import Dialer
 from revstore_net.peers.lanes import BaseLane
 from revstore_net.tls import peer_contexts
@@ -107,6 +105,8 @@ class BasePeers(Peers):
         self._unreachable: set[int] = set()
         self._tasks: set[asyncio.Future[None]] = set()
         self._listener = Listener("peer")
+        self._caller_names = CallerNames(self._needs_no_lookup)
+        self._held: WeakSet[CheckedConnection] = WeakSet()
         self._server_context = client_context = None
         if options.tls is not None:
             self._server_context, client_context = peer_contexts(options.tls, self.alpn)
@@ -132,7 +132,9 @@ class BasePeers(Peers):
         """Start accepting connections. Raises: ConfigError."""
         try:
             addresses = listen_addresses(self.options, self._parse_url)
-            self._listener.open(addresses, self._make_protocol, self._server_context)
+            self._listener.open(
+                addresses, self._accept_connection, self._server_context
+            )
         except BaseException:
             await self.close()
             raise
@@ -148,6 +150,10 @@ class BasePeers(Peers):
         self._peers.clear()
         self._listener.close()
         await self._listener.wait_closed()
+        for connection in self._held:
+            if connection.check is not None:
+                connection.check.cancel()
+                self.track(connection.check)
         await self._close_inbound()
         # Wait twice, because a cancelled lane may start a task to close its socket.
         for _ in range(2):
@@ -209,6 +215,25 @@ class BasePeers(Peers):
         peer = self._peers.get(member)
         return peer.stats() if peer is not None else PeerStats()
 
+    def _accept_connection(self) -> asyncio.Protocol:
+        tls = self.options.tls
+        if tls is None or tls.skip_client_san_verification:
+            return self._make_protocol()
+        connection = CheckedConnection(self._caller_names, self._make_protocol)
+        self._held.add(connection)
+        return connection
+
+    def _needs_no_lookup(self, certificate: Certificate, address: str) -> bool:
+        hosts = (address, *self._hosts_of(0))
+        return not dns_names(certificate) or not address_error(certificate, hosts)
+
+    def _hosts_of(self, member: int) -> list[str]:
+        """Return a peer's hosts, or all known hosts if there is no such peer."""
+        if peer := self._peers.get(member):
+            return [address.host for address in peer.addresses]
+        hosts = [a.host for peer in self._peers.values() for a in peer.addresses]
+        return hosts + list(self.options.tls.member_hosts if self.options.tls else ())
+
     # Called by lanes and connections.
 
     def track(self, work: Awaitable[None]) -> asyncio.Future[None]:
@@ -219,22 +244,22 @@ class BasePeers(Peers):
         return task
 
     def certificate_error(
-        self, member: int, certificate: Certificate | None, *hosts: str
+        self, member: int, certificate: Certificate | None, address: str
     ) -> str:
         """Return the reason to reject a caller's certificate, or "".
 
-        It must match one of ``hosts`` or one of the member's URLs. If the caller has no
-        id yet, ``member`` is 0 and any peer's URL will do.
+        It must match the source ``address``, directly or through DNS, or one of the
+        member's URLs. If the member is unknown or 0, any member's URL will do.
         """
-        tls = self.options.tls
-        if tls is None or not certificate:
+        tls, context = self.options.tls, self._server_context
+        if tls is None or context is None or not certificate:
             return ""  # Callers only present a certificate if there is a trusted CA.
-        for peer in self._peers.values():
-            if member in (0, peer.member):
-                hosts += tuple(address.host for address in peer.addresses)
-        reason = certificate_error(tls, certificate)
-        if not reason and not tls.skip_client_san_verification:
-            reason = address_error(certificate, hosts)
+        reason = context.rules.error(certificate) if context.rules else ""
+        # A Unix socket has no source address.
+        if not reason and address and not tls.skip_client_san_verification:
+            reason = address_error(certificate, (address, *self._hosts_of(member)))
+            if reason and self._caller_names.is_confirmed(certificate, address):
+                reason = ""
         return f"the certificate was rejected: {reason}" if reason else ""
 
     def addressing_error(self, cluster_id: int, to: int, sender: int) -> str:

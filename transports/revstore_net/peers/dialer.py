@@ -6,12 +6,14 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 
+from revstore.common.detached import run_detached
 from revstore.errors import TransportError
 from revstore.interfaces.peers import QUESTION_BYTES_MAX, PeerTls
 from revstore_net.addresses import Address
 from revstore_net.link import LinkT, dial
-from revstore_net.name_and_crl_checks import certificate_error
+from revstore_net.name_and_crl_checks import CertificateRules
 from revstore_net.tls import FileContext, peer_contexts
 
 
@@ -22,13 +24,20 @@ class Dialer:
     tls: PeerTls | None = None
     context: FileContext | None = None
 
+    @property
+    def rules(self) -> CertificateRules | None:
+        """The checks for a server's certificate, beyond its chain and host name."""
+        if self.tls is None or self.tls.self_signed or self.context is None:
+            return None
+        return self.context.rules
+
     async def dial(self, address: Address, factory: Callable[[], LinkT]) -> LinkT:
         """Open a connection. Raises: OSError, TransportError."""
         link = await dial(address, factory, self.context)
-        if self.tls is None or self.tls.self_signed or not address.tls:
+        if self.rules is None or not address.tls:
             return link
         # The handshake has already verified the chain and the host name.
-        if reason := certificate_error(self.tls, link.certificate()):
+        if reason := self.rules.error(link.certificate()):
             link.abort()
             raise TransportError(f"certificate from {address.url} rejected: {reason}")
         return link
@@ -54,7 +63,8 @@ async def query_dialer(
     if address.tls:
         if tls is None:
             raise TransportError(f"{url!r} requires TLS: configure certificates")
-        dialer = Dialer(tls, peer_contexts(tls, alpn)[1])
+        contexts = run_detached(partial(peer_contexts, tls, alpn), "files")
+        dialer = Dialer(tls, (await asyncio.wrap_future(contexts))[1])
     try:
         async with asyncio.timeout(timeout_s):
             yield dialer

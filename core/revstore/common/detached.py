@@ -1,0 +1,51 @@
+"""Runs system calls that can hang, such as a name lookup or a read from a dead mount.
+
+Such a call cannot be interrupted. It therefore gets a daemon thread of its own: it uses
+up no pool, callers can stop waiting for it, and it does not keep the process alive.
+"""
+
+from __future__ import annotations
+
+import errno
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future, wait
+from pathlib import Path
+from typing import TypeVar
+
+T = TypeVar("T")
+
+FILE_TIMEOUT_S = 10.0
+"""How long startup waits for a certificate or key file."""
+
+
+def run_detached(work: Callable[[], T], name: str) -> Future[T]:
+    """Start ``work`` on a new thread. The future cannot be cancelled."""
+    future: Future[T] = Future()
+    future.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            future.set_result(work())
+        except Exception as error:
+            future.set_exception(error)
+
+    try:
+        threading.Thread(target=run, name=f"revstore-{name}", daemon=True).start()
+    except RuntimeError as error:
+        future.set_exception(OSError(errno.EAGAIN, str(error)))
+    return future
+
+
+def wait_for_files(work: Callable[[], T]) -> T:
+    """Return the result of ``work``, which reads files. Raises: TimeoutError."""
+    future = run_detached(work, "files")
+    if not wait([future], FILE_TIMEOUT_S).done:
+        reason = f"no response from the file system within {FILE_TIMEOUT_S:g} s"
+        raise TimeoutError(errno.ETIMEDOUT, reason)
+    return future.result()
+
+
+def read_file(path: str) -> bytes:
+    """Read a small file, with a timeout. Raises: OSError."""
+    return wait_for_files(Path(path).read_bytes)
