@@ -28,7 +28,6 @@ from revstore.common import detached
 from revstore.interfaces.channel import ChannelTls, NotSent
 from revstore.interfaces.peers import PeerTls
 from revstore.interfaces.transport import TlsOptions
-from revstore_conformance.transport.members import was_logged
 from revstore_conformance.transport.server import expect_failure, until
 from revstore_net import watched_files
 from revstore_net.peers import caller_names
@@ -208,7 +207,7 @@ async def test_files_hang_while_serving(
             return sum(thread.name == "revstore-files" for thread in new)
 
         await until(lambda: file_threads() == 2, "one thread for each check")
-    assert was_logged(logs, "timed out checking the certificate", "")
+    assert sum("timed out checking the" in r.getMessage() for r in logs) >= 2
 
 
 @pytest.mark.parametrize("name", ["cert_file", "trusted_ca_file", "crl_file"])

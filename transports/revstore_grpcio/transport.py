@@ -61,9 +61,9 @@ class GrpcioServer(ClientServer, grpc.GenericRpcHandler):
     def __init__(self, table: ServiceTable, options: ServeOptions) -> None:
         self.backlog = Backlog(time.monotonic)
         self._addresses, tls = client_addresses(options, parse_listen_url)
-        self._credentials, self._rules = (
-            server_credentials(tls) if tls else (None, None)
-        )
+        self._credentials, self._rules = None, None
+        if tls is not None:
+            self._credentials, self._rules = server_credentials(tls)
         self._urls: Sequence[str] = ()
         self._streams: set[GrpcioStream] = set()
         self._services = services_of(table)
