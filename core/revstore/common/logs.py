@@ -1,8 +1,8 @@
 """Structured logs in etcd's format, on top of the standard library.
 
 Use ``LOG = logs.get(__name__)``, then ``LOG.info("message", key=value)``. Keep the
-message constant and put variable data in fields. Logging never raises, and messages at
-a disabled level are never formatted.
+message constant and put variable data in fields. Logging never raises, a stuck output
+does not block it (``log_sink``), and messages at a disabled level are never formatted.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from logging.handlers import RotatingFileHandler
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
+from revstore.common.log_sink import FileOutput, LogSink, Output, StreamOutput
 from revstore.errors import ConfigError
 from revstore.redaction import has_secrets, redact, redact_all
 
@@ -186,27 +186,32 @@ def setup(
             root.removeHandler(handler)
             undo.callback(root.addHandler, handler)
         for output in dict.fromkeys(outputs):
-            handler = undo.enter_context(closing(_handler(output, rotation)))
+            handler = undo.enter_context(closing(LogSink(_output(output, rotation))))
             handler.setFormatter(formatter)
             root.addHandler(handler)
             undo.callback(root.removeHandler, handler)
+        # Otherwise warnings go straight to stderr, where they can block.
+        logging.captureWarnings(True)
+        undo.callback(logging.captureWarnings, False)
         undo.callback(root.setLevel, root.level)
         root.setLevel(LEVELS[level])
         return undo.pop_all()
 
 
-def _handler(output: str, rotation: Rotation | None) -> logging.Handler:
-    if output in ("stderr", "stdout"):
-        return logging.StreamHandler(getattr(sys, output))
+def dropped_lines() -> int:
+    """Return how many lines were lost because an output was blocked or failing."""
+    handlers = logging.getLogger().handlers
+    return sum(handler.dropped for handler in handlers if isinstance(handler, LogSink))
+
+
+def _output(name: str, rotation: Rotation | None) -> Output:
+    if name in ("stderr", "stdout"):
+        return StreamOutput(getattr(sys, name))
     try:
         if rotation is None:
-            return logging.FileHandler(output, encoding="utf-8")
-        return RotatingFileHandler(
-            output,
-            maxBytes=rotation.maxsize * 1024 * 1024,
-            backupCount=rotation.maxbackups or _ROTATED_FILES_MAX,
-            encoding="utf-8",
-        )
+            return FileOutput(name)
+        backups = rotation.maxbackups or _ROTATED_FILES_MAX
+        return FileOutput(name, rotation.maxsize * 1024 * 1024, backups)
     except OSError as exc:
         reason = exc.strerror or str(exc)
-        raise ConfigError(f"log-outputs: {output} cannot be opened: {reason}") from exc
+        raise ConfigError(f"log-outputs: {name} cannot be opened: {reason}") from exc
