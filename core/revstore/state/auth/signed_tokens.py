@@ -11,11 +11,13 @@ from __future__ import annotations
 
 import importlib
 from collections.abc import Callable, Mapping
-from pathlib import Path
 from typing import Any
+
+import msgspec
 
 from revstore import errors
 from revstore.common import logs
+from revstore.common.detached import read_file
 from revstore.common.durations import parse_seconds
 from revstore.common.extras import install_hint
 from revstore.errors import ApiError, ConfigError
@@ -42,6 +44,13 @@ KEY_TYPES = {
     "EdDSA": "an Ed25519 key",
 }
 """The supported signing methods, and the key that each one requires."""
+
+
+class _Claims(msgspec.Struct):
+    username: str
+    revision: float
+    exp: float
+    nbf: float = 0
 
 
 class SignedTokens(TokenProvider):
@@ -72,27 +81,21 @@ class SignedTokens(TokenProvider):
 
     def find(self, token: str, revision: int) -> AuthInfo | None:
         try:
-            claims = jwt.decode(
+            # PyJWT only verifies the signature. Its checks of the claims are stricter
+            # than etcd's, which ignores "aud", "iat", "iss", "sub" and "jti".
+            payload = jwt.api_jws.decode(
                 token,
                 self._verify_key,
                 algorithms=[self._method],  # Never trust the token's own header.
-                options={"require": ["exp"], "verify_exp": False},
             )
-        except jwt.PyJWTError:
+            claims = msgspec.json.decode(payload, type=_Claims)
+        except (jwt.PyJWTError, ValueError, RecursionError, msgspec.MsgspecError):
             return None
-        username, token_revision = claims.get("username"), claims.get("revision")
-        expires = claims["exp"]
-        if not isinstance(username, str) or not _is_number(token_revision):
+        if not claims.nbf <= self._wall_now() < claims.exp:
             return None
-        if not _is_number(expires) or expires <= self._wall_now():
-            return None
-        if token_revision < revision:
+        if claims.revision < revision:
             raise errors.AUTH_OLD_REVISION.fresh()
-        return AuthInfo(username, revision)
-
-
-def _is_number(value: object) -> bool:
-    return isinstance(value, int | float) and not isinstance(value, bool)
+        return AuthInfo(claims.username, revision)
 
 
 def _error(message: str) -> ConfigError:
@@ -151,6 +154,6 @@ def _unwrap_certificate(data: bytes) -> Any:
 
 def _read(options: Mapping[str, str], name: str) -> bytes | None:
     try:
-        return Path(options[name]).read_bytes() if name in options else None
+        return read_file(options[name]) if name in options else None
     except OSError as exc:
         raise _error(f"cannot read {name}={options[name]}: {exc}") from exc
