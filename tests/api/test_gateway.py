@@ -4,30 +4,42 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from random import Random
 from typing import Any
 
 import pytest
+from google.protobuf import json_format
 from hypothesis import given
 from hypothesis import strategies as st
 
 from revstore import errors
-from revstore.api.gateway import INLINE_BYTES_MAX, add_gateway, extract_metadata
+from revstore.api import gateway_requests
+from revstore.api.gateway import add_gateway, extract_metadata
+from revstore.api.gateway_requests import CHEAP_VALUES_MAX, INLINE_BYTES_MAX, VALUES_MAX
 from revstore.api.gateway_rules import RULES
 from revstore.api.http import HttpRoutes
 from revstore.api.json_messages import (
     ROWS_PER_STEP,
+    VALUES_PER_STEP,
     from_json,
     read_values,
     to_json,
     write_value,
 )
+from revstore.common.steps import finish
 from revstore.interfaces.transport import HttpBody
 from revstore.proto import rpc_pb2
 from tests.api.member import FakeMember
 
 REQUEST_BYTES_MAX = 100_000
 
-SCALARS = st.none() | st.booleans() | st.integers() | st.floats() | st.text()
+SCALARS = (
+    st.none()
+    | st.booleans()
+    | st.integers()
+    | st.floats(allow_nan=False, allow_infinity=False)
+    | st.text()
+)
 NAMES = st.sampled_from(
     ["key", "value", "lease", "create_request", "filters", "compare", "success", "x"]
 )
@@ -43,9 +55,11 @@ class Client:
         self.member = member
         self.responses: list[tuple[int, Any]] = []
         self.routes = HttpRoutes()
-        add_gateway(self.routes, member.replica, member.services, REQUEST_BYTES_MAX)
+        add_gateway(
+            self.routes, member.replica, member.services, REQUEST_BYTES_MAX, 128
+        )
 
-    def begin(self, path: str, body: str) -> None:
+    def begin(self, path: str, body: str, timeout: str = "") -> Any:
 
         def respond(
             status: int, headers: Mapping[str, str], body: bytes | HttpBody
@@ -53,7 +67,8 @@ class Client:
             parsed = json.loads(body) if isinstance(body, bytes) else body
             self.responses.append((status, parsed))
 
-        self.routes.serve("POST", path, {}, body.encode(), respond)
+        headers = {"grpc-timeout": timeout}
+        return self.routes.serve("POST", path, headers, body.encode(), respond)
 
     def post(self, path: str, body: str) -> tuple[int, Any]:
         """Send a request and return the response."""
@@ -150,16 +165,137 @@ def test_client_cannot_spoof_certificate_identity() -> None:
     assert extract_metadata(headers) == {"authorization": "a", "token": "t"}
 
 
+def parse(message_type: Any, text: str) -> Any:
+    (value,) = read_values(text.encode())
+    return message_type.FromString(finish(from_json(message_type.DESCRIPTOR, value)))
+
+
 @given(VALUES)
 def test_arbitrary_json_parses_or_is_rejected(value: Any) -> None:
     """Invalid input raises only ValueError; valid requests round-trip."""
     for rule in RULES.values():
         try:
-            message = from_json(rule.request, value)
+            message = parse(rule.request, json.dumps(value))
         except ValueError:
             continue
-        (encoded,) = read_values(write_value(to_json(message)))
-        assert from_json(rule.request, encoded) == message
+        converted = finish(to_json(message.DESCRIPTOR, message.SerializeToString()))
+        assert parse(rule.request, write_value(converted).decode()) == message
+
+
+def fill(message: Any, random: Random, depth: int = 4) -> Any:
+    """Set random fields of a message to random values."""
+    for field in message.DESCRIPTOR.fields:
+        target = getattr(message, field.name)
+        for _ in range(random.randrange(3 if depth else 1)):
+            if field.message_type is not None:
+                fill(target.add() if field.is_repeated else target, random, depth - 1)
+                continue
+            value = {
+                field.TYPE_BYTES: random.randbytes(random.randrange(200)),
+                field.TYPE_STRING: random.choice(["", "\U0001f600\\ud800", '"\n']),
+                field.TYPE_BOOL: random.random() < 0.5,
+                field.TYPE_INT64: random.choice([0, -(2**63), 2**53 + 1]),
+                field.TYPE_UINT64: random.choice([0, 2**64 - 1]),
+            }.get(field.type, random.randrange(9))
+            if field.is_repeated:
+                target.append(value)
+            else:
+                setattr(message, field.name, value)
+    return message
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_conversion_agrees_with_protobuf(seed: int) -> None:
+    """Every request and response converts as it does with protobuf's own JSON code."""
+    random = Random(seed)
+    for rule in RULES.values():
+        for message_type in (rule.request, rule.response):
+            message = fill(message_type(), random)
+            expected = json_format.MessageToDict(
+                message, preserving_proto_field_name=True
+            )
+            converted = finish(to_json(message.DESCRIPTOR, message.SerializeToString()))
+            assert json.loads(write_value(converted)) == expected
+            assert parse(message_type, json_format.MessageToJson(message)) == message
+
+
+def costly_txn(values: int) -> str:
+    return json.dumps({"success": [{}] * (values // 2)})
+
+
+def test_costly_requests_wait_only_for_each_other(
+    member: FakeMember, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Costly bodies run in steps from a bounded queue, and a large put passes them."""
+    body = costly_txn(2 * CHEAP_VALUES_MAX)
+    monkeypatch.setattr(gateway_requests, "QUEUE_BYTES_MAX", 4 * len(body))
+    client = Client(member)
+    cancel, *_ = [client.begin("/v3/kv/txn", body) for _ in range(5)]
+    assert client.responses.pop()[1]["message"] == errors.TOO_MANY_REQUESTS.message
+    cancel()
+    client.begin("/v3/kv/put", json.dumps({"key": "QUFB" * INLINE_BYTES_MAX}))
+    assert member.run() > 3 * CHEAP_VALUES_MAX // VALUES_PER_STEP
+    assert [status for status, _ in client.responses] == [200, 400, 400, 400]
+
+
+def test_too_many_values(member: FakeMember) -> None:
+    """A body that would take too long to parse is rejected without any work."""
+    client = Client(member)
+    client.begin("/v3/kv/txn", costly_txn(2 * VALUES_MAX))
+    status, error = client.responses.pop()
+    assert (status, member.run()) == (429, 0)
+    assert "JSON values; split it up" in error["message"]
+
+
+def test_large_messages_need_no_worker_thread(
+    member: FakeMember, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Rows inside a transaction are converted in steps while the worker is stuck."""
+    for number in range(10 * ROWS_PER_STEP):
+        member.put(b"%d" % number, bytes(50))
+    monkeypatch.setattr(member.replica, "run_in_thread", lambda work, done: None)
+    everything = {"request_range": {"key": "AA==", "range_end": "AA=="}}
+    client = Client(member)
+    body = json.dumps({"success": [everything]}) + " " * INLINE_BYTES_MAX
+    client.begin("/v3/kv/txn", body)
+    assert member.run() >= 10
+    (response,) = client.responses.pop()[1]["responses"]
+    assert len(response["response_range"]["kvs"]) == 10 * ROWS_PER_STEP
+
+
+def test_many_messages_in_one_body(member: FakeMember) -> None:
+    """A stream's requests reach the service in steps, and all get a response."""
+    client = Client(member)
+    client.begin("/v3/watch", '{"create_request": {"key": "YQ=="}}' * 80)
+    assert not client.responses
+    member.run()
+    _, body = client.responses.pop()
+    body.start(lambda: None)
+    lines = []
+    while (line := body.take()) or member.run():
+        lines += [json.loads(line)] if line else []
+    assert [int(line["result"].get("watch_id", 0)) for line in lines] == [*range(80)]
+
+
+def test_timeout_header(member: FakeMember, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A waiting call and a stream end at their deadline, and release what they hold."""
+    monkeypatch.setattr(member, "shell", member, raising=False)
+    client = Client(member)
+    assert client.post("/v3/lock/lock", '{"name": "YQ=="}')[0] == 200
+    client.begin("/v3/watch", '{"create_request": {"key": "YQ=="}}', "3000m")
+    _, watch = client.responses.pop()
+    watch.start(lambda: None)
+    client.begin("/v3/lock/lock", '{"name": "YQ=="}', "2S")
+    for expected in ([], [504], [504]):
+        member.clock.time += 1
+        for _ in range(100):
+            member.turn()
+        assert [status for status, _ in client.responses] == expected
+    member.run()  # The timer has stopped.
+    assert json.loads(watch.take())["result"]["created"]
+    assert json.loads(watch.take())["error"]["code"] == errors.Code.DEADLINE_EXCEEDED
+    everything = '{"key": "AA==", "range_end": "AA=="}'
+    assert client.post("/v3/kv/range", everything)[1]["count"] == "1"
 
 
 @pytest.mark.parametrize("body", ["{", "[" * 100_000, "NaN", "{} x", '{"a": Infinity}'])
@@ -171,7 +307,6 @@ def test_malformed_json(body: str) -> None:
 
 def test_duplicate_names() -> None:
     """Duplicate fields are rejected; unknown names are ignored."""
-    (duplicate, unknown) = read_values(b'{"key": "", "key": ""} {"x": 1, "x": 2}')
     with pytest.raises(ValueError, match="duplicate field key"):
-        from_json(rpc_pb2.PutRequest, duplicate)
-    assert from_json(rpc_pb2.PutRequest, unknown) == rpc_pb2.PutRequest()
+        parse(rpc_pb2.PutRequest, '{"key": "", "key": ""}')
+    assert parse(rpc_pb2.PutRequest, '{"x": 1, "x": 2}') == rpc_pb2.PutRequest()

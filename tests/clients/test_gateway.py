@@ -6,6 +6,7 @@ import base64
 import json
 import re
 from collections.abc import Iterator
+from decimal import Decimal
 from http.client import HTTPConnection, HTTPResponse
 from pathlib import Path
 from typing import Any
@@ -157,6 +158,135 @@ def test_invalid_base64(clients: list[GatewayClient], key: str) -> None:
     """Invalid base64 is rejected rather than decoded to some other key."""
     ours, theirs = (client.request("/v3/kv/range", {"key": key}) for client in clients)
     assert ours[0] == theirs[0], (key, ours, theirs)
+
+
+ODD_VALUES = [
+    r"null",
+    r"true",
+    r'"true"',
+    r"0",
+    r"1",
+    r"-1",
+    r"-0",
+    r"1.0",
+    r"1.5",
+    r"1e0",
+    r"10e-1",
+    r"1e-1",
+    r"0e99",
+    r"1e18",
+    r"1e19",
+    r"1e400",
+    r"1e-400",
+    r"01",
+    r"+1",
+    r'"1"',
+    r'"-1"',
+    r'"1.0"',
+    r'"1e2"',
+    r'"+1"',
+    r'"0x1"',
+    r'"1_0"',
+    r'""',
+    r'"\u0661"',
+    r'"\u00201"',
+    r'"1\u0020"',
+    r"2147483648",
+    r"9223372036854775807",
+    r"9223372036854775808",
+    r"-9223372036854775809",
+    r"18446744073709551616",
+    r'"ASCEND"',
+    r'"ascend"',
+    r'"NOPUT"',
+    r"[]",
+    r"[null]",
+    r'[0,"NODELETE","x"]',
+    r"[[]]",
+    r"[{}]",
+    r"{}",
+    r'{"key":1}',
+    r'"YQ"',
+    r'"YQ="',
+    r'"YQ=="',
+    r'"YR=="',
+    r'"YQ==="',
+    r'"YWJj===="',
+    r'"="',
+    r'"Y"',
+    r'"YQ==YQ=="',
+    r'"YWJj\n"',
+    r'"YQ==\n"',
+    r'"YQ\n\r"',
+    r'"YQ==\r\n\r\n"',
+    r'"YW\nJj"',
+    r'"YW\u0020Jj"',
+    r'"-_-_"',
+    r'"+/+/"',
+    r'"-/+_"',
+    r'"\ud800"',
+    r'"\udc00"',
+    r'"\ud83d\ude00"',
+    r'"\\ud800"',
+    r'"\u0000"',
+]
+ODD_PLACES = {
+    "/v3/kv/range": [
+        f'{{"key": "AQ==", "{name}": %s}}'
+        for name in ("range_end", "limit", "sort_order", "keys_only", "unknown")
+    ],
+    "/v3/kv/txn": [
+        '{"compare": %s}',
+        '{"success": [{"request_range": %s}]}',
+        '{"compare": [{"key": "AQ==", "version": 0, "lease": %s}]}',
+        '{"compare": [{"key": "AQ==", "range_end": null, "rangeEnd": %s}]}',
+    ],
+    "/v3/auth/user/get": ['{"name": %s}'],
+    "/v3/cluster/member/update": ['{"ID": %s}'],
+}
+
+
+@pytest.mark.parametrize("path", ODD_PLACES)
+def test_odd_values(clients: list[GatewayClient], path: str) -> None:
+    """Every kind of field accepts and rejects the same JSON values as on etcd."""
+    differences = []
+    for body in (place % value for place in ODD_PLACES[path] for value in ODD_VALUES):
+        ours, theirs = (client.request(path, body)[0] for client in clients)
+        if ours != theirs:
+            differences.append((body, ours, theirs))
+    assert not differences
+
+
+def test_exact_values(clients: list[GatewayClient]) -> None:
+    """Large integers, wrapped base64 and nested transactions arrive unchanged."""
+    for client in clients:
+        for number in ("9007199254740993.0", '"9.007199254740995e15"'):
+            body = f'{{"TTL": 9, "ID": {number}}}'
+            granted = client.request("/v3/lease/grant", body)[2][0]["ID"]
+            assert granted == str(int(Decimal(number.strip('"'))))
+    wrapped = base64.encodebytes(b"v" * 99).decode()
+    check_equal(clients, "/v3/kv/put", {"key": Z, "value": wrapped})
+    txn: Any = {"success": [{"request_range": {"key": Z, "keys_only": False}}]}
+    for _ in range(100):
+        txn = {"success": [{"request_txn": txn}]}
+    for client in clients:
+        status, _, (response,) = client.request("/v3/kv/txn", txn)
+        assert status == 200
+        assert json.dumps(response).count("response_txn") == 100
+        assert b64("v" * 99) in json.dumps(response)
+
+
+@pytest.mark.parametrize("timeout", ["100m", "-1S", "1", "S", "1s", "1.5S"])
+def test_timeout_header(clients: list[GatewayClient], timeout: str) -> None:
+    """``Grpc-Timeout`` ends the wait for a lock, and an invalid one is rejected."""
+    results = []
+    for client in clients:
+        name = {"name": b64(f"timeout {timeout}")}
+        client.request("/v3/lock/lock", name)
+        header = {"grpc-timeout": timeout}
+        with client.open("/v3/lock/lock", json.dumps(name), **header) as response:
+            results.append((response.status, json.load(response)["code"]))
+    assert results[0] == results[1]
 
 
 def test_watch_and_keepalive(clients: list[GatewayClient]) -> None:

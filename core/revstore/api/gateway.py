@@ -5,7 +5,8 @@ Invariants:
 1. Gateway calls use the service table, with the same checks as other calls.
 2. If a streaming call fails before its first message, the error determines the HTTP
    status. Later errors are sent as the last line of the body.
-3. Large messages are converted on another thread, because each row takes about 40 us.
+3. Large messages are converted in steps, because each row takes about 40 us. They do
+   not use the worker thread, which storage needs and a slow disk can block.
 """
 
 from __future__ import annotations
@@ -14,28 +15,25 @@ import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.message import Message
 
+from revstore.api.gateway_requests import (
+    INLINE_BYTES_MAX,
+    MESSAGES_PER_STEP,
+    Body,
+    RequestReader,
+    parse_timeout,
+)
 from revstore.api.gateway_rules import RULES, Rule
 from revstore.api.http import JSON, HttpCall, HttpRoutes
 from revstore.api.inprocess import DirectCall, DirectStream, invoke, open_stream
-from revstore.api.json_messages import (
-    from_json,
-    read_values,
-    to_json,
-    to_json_steps,
-    write_value,
-)
-from revstore.common import logs
-from revstore.common.steps import Steps
-from revstore.errors import STOPPED, ApiError, Code, bad_request, message_too_large
+from revstore.api.json_messages import to_json, write_value
+from revstore.common.steps import Steps, finish
+from revstore.errors import STOPPED, ApiError, Code
 from revstore.interfaces.transport import CallCounts, GiveUp, HttpBody, ServiceTable
-from revstore.interfaces.transport_tools import INTERNAL_ERROR
 from revstore.replica.replica import Replica
-
-_log = logs.get(__name__)
 
 HTTP_STATUS = {
     Code.CANCELLED: 499,
@@ -58,17 +56,21 @@ METADATA_PREFIX = "grpc-metadata-"
 """Headers with this prefix are forwarded as gRPC metadata."""
 _METADATA_NAME = re.compile(r"[a-z0-9_.-]+")
 
-INLINE_BYTES_MAX = 16 * 1024
-"""Larger messages are converted on another thread."""
-
-T = TypeVar("T")
+DEADLINE_CHECK_S = 0.05
+"""One timer serves all deadlines, because the shell's timers cannot be cancelled."""
+DEADLINE_EXCEEDED = ApiError(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
 
 
 def add_gateway(
-    routes: HttpRoutes, replica: Replica, table: ServiceTable, request_bytes_max: int
+    routes: HttpRoutes,
+    replica: Replica,
+    table: ServiceTable,
+    request_bytes_max: int,
+    txn_ops_max: int,
 ) -> None:
     """Mount the gateway at ``/v3/`` and its legacy alias."""
-    gateway = Gateway(replica, table, request_bytes_max)
+    reader = RequestReader(replica, request_bytes_max, txn_ops_max)
+    gateway = Gateway(replica, table, reader)
     routes.register("/v3/", gateway.serve)
     routes.register("/v3beta/", gateway.serve)
     routes.on_drain = gateway.drain
@@ -78,8 +80,10 @@ def add_gateway(
 class Gateway:
     replica: Replica
     table: ServiceTable
-    request_bytes_max: int
+    reader: RequestReader
     streaming: set[Exchange] = field(default_factory=set)
+    deadlines: dict[Exchange, float] = field(default_factory=dict)
+    _is_timer_set: bool = False
 
     def serve(self, call: HttpCall) -> GiveUp | None:
         rule = RULES.get(call.path.replace("/v3beta/", "/v3/", 1))
@@ -90,30 +94,37 @@ class Gateway:
             _send_error(call, ApiError(Code.UNIMPLEMENTED, "Method Not Allowed"))
             return None
         exchange = Exchange(self, rule, call)
-        read = partial(_read_requests, rule, call.body, self.request_bytes_max)
-        self.convert(len(call.body), read, exchange.begin)
+        if header := call.headers.get("grpc-timeout"):
+            timeout_s = parse_timeout(header)
+            if isinstance(timeout_s, ApiError):
+                _send_error(call, timeout_s)
+                return None
+            if timeout_s < 0:
+                _send_error(call, DEADLINE_EXCEEDED)
+                return None
+            if timeout_s:  # As in etcd, 0 means no timeout.
+                self.deadlines[exchange] = self.replica.clock.now() + timeout_s
+        self.reader.read(Body(rule, call.body, exchange.begin, exchange.is_closed))
+        self._set_timer()
         return exchange.cancel
 
     def drain(self) -> None:
         """Fail all streaming calls when the server stops."""
         for exchange in tuple(self.streaming):
-            exchange.stop()
+            exchange.abort(STOPPED)
 
-    def convert(
-        self, size: int, work: Callable[[], T], done: Callable[[T | ApiError], None]
-    ) -> None:
-        """Run ``work``, on another thread if the message is large."""
+    def _set_timer(self) -> None:
+        if self.deadlines and not self._is_timer_set:
+            self._is_timer_set = True
+            self.replica.shell.schedule(self._expire, DEADLINE_CHECK_S)
 
-        def finish(result: T | Exception) -> None:
-            if isinstance(result, Exception) and not isinstance(result, ApiError):
-                _log.error("JSON conversion failed", error=repr(result))
-                result = INTERNAL_ERROR
-            done(result)
-
-        if size > INLINE_BYTES_MAX:
-            self.replica.run_in_thread(work, finish)
-        else:
-            done(work())
+    def _expire(self) -> None:
+        self._is_timer_set = False
+        now = self.replica.clock.now()
+        for exchange in [e for e, due in self.deadlines.items() if due <= now]:
+            if self.deadlines.pop(exchange, None) is not None:
+                exchange.abort(DEADLINE_EXCEEDED)
+        self._set_timer()
 
 
 class Exchange:
@@ -128,29 +139,37 @@ class Exchange:
         """The method's counters; used for unary calls only."""
         self._closed = False
 
-    def cancel(self) -> None:
+    def is_closed(self) -> bool:
+        """Return True once the call's result is no longer needed."""
+        return self._closed
+
+    def cancel(self, code: int = Code.CANCELLED) -> None:
         """Cancel the call when the client disconnects."""
         self._closed = True
         self._unregister()
         if isinstance(self._rpc, DirectCall) and self._rpc.outcome is None:
-            self._counts.fail(Code.CANCELLED)
+            self._counts.fail(code)
         if self._rpc is not None:
             self._rpc.cancel()
 
-    def stop(self) -> None:
-        """Fail the call when the server stops."""
-        assert isinstance(self._rpc, DirectStream)
-        self._rpc.fail(STOPPED)
-        self._rpc.handler.on_cancel()
+    def abort(self, error: ApiError) -> None:
+        """Fail the call when the server stops or the deadline passes."""
+        if not isinstance(self._rpc, DirectStream):
+            self.cancel(error.code)
+            _send_error(self._call, error)
+        elif not self._rpc.closed:
+            self._rpc.fail(error)
+            self._rpc.handler.on_cancel()
 
     def _unregister(self) -> None:
         self._gateway.streaming.discard(self)
+        self._gateway.deadlines.pop(self, None)
 
     def begin(self, requests: list[bytes] | ApiError) -> None:
         if self._closed:
             return
         if isinstance(requests, ApiError):
-            _send_error(self._call, requests)
+            self._respond(requests)
             return
         table, path = self._gateway.table, self._rule.method
         method = table.get(path)
@@ -164,8 +183,18 @@ class Exchange:
         stream = open_stream(table, path, metadata)
         self._rpc = stream
         self._gateway.streaming.add(self)
-        for request in requests:
+        steps = self._push(stream, requests)
+        if len(requests) <= MESSAGES_PER_STEP:
+            finish(steps)
+        else:
+            scheduler = self._gateway.replica.read_scheduler
+            scheduler.run(steps, lambda _: None, self.is_closed)
+
+    def _push(self, stream: DirectStream, requests: list[bytes]) -> Steps[None]:
+        for number, request in enumerate(requests, 1):
             stream.push(request)
+            if number % MESSAGES_PER_STEP == 0:
+                yield
         stream.half_close()
         stream.on_event = partial(self._on_stream_event, stream)
         self._on_stream_event(stream)
@@ -185,7 +214,6 @@ class Exchange:
             return
         stream.on_event = None
         if not self._rule.server_streaming:
-            self._unregister()
             message = stream.take()
             self._respond((stream.error or b"") if message is None else message)
         elif not stream.queue and stream.error is not None:
@@ -201,11 +229,15 @@ class Exchange:
             self._call.respond(200, JSON, body)
 
     def _respond(self, outcome: bytes | ApiError) -> None:
+        self._unregister()
         if isinstance(outcome, ApiError):
             _send_error(self._call, outcome)
             return
-        write = partial(_write_response, self._rule.response, outcome)
-        self._gateway.convert(len(outcome), write, self._send)
+        steps = _response_steps(self._rule.response, outcome)
+        if len(outcome) <= INLINE_BYTES_MAX:
+            self._send(finish(steps))
+        else:
+            self._gateway.replica.read_scheduler.run(steps, self._send, self.is_closed)
 
     def _send(self, body: bytes | ApiError) -> None:
         if isinstance(body, ApiError):
@@ -300,28 +332,12 @@ def extract_metadata(headers: Mapping[str, str]) -> Mapping[str, str]:
     }
 
 
-def _read_requests(rule: Rule, body: bytes, bytes_max: int) -> list[bytes] | ApiError:
-    requests = []
-    try:
-        for value in read_values(body):
-            message = from_json(rule.request, value).SerializeToString()
-            if len(message) > bytes_max:
-                return message_too_large(len(message), bytes_max)
-            requests.append(message)
-            if not rule.client_streaming:
-                break
-    except ValueError as error:
-        return bad_request(str(error))
-    return requests or ([] if rule.client_streaming else [b""])
-
-
 def _result_steps(message_type: type[Message], message: bytes) -> Steps[bytes]:
-    value = yield from to_json_steps(message_type.FromString(message))
-    return _line("result", value)
+    return _line("result", (yield from to_json(message_type.DESCRIPTOR, message)))
 
 
-def _write_response(message_type: type[Message], message: bytes) -> bytes:
-    return write_value(to_json(message_type.FromString(message)))
+def _response_steps(message_type: type[Message], message: bytes) -> Steps[bytes]:
+    return write_value((yield from to_json(message_type.DESCRIPTOR, message)))
 
 
 def _line(name: str, value: Any) -> bytes:

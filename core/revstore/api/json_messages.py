@@ -1,81 +1,97 @@
-"""Conversion between messages and JSON, using the standard protobuf mapping.
+"""Conversion between serialized messages and JSON, with the rules of Go's protojson.
 
 Bytes are base64, 64-bit integers are strings, field names match the ``.proto`` files,
 and default values are omitted. As in etcd, unknown fields are ignored.
+
+Both directions run in short steps and work on the wire format. protobuf's own JSON
+parser cannot pause, limits nesting more than etcd does, rounds large integers and skips
+invalid base64 characters (``docs/adr/0014-gateway-json-in-steps.md``).
 """
 
 from __future__ import annotations
 
+import binascii
 import json
 import re
-from collections import Counter
 from collections.abc import Iterator
-from typing import Any, TypeVar
+from decimal import Decimal
+from functools import cache
+from itertools import count
+from typing import Any
 
 import msgspec
 from google.protobuf import json_format
-from google.protobuf.descriptor import FieldDescriptor
-from google.protobuf.message import Message
+from google.protobuf.descriptor import FieldDescriptor as Field
+from google.protobuf.message_factory import GetMessageClass
 
 from revstore.common.steps import Steps
-
-M = TypeVar("M", bound=Message)
+from revstore.proto.varint import varint
+from revstore.state.apply.requests import TXN_DEPTH_MAX
 
 ROWS_PER_STEP = 50
+VALUES_PER_STEP = 200
+DEPTH_MAX = 2 * TXN_DEPTH_MAX + 8
+"""Each nested transaction takes two levels. The service enforces the exact limit."""
 
-_DUPLICATE = object()
-"""Marks a duplicate name, which is an error unless the field is unknown."""
+_VARINT, _LENGTH = 0, 2
+_INTEGERS = {
+    Field.TYPE_INT32: range(-(2**31), 2**31),
+    Field.TYPE_ENUM: range(-(2**31), 2**31),
+    Field.TYPE_INT64: range(-(2**63), 2**63),
+    Field.TYPE_UINT32: range(2**32),
+    Field.TYPE_UINT64: range(2**64),
+}
+_INTEGER_DIGITS_MAX = 20
+_TOO_DEEP = "JSON is nested too deeply"
 
 _SPACE = re.compile(r"[ \t\r\n]*")
-_BASE64 = re.compile(r"(?:[A-Za-z0-9+/]*|[A-Za-z0-9_-]*)(={0,2})")
+_NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]{1,9})?")
+_PAIRED_SURROGATES = re.compile(
+    r"(?:[^\\]++|\\ud[89ab]..\\ud[c-f]..|\\(?!(?-i:u)d[89a-f]).)*+", re.I | re.S
+)
+_URL_SAFE = str.maketrans("-_+/", "+/!!")
+
+write_value = msgspec.json.encode
 
 
-def to_json(message: Message) -> Any:
-    return json_format.MessageToDict(message, preserving_proto_field_name=True)
+class JsonObject(tuple[tuple[str, Any], ...]):
+    """A JSON object's names and values, including any duplicates."""
+
+    __slots__ = ()
 
 
-def to_json_steps(message: Message) -> Steps[Any]:
-    """Like ``to_json``, but yield periodically while converting repeated fields."""
-    rows: dict[str, list[Any]] = {}
-    for field, values in message.ListFields():
-        if not field.is_repeated or field.message_type is None:
-            continue
-        items = rows[field.name] = []
-        for count, value in enumerate(values, 1):
-            items.append(to_json(value))
-            if count % ROWS_PER_STEP == 0:
-                yield
-        message.ClearField(field.name)
-    return {**to_json(message), **rows}
-
-
-def from_json(message_type: type[M], value: Any) -> M:
-    """Convert a JSON object to a message, raising ``ValueError`` if it is invalid."""
-    if not isinstance(value, dict):
-        raise ValueError("the request must be a JSON object")
-    message = message_type()
-    try:
-        _check_fields(message.DESCRIPTOR, value)
-        json_format.ParseDict(value, message, ignore_unknown_fields=True)
-    except (json_format.ParseError, RecursionError) as error:
-        raise ValueError(str(error)) from error
-    return message
+def count_values(body: bytes) -> int:
+    """Return a cheap upper bound on the number of values, which decides the cost."""
+    return 1 + sum(map(body.count, (b",", b"{", b"[")))
 
 
 def read_values(body: bytes) -> Iterator[Any]:
     """Yield each JSON value in a body, raising ``ValueError`` on a syntax error."""
     text = body.decode()
-    position = _skip_space(text, 0)
-    while position < len(text):
+    start = _skip_space(text, 0)
+    while start < len(text):
         try:
-            value, position = _DECODER.raw_decode(text, position)
+            value, end = _DECODER.raw_decode(text, start)
         except RecursionError as error:
-            raise ValueError("JSON is nested too deeply") from error
+            raise ValueError(_TOO_DEEP) from error
+        except ArithmeticError as error:
+            raise ValueError("a number is out of range") from error
+        if not _PAIRED_SURROGATES.fullmatch(text, start, end):
+            raise ValueError("a string has an unpaired surrogate")
         yield value
-        position = _skip_space(text, position)
+        start = _skip_space(text, end)
 
 
-write_value = msgspec.json.encode
+def from_json(descriptor: Any, value: Any) -> Steps[bytes]:
+    """Serialize a value from ``read_values``, raising ``ValueError`` if it is invalid."""
+    if not isinstance(value, JsonObject):
+        raise ValueError("the request must be a JSON object")
+    return _encode_message(descriptor, value, count(1), 0)
+
+
+def to_json(descriptor: Any, message: bytes) -> Steps[Any]:
+    """Convert a serialized message to a value for ``write_value``."""
+    return _decode_message(descriptor, memoryview(message), count(1))
 
 
 def _skip_space(text: str, position: int) -> int:
@@ -84,47 +100,164 @@ def _skip_space(text: str, position: int) -> int:
     return match.end()
 
 
-def _build_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    fields = dict(pairs)
-    if len(fields) < len(pairs):
-        names = Counter(name for name, _ in pairs)
-        fields |= {name: _DUPLICATE for name, count in names.items() if count > 1}
-    return fields
-
-
 def _reject_constant(name: str) -> None:
     raise ValueError(f"{name} is not valid JSON")
 
 
 _DECODER = json.JSONDecoder(
-    object_pairs_hook=_build_object, parse_constant=_reject_constant
+    object_pairs_hook=JsonObject, parse_float=Decimal, parse_constant=_reject_constant
 )
 
 
-def _check_fields(descriptor: Any, fields: dict[str, Any]) -> None:
-    """Reject values that ``json_format`` would silently misinterpret.
-
-    It skips characters outside the base64 alphabet, turning plain text into the wrong
-    key or value, and it treats a string as an object with unknown fields.
-    """
-    for field in descriptor.fields:
-        is_bytes = field.type == FieldDescriptor.TYPE_BYTES
-        for name in {field.name, field.json_name}:
-            value = fields.get(name)
-            if value is _DUPLICATE:
-                raise ValueError(f"duplicate field {name}")
-            for item in value if isinstance(value, list) else (value,):
-                if field.message_type is not None and item is not None:
-                    if not isinstance(item, dict):
-                        raise ValueError(f"field {name} must be an object")
-                    _check_fields(field.message_type, item)
-                elif is_bytes and isinstance(item, str) and not _is_base64(item):
-                    raise ValueError(
-                        f"invalid value for bytes field {name}: not base64"
-                    )
+@cache
+def _fields_by_name(descriptor: Any) -> dict[str, Any]:
+    return {name: f for f in descriptor.fields for name in (f.name, f.json_name)}
 
 
-def _is_base64(text: str) -> bool:
-    """Accept standard or URL-safe base64, with or without padding."""
-    match = _BASE64.fullmatch(text)
-    return match is not None and (not match[1] or len(text) % 4 == 0)
+def _encode_message(
+    descriptor: Any, pairs: JsonObject, values: Iterator[int], depth: int
+) -> Steps[bytes]:
+    if depth > DEPTH_MAX:
+        raise ValueError(_TOO_DEEP)
+    fields = _fields_by_name(descriptor)
+    parts: dict[int, bytearray] = {}
+    oneofs = set()
+    for name, value in pairs:
+        if next(values) % VALUES_PER_STEP == 0:
+            yield
+        if (field := fields.get(name)) is None:
+            continue
+        if field.number in parts:
+            raise ValueError(f"duplicate field {name}")
+        output = parts[field.number] = bytearray()
+        if value is None:
+            continue
+        if (oneof := field.containing_oneof) is not None:
+            if oneof.name in oneofs:
+                raise ValueError(f"field {name} is a second choice for {oneof.name}")
+            oneofs.add(oneof.name)
+        if field.is_repeated and not isinstance(value, list):
+            raise ValueError(f"field {name} must be an array")
+        for item in value if field.is_repeated else (value,):
+            if next(values) % VALUES_PER_STEP == 0:
+                yield
+            if field.message_type is None:
+                output += _encode_scalar(field, item)
+            elif isinstance(item, JsonObject):
+                steps = _encode_message(field.message_type, item, values, depth + 1)
+                output += _with_length(field, (yield from steps))
+            else:
+                raise ValueError(f"field {name} must be an object")
+    return b"".join(parts[number] for number in sorted(parts))
+
+
+def _encode_scalar(field: Any, value: Any) -> bytes:
+    kind = field.type
+    content: bytes | int | None = None
+    if kind == Field.TYPE_BOOL:
+        content = value if isinstance(value, bool) else None
+    elif kind == Field.TYPE_ENUM and isinstance(value, str):
+        if (named := field.enum_type.values_by_name.get(value)) is None:
+            return b""  # An unknown name is ignored, like an unknown field.
+        content = named.number
+    elif kind in _INTEGERS:
+        content = _integer(value, _INTEGERS[kind])
+    elif isinstance(value, str):
+        content = _base64(value) if kind == Field.TYPE_BYTES else value.encode()
+    if content is None:
+        hint = ": not base64" if kind == Field.TYPE_BYTES else ""
+        raise ValueError(f"invalid value for field {field.name}{hint}")
+    if not (content or field.is_repeated or field.has_presence):
+        return b""
+    if isinstance(content, bytes):
+        return _with_length(field, content)
+    return varint(field.number << 3 | _VARINT) + varint(content)
+
+
+def _with_length(field: Any, content: bytes) -> bytes:
+    return varint(field.number << 3 | _LENGTH) + varint(len(content)) + content
+
+
+def _integer(value: Any, valid: range) -> int | None:
+    """Convert a number or its text exactly, in any notation."""
+    if isinstance(value, str) and _NUMBER.fullmatch(value):
+        value = Decimal(value)
+    if isinstance(value, Decimal):
+        # Check the exponent first, because 1e999999999 would take long to expand.
+        if value and not 0 <= value.adjusted() < _INTEGER_DIGITS_MAX:
+            return None
+        value = int(value) if value == int(value) else None
+    return value if type(value) is int and value in valid else None
+
+
+def _base64(text: str) -> bytes | None:
+    """Decode either alphabet, with or without padding, skipping line breaks."""
+    if "-" in text or "_" in text:
+        text = text.translate(_URL_SAFE)
+    # Go decides from the length, line breaks included, whether to expect padding.
+    is_padded = len(text) % 4 == 0
+    text = text.replace("\r", "").replace("\n", "")
+    digits = text.rstrip("=")
+    padded = digits + "=" * (-len(digits) % 4)
+    if text != (padded if is_padded else digits):
+        return None
+    try:
+        return binascii.a2b_base64(padded, strict_mode=True)
+    except ValueError:
+        return None
+
+
+@cache
+def _long_fields(descriptor: Any) -> dict[int, Any]:
+    """Return the fields, by number, that can contain any number of messages."""
+    return {
+        field.number: field
+        for field in descriptor.fields
+        if field.message_type is not None
+        and (field.is_repeated or _long_fields(field.message_type))
+    }
+
+
+def _decode_message(
+    descriptor: Any, data: memoryview, rows: Iterator[int]
+) -> Steps[Any]:
+    fields = _long_fields(descriptor)
+    if not fields:
+        return _decode_at_once(descriptor, bytes(data))
+    converted: dict[str, Any] = {}
+    rest = bytearray()
+    end = 0
+    while end < len(data):
+        start = end
+        tag, end = _read_varint(data, start)
+        number, end = _read_varint(data, end)
+        assert tag & 7 in (_VARINT, _LENGTH), "etcd's API has no fixed-size fields"
+        end += number if tag & 7 == _LENGTH else 0
+        if (field := fields.get(tag >> 3)) is None:
+            rest += data[start:end]
+            continue
+        value = yield from _decode_message(
+            field.message_type, data[end - number : end], rows
+        )
+        if field.is_repeated:
+            # Encoded rows take less memory, and leave little for the last step.
+            row = msgspec.Raw(write_value(value))
+            converted.setdefault(field.name, []).append(row)
+        else:
+            converted[field.name] = value
+        if next(rows) % ROWS_PER_STEP == 0:
+            yield
+    return {**_decode_at_once(descriptor, bytes(rest)), **converted}
+
+
+def _decode_at_once(descriptor: Any, data: bytes) -> Any:
+    message = GetMessageClass(descriptor).FromString(data)
+    return json_format.MessageToDict(message, preserving_proto_field_name=True)
+
+
+def _read_varint(data: memoryview, position: int) -> tuple[int, int]:
+    number = shift = 0
+    while data[position] & 0x80:
+        number |= (data[position] & 0x7F) << shift
+        position, shift = position + 1, shift + 7
+    return number | data[position] << shift, position + 1

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 
 import msgspec
 
@@ -12,7 +13,7 @@ from revstore.api.http_health import add_probes, add_version
 from revstore.common import logs
 from revstore.config.flags import MAX_UINT32, ServerConfig
 from revstore.config.load import LoadedConfig
-from revstore.errors import ConfigError
+from revstore.errors import ConfigError, PluginError
 from revstore.interfaces.transport import (
     ClientServer,
     ServeOptions,
@@ -26,6 +27,9 @@ from revstore.server.tls_settings import client_tls
 LOG = logs.get(__name__)
 
 GRPC_OVERHEAD_BYTES = 512 * 1024
+
+ETCD_SCHEMES = ("http", "https", "unix", "unixs")
+"""The schemes that ``--transport`` always serves."""
 
 HTTP_TRANSPORT = "grpc"
 """The transport for addresses that serve only HTTP."""
@@ -58,10 +62,10 @@ def make_listeners(loaded: LoadedConfig, plugins: PluginManager) -> list[Listene
     """Create a listener for each kind of URL in the configuration."""
     config, options = loaded.config, _serve_options(loaded.config)
     plugin_options = loaded.plugin_options.get("transport", {})
-    tcp_urls = tuple(url for url in options.urls if url.startswith("tcp"))
-    main_urls = tuple(url for url in options.urls if url not in tcp_urls)
-    if config.transport == "tcp":
-        main_urls, tcp_urls = tuple(options.urls), ()
+    urls_by_transport: dict[str, list[str]] = {config.transport: []}
+    for url in options.urls:
+        name = _transport_for(url.partition(":")[0], config.transport, plugins)
+        urls_by_transport.setdefault(name, []).append(url)
     listeners = []
 
     def add(name: str, urls: Sequence[str], *, rpc: bool, http: bool) -> None:
@@ -78,8 +82,9 @@ def make_listeners(loaded: LoadedConfig, plugins: PluginManager) -> list[Listene
             listeners.append(Listener(transport, listener_options, rpc, http))
 
     has_http_urls = bool(config.listen_client_http_urls)
-    add(config.transport, main_urls, rpc=True, http=not has_http_urls)
-    add("tcp", tcp_urls, rpc=True, http=False)
+    for name, urls in urls_by_transport.items():
+        is_main = name == config.transport
+        add(name, tuple(urls), rpc=True, http=is_main and not has_http_urls)
     add(HTTP_TRANSPORT, config.listen_client_http_urls, rpc=False, http=True)
     add(HTTP_TRANSPORT, config.listen_metrics_urls, rpc=False, http=False)
     if not any(listener.transport.capabilities.http for listener in listeners):
@@ -88,6 +93,21 @@ def make_listeners(loaded: LoadedConfig, plugins: PluginManager) -> list[Listene
             transport=config.transport,
         )
     return listeners
+
+
+def _transport_for(scheme: str, chosen: str, plugins: PluginManager) -> str:
+    """Return the transport that declares a scheme, preferring the chosen one."""
+    if scheme in ETCD_SCHEMES:
+        return chosen
+    # Next comes a transport that the scheme is named after, like "tcp" for "tcps".
+    others = sorted(plugins.names("transport"), key=lambda n: not scheme.startswith(n))
+    for name in (chosen, *others):
+        # A broken plugin only matters if it is chosen, which is reported elsewhere.
+        with suppress(PluginError):
+            capabilities = plugins.find("transport", name).capabilities
+            if capabilities.clients and scheme in capabilities.channel_schemes:
+                return name
+    return chosen
 
 
 def groups_calls(listeners: Sequence[Listener]) -> bool:
@@ -119,7 +139,8 @@ async def listen(
             routes = HttpRoutes(config.host_whitelist, config.cors or ANY_HOST)
             add_version(routes, replica)
             if config.enable_grpc_gateway:
-                add_gateway(routes, replica, table, options.request_bytes_max)
+                limits = options.request_bytes_max, config.max_txn_ops
+                add_gateway(routes, replica, table, *limits)
         add_probes(routes, replica)
         routes.register("/metrics", metrics)
         options = msgspec.structs.replace(options, http=routes)
