@@ -58,7 +58,7 @@ def test_missing_grpcio_suggests_extra(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without grpcio the error says what to install."""
     monkeypatch.delitem(sys.modules, "revstore_grpcio.transport")
     monkeypatch.setitem(sys.modules, "grpc", None)
-    with pytest.raises(PluginError, match=r"revstore\[grpc\]"):
+    with pytest.raises(PluginError, match=r"pip install .grpcio"):
         make(NoOptions())
 
 
