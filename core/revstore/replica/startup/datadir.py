@@ -39,6 +39,7 @@ from revstore.common.platform import (
 from revstore.errors import ConfigError, StorageError
 from revstore.replica.startup.manifest import (
     MANIFEST,
+    UNFINISHED,
     Manifest,
     has_data,
     is_foreign,
@@ -66,7 +67,6 @@ __all__ = [
     "read_manifest",
 ]
 
-UNFINISHED = "revstore.json.new"
 LOCK = "lock"
 MEMBER = "member"
 ID_FILE = "directory.id"

@@ -17,6 +17,7 @@ from revstore.errors import FormatError
 from revstore.version import DATA_FORMAT
 
 MANIFEST = "revstore.json"
+UNFINISHED = "revstore.json.new"
 SPARE = "member/manifest.spare"
 
 Manifest = dict[str, Any]
@@ -69,7 +70,8 @@ def is_foreign(actual: object, expected: object) -> bool:
 
 def has_data(path: Path) -> bool:
     """Return whether the path is a complete data directory."""
-    return (path / MANIFEST).exists() or (path / SPARE).exists()
+    has_spare = (path / SPARE).exists() and not (path / UNFINISHED).exists()
+    return (path / MANIFEST).exists() or has_spare
 
 
 def manifest_backend(path: Path) -> str | None:
