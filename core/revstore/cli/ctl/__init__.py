@@ -28,7 +28,9 @@ _COMMANDS: dict[str, tuple[str, str]] = {
     "move-leader": ("ctl.member:move_leader", "Transfer leadership to another member."),
     "alarm": ("ctl.maintenance:alarm", "List and disarm alarms."),
     "defrag": ("ctl.maintenance:defrag", "Reclaim unused disk space."),
-    "snapshot": ("ctl.maintenance:snapshot", "Save a snapshot of a member."),
+    "snapshot": ("ctl.snapshot:snapshot", "Save and inspect snapshots."),
+    "lock": ("ctl.concurrency:lock", "Hold a lock, or run a command under it."),
+    "elect": ("ctl.concurrency:elect", "Campaign in an election, or observe it."),
     "auth": ("ctl.auth:auth", "Enable or disable authentication."),
     "user": ("ctl.auth:user", "Manage users."),
     "role": ("ctl.auth:role", "Manage roles and their permissions."),
@@ -51,6 +53,7 @@ class Flags:
     command_timeout: float = 5.0
     dial_timeout: float = 2.0
     output: str = "text"
+    hex: bool = False
 
 
 def duration(text: str) -> float:
@@ -103,9 +106,10 @@ CONNECTION_OPTIONS = (
     _option("--dial-timeout", "Connection timeout (default: 2s).", type=duration),
     _option(
         "--output -w --write-out",
-        "Output format (default: text).",
-        type=click.Choice(["text", "table", "json"]),
+        "Output format (default: text); simple is etcdctl's.",
+        type=click.Choice(["text", "simple", "table", "json"], case_sensitive=False),
     ),
+    _option("--hex", r"Print keys and values as \xNN escapes.", is_flag=True),
 )
 
 

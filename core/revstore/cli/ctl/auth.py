@@ -7,9 +7,11 @@ import getpass
 import click
 
 from revstore.cli import output
+from revstore.cli.ctl import simple
 from revstore.cli.ctl.session import Session, command
 from revstore.cli.ctl.values import Span, bytes_fields, decode, key_arguments
 from revstore.errors import UsageError
+from revstore.library.arguments import make_span
 
 
 @click.group()
@@ -86,7 +88,7 @@ async def get(session: Session, name: str) -> None:
     """Show a user's roles."""
     roles = await session.client.auth.user_roles(name)
     document = {"user": name, "roles": list(roles)}
-    session.print(document, f"User: {name}\nRoles: {' '.join(roles)}")
+    session.print(document, f"User: {name}", " ".join(["Roles:", *roles]))
 
 
 @command(user, "list")
@@ -170,7 +172,11 @@ async def get_role(session: Session, name: str) -> None:
         for p in permissions
     ]
     table = output.table(("KIND", "KEY", "RANGE END"), rows)
-    session.print({"role": name, "permissions": document}, *table)
+    session.print(
+        {"role": name, "permissions": document},
+        *table,
+        simple=simple.role(name, permissions),
+    )
 
 
 @command(role, "grant-permission")
@@ -189,4 +195,10 @@ async def grant_permission(session: Session, name: str, kind: str, span: Span) -
 async def revoke_permission(session: Session, name: str, span: Span) -> None:
     """Revoke a permission. KEY and RANGE_END must match the original grant."""
     await session.client.auth.revoke_permission(name, **span)
-    session.print({"role": name}, f"Permission revoked from role {name}")
+    key, end = make_span(*map(span.get, ("key", "prefix", "start", "end")))
+    revoked = f"{'range' if end else 'key'} {simple.key_range(key, end)}"
+    session.print(
+        {"role": name},
+        f"Permission revoked from role {name}",
+        simple=[f"Permission of {revoked} is revoked from role {name}"],
+    )

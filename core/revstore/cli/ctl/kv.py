@@ -10,18 +10,27 @@ from typing import Any
 import click
 
 from revstore.cli import output
-from revstore.cli.ctl.session import Session, command
+from revstore.cli.ctl.session import Line, Session, command
 from revstore.cli.ctl.values import (
     Span,
     bytes_fields,
-    decode,
     key_arguments,
     pair_fields,
-    pair_lines,
     parse_id,
 )
 from revstore.client.aio import AsyncClient
-from revstore.library.values import KeyValue
+from revstore.library.arguments import make_span, to_number
+from revstore.library.methods import RANGE
+from revstore.library.values import KeyValue, make_pair
+from revstore.proto.rpc_pb2 import RangeRequest
+
+_SORT_TARGETS = {
+    "key": RangeRequest.KEY,
+    "create": RangeRequest.CREATE,
+    "modify": RangeRequest.MOD,
+    "value": RangeRequest.VALUE,
+    "version": RangeRequest.VERSION,
+}
 
 
 @command(None, "get")
@@ -32,7 +41,13 @@ from revstore.library.values import KeyValue
     "--order",
     type=click.Choice(["ascend", "descend"], case_sensitive=False),
     default="ascend",
-    help="Key sort order.",
+    help="Sort order.",
+)
+@click.option(
+    "--sort-by",
+    type=click.Choice(list(_SORT_TARGETS), case_sensitive=False),
+    default="key",
+    help="Field to sort by (default: key).",
 )
 @click.option("--keys-only", is_flag=True, help="Print keys without values.")
 @click.option("--count-only", is_flag=True, help="Print the number of keys.")
@@ -50,20 +65,32 @@ async def get(session: Session, span: Span, rev: int, **options: Any) -> None:
         count = await client.count(**span, revision=rev)
         session.print({"count": count}, str(count))
         return
-    pairs = _read(client, span, rev, options)
-    if session.flags.output == "text":
+    if options["sort_by"] == "key":
+        pairs, revision = _read(client, span, rev, options), 0
+    else:
+        pairs, revision = await _read_sorted(session, span, rev, options)
+    if session.flags.output in ("text", "simple"):
         # Print each pair as it arrives, since the range may be large.
         async for pair in pairs:
             if options["keys_only"] or not options["print_value_only"]:
-                click.echo(decode(pair.key))
+                click.echo(session.show(pair.key))
             if not options["keys_only"]:
-                click.echo(decode(pair.value))
+                click.echo(session.show(pair.value))
+            elif session.as_simple:
+                click.echo()
         return
-    documents = [pair_fields(pair) async for pair in pairs]
-    columns = ("key", "value", "create_revision", "mod_revision", "version")
-    rows = [(*map(doc.get, columns), doc["lease"] or "-") for doc in documents]
+    found = [pair async for pair in pairs]
+    documents = list(map(pair_fields, found))
+    rows = [
+        (
+            *session.pair_lines(pair),
+            *(pair.create_revision, pair.mod_revision, pair.version),
+            f"{pair.lease:x}" if pair.lease else "-",
+        )
+        for pair in found
+    ]
     header = ("KEY", "VALUE", "CREATED", "CHANGED", "VERSION", "LEASE")
-    document = {"revision": client.revision, "pairs": documents}
+    document = {"revision": revision or client.revision, "pairs": documents}
     output.result(session.as_json, document, output.table(header, rows))
 
 
@@ -83,6 +110,30 @@ async def _read(
         yield pair
 
 
+async def _read_sorted(
+    session: Session, span: Span, revision: int, options: dict[str, Any]
+) -> tuple[AsyncIterator[KeyValue], int]:
+    """Return the pairs and the store's revision; only key order can be paged."""
+    key, end = make_span(*map(span.get, ("key", "prefix", "start", "end")))
+    request = RangeRequest(
+        key=key,
+        range_end=end,
+        revision=to_number(revision, "revision"),
+        limit=to_number(options["limit"], "limit"),
+        sort_order=options["order"].upper(),
+        sort_target=_SORT_TARGETS[options["sort_by"]],
+        keys_only=options["keys_only"],
+        serializable=options["consistency"] == "s",
+    )
+    response = await session.call(RANGE, request)
+
+    async def pairs() -> AsyncIterator[KeyValue]:
+        for pair in response.kvs:
+            yield make_pair(pair)
+
+    return pairs(), response.header.revision
+
+
 @command(None, "put")
 @click.argument("key")
 @click.argument("value", required=False)
@@ -98,7 +149,7 @@ async def put(
     )
     prev = pair_fields(result.prev) if result.prev else None
     document = {"revision": result.revision, "prev": prev}
-    session.print(document, "OK", *pair_lines(result.prev))
+    session.print(document, "OK", *session.pair_lines(result.prev))
 
 
 @command(None, "del")
@@ -109,7 +160,7 @@ async def delete(session: Session, span: Span, prev_kv: bool) -> None:
     result = await session.client.delete(**span, prev_kv=prev_kv)
     prev = [pair_fields(pair) for pair in result.prev]
     document = {"revision": result.revision, "deleted": result.deleted, "prev": prev}
-    session.print(document, str(result.deleted), *pair_lines(*result.prev))
+    session.print(document, str(result.deleted), *session.pair_lines(*result.prev))
 
 
 @command(None, "compaction")
@@ -134,8 +185,9 @@ async def watch(session: Session, span: Span, rev: int, **options: Any) -> None:
     With --output json, each event is printed on one line.
     """
 
-    def emit(document: dict[str, Any], *lines: str) -> None:
-        click.echo(json.dumps(document) if session.as_json else "\n".join(lines))
+    def emit(document: dict[str, Any], *lines: Line) -> None:
+        for line in [json.dumps(document)] if session.as_json else lines:
+            click.echo(line)
 
     count = 0
     async with session.client.watch(
@@ -154,7 +206,8 @@ async def watch(session: Session, span: Span, rev: int, **options: Any) -> None:
                 document |= bytes_fields("value", event.kv.value)
                 if event.prev is not None:
                     document["prev"] = pair_fields(event.prev)
-                emit(document, event.type.upper(), *pair_lines(event.prev, event.kv))
+                lines = session.pair_lines(event.prev, event.kv)
+                emit(document, event.type.upper(), *lines)
                 count += 1
                 if count == options["events"]:
                     return

@@ -8,7 +8,7 @@ import click
 
 from revstore.cli import output
 from revstore.cli.ctl.session import Session, command
-from revstore.cli.ctl.values import decode, id_argument, parse_id
+from revstore.cli.ctl.values import decode, id_argument, parse_id, ttl_seconds
 
 
 @click.group()
@@ -17,10 +17,10 @@ def lease() -> None:
 
 
 @command(lease, "grant")
-@click.argument("ttl", type=int)
+@click.argument("ttl", type=ttl_seconds)
 @click.option("--id", "id_text", default="0", help="Hexadecimal ID (default: any).")
 async def grant(session: Session, ttl: int, id_text: str) -> None:
-    """Grant a lease with a time to live of TTL seconds."""
+    """Grant a lease with a time to live of TTL: seconds, or a duration such as 5m."""
     granted = await session.client.lease(ttl, lease_id=parse_id(id_text))
     session.print(
         {"id": f"{granted.id:x}", "ttl": granted.ttl_s},

@@ -1,4 +1,4 @@
-"""``revstore ctl endpoint, alarm, defrag, snapshot``."""
+"""``revstore ctl endpoint, alarm, defrag``."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from operator import itemgetter
-from pathlib import Path
 from typing import Any
 
 import click
@@ -15,14 +14,14 @@ from msgspec.structs import asdict
 
 from revstore import errors
 from revstore.cli import output
-from revstore.cli.ctl import CONNECTION_OPTIONS, Flags
+from revstore.cli.ctl import CONNECTION_OPTIONS, Flags, simple
 from revstore.cli.ctl.session import Session, command, execute
 from revstore.cli.ctl.values import format_size
 from revstore.client.caller import CallOptions
-from revstore.client.values import Alarm
+from revstore.client.values import Alarm, decode_status
 from revstore.common.paths import absolute_path
 from revstore.errors import ApiError, RevstoreError, UsageError
-from revstore.library.methods import RANGE
+from revstore.library.methods import RANGE, STATUS
 from revstore.proto import rpc_pb2
 
 Report = dict[str, Any]
@@ -50,7 +49,10 @@ async def _query_all(
 
 
 def _print_reports(
-    session: Session, reports: list[Report], columns: dict[str, Callable[[Report], Any]]
+    session: Session,
+    reports: list[Report],
+    columns: dict[str, Callable[[Report], Any]],
+    simple_line: Callable[[Report], str],
 ) -> int:
     """Print a table of the successes, then the failures; return the exit code."""
     failures = [report for report in reports if "error" in report]
@@ -59,7 +61,8 @@ def _print_reports(
         for report in reports
         if report not in failures
     ]
-    session.print(reports, *output.table(["ENDPOINT", *columns], rows))
+    lines = [simple_line(report) for report in reports if report not in failures]
+    session.print(reports, *output.table(["ENDPOINT", *columns], rows), simple=lines)
     if not session.as_json:
         for report in failures:
             output.error(f"{report['endpoint']}: {report['error']}")
@@ -70,9 +73,13 @@ def _print_reports(
 @_cluster_option
 async def status(session: Session, cluster: bool) -> int:
     """Show the version, database size, role and Raft index; exit code 1 on failure."""
+    options = CallOptions(timeout_s=session.flags.command_timeout)
+    request = rpc_pb2.StatusRequest()
+    lines = {}
 
     async def query(url: str) -> Report:
-        status = await session.client.maintenance.status(url)
+        response = await session.client.call_endpoint(url, STATUS, request, options)
+        lines[url], status = simple.status(url, response), decode_status(response)
         return asdict(status) | {
             "member_id": f"{status.member_id:x}",
             "leader": f"{status.leader:x}" if status.leader else "",
@@ -91,7 +98,8 @@ async def status(session: Session, cluster: bool) -> int:
         "REVISION": itemgetter("revision"),
         "ERRORS": lambda report: ", ".join(report["errors"]) or "-",
     }
-    return _print_reports(session, await _query_all(session, cluster, query), columns)
+    reports = await _query_all(session, cluster, query)
+    return _print_reports(session, reports, columns, lambda r: lines[r["endpoint"]])
 
 
 def _role(report: Report) -> str:
@@ -127,15 +135,23 @@ async def health(session: Session, cluster: bool) -> int:
         return {"error": f"alarm: {alarms}"} if alarms else {"took_s": took_s}
 
     reports = await _query_all(session, cluster, query)
-    rows = []
+    rows, lines = [], []
     for report in reports:
         report["healthy"] = "error" not in report
         if report["healthy"]:
             took = f"{report['took_s'] * 1000:.1f} ms"
             rows.append((report["endpoint"], "healthy", took, "-"))
+            lines.append(
+                f"{report['endpoint']} is healthy: successfully committed proposal: "
+                f"took = {simple.elapsed(report['took_s'])}"
+            )
         else:
             rows.append((report["endpoint"], "unhealthy", "-", report["error"]))
-    session.print(reports, *output.table(("ENDPOINT", "HEALTH", "TOOK", "ERROR"), rows))
+            if session.as_simple:
+                failure = f"is unhealthy: failed to commit proposal: {report['error']}"
+                click.echo(f"{report['endpoint']} {failure}", err=True)
+    table = output.table(("ENDPOINT", "HEALTH", "TOOK", "ERROR"), rows)
+    session.print(reports, *table, simple=lines)
     return output.OK if all(report["healthy"] for report in reports) else output.FAILURE
 
 
@@ -157,7 +173,9 @@ async def hashkv(session: Session, cluster: bool, rev: int) -> int:
         "REVISION": itemgetter("revision"),
         "COMPACTED": itemgetter("compact_revision"),
     }
-    code = _print_reports(session, await _query_all(session, cluster, query), columns)
+    reports = await _query_all(session, cluster, query)
+    cells = itemgetter("endpoint", "hash", "revision")
+    code = _print_reports(session, reports, columns, lambda r: simple.row(*cells(r)))
     if any(len(values) > 1 for values in hashes.values()):
         output.error(
             "members have different hashes at the same revision, so one is corrupt; "
@@ -187,7 +205,8 @@ async def disarm(session: Session) -> None:
 def _print_alarms(session: Session, alarms: tuple[Alarm, ...]) -> None:
     document = [{"member_id": f"{a.member_id:x}", "alarm": a.kind} for a in alarms]
     lines = [f"memberID:{a.member_id:x} alarm:{a.kind}" for a in alarms]
-    session.print(document, *lines)
+    decimal = [f"memberID:{a.member_id} alarm:{a.kind}" for a in alarms]
+    session.print(document, *lines, simple=decimal)
 
 
 @click.command(params=list(CONNECTION_OPTIONS))
@@ -213,32 +232,17 @@ async def _defrag_online(session: Session, cluster: bool) -> int:
     urls = await session.use_endpoints(cluster)
     finished = []
     for url in urls:
+        started_at = time.monotonic()
         try:
             await session.client.maintenance.defragment(url)
         except RevstoreError as error:
             output.error(f"{url}: {error}")
         else:
             finished.append(url)
-            if not session.as_json:
+            if session.as_simple:
+                took = simple.elapsed(time.monotonic() - started_at)
+                click.echo(f"Finished defragmenting etcd member[{url}]. took {took}")
+            elif not session.as_json:
                 click.echo(f"defragmented {url}")
     session.print({"defragmented": finished})
     return output.OK if len(finished) == len(urls) else output.FAILURE
-
-
-@click.group()
-def snapshot() -> None:
-    """Save a snapshot of a member."""
-
-
-@command(snapshot, "save", unbounded=True)
-@click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
-async def save(session: Session, file: Path) -> None:
-    """Download a member's snapshot, verify it, and atomically save it to FILE."""
-    if len(session.client.endpoints) > 1:
-        raise UsageError(
-            "a snapshot is taken from one member: use one endpoint, for example "
-            f"--endpoints {session.client.endpoints[0]}"
-        )
-    size = await session.client.backup(file)
-    document = {"file": str(file), "bytes": size}
-    session.print(document, f"{format_size(size)} saved to {file}")

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import click
 import msgspec
 
 from revstore.cli import output
+from revstore.cli.ctl import simple
 from revstore.cli.ctl.session import Session, command
 from revstore.cli.ctl.values import id_argument
 from revstore.client.values import Member
 from revstore.errors import UsageError
+from revstore.library.methods import MEMBER_LIST
+from revstore.proto.rpc_pb2 import MemberListRequest
 
 
 def _fields(member: Member) -> dict[str, Any]:
@@ -21,11 +24,23 @@ def _fields(member: Member) -> dict[str, Any]:
 
 def _urls(flag_values: Sequence[str]) -> list[str]:
     urls = [
-        url.strip() for text in flag_values for url in text.split(",") if url.strip()
+        url.strip().rstrip("/")
+        for text in flag_values
+        for url in text.split(",")
+        if url.strip()
     ]
     if not urls:
         raise UsageError("--peer-urls=http://HOST:PORT is required")
     return urls
+
+
+async def _simple_line(session: Session, change: str) -> Callable[[int], str]:
+    """Return a formatter for etcdctl's report of a change; call before the change."""
+    cluster_id = 0
+    if session.as_simple:
+        response = await session.call(MEMBER_LIST, MemberListRequest())
+        cluster_id = response.header.cluster_id
+    return lambda member_id: f"Member {member_id:16x} {change} cluster {cluster_id:16x}"
 
 
 @click.group()
@@ -49,7 +64,11 @@ async def list_members(session: Session) -> None:
         for member in members
     ]
     header = ("ID", "STATUS", "NAME", "PEER URLS", "CLIENT URLS", "ROLE")
-    session.print(list(map(_fields, members)), *output.table(header, rows))
+    session.print(
+        list(map(_fields, members)),
+        *output.table(header, rows),
+        simple=map(simple.member, members),
+    )
 
 
 @command(member, "add")
@@ -61,6 +80,7 @@ async def add(
 ) -> None:
     """Add a member and print the flags to start it with."""
     urls = _urls(peer_urls)
+    line = await _simple_line(session, "added as learner to" if learner else "added to")
     added = await session.client.cluster.add(urls, is_learner=learner)
     members = await session.client.cluster.members()
     initial_cluster = [
@@ -76,6 +96,13 @@ async def add(
         f"    --initial-advertise-peer-urls {','.join(urls)} \\\n"
         f"    --listen-peer-urls {','.join(urls)} \\\n"
         f"    --initial-cluster {','.join(initial_cluster)}",
+        simple=[
+            f"{line(added.id)}\n",
+            f'ETCD_NAME="{name}"',
+            f'ETCD_INITIAL_CLUSTER="{",".join(initial_cluster)}"',
+            f'ETCD_INITIAL_ADVERTISE_PEER_URLS="{",".join(urls)}"',
+            'ETCD_INITIAL_CLUSTER_STATE="existing"',
+        ],
     )
 
 
@@ -83,17 +110,27 @@ async def add(
 @id_argument("member_id")
 async def remove(session: Session, member_id: int) -> None:
     """Remove a member. Its ID can never be reused."""
+    line = await _simple_line(session, "removed from")
     members = await session.client.cluster.remove(member_id)
     document = {"removed": f"{member_id:x}", "members": [f"{m.id:x}" for m in members]}
-    session.print(document, f"member {member_id:x} removed; {len(members)} remain")
+    session.print(
+        document,
+        f"member {member_id:x} removed; {len(members)} remain",
+        simple=[line(member_id)],
+    )
 
 
 @command(member, "promote")
 @id_argument("member_id")
 async def promote(session: Session, member_id: int) -> None:
     """Promote a learner to a voter."""
+    line = await _simple_line(session, "promoted in")
     await session.client.cluster.promote(member_id)
-    session.print({"promoted": f"{member_id:x}"}, f"member {member_id:x} promoted")
+    session.print(
+        {"promoted": f"{member_id:x}"},
+        f"member {member_id:x} promoted",
+        simple=[line(member_id)],
+    )
 
 
 @command(member, "update")
@@ -102,9 +139,12 @@ async def promote(session: Session, member_id: int) -> None:
 async def update(session: Session, member_id: int, peer_urls: tuple[str, ...]) -> None:
     """Change a member's peer URLs."""
     urls = _urls(peer_urls)
+    line = await _simple_line(session, "updated in")
     await session.client.cluster.update(member_id, urls)
     text = f"member {member_id:x} now has peer URLs {', '.join(urls)}"
-    session.print({"updated": f"{member_id:x}", "peer_urls": urls}, text)
+    session.print(
+        {"updated": f"{member_id:x}", "peer_urls": urls}, text, simple=[line(member_id)]
+    )
 
 
 @command(None, "move-leader")
@@ -113,5 +153,10 @@ async def move_leader(session: Session, member_id: int) -> None:
     """Transfer leadership to another voter."""
     urls = [*session.client.endpoints, *await session.use_endpoints(whole_cluster=True)]
     session.client.use_endpoints(dict.fromkeys(urls))
+    old = (await session.client.maintenance.status()).leader if session.as_simple else 0
     await session.client.maintenance.move_leader(member_id)
-    session.print({"leader": f"{member_id:x}"}, f"leadership moved to {member_id:x}")
+    session.print(
+        {"leader": f"{member_id:x}"},
+        f"leadership moved to {member_id:x}",
+        simple=[f"Leadership transferred from {old:x} to {member_id:x}"],
+    )

@@ -5,20 +5,27 @@ from __future__ import annotations
 import asyncio
 import functools
 import getpass
-from collections.abc import Awaitable, Callable
+import sys
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from typing import Any
 
 import click
+from google.protobuf.message import Message
 
 from revstore import errors
 from revstore.cli import output
 from revstore.cli.ctl import CONNECTION_OPTIONS, DEFAULT_ENDPOINT, Flags
 from revstore.client.aio import AsyncClient, connect
+from revstore.client.caller import CallOptions
 from revstore.client.endpoints import parse_endpoints, preferred_urls
 from revstore.client.retry import OutcomeUnknown
 from revstore.errors import ApiError, RevstoreError, Unavailable, UsageError
 from revstore.interfaces.channel import ChannelTls
+from revstore.library.methods import Method, Response
+from revstore.library.values import KeyValue
+
+Line = str | bytes
 
 CALLS_PER_COMMAND_MAX = 4
 """A command's total time limit, as a multiple of the per-call --command-timeout."""
@@ -88,9 +95,36 @@ class Session:
             self.client.use_endpoints(urls)
         return self.client.endpoints
 
-    def print(self, document: Any, *lines: str) -> None:
-        """Print ``document`` if JSON was requested, and ``lines`` otherwise."""
-        output.result(self.as_json, document, lines)
+    @property
+    def as_simple(self) -> bool:
+        return self.flags.output == "simple"
+
+    def print(
+        self, document: Any, *lines: Line, simple: Iterable[Line] | None = None
+    ) -> None:
+        """Print ``document`` as JSON, or ``lines``; ``simple`` is etcdctl's version."""
+        if self.as_json:
+            output.result(True, document, ())
+            return
+        for line in simple if self.as_simple and simple is not None else lines:
+            click.echo(line)
+
+    def show(self, raw: bytes) -> Line:
+        """Format a key or a value. Simple output to a file or pipe keeps every byte."""
+        if self.flags.hex:
+            return "".join(f"\\x{byte:02x}" for byte in raw)
+        if self.as_simple and not sys.stdout.isatty():
+            return raw
+        return raw.decode(errors="backslashreplace")
+
+    def pair_lines(self, *pairs: KeyValue | None) -> list[Line]:
+        """Return alternating key and value lines, as etcdctl prints them."""
+        return [self.show(raw) for p in pairs if p for raw in (p.key, p.value)]
+
+    async def call(self, method: Method[Response], request: Message) -> Response:
+        """Send a request that the client has no method for, to any endpoint."""
+        options = CallOptions(timeout_s=self.flags.command_timeout)
+        return await self.client._connection.caller.call(method, request, options)
 
 
 CommandFunction = Callable[..., Awaitable[int | None]]

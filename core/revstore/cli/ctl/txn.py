@@ -6,8 +6,8 @@ import re
 import shlex
 import sys
 
-from revstore.cli.ctl.session import Session, command
-from revstore.cli.ctl.values import pair_fields, pair_lines, parse_id
+from revstore.cli.ctl.session import Line, Session, command
+from revstore.cli.ctl.values import pair_fields, parse_id
 from revstore.errors import UsageError
 from revstore.library.txn import Compare, Delete, Get, Operation, Put
 from revstore.library.values import DeleteResult, RangeResult
@@ -33,11 +33,11 @@ async def txn(session: Session) -> None:
     operations are get, put and del, as on the command line.
     """
     result = await session.client.txn(*parse(sys.stdin.read()))
-    lines = ["SUCCESS" if result.succeeded else "FAILURE"]
+    lines: list[Line] = ["SUCCESS" if result.succeeded else "FAILURE"]
     responses: list[dict[str, object]] = []
     for response in result.results:
         if isinstance(response, RangeResult):
-            lines += ["", *pair_lines(*response.kvs)]
+            lines += ["", *session.pair_lines(*response.kvs)]
             pairs = [pair_fields(pair) for pair in response.kvs]
             responses.append({"pairs": pairs, "count": response.count})
         elif isinstance(response, DeleteResult):

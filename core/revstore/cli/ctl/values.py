@@ -10,6 +10,7 @@ from typing import Any
 import click
 
 from revstore.cli.ctl.session import CommandFunction, Session
+from revstore.common.quantities import parse_whole_seconds
 from revstore.errors import UsageError
 from revstore.library.values import KeyValue
 
@@ -45,9 +46,10 @@ def pair_fields(pair: KeyValue) -> dict[str, Any]:
     }
 
 
-def pair_lines(*pairs: KeyValue | None) -> list[str]:
-    """Return alternating key and value lines, as etcdctl prints them."""
-    return [decode(raw) for pair in pairs if pair for raw in (pair.key, pair.value)]
+def ttl_seconds(text: str) -> int:
+    """Parse a time to live: a number of seconds, or a duration such as 5m."""
+    # Unlike a server flag, 010 is ten here, as in etcdctl.
+    return int(text) if text.isdecimal() else parse_whole_seconds(text)
 
 
 def parse_id(text: str) -> int:

@@ -1,0 +1,93 @@
+"""etcdctl's ``simple`` output, where it differs from the default ``text``.
+
+Scripts parse these lines, so they match etcdctl 3.7 column by column.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from revstore.cli.ctl.values import decode
+from revstore.client.values import Member, Permission
+from revstore.common.durations import NANOSECONDS, format_duration
+from revstore.library.arguments import prefix_end
+from revstore.proto import rpc_pb2
+
+_SIZE_UNITS = ("B", "kB", "MB", "GB", "TB", "PB", "EB")
+_OPEN_END = b"\x00"
+
+
+def row(*cells: object) -> str:
+    """Join cells with commas; booleans are spelled as in Go."""
+    return ", ".join(str(c).lower() if isinstance(c, bool) else str(c) for c in cells)
+
+
+def size(count: int) -> str:
+    """Format a size with a decimal unit, such as 2.1 GB or 20 kB."""
+    if count < 10:
+        return f"{count} B"
+    power = (len(str(count)) - 1) // 3
+    value = int(count / 1000**power * 10 + 0.5) / 10
+    return f"{value:.{1 if value < 10 else 0}f} {_SIZE_UNITS[power]}"
+
+
+def elapsed(seconds: float) -> str:
+    """Format a measured time."""
+    return format_duration(round(seconds * NANOSECONDS))
+
+
+def member(item: Member) -> str:
+    """Return a line of ``member list``."""
+    return row(
+        f"{item.id:x}",
+        "started" if item.name else "unstarted",
+        item.name,
+        ",".join(item.peer_urls),
+        ",".join(item.client_urls),
+        item.is_learner,
+    )
+
+
+def status(url: str, response: rpc_pb2.StatusResponse) -> str:
+    """Return a line of ``endpoint status``."""
+    total, in_use = response.dbSize, response.dbSizeInUse
+    return row(
+        url,
+        f"{response.header.member_id:x}",
+        response.version,
+        response.storageVersion,
+        size(total),
+        size(in_use),
+        f"{100 - in_use * 100 // total if total else 0}%",
+        size(response.dbSizeQuota),
+        response.leader == response.header.member_id,
+        response.isLearner,
+        response.raftTerm,
+        response.raftIndex,
+        response.raftAppliedIndex,
+        ", ".join(response.errors),
+        response.downgradeInfo.targetVersion,
+        response.downgradeInfo.enabled,
+    )
+
+
+def role(name: str, permissions: Sequence[Permission]) -> Iterator[str]:
+    """Yield the lines of ``role get``."""
+    yield f"Role {name}"
+    for kind in ("read", "write"):
+        yield f"KV {kind.title()}:"
+        for permission in permissions:
+            if kind in permission.kind.lower():
+                key, end = permission.key, permission.end
+                is_prefix = key and end == prefix_end(key)
+                suffix = f" (prefix {decode(key)})" if is_prefix else ""
+                yield f"\t{key_range(key, end)}{suffix}"
+
+
+def key_range(key: bytes, end: bytes) -> str:
+    """Format a key, or a half-open range."""
+    if not end:
+        return decode(key)
+    return (
+        f"[{decode(key)}, {'<open ended>' if end == _OPEN_END else decode(end) + ')'}"
+    )
