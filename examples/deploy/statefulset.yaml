@@ -1,0 +1,138 @@
+# Three members, without TLS or authentication. Clients connect to http://revstore:2379.
+---
+# Gives each member a stable name. Members must find each other before they are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: revstore-peers
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: revstore
+  ports:
+    - {name: client, port: 2379}
+    - {name: peer, port: 2380}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: revstore
+spec:
+  selector:
+    app.kubernetes.io/name: revstore
+  ports:
+    - {name: client, port: 2379}
+---
+# Draining nodes must never take down two members at once.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: revstore
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: revstore
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: revstore
+spec:
+  serviceName: revstore-peers
+  # Changing this number does not change the membership; use 'revstore ctl member'.
+  replicas: 3
+  # No member is ready without a quorum, so they must start together.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: revstore
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: revstore
+    spec:
+      # Service links would add REVSTORE_PORT and other variables that look like settings.
+      enableServiceLinks: false
+      automountServiceAccountToken: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels:
+                    app.kubernetes.io/name: revstore
+      containers:
+        - name: revstore
+          image: revstore:local  # Replace with the image that you pushed.
+          env:
+            - name: POD
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            - name: NAMESPACE
+              valueFrom:
+                fieldRef: {fieldPath: metadata.namespace}
+            - name: DOMAIN
+              value: revstore-peers.$(NAMESPACE).svc
+          args:
+            - serve
+            - --name=$(POD)
+            - --data-dir=/var/lib/revstore/data
+            - --listen-client-urls=http://0.0.0.0:2379
+            - --listen-peer-urls=http://0.0.0.0:2380
+            - --listen-metrics-urls=http://0.0.0.0:2381
+            - --advertise-client-urls=http://$(POD).$(DOMAIN):2379
+            - --initial-advertise-peer-urls=http://$(POD).$(DOMAIN):2380
+            - --initial-cluster=revstore-0=http://revstore-0.$(DOMAIN):2380,revstore-1=http://revstore-1.$(DOMAIN):2380,revstore-2=http://revstore-2.$(DOMAIN):2380
+            - --initial-cluster-token=revstore-$(NAMESPACE)
+            - --auto-compaction-retention=24h
+            - --quota-backend-bytes=2GiB
+          ports:
+            - {name: client, containerPort: 2379}
+            - {name: peer, containerPort: 2380}
+            - {name: metrics, containerPort: 2381}
+          # Allows ten minutes for recovery before the liveness probe takes over.
+          startupProbe:
+            httpGet: {path: /livez, port: metrics}
+            periodSeconds: 5
+            timeoutSeconds: 5
+            failureThreshold: 120
+          # /livez does not need a quorum: restarting a member would not bring one back.
+          livenessProbe:
+            httpGet: {path: /livez, port: metrics}
+            periodSeconds: 10
+            timeoutSeconds: 10
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /readyz, port: metrics}
+            periodSeconds: 5
+            timeoutSeconds: 5
+          resources:
+            requests: {cpu: 500m, memory: 512Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/revstore}
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        - {name: tmp, emptyDir: {}}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        # Room for the quota, the log, and a second copy during defragmentation.
+        resources:
+          requests: {storage: 10Gi}
