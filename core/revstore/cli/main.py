@@ -23,6 +23,7 @@ _COMMANDS: dict[str, tuple[str, str]] = {
     "migrate": ("offline:migrate", "Convert data from etcd or another backend."),
     "config": ("serve:config", "Check and show the configuration."),
     "plugins": ("plugins:plugins", "List, check and create plugins."),
+    "completion": ("completion:completion", "Print a shell completion script."),
     "version": ("version:version", "Print version information."),
 }
 
@@ -69,6 +70,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command line and return the exit code."""
     arguments = list(sys.argv[1:] if arguments is None else arguments)
     try:
+        if instruction := os.environ.get("_REVSTORE_COMPLETE"):
+            from revstore.cli.completion import complete
+
+            return complete(cli, instruction)
         with cli.make_context("revstore", list(arguments)) as context:
             result = cli.invoke(context)
             return result if isinstance(result, int) else output.OK
