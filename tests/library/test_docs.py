@@ -118,8 +118,9 @@ def test_client_page_names() -> None:
 
 
 def test_locks_page() -> None:
-    """A former holder's write fails, regardless of who holds the lock now."""
-    (example,) = examples("locks")
+    """The election runs, and a former holder's write fails whoever holds the lock."""
+    example, election = examples("locks")
+    exec(election, {})
     names: dict[str, Any] = {}
     exec(example, names)
     write = names["write_as_holder"]

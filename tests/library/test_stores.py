@@ -85,7 +85,7 @@ async def test_invalid_selections_are_rejected(store: AsyncStore) -> None:
     """Conflicting arguments, empty keys and a bare ``delete()`` raise UsageError."""
     for selection, message in (
         ({"key": "a", "prefix": "b"}, "only one of"),
-        ({"key": "a", "end": "b"}, "only one of"),
+        ({"key": "a", "start": "b"}, "only one of"),
         ({"key": ""}, "must not be empty"),
         ({"end": ""}, "before every key"),
         ({"key": 7}, "bytes or str"),

@@ -55,8 +55,8 @@ def test_doctor_compares_signatures(monkeypatch: pytest.MonkeyPatch) -> None:
         check_signatures(Renamed(), Snapshot)  # type: ignore[abstract]
 
 
-def test_plugin_must_declare_api_version(site: Any) -> None:
-    """Without a version, a later contract change could silently break the plugin."""
+def test_plugin_should_declare_api_version(site: Any) -> None:
+    """A plugin without a version loads with a warning that says what to add."""
     site.wal("vague", api=0)
-    with pytest.raises(PluginError, match="add api_version=1 to its descriptor"):
-        PluginManager({}).find("wal", "vague")
+    with pytest.warns(DeprecationWarning, match="add api_version=1"):
+        assert PluginManager({}).find("wal", "vague").name == "vague"

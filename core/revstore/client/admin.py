@@ -26,6 +26,7 @@ from revstore.client.values import (
     decode_status,
 )
 from revstore.common.paths import AnyPath
+from revstore.deprecated.stores import old_permissions
 from revstore.errors import ApiError, Code, CorruptionError, Unavailable, UsageError
 from revstore.library import calls, methods
 from revstore.library.arguments import make_explicit_span
@@ -202,6 +203,7 @@ class Maintenance(_AdminService):
             spool.discard()
 
 
+@old_permissions
 class AuthAdmin(_AdminService):
     """User and role management, available as ``client.auth``.
 

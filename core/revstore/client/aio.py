@@ -26,6 +26,7 @@ from revstore.client.lease import LeaseRenewer
 from revstore.client.pool import OpenChannel, Pool
 from revstore.codecs import Codec, check_codec
 from revstore.common.closing import AsyncOpening
+from revstore.deprecated.stores import old_client
 from revstore.errors import UsageError
 from revstore.interfaces.channel import ChannelOptions, ChannelTls
 from revstore.library.aio.store import AsyncBaseStore, AsyncStore, AsyncTypedStore
@@ -38,6 +39,7 @@ KEEPALIVE_S = 10.0
 KEEPALIVE_TIMEOUT_S = 5.0
 
 
+@old_client
 class AsyncClient(AsyncStore):
     """A cluster client, bound to one event loop.
 
@@ -190,5 +192,10 @@ async def open_client(
     except BaseException:
         await pool.close()
         raise
-    owner = ResourceOwner(ClientResources(caller, LeaseRenewer(caller, call_options)))
-    return AsyncClient(AsyncClusterConnection(owner, call_options))
+    return client_for(caller, call_options)
+
+
+def client_for(caller: Caller, options: CallOptions) -> AsyncClient:
+    """Return a client that owns ``caller`` and closes it."""
+    owner = ResourceOwner(ClientResources(caller, LeaseRenewer(caller, options)))
+    return AsyncClient(AsyncClusterConnection(owner, options))

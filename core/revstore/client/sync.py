@@ -18,6 +18,8 @@ from revstore.client.connection import AsyncClusterConnection
 from revstore.client.loopthread import LoopThread
 from revstore.codecs import Codec, check_codec
 from revstore.common.paths import AnyPath
+from revstore.deprecated.arguments import translate_here
+from revstore.deprecated.stores import old_client
 from revstore.errors import Unavailable
 from revstore.interfaces.channel import ChannelTls
 from revstore.library.aio.connection import AsyncFeed, AsyncRenewal
@@ -41,6 +43,7 @@ class BlockingProxy:
         method = getattr(self._target, name)
 
         def call(*args: Any, **kwargs: Any) -> Any:
+            args = translate_here(method, args, kwargs)
             if inspect.isasyncgenfunction(method):
                 return _iterate(self._thread, method(*args, **kwargs))
             return self._thread.run(method, *args, **kwargs)
@@ -133,6 +136,7 @@ class ThreadRenewal(Renewal):
             self._thread.run(_call, self._inner.stop)
 
 
+@old_client
 class Client(Store):
     """A cluster client; raises the same errors as ``AsyncClient``."""
 

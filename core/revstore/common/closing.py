@@ -5,10 +5,16 @@ from __future__ import annotations
 import sys
 import warnings
 from abc import ABC, abstractmethod
-from collections.abc import Coroutine, Generator
-from typing import Any, Generic, Self, TypeVar
+from collections.abc import Callable, Coroutine
+from contextlib import AbstractAsyncContextManager
+from types import FrameType
+from typing import Any, ParamSpec, Self, TypeVar
 
-_INTERNAL_PACKAGES = frozenset({"asyncio", "contextlib", "revstore"})
+from revstore.common.coroutines import CoroutineMethod, CoroutineProxy
+
+_INTERNAL_PACKAGES = frozenset(
+    {"asyncio", "contextlib", "functools", "importlib", "revstore"}
+)
 
 
 class Closing(ABC):
@@ -39,34 +45,43 @@ class AsyncClosing(ABC):
         await self.close()
 
 
-S = TypeVar("S", bound=AsyncClosing)
+S = TypeVar("S", bound=AbstractAsyncContextManager[Any])
+P = ParamSpec("P")
 
 
-class AsyncOpening(Generic[S]):
-    """A store that is being opened: ``await`` it, or use ``async with``."""
-
-    def __init__(self, opening: Coroutine[Any, Any, S]) -> None:
-        self._opening = opening
-
-    def __await__(self) -> Generator[Any, Any, S]:
-        return self._opening.__await__()
+class AsyncOpening(CoroutineProxy[S]):
+    """A store or lease that is being opened: ``await`` it, or use ``async with``."""
 
     async def __aenter__(self) -> S:
         self._opened = await self
+        await self._opened.__aenter__()
         return self._opened
 
-    async def __aexit__(self, *_: object) -> None:
-        await self._opened.close()
+    async def __aexit__(self, *error: Any) -> None:
+        await self._opened.__aexit__(*error)
 
 
-def caller_location() -> str:
-    """Return the ``file:line`` where the application called into revstore."""
+def opening(
+    method: Callable[P, Coroutine[Any, Any, S]],
+) -> Callable[P, AsyncOpening[S]]:
+    """Let ``async with`` use the result of an ``async def`` method directly."""
+    return CoroutineMethod(method, lambda *a, **k: AsyncOpening(method(*a, **k)))
+
+
+def caller_frame() -> FrameType:
+    """Return the frame in which the application called into revstore."""
     frame = sys._getframe(1)
     while frame.f_back is not None:
         package = str(frame.f_globals.get("__name__", "")).partition(".")[0]
         if package not in _INTERNAL_PACKAGES:
             break
         frame = frame.f_back
+    return frame
+
+
+def caller_location() -> str:
+    """Return the ``file:line`` where the application called into revstore."""
+    frame = caller_frame()
     return f"{frame.f_code.co_filename}:{frame.f_lineno}"
 
 

@@ -15,6 +15,7 @@ from typing import Any, TypeVar, overload
 from revstore.codecs import Codec, check_codec
 from revstore.common.closing import AsyncOpening, warn_unclosed
 from revstore.common.paths import AnyPath
+from revstore.deprecated.stores import drop_old_settings, old_embedded_store
 from revstore.embedded import jobs
 from revstore.embedded.feeds import RangeFeed, RenewalFeed, WatchFeed, decode_responses
 from revstore.embedded.jobs import Job, JobFactory
@@ -215,6 +216,7 @@ class AsyncMemberRenewal(AsyncRenewal):
         self._shell.post_call(self._feed.close)
 
 
+@old_embedded_store
 class AsyncEmbeddedStore(AsyncStore):
     """An in-process store, as returned by ``open``."""
 
@@ -250,30 +252,36 @@ class AsyncEmbeddedStore(AsyncStore):
 
 @overload
 def open_store(
-    path: AnyPath, *, codec: Codec[T], **options: Any
+    path: AnyPath | None = None, *, codec: Codec[T], **options: Any
 ) -> AsyncOpening[AsyncTypedStore[T]]: ...
 @overload
 def open_store(
-    path: AnyPath,
+    path: AnyPath | None = None,
     *,
+    profile: str | None = None,
+    config: AnyPath | None = None,
     backend: str | None = None,
     backend_options: Mapping[str, Any] | None = None,
+    wal: str | None = None,
     wal_options: Mapping[str, Any] | None = None,
-    consensus: str = "solo",
+    consensus: str | None = None,
     plugins: PluginManager | None = None,
     timeout_s: float | None = 0.0,
     **settings: Any,
 ) -> AsyncOpening[AsyncEmbeddedStore]: ...
 def open_store(
-    path: AnyPath, *, codec: Codec[Any] | None = None, **options: Any
+    path: AnyPath | None = None, *, codec: Codec[Any] | None = None, **options: Any
 ) -> AsyncOpening[Any]:
     """Open or create a store in a directory. Pass ":memory:" for a temporary store.
 
     ``codec`` converts values to and from your own type; see ``revstore.codecs``.
     ``backend`` is "lmdb", "rocksdb" or "memory". It defaults to whatever the directory
     already uses, or "lmdb" for a new one. ``timeout_s`` is how long to wait if another
-    process has the directory open. ``backend_options``, ``wal_options``, ``consensus``
-    and ``plugins`` configure the corresponding components.
+    process has the directory open. ``wal``, ``consensus``, ``backend_options``,
+    ``wal_options`` and ``plugins`` configure the corresponding components.
+
+    ``profile`` and ``config`` (a TOML or etcd YAML file) work as in ``revstore serve``.
+    Arguments override both. Without a ``path``, the file's ``data-dir`` is opened.
 
     Any other arguments are ``MemberSettings`` fields, such as ``max_txn_ops``.
 
@@ -283,11 +291,12 @@ def open_store(
         LockedError: the directory is open elsewhere.
         StorageError: the data is corrupt or unreadable.
     """
+    drop_old_settings(options)
     return AsyncOpening(_open(path, codec, options))
 
 
 async def _open(
-    path: AnyPath, codec: Codec[Any] | None, options: Mapping[str, Any]
+    path: AnyPath | None, codec: Codec[Any] | None, options: Mapping[str, Any]
 ) -> AsyncBaseStore[Any, Any]:
     if codec is not None:
         check_codec(codec)

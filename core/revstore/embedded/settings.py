@@ -5,26 +5,28 @@ from __future__ import annotations
 import re
 import tempfile
 from collections.abc import Mapping
-from typing import Any
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from revstore.common.closing import caller_location
 from revstore.common.paths import AnyPath, absolute_path
+from revstore.embedded.defaults import DURABLE, TEMPORARY
 from revstore.embedded.store_thread import EmbeddedShell
 from revstore.errors import UsageError
 from revstore.library.arguments import deadline_after
+from revstore.plugin.kinds import Kind
 from revstore.plugin.manager import PluginManager
 from revstore.replica.settings import MemberSettings, PluginChoice
-from revstore.replica.startup.datadir import manifest_backend
+from revstore.replica.startup.datadir import has_data, read_manifest
 
-DEFAULT_BACKEND = "lmdb"
+if TYPE_CHECKING:
+    from revstore.embedded.configured import Configuration
+
 MEMORY = ":memory:"
 """Special path for a store that is deleted on close. Its WAL still uses files."""
 ENDPOINT = re.compile(r"://|^[^/]+:\d+$")
-NOT_DURABLE: Mapping[str, Any] = {"unsafe_no_fsync": True, "segment_bytes": 1 << 20}
-WAL_OPTIONS: Mapping[str, Any] = {"segment_bytes": 8 << 20}
-"""Smaller segments than a server's, because most embedded stores are small."""
 TUNABLE = {
     field.name: field.type
     for field in msgspec.structs.fields(MemberSettings)
@@ -35,7 +37,7 @@ TUNABLE = {
 
 
 def make_shell(
-    path: AnyPath,
+    path: AnyPath | None,
     *,
     plugins: PluginManager | None = None,
     timeout_s: float | None = 0.0,
@@ -49,8 +51,6 @@ def make_shell(
             "revstore.aio.connect, or prefix it with './' if it is a directory"
         )
     temporary = path == MEMORY
-    if temporary:
-        options = {"backend": "memory", "wal_options": NOT_DURABLE, **options}
     settings = make_settings(path, **options)
     if temporary:
         directory = tempfile.mkdtemp(prefix="revstore-")
@@ -61,20 +61,77 @@ def make_shell(
 
 
 def make_settings(
-    path: AnyPath,
+    path: AnyPath | None,
     *,
+    profile: str | None = None,
+    config: AnyPath | None = None,
     backend: str | None = None,
     backend_options: Mapping[str, Any] | None = None,
+    wal: str | None = None,
     wal_options: Mapping[str, Any] | None = None,
-    consensus: str = "solo",
+    consensus: str | None = None,
     **settings: Any,
 ) -> MemberSettings:
-    """Build the settings; ``backend`` defaults to the one the directory uses.
+    """Build the settings.
+
+    Precedence, from highest to lowest: arguments, the file, the plugins that the
+    directory already uses, the profile, the defaults.
 
     Raises:
-        UsageError: a setting is unknown, or its value is invalid.
+        UsageError, ConfigError: a setting is unknown, or its value is invalid.
         FormatError: the directory was written by a newer version.
     """
+    _check(settings)
+    source = _configuration(profile, config)
+    if path is None:
+        if source is None or config is None:
+            raise UsageError('open needs a path, ":memory:" or config=FILE')
+        path = source.data_dir()
+    directory = absolute_path(path)
+    defaults = TEMPORARY if path == MEMORY else DURABLE
+    chosen: dict[Kind, Any] = {"backend": backend, "wal": wal, "consensus": consensus}
+    layers: list[Mapping[Kind, Any]] = [
+        chosen,
+        source.plugins(from_profile=False) if source else {},
+        _stored_plugins(directory),
+        source.plugins(from_profile=True) if source else {},
+        defaults.plugins,
+    ]
+    names = {kind: next(x[kind] for x in layers if x.get(kind)) for kind in chosen}
+    fields: dict[str, Any] = {"quota_bytes": 0}
+    fields |= source.settings(names) if source else {}
+    if path == MEMORY:
+        fields.pop("wal_dir", None)  # That directory belongs to a durable store.
+    given = {"backend": backend_options, "wal": wal_options}
+    for kind, name in names.items():
+        options = {
+            **defaults.options.get((kind, name), {}),
+            **fields.get(kind, PluginChoice(name)).options,
+            **(given.get(kind) or {}),
+        }
+        fields[kind] = PluginChoice(name, options)
+    # Calls run as "root"; see ``services``.
+    fields |= {**settings, "data_dir": directory, "certificate_users": True}
+    if fields.get("wal_dir") is not None:
+        fields["wal_dir"] = absolute_path(fields["wal_dir"])
+    return MemberSettings(**fields)
+
+
+def _configuration(profile: str | None, file: AnyPath | None) -> Configuration | None:
+    if profile is None and file is None:
+        return None
+    # Most programs never need the server's modules.
+    from revstore.embedded.configured import Configuration
+
+    return Configuration(profile, file)
+
+
+def _stored_plugins(directory: Path) -> dict[Kind, Any]:
+    manifest = read_manifest(directory) if has_data(directory) else {}
+    return {"backend": manifest.get("backend"), "wal": manifest.get("wal")}
+
+
+def _check(settings: Mapping[str, Any]) -> None:
     if "read_only" in settings:
         raise UsageError(
             "only one process at a time can open a directory, even read-only; share it "
@@ -86,21 +143,10 @@ def make_settings(
             f"unknown setting {', '.join(sorted(unknown))}; "
             f"valid settings: {', '.join(sorted(TUNABLE))}"
         )
-    if settings.get("wal_dir") is not None:
-        settings["wal_dir"] = absolute_path(settings["wal_dir"])
     for setting, value in settings.items():
+        if setting == "wal_dir":
+            continue  # ``absolute_path`` checks it.
         try:
             msgspec.convert(value, TUNABLE[setting])
         except msgspec.ValidationError as exc:
             raise UsageError(f"{setting}={value!r} is invalid: {exc}") from None
-    directory = absolute_path(path)
-    name = backend or manifest_backend(directory) or DEFAULT_BACKEND
-    return MemberSettings(
-        data_dir=directory,
-        backend=PluginChoice(name, dict(backend_options or {})),
-        wal=PluginChoice("segment", {**WAL_OPTIONS, **(wal_options or {})}),
-        consensus=PluginChoice(consensus),
-        # Calls run as "root"; see ``services``.
-        certificate_users=True,
-        **{"quota_bytes": 0, **settings},
-    )

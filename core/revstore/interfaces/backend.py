@@ -44,6 +44,12 @@ from pathlib import Path
 import msgspec
 
 from revstore.common.closing import Closing
+from revstore.deprecated.arguments import OldFields
+from revstore.deprecated.plugins import (
+    old_backend,
+    old_capabilities,
+    old_keyspace_batch,
+)
 
 KEY_BYTES_MAX = 5 << 20
 """The longest key that every backend must accept (B-03)."""
@@ -67,7 +73,8 @@ class Durability(IntEnum):
     """The write survives power loss (B-06)."""
 
 
-class BackendCapabilities(msgspec.Struct, frozen=True):
+@old_capabilities
+class BackendCapabilities(msgspec.Struct, frozen=True, metaclass=OldFields):
     """A backend's guarantees, used by both core and the conformance suite."""
 
     durability_max: Durability
@@ -96,6 +103,7 @@ class BackendStats(msgspec.Struct, frozen=True):
     engine: dict[str, int | float | str] = {}
 
 
+@old_keyspace_batch
 class KeyspaceBatch:
     """A batch's changes to one keyspace; B-02 defines their order."""
 
@@ -222,6 +230,7 @@ class Snapshot(Closing):
         """Release the view. Idempotent. Raises: nothing."""
 
 
+@old_backend
 class Backend(ABC):
     """An open engine with a fixed set of keyspaces.
 

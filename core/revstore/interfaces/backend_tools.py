@@ -10,10 +10,13 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from functools import partial
+from typing import TYPE_CHECKING
 
 from revstore.common.directory_lock import DirectoryLock
 from revstore.common.fork import guard_forks, make_immortal
 from revstore.common.gil import paced
+from revstore.deprecated.names import old_name
 from revstore.errors import UsageError
 from revstore.interfaces.backend import (
     KEY_BYTES_MAX,
@@ -25,12 +28,16 @@ from revstore.interfaces.backend import (
 
 __all__ = [
     "FORKED",
+    "KEY_BYTES_MAX",
     "DirectoryLock",
     "check_batch",
     "guard_forks",
     "make_immortal",
     "paced",
 ]
+
+if not TYPE_CHECKING:
+    __getattr__ = partial(old_name, __name__)
 
 FORKED = (
     "this backend was opened before a fork and cannot be used in the child; "

@@ -19,6 +19,7 @@ REPLACEMENTS = {
     # Synchronous functions return the store directly instead of an AsyncOpening.
     r"\bAsyncOpening\[(.*)\]:": r"\1:",
     r"\bAsyncOpening\((.*)\)$": r"\1",
+    r"^ +@opening\n": "",
     r"\basync (def|for|with)\b": r"\1",
     r"\bawait ": "",
     r"(\b|(?<=Stop))Async(?=[A-Z])": "",

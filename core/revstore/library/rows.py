@@ -7,6 +7,7 @@ from itertools import chain
 from typing import TypeVar
 
 from revstore.common.closing import AsyncClosing, Closing
+from revstore.deprecated.stores import old_rows
 
 T = TypeVar("T")
 
@@ -47,6 +48,7 @@ class Rows(Closing, Iterator[T]):
             close()
 
 
+@old_rows
 class AsyncRows(AsyncClosing, AsyncIterator[T]):
     """Iterator over pairs or events; a context manager.
 

@@ -16,8 +16,10 @@ from typing import Any, Generic, Never, SupportsIndex
 
 import msgspec
 
+from revstore.deprecated.arguments import OldFields, key_and_end
+from revstore.deprecated.values import old_compare
 from revstore.errors import UsageError
-from revstore.library.arguments import make_explicit_span, to_number
+from revstore.library.arguments import Span, make_explicit_span, to_number
 from revstore.library.conversion import Converter
 from revstore.library.values import (
     DeleteResult,
@@ -74,7 +76,8 @@ class Delete(Operation[Never], frozen=True):
     prev_kv: bool = False
 
 
-class Compare(msgspec.Struct, Generic[W_co], frozen=True):
+@old_compare
+class Compare(msgspec.Struct, Generic[W_co], frozen=True, metaclass=OldFields):
     """A transaction condition; create one with a class method."""
 
     key: Key
@@ -163,17 +166,22 @@ def _fill_op(
         fill_request(message.request_txn, op, converter)
     elif isinstance(op, Delete):
         delete = message.request_delete_range
-        delete.key, delete.range_end = make_explicit_span(
-            op.key, op.prefix, op.start, op.end
-        )
+        delete.key, delete.range_end = _span(op)
         delete.prev_kv = op.prev_kv
     elif isinstance(op, Get):
         get = message.request_range
-        get.key, get.range_end = make_explicit_span(op.key, op.prefix, op.start, op.end)
+        get.key, get.range_end = _span(op)
         get.limit = to_number(op.limit, "limit")
         get.revision = to_number(op.revision, "revision")
     else:
         raise UsageError(f"{op!r} is not an operation; use Put, Get, Delete or Txn")
+
+
+def _span(op: Get | Delete) -> Span:
+    if op.key is not None and op.end is not None and op.start is None:
+        selection = key_and_end(type(op).__name__, op.key, op.end)
+        op = type(op)(prefix=op.prefix, **selection)
+    return make_explicit_span(op.key, op.prefix, op.start, op.end)
 
 
 def put_result(

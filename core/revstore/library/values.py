@@ -12,6 +12,8 @@ from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 import msgspec
 
+from revstore.deprecated.arguments import OldFields
+from revstore.deprecated.values import old_put_result, old_txn_result
 from revstore.errors import RevstoreError, UsageError
 from revstore.proto import kv_pb2, rpc_pb2
 
@@ -145,6 +147,7 @@ class WatchBatch(msgspec.Struct, Generic[V], frozen=True):
     events: tuple[WatchEvent[V], ...]
 
 
+@old_put_result
 class PutResult(msgspec.Struct, Generic[V], frozen=True, gc=False):
     """Result of ``put``."""
 
@@ -169,7 +172,8 @@ class RangeResult(msgspec.Struct, Generic[V], frozen=True):
     more: bool
 
 
-class TxnResult(msgspec.Struct, Generic[V], frozen=True):
+@old_txn_result
+class TxnResult(msgspec.Struct, Generic[V], frozen=True, metaclass=OldFields):
     """Result of ``txn``, with one result for each operation that was run."""
 
     succeeded: bool

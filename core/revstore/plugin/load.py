@@ -11,6 +11,7 @@ import msgspec
 import pluggy
 
 from revstore import hookspecs
+from revstore.deprecated.warn import warn_at
 from revstore.errors import PluginError
 from revstore.hookspecs import API_VERSION, API_VERSION_OLDEST, GROUP, Plugin
 from revstore.plugin.kinds import HOOKS, TYPES, get_kind
@@ -44,10 +45,8 @@ def load_source(source: Source, *, trace: bool = False) -> list[Plugin]:
                 "descriptor must have the same name"
             )
         if not plugin.api_version and source.distribution != CORE_DISTRIBUTION:
-            raise PluginError(
-                f"{where} does not declare its plugin API version; "
-                f"add api_version={API_VERSION} to its descriptor"
-            )
+            old = f"{where}: a descriptor without api_version"
+            warn_at(plugin.factory, old, f"add api_version={API_VERSION_OLDEST}")
         if get_kind(plugin) in kinds:
             raise PluginError(f"{where} registers two {get_kind(plugin)} plugins")
         kinds.add(get_kind(plugin))

@@ -47,7 +47,8 @@ async def txn(session: Session) -> None:
             lines += ["", "OK"]
             responses.append({"put": True})
     document = {"succeeded": result.succeeded, "revision": result.revision}
-    session.print({**document, "responses": responses}, *lines)
+    # "answers" is the deprecated name of "responses".
+    session.print({**document, "responses": responses, "answers": responses}, *lines)
 
 
 def parse(text: str) -> tuple[list[Compare], list[Operation], list[Operation]]:

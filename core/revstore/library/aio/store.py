@@ -8,8 +8,9 @@ from typing import Any, Generic, SupportsIndex
 
 from revstore import errors
 from revstore.codecs import Codec
-from revstore.common.closing import AsyncClosing
+from revstore.common.closing import AsyncClosing, opening
 from revstore.common.paths import AnyPath
+from revstore.deprecated.stores import old_reads, old_store
 from revstore.errors import UsageError
 from revstore.library import calls
 from revstore.library.aio.connection import AsyncConnection
@@ -42,6 +43,7 @@ PROGRESS_RETRY_S = 0.05
 """Interval between progress requests; etcd ignores them until a watch catches up."""
 
 
+@old_reads
 class AsyncView(Generic[V]):
     """Read-only view of a store at one revision, returned by ``store.at``.
 
@@ -185,6 +187,7 @@ class AsyncView(Generic[V]):
         return events_table([event async for event in events], self._converter.codec)
 
 
+@old_store
 class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
     """Base class of ``AsyncStore`` and ``AsyncTypedStore``."""
 
@@ -338,13 +341,15 @@ class AsyncBaseStore(AsyncView[V], AsyncClosing, Generic[V, W]):
             request.filters.append(request.NODELETE)
         return AsyncWatcher(self._connection, request, after, self._converter)
 
+    @opening
     async def lease(
         self, ttl_s: int, *, lease_id: int = 0, keep: bool = False
     ) -> AsyncLease:
         """Grant a lease. When it expires or is revoked, its keys are deleted.
 
         ``ttl_s`` is rounded up to the store's minimum, 2 seconds by default. With
-        ``keep``, the lease is renewed in the background.
+        ``keep``, the lease is renewed in the background. Use the call in a with block
+        to revoke the lease at the end.
 
         Raises:
             ApiError: the ID is in use, or the TTL is too long.

@@ -6,12 +6,14 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Self
 
+from revstore.deprecated.stores import old_lease
 from revstore.errors import LeaseNotFoundError, UsageError
 from revstore.library import calls
 from revstore.library.arguments import deadline_after, time_left
 from revstore.library.sync.connection import Connection, Renewal
 
 
+@old_lease
 class Lease:
     """A lease returned by ``store.lease``; revoked on leaving a ``with`` block.
 

@@ -11,6 +11,7 @@ from revstore import errors
 from revstore.codecs import Codec
 from revstore.common.closing import Closing
 from revstore.common.paths import AnyPath
+from revstore.deprecated.stores import old_reads, old_store
 from revstore.errors import UsageError
 from revstore.library import calls
 from revstore.library.api_errors import typed_error
@@ -43,6 +44,7 @@ PROGRESS_RETRY_S = 0.05
 """Interval between progress requests; etcd ignores them until a watch catches up."""
 
 
+@old_reads
 class View(Generic[V]):
     """Read-only view of a store at one revision, returned by ``store.at``.
 
@@ -184,6 +186,7 @@ class View(Generic[V]):
         return events_table(list(events), self._converter.codec)
 
 
+@old_store
 class BaseStore(View[V], Closing, Generic[V, W]):
     """Base class of ``Store`` and ``TypedStore``."""
 
@@ -339,7 +342,8 @@ class BaseStore(View[V], Closing, Generic[V, W]):
         """Grant a lease. When it expires or is revoked, its keys are deleted.
 
         ``ttl_s`` is rounded up to the store's minimum, 2 seconds by default. With
-        ``keep``, the lease is renewed in the background.
+        ``keep``, the lease is renewed in the background. Use the call in a with block
+        to revoke the lease at the end.
 
         Raises:
             ApiError: the ID is in use, or the TTL is too long.
