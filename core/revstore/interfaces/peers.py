@@ -106,9 +106,9 @@ class PeerTls(msgspec.Struct, frozen=True, metaclass=OldFields):
     """Revocation list, PEM or DER."""
     self_signed: bool = False
     """Accept any server certificate. Traffic is encrypted but not authenticated."""
+    limits: TlsLimits = TlsLimits()
     member_hosts: Sequence[str] = ()
     """Hosts that an unknown member's certificate may name, such as when joining."""
-    limits: TlsLimits = TlsLimits()
 
 
 class PeerOptions(msgspec.Struct, frozen=True):
