@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -102,6 +103,34 @@ def test_extra_revision(cluster: VirtualCluster) -> None:
     txn.put(b"extra", b"", 0)
     txn.commit()
     assert alarms_after(cluster) == [cluster["c"].id]
+
+
+def test_leader_behind_the_majority(cluster: VirtualCluster) -> None:
+    """If the others are ahead of the leader, only the leader is corrupt."""
+    corrupt_puts(cluster["a"].replica, drop=True)
+    cluster["a"].put(b"k")
+    assert alarms_after(cluster) == [cluster["a"].id]
+
+
+@pytest.mark.parametrize("name", ["a", "b"])
+@pytest.mark.parametrize("error", [IndexError(), errors.CorruptionError("bad row")])
+def test_member_that_cannot_hash_stops(
+    cluster: VirtualCluster, name: str, error: Exception
+) -> None:
+    """It stops as damaged, and the others go on without an alarm."""
+    put(cluster)
+    replica = cluster[name].replica
+    replica.store.hash_kv_job = Mock(side_effect=error)
+    cluster.advance(PERIOD_S + 1)
+    assert isinstance(replica.damage, errors.CorruptionError)
+    assert cluster["c"].replica.alarms.members() == []
+
+
+def test_peer_that_reports_a_failed_hash(cluster: VirtualCluster) -> None:
+    """An older release keeps running after a failed hash, so it gets the alarm."""
+    failure = errors.storage_failure(errors.CorruptionError("bad row"))
+    cluster["b"].replica.corruption._hash = lambda request, done: done(failure)
+    assert alarms_after(cluster) == [cluster["b"].id]
 
 
 def test_no_majority(make_cluster: MakeCluster) -> None:

@@ -43,6 +43,7 @@ class VirtualShell:
         plugins = settings.pop("plugins", None) or PluginManager({})
         seed = settings.pop("seed", 7)
         unix_time = settings.pop("unix_time", 1.0)
+        joining = settings.pop("joining", None)
         member_settings = MemberSettings(
             data_dir=path, backend=PluginChoice(backend), **settings
         )
@@ -53,6 +54,7 @@ class VirtualShell:
             threaded=False,
             random=Random(seed),
             unix_time=unix_time,
+            joining=joining,
         )
         return self.member.replica
 

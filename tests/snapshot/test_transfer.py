@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import count, groupby
+from itertools import count, groupby, pairwise
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock, patch
@@ -226,6 +226,25 @@ def test_failed_transfer_is_retried(cluster: LaggingCluster, fault: str) -> None
     assert cluster.spools() == []
     cluster.deliver = cluster.deliver_snapshot
     cluster.sender.finish_sending(cluster.outgoing, fault)
+    cluster.catch_up()
+
+
+def test_retries_back_off(cluster: LaggingCluster) -> None:
+    """The pause after a failed transfer doubles up to a limit."""
+    failed_at: list[float] = []
+
+    def fail(sender: object, outgoing: OutgoingSnapshot) -> None:
+        failed_at.append(cluster.clock.time)
+        cluster.sender.finish_sending(outgoing, "no space left")
+
+    cluster.deliver = fail
+    with patch.object(snapshots, "RETRY_TIMEOUTS_MAX", 2):
+        fail(None, cluster.outgoing)
+        cluster.until(lambda: len(failed_at) == 9)
+    pauses = [later - earlier for earlier, later in pairwise(failed_at)]
+    expected = [0, 0.1, 0.2, 0.4, 0.8, 1.6, 2, 2]
+    assert pauses == pytest.approx([pause + 0.15 for pause in expected], abs=0.16)
+    cluster.deliver = cluster.deliver_snapshot
     cluster.catch_up()
 
 

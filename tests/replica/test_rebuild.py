@@ -1,0 +1,191 @@
+"""A member that has set its files aside catches up before it counts again."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from revstore.errors import ConfigError
+from revstore.interfaces.consensus import Message, MessageType
+from revstore.proto import rpc_pb2
+from revstore.replica import ids
+from revstore.replica.damage import files
+from revstore.replica.damage.health import decode_health, describe_health, encode_health
+from revstore.replica.peers.codec import decode_message
+from revstore.replica.startup.bootstrap import RejoinInfo, announce
+from tests.replica.cluster import MakeCluster, VirtualCluster, VirtualMember
+
+pytestmark = pytest.mark.slow
+
+
+def announced(cluster: VirtualCluster) -> VirtualCluster:
+    for member in cluster.up:
+        announce(member.replica, lambda: None)
+    cluster.advance(0.2)
+    return cluster
+
+
+@pytest.fixture
+def cluster(make_cluster: MakeCluster) -> VirtualCluster:
+    return announced(make_cluster(backends={"c": "lmdb"}))
+
+
+def replace_files(member: VirtualMember) -> None:
+    identity = RejoinInfo(member.id, member.replica.cluster_id)
+    member.crash()
+    files.set_aside(member.path, None)
+    member.start(joining=identity, unix_time=member.clock.time)
+
+
+def raft_messages_from(cluster: VirtualCluster, name: str) -> list[Message]:
+    sent: list[Message] = []
+
+    def record(sender: int, to: int, data: bytes) -> bool:
+        if sender == cluster[name].id and data[0] != 0:
+            sent.append(decode_message(data))
+        return False
+
+    cluster.should_drop = record
+    return sent
+
+
+def value(member: VirtualMember, key: bytes) -> bytes:
+    response = member.request("KV/Range", rpc_pb2.RangeRequest(key=key))
+    return rpc_pb2.RangeResponse.FromString(response).kvs[0].value
+
+
+@pytest.mark.parametrize("name", ["a", "c"])
+def test_rebuilt_member_counts_again(cluster: VirtualCluster, name: str) -> None:
+    """A former leader or follower gets all data, and then makes a quorum."""
+    cluster["a"].write(b"x", b"1")
+    member = cluster[name]
+    replace_files(member)
+    cluster.until(lambda: not member.replica.rebuild.active)
+    cluster.leaders()[0].crash()
+    cluster.until(cluster.leaders)
+    cluster.advance(0.2)
+    member.write(b"y")
+    assert value(member, b"x") == b"1"
+
+
+def test_no_vote_for_a_lagging_member(cluster: VirtualCluster) -> None:
+    """Without a leader, the member sends nothing, even after a restart."""
+    cluster.partition("b")
+    cluster["a"].write(b"x", b"1")
+    cluster["a"].crash()
+    cluster.heal()
+    replace_files(cluster["c"])
+    sent = raft_messages_from(cluster, "c")
+    for _ in range(2):
+        cluster.advance(3)
+        assert (sent, cluster.leaders()) == ([], [])
+        cluster["c"].close()
+        cluster["c"].start()
+    cluster["a"].start()
+    cluster.until(lambda: not cluster["c"].replica.rebuild.active)
+    assert value(cluster["c"], b"x") == b"1"
+
+
+def test_deposed_leader_gets_no_quorum(cluster: VirtualCluster) -> None:
+    """A member that forgot a later term does not acknowledge the old leader."""
+    cluster["a"].paused = True
+    cluster.until(cluster.leaders)
+    cluster.leaders()[0].write(b"x", b"new")
+    cluster.partition("b")
+    replace_files(cluster["c"])
+    cluster["a"].paused = False
+    results = cluster["a"].put(b"x", b"old")
+    sent = raft_messages_from(cluster, "c")
+    cluster.advance(3)
+    assert (sent, results) == ([], [])
+    cluster.heal()
+    cluster.until(lambda: not cluster["c"].replica.rebuild.active)
+    assert value(cluster["c"], b"x") == b"new"
+
+
+def test_leaders_before_the_fence_are_ignored(cluster: VirtualCluster) -> None:
+    """Once the fence is committed, only messages from its term onward are admitted."""
+    leader, member = cluster["a"], cluster["c"]
+    replace_files(member)
+    rebuild, term = member.replica.rebuild, leader.replica.term
+
+    def admits(kind: MessageType, term: int) -> bool:
+        return rebuild.admits(Message(kind, member.id, leader.id, term))
+
+    assert not admits(MessageType.APP, term)
+    cluster.settle()
+    assert admits(MessageType.APP, term)
+    assert not admits(MessageType.APP, term - 1)
+    assert not admits(MessageType.VOTE, term + 1)
+    assert not admits(MessageType.TIMEOUT_NOW, term)
+
+
+def test_lagging_peer_accepts_the_new_log(tmp_path: Path) -> None:
+    """A peer that has missed the fence still helps to elect the rebuilt member."""
+    with VirtualCluster(tmp_path, count=5) as cluster:
+        cluster.settle()
+        cluster.elect("a")
+        announced(cluster)
+        cluster["d"].paused = True
+        replace_files(cluster["c"])
+        cluster.until(lambda: not cluster["c"].replica.rebuild.active)
+        cluster["e"].paused = True
+        cluster["a"].write(b"x")
+        cluster["a"].crash()
+        cluster["b"].crash()
+        cluster["d"].paused = cluster["e"].paused = False
+        cluster.until(lambda: cluster["c"].replica.is_leader)
+
+
+def test_rebuild_clears_the_members_alarm(cluster: VirtualCluster) -> None:
+    """The CORRUPT alarm for the old data is cleared; other alarms stay."""
+    for name in "bc":
+        alarm = rpc_pb2.AlarmRequest(
+            action="ACTIVATE", memberID=cluster[name].id, alarm="CORRUPT"
+        )
+        cluster["a"].request("Maintenance/Alarm", alarm)
+    replace_files(cluster["c"])
+    cluster.until(lambda: not cluster["c"].replica.rebuild.active)
+    alarms = cluster["a"].replica.alarms.members()
+    assert [alarm.memberID for alarm in alarms] == [cluster["b"].id]
+
+
+def test_incomplete_member_cannot_become_a_cluster(cluster: VirtualCluster) -> None:
+    """``--force-new-cluster`` is refused until the rebuild has finished."""
+    member = cluster["c"]
+    replace_files(member)
+    member.close()
+    with pytest.raises(ConfigError, match="has not finished its repair"):
+        member.start(force_new_cluster=True)
+    member.start()
+    cluster.until(lambda: not member.replica.rebuild.active)
+    member.close()
+    member.start(force_new_cluster=True)
+
+
+def test_only_a_leader_with_a_spare_quorum_is_healthy(cluster: VirtualCluster) -> None:
+    """A repair needs a leader whose active voters are a quorum without the member."""
+
+    def may_repair(name: str, damaged: str) -> bool:
+        health = decode_health(encode_health(describe_health(cluster[name].replica)))
+        return health is not None and health.has_quorum_without(cluster[damaged].id)
+
+    assert may_repair("a", "c")
+    assert not may_repair("b", "c")
+    assert not may_repair("a", "a")
+    cluster["b"].paused = True
+    cluster.advance(2.5)
+    assert not may_repair("a", "c")
+    assert may_repair("a", "b")
+    cluster["a"].replica.stop()
+    assert not may_repair("a", "b")
+    member_list = rpc_pb2.MemberListResponse(members=cluster["c"].replica.members())
+    assert decode_health(member_list.SerializeToString()) is None
+
+
+def test_log_ids_show_replacements() -> None:
+    """Replacement logs, and only those, are recognized by their IDs."""
+    for unix_time in range(100):
+        assert ids.is_replacement(ids.log_id(7, unix_time, replacement=True))
+        assert not ids.is_replacement(ids.log_id(7, unix_time))
