@@ -170,6 +170,7 @@ def parse(message_type: Any, text: str) -> Any:
     return message_type.FromString(finish(from_json(message_type.DESCRIPTOR, value)))
 
 
+@pytest.mark.slow
 @given(VALUES)
 def test_arbitrary_json_parses_or_is_rejected(value: Any) -> None:
     """Invalid input raises only ValueError; valid requests round-trip."""

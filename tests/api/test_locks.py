@@ -52,6 +52,7 @@ def queue_length(member: FakeMember) -> int:
     return int(member.rpc("KV/Range", key=b"x/", range_end=b"x0").count)
 
 
+@pytest.mark.slow
 @given(actions=st.lists(st.tuples(st.integers(0, CLIENTS - 1), st.booleans())))
 def test_single_holder_in_fifo_order(
     path: str, actions: list[tuple[int, bool]]

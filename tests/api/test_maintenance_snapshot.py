@@ -78,6 +78,7 @@ def test_snapshot_needs_root(member: FakeMember) -> None:
     assert member.drain(member.stream(PATH, REQUEST, root), r.SnapshotResponse)
 
 
+@pytest.mark.slow
 def test_read_views_are_limited(member: FakeMember) -> None:
     """Calls beyond the limit wait until others finish or are canceled.
 

@@ -247,6 +247,7 @@ REQUESTS = st.one_of(
 CALLERS = st.sampled_from([None, "root", "a", "stale"])
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(entries=st.lists(st.tuples(REQUESTS, CALLERS), max_size=25), data=st.data())
 def test_apply_is_deterministic(

@@ -80,6 +80,7 @@ def write_random(
     backend.write(batch, Durability.ORDERED)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("open_backend", OPENERS)
 @pytest.mark.parametrize("seed", range(3))
 def test_reads_and_writes_between_steps(

@@ -105,6 +105,7 @@ def test_zeroed_bucket_root_is_rejected(tmp_path: Path) -> None:
         read(path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_bit_flips_raise_only_corruption_errors(tmp_path: Path, seed: int) -> None:
     """A bit flip never causes a hang or any error other than CorruptionError."""

@@ -17,6 +17,7 @@ from tests.support.server import start_server
 BACKENDS = ("lmdb", "rocksdb", "memory")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("backend", BACKENDS)
 def test_backup_is_a_point_in_time_copy(tmp_path: Path, backend: str) -> None:
     """A backup contains all earlier writes and no later ones."""

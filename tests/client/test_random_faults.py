@@ -82,6 +82,7 @@ async def put_keys(client: AsyncClient, acknowledged: set[bytes]) -> None:
         await asyncio.sleep(0.05)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 async def test_random_faults(cluster: FakeCluster, seed: int) -> None:
     """Puts run at most once, events arrive exactly once, and ``lost`` is accurate."""

@@ -62,6 +62,7 @@ def test_defaults_round_trip_as_flags(setting: Any) -> None:
         assert parse_value(setting.format, setting.default_text()) == setting.default
 
 
+@pytest.mark.slow
 @given(
     st.dictionaries(
         st.text("abcxyz-_", min_size=1),

@@ -109,6 +109,7 @@ def test_faulty_plugin(
     assert not outcome.explanation.location, "the test plugin itself is broken"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "check", ["w03_exhaustive_power_failures", "w06_recovered_data_is_durable"]
 )

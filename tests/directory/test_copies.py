@@ -44,6 +44,7 @@ def test_copy_of_an_open_directory_is_rejected(tmp_path: Path) -> None:
         assert store.count() == 1
 
 
+@pytest.mark.slow
 def test_killed_store_is_not_mistaken_for_a_copy(tmp_path: Path) -> None:
     """A killed store opens after mv or chown; a copy needs its marker removed."""
     run_command(

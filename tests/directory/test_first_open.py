@@ -56,6 +56,7 @@ class FullDisk:
         return failing
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("backend", BACKENDS)
 @pytest.mark.parametrize("once", [True, False])
 def test_disk_full_at_any_system_call(tmp_path: Path, backend: str, once: bool) -> None:

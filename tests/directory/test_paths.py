@@ -125,6 +125,7 @@ def test_sockets(tmp_path: Path) -> None:
     assert parse_url("unix://a.sock", {}, "").path == str(tmp_path / "a.sock")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("backend", ["lmdb", "rocksdb", "memory"])
 def test_chdir_after_open(tmp_path: Path, backend: str) -> None:
     """An open store is unaffected by chdir or by a retargeted symlink."""

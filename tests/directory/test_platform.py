@@ -72,6 +72,7 @@ def test_file_system_without_fallocate(
     assert [put_once(tmp_path, backend="lmdb") for _ in range(2)] == [2, 3]
 
 
+@pytest.mark.slow
 def test_windows(tmp_path: Path) -> None:
     """open() fails cleanly and creates no files; the client is still importable."""
     (tmp_path / "old").mkdir()

@@ -27,6 +27,7 @@ def fast_switching() -> Iterator[None]:
     sys.setswitchinterval(before)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("backend", ["memory", "lmdb", "rocksdb"])
 def test_reader_never_sees_partial_transaction(
     tmp_path: Path, backend: str, fast_switching: None

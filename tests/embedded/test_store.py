@@ -44,6 +44,7 @@ def test_single_member_can_switch_consensus(tmp_path: Path) -> None:
             assert store.count() == 10
 
 
+@pytest.mark.slow
 def test_rejects_second_open(tmp_path: Path) -> None:
     """Opening a directory twice fails with an actionable message."""
     message = r"in this process .*opened at .*test_store.py"

@@ -223,6 +223,7 @@ def _fuzz_server(seed: int) -> None:
     _check_retry_safety(out, checker.open | checker.ended)
 
 
+@pytest.mark.slow
 @settings(max_examples=150)
 @given(st.integers(0, 2**32))
 def test_server_with_mutated_traffic(seed: int) -> None:

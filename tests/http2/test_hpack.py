@@ -105,6 +105,7 @@ def test_every_huffman_symbol() -> None:
     assert decode(Decoder(), hpack.Encoder().encode(fields, huffman=True)) == fields
 
 
+@pytest.mark.slow
 @given(st.lists(LISTS.filter(at_most_one_deadline), max_size=12), st.data())
 def test_decodes_library_output(lists: list[Fields], data: st.DataObject) -> None:
     """We decode the library's blocks, including table size updates."""
@@ -120,6 +121,7 @@ def test_decodes_library_output(lists: list[Fields], data: st.DataObject) -> Non
             assert len(ours._entries) == len(encoder.header_table.dynamic_entries)
 
 
+@pytest.mark.slow
 @given(LISTS.filter(at_most_one_deadline))
 def test_plain_blocks_are_stateless(pairs: Fields) -> None:
     """A plain block neither depends on nor modifies the dynamic table."""
@@ -132,6 +134,7 @@ def test_plain_blocks_are_stateless(pairs: Fields) -> None:
     assert not ours._entries
 
 
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(
     LISTS.filter(at_most_one_deadline),
@@ -259,6 +262,7 @@ TIMEOUTS = st.one_of(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=200)
 @given(
     st.sampled_from([4096, 600, 300, 90, 40, 0]),

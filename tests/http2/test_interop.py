@@ -9,6 +9,7 @@ from typing import Any
 import h2.config
 import h2.connection
 import h2.events
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -186,6 +187,7 @@ def _serve(server: ServerConnection, events: list[Event]) -> None:
                 assert isinstance(event, StreamStarted), event
 
 
+@pytest.mark.slow
 @settings(max_examples=25)
 @given(st.integers(0, 2**32))
 def test_h2_client(seed: int) -> None:
@@ -237,6 +239,7 @@ class H2Server(H2Peer):
             self.h2.send_headers(stream_id, trailers, end_stream=True)
 
 
+@pytest.mark.slow
 @settings(max_examples=25)
 @given(st.integers(0, 2**32))
 def test_h2_server(seed: int) -> None:

@@ -93,6 +93,7 @@ def points(backend: str, long_run: bool) -> Iterator[int]:
     return count(1 + BACKENDS.index(backend), 11)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("backend", BACKENDS)
 @pytest.mark.parametrize("name", CALLS)
 def test_interrupted_call(tmp_path: Path, backend: str, name: str) -> None:
@@ -116,6 +117,7 @@ def test_interrupted_call(tmp_path: Path, backend: str, name: str) -> None:
     check_durable(tmp_path / "data", at)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("backend", BACKENDS)
 def test_interrupted_close(tmp_path: Path, backend: str, long_run: bool) -> None:
     """Closing continues in the background; a second ``close`` waits for it."""
@@ -133,6 +135,7 @@ def test_interrupted_close(tmp_path: Path, backend: str, long_run: bool) -> None
             return
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("backend", BACKENDS)
 def test_interrupted_open(tmp_path: Path, backend: str, long_run: bool) -> None:
     """The directory is unlocked, and the next ``open`` succeeds."""
@@ -146,6 +149,7 @@ def test_interrupted_open(tmp_path: Path, backend: str, long_run: bool) -> None:
             return
 
 
+@pytest.mark.slow
 def test_interrupted_watcher_misses_no_events(tmp_path: Path) -> None:
     """Events arrive in order and exactly once, wherever a call was interrupted."""
     with revstore.open(tmp_path / "data", backend="memory", **OPTIONS) as store:
@@ -211,6 +215,7 @@ async def check(store: AsyncStore, number: int, location: str) -> None:
     assert get_value(await store.get("acknowledged")) == b"%d" % number, location
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("backend", BACKENDS)
 @pytest.mark.parametrize("name", ASYNC_CALLS)
 def test_interrupted_task(tmp_path: Path, backend: str, name: str) -> None:

@@ -67,6 +67,7 @@ atexit.register(lambda: print(store.put("bye", "x").revision, store.sync()))
 """
 
 
+@pytest.mark.slow
 def test_exit_handlers_can_write_and_open_stores_are_closed(tmp_path: Path) -> None:
     """Stores are closed after the exit handlers run, so no log replay is needed."""
     assert run(AT_EXIT, tmp_path / "data") == "2 None\n"
@@ -100,6 +101,7 @@ while True:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("action", ["close", "put"])
 def test_signal_handler_can_use_the_store(tmp_path: Path, action: str) -> None:
     """A handler can use the store even if it interrupts a call on the same thread."""
@@ -157,6 +159,7 @@ os.waitpid(worker, 0)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("backend", ["lmdb", "rocksdb", "memory"])
 def test_every_call_fails_in_a_forked_child(tmp_path: Path, backend: str) -> None:
     """Calls fail fast with a clear error; the parent still works and owns the lock."""
@@ -238,6 +241,7 @@ def test_store_cannot_wait_for_itself(tmp_path: Path) -> None:
         assert store.put("a", "1").revision == 2
 
 
+@pytest.mark.slow
 def test_dropped_range_unpins_revision(tmp_path: Path) -> None:
     """Compaction does not wait for an abandoned iterator."""
     with revstore.open(tmp_path / "data", backend="memory") as store:

@@ -86,6 +86,7 @@ def run_example(folder: Path, *arguments: str, **env: str) -> str:
     return run_python(*arguments, cwd=folder, env={"HOME": str(folder), **env})
 
 
+@pytest.mark.slow
 def test_library_page(tmp_path: Path) -> None:
     """The examples in docs/library.md run."""
     first, second, rest = examples("library")
@@ -133,6 +134,7 @@ def test_locks_page() -> None:
         assert not write(store, b"job/1", created)
 
 
+@pytest.mark.slow
 def test_examples_type_check(tmp_path: Path) -> None:
     """The examples pass strict type checking."""
     for name in ("library", "embedding", "client", "locks"):
@@ -168,6 +170,7 @@ def test_import_is_lazy() -> None:
     assert all(getattr(revstore, name) is not None for name in revstore.__all__)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("remote", [False, True], ids=["embedded", "server"])
 def test_example_programs(
     tmp_path: Path, remote: bool, server_urls: dict[str, str]
@@ -182,6 +185,7 @@ def test_example_programs(
     run_example(tmp_path, "-c", SERVICE, **({"STORE": url} if remote else {}))
 
 
+@pytest.mark.slow
 def test_notebook_session(tmp_path: Path) -> None:
     """The session can be rerun on the history left by the previous run."""
     for _ in range(2):

@@ -20,6 +20,7 @@ TRICKY_KEY = st.lists(st.sampled_from([0, 1, 97, 254, 255]), max_size=5).map(byt
 REVISION = st.integers(0, 2**62)
 
 
+@pytest.mark.slow
 @given(KEY, I64, I64, I64, VALUE, LEASE)
 def test_rows_match_protobuf(
     key: bytes, create: int, mod: int, version: int, value: bytes, lease: int
@@ -70,6 +71,7 @@ def test_changes_round_trip(
     assert deletion == Change(main, sub, True, key, replaced, True)
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(REVISION, st.booleans(), TRICKY_KEY), max_size=20))
 def test_changes_sort_by_revision(rows: list[tuple[int, bool, bytes]]) -> None:
     """CHANGES row keys sort by (revision, deleted, suffix)."""
@@ -77,6 +79,7 @@ def test_changes_sort_by_revision(rows: list[tuple[int, bool, bytes]]) -> None:
     assert by_key == sorted(rows)
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(TRICKY_KEY, st.integers(0, 2**63 - 1)), max_size=20))
 def test_versions_sort_by_key_then_revision(pairs: list[tuple[bytes, int]]) -> None:
     """VERSIONS rows sort by (key, revision) for arbitrary key bytes."""

@@ -83,6 +83,7 @@ def test_range_step_is_bounded_in_bytes(store: Store) -> None:
     assert max(sum(map(len, rows)) for rows in steps) <= 2 * PAGE_BYTES
 
 
+@pytest.mark.slow
 def test_cached_counts(backend: Backend, monkeypatch: pytest.MonkeyPatch) -> None:
     """Cached counts avoid rescans, and stay correct across queries and flushes."""
     monkeypatch.setattr(counts, "BLOCK_KEYS", 3)

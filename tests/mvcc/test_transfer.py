@@ -98,6 +98,7 @@ def test_upgrade_preserves_contents(backend: Backend) -> None:
     assert not any(contents(backend, (FORMAT_1_LOG, FORMAT_1_INDEX)).values())
 
 
+@pytest.mark.slow
 def test_interrupted_upgrade_restarts(monkeypatch: pytest.MonkeyPatch) -> None:
     """After a crash at any write, the next open completes the conversion."""
     monkeypatch.setattr(upgrade, "BATCH_ROWS", 20)

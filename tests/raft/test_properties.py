@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from itertools import product
 from random import Random
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -59,6 +60,7 @@ def test_majority_commit(acked: list[int]) -> None:
     assert majority_committed(acked) == model_committed(acked)
 
 
+@pytest.mark.slow
 @given(st.lists(INDEXES, max_size=6), st.lists(INDEXES, max_size=6))
 def test_joint_commit(incoming: list[int], outgoing: list[int]) -> None:
     """An index must be committed in every non-empty configuration."""
@@ -69,6 +71,7 @@ def test_joint_commit(incoming: list[int], outgoing: list[int]) -> None:
     assert joint_committed(incoming, incoming) == majority_committed(incoming)
 
 
+@pytest.mark.slow
 @given(st.lists(INDEXES, min_size=1, max_size=7), st.data())
 def test_commit_is_monotonic(acked: list[int], data: st.DataObject) -> None:
     """A new acknowledgement never lowers the committed index."""
@@ -89,6 +92,7 @@ def model_vote(votes: dict[int, bool], *configurations: set[int]) -> VoteResult:
     return outcomes.pop() if len(outcomes) == 1 else VoteResult.PENDING
 
 
+@pytest.mark.slow
 @given(VOTERS, st.dictionaries(IDS, st.booleans()))
 def test_majority_vote(voters: set[int], votes: dict[int, bool]) -> None:
     """A vote is won or lost when further votes cannot change the result."""
@@ -98,6 +102,7 @@ def test_majority_vote(voters: set[int], votes: dict[int, bool]) -> None:
     assert joint_vote(voters, voters, votes) is expected
 
 
+@pytest.mark.slow
 @given(VOTERS, VOTERS, st.dictionaries(IDS, st.booleans()))
 def test_joint_vote(
     incoming: set[int], outgoing: set[int], votes: dict[int, bool]
@@ -146,6 +151,7 @@ def model_change(
 KINDS = st.sampled_from(["simple", "enter", "leave"])
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(KINDS, STEPS), max_size=8))
 def test_memberships(changes: list[tuple[str, list[ConfChangeSingle]]]) -> None:
     """Any sequence of changes matches the model, and the result can be restored."""
@@ -168,6 +174,7 @@ def test_memberships(changes: list[tuple[str, list[ConfChangeSingle]]]) -> None:
             assert restore(membership.conf_state(), index, WINDOW)[0] == membership
 
 
+@pytest.mark.slow
 @given(st.sets(IDS, min_size=1), STEPS)
 def test_quorums_overlap_after_a_simple_change(
     voters: set[int], steps: list[ConfChangeSingle]
@@ -183,6 +190,7 @@ def test_quorums_overlap_after_a_simple_change(
     assert needed > len(union)
 
 
+@pytest.mark.slow
 @given(STEPS, st.sampled_from(list(ConfChangeTransition)), st.binary(max_size=9))
 def test_change_encoding(
     steps: list[ConfChangeSingle], transition: ConfChangeTransition, context: bytes

@@ -41,6 +41,7 @@ def encode_compact(message: Message) -> bytes:
     return b"".join((*parts, UINT64.pack(message.commit)))
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.lists(st.binary(max_size=40), max_size=3), min_size=1),
     st.integers(1, 50),

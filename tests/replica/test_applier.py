@@ -79,6 +79,7 @@ def begin_nested(shell: VirtualShell) -> list[Any]:
     return results
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", DEFERRED_REQUESTS)
 def test_put_overtakes_deferred_work(shell: VirtualShell, name: str) -> None:
     """A put need not wait for an earlier long request's events or result."""
@@ -98,6 +99,7 @@ def test_put_overtakes_deferred_work(shell: VirtualShell, name: str) -> None:
     assert not replica.busy()
 
 
+@pytest.mark.slow
 def test_compaction_waits_for_delete_events(shell: VirtualShell) -> None:
     """A live watcher gets previous values even if a compaction follows immediately."""
     replica, sink = shell.replica, Sink()
@@ -112,6 +114,7 @@ def test_compaction_waits_for_delete_events(shell: VirtualShell) -> None:
     assert sum(event.HasField("prev_kv") for event in sink.take()[-1].events) == KEYS
 
 
+@pytest.mark.slow
 def test_repeated_deletions_do_not_prevent_flushes(shell: VirtualShell) -> None:
     """A flush starts even though there is always another large delete queued."""
     for _ in range(40):
@@ -125,6 +128,7 @@ def test_repeated_deletions_do_not_prevent_flushes(shell: VirtualShell) -> None:
     assert not results
 
 
+@pytest.mark.slow
 def test_deferred_results_are_limited(shell: VirtualShell) -> None:
     """Entries beyond the limit wait, subject to the usual proposal backpressure."""
     for _ in range(2 * DEFERRED_MAX):
@@ -132,6 +136,7 @@ def test_deferred_results_are_limited(shell: VirtualShell) -> None:
     assert len(shell.replica.applier.deferred) == DEFERRED_MAX
 
 
+@pytest.mark.slow
 def test_deferred_ranges_use_bounded_memory(
     shell: VirtualShell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -147,6 +152,7 @@ def test_deferred_ranges_use_bounded_memory(
     assert {response.response_range.count for response in responses} == {KEYS + 2000}
 
 
+@pytest.mark.slow
 @on_lmdb
 def test_range_tombstone_is_flushed_on_close(shell: VirtualShell) -> None:
     """The final flush includes all events, and the client gets STOPPED."""
@@ -221,6 +227,7 @@ def test_drop_partial_entry(shell: VirtualShell) -> None:
     assert len(lease_keys(store, 7)) == KEYS
 
 
+@pytest.mark.slow
 def test_flush_waits_for_current_entry(shell: VirtualShell) -> None:
     """A read view requested in the middle of an entry includes all of it."""
     readers: list[Any] = []
@@ -246,6 +253,7 @@ def test_read_view_opens_under_write_load(shell: VirtualShell) -> None:
         assert reader.get("current", b"before")
 
 
+@pytest.mark.slow
 def test_large_overlay_is_freed_after_its_flush(
     shell: VirtualShell, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -66,6 +66,7 @@ def startup_check(cluster: VirtualCluster, name: str) -> str:
     return results[0]
 
 
+@pytest.mark.slow
 def test_no_false_alarms(cluster: VirtualCluster) -> None:
     """Checks raise no alarms while keys are being written and compacted."""
     for number in range(40):
@@ -75,6 +76,7 @@ def test_no_false_alarms(cluster: VirtualCluster) -> None:
         assert alarms_after(cluster, 1.0) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["a", "b"])
 def test_diverged_member(cluster: VirtualCluster, name: str) -> None:
     """Any diverged member, even the leader, is flagged. Writes fail; reads work."""
@@ -141,6 +143,7 @@ def test_no_majority(make_cluster: MakeCluster) -> None:
     assert alarms_after(cluster) == [WHOLE_CLUSTER]
 
 
+@pytest.mark.slow
 def test_unresponsive_member(cluster: VirtualCluster) -> None:
     """A member that is down is skipped, and the others are still compared."""
     put(cluster)
@@ -163,6 +166,7 @@ def test_lagging_member(cluster: VirtualCluster) -> None:
     assert alarms_after(cluster, PERIOD_S) == []
 
 
+@pytest.mark.slow
 def test_only_leader_starts_checks(cluster: VirtualCluster) -> None:
     """The leader asks each follower for one hash per check."""
     calls = cluster.record_calls()
@@ -170,6 +174,7 @@ def test_only_leader_starts_checks(cluster: VirtualCluster) -> None:
     assert [sender for sender, _ in calls] == [cluster["a"].id] * 4
 
 
+@pytest.mark.slow
 def test_compaction_hash_check(make_cluster: MakeCluster) -> None:
     """A matching compaction hash is checked only once; a mismatch raises the alarm."""
     cluster = make_cluster(compact_hash_check_s=5.0, **FAST_COMPACTION)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from msgspec import msgpack
 
 from revstore import errors
@@ -78,6 +79,7 @@ def test_no_retry_on_new_leader(cluster: VirtualCluster) -> None:
     assert len(calls) == 1
 
 
+@pytest.mark.slow
 def test_invalid_peer_requests(cluster: VirtualCluster) -> None:
     """Malformed or misdirected requests from a peer get an error."""
     calls, invalid = cluster["b"].replica.calls, errors.Code.INVALID_ARGUMENT

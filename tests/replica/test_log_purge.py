@@ -20,6 +20,7 @@ def first_index(replica: Replica) -> int:
     return replica.wal.first_index()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("backend", ["lmdb", "rocksdb"])
 def test_purge_by_size(backend: str, tmp_path: Path) -> None:
     """Size triggers a purge too, so that large values do not leave a huge log."""

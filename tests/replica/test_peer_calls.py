@@ -187,6 +187,7 @@ def test_invalid_payloads(data: bytes) -> None:
     assert results == [b"1:intact"]
 
 
+@pytest.mark.slow
 @given(st.data())
 def test_exactly_one_result(data: st.DataObject) -> None:
     """Each call gets one result despite lost, reordered and late messages."""

@@ -91,6 +91,7 @@ def to_protobuf(message: Message) -> raft_pb2.Message:
     return result
 
 
+@pytest.mark.slow
 @settings(max_examples=150)
 @given(messages(st.lists(messages(st.just(())), max_size=2).map(tuple)))
 def test_matches_protobuf(message: Message) -> None:

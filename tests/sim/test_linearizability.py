@@ -101,6 +101,7 @@ def histories(draw: st.DrawFn) -> list[Operation]:
     return history
 
 
+@pytest.mark.slow
 @given(histories())
 @settings(max_examples=150, deadline=None)
 def test_search_agrees_with_brute_force(history: list[Operation]) -> None:

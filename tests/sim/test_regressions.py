@@ -217,6 +217,7 @@ def test_membership_change_survives_a_power_failure(sim: StableCluster) -> None:
         assert store.durable_index == store.applied_index
 
 
+@pytest.mark.slow
 def test_read_contexts_differ_between_restarts(sim: StableCluster) -> None:
     """A late response to a read from before a restart must not confirm a newer read."""
     node = sim.follower()

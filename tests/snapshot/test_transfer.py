@@ -160,6 +160,7 @@ def test_heartbeats_during_install(cluster: LaggingCluster) -> None:
     cluster.catch_up()
 
 
+@pytest.mark.slow
 def test_crash_during_install(cluster: LaggingCluster) -> None:
     """A member killed between any two steps catches up after a restart."""
     for steps in count(0, 3):

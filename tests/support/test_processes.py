@@ -30,6 +30,7 @@ def test_server_starts_restarts_and_stops(tmp_path: Path) -> None:
         assert server.log_text.count("ready to serve") == 3
 
 
+@pytest.mark.slow
 def test_startup_failure_includes_the_log(tmp_path: Path) -> None:
     """If the server exits during startup, the error contains its log."""
     with pytest.raises(RuntimeError, match="no-such-backend"):

@@ -130,6 +130,7 @@ async def test_closed_streams_leave_no_reference_cycle(
             handlers.clear()
 
 
+@pytest.mark.slow
 async def test_unread_responses_pause_reading() -> None:
     """Unread responses apply backpressure to their own connection only."""
     async with LocalServer("grpc") as server:

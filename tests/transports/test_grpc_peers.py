@@ -199,6 +199,7 @@ async def test_oversized_frame(cluster: Cluster, size: int) -> None:
     await assert_unaffected(cluster)
 
 
+@pytest.mark.slow
 async def test_probe_flood(cluster: Cluster) -> None:
     """The latest probe gets a response, and unread responses do not pile up."""
     m2 = await cluster.start(2)

@@ -63,6 +63,7 @@ async def test_large_messages_round_trip(server: LocalServer) -> None:
     await asyncio.gather(*(assert_echoes(client, body) for body in bodies))
 
 
+@pytest.mark.slow
 async def test_unread_responses_pause_reading(server: LocalServer) -> None:
     """A client that never reads is paused before its responses exhaust memory.
 

@@ -77,6 +77,7 @@ def read(reader: FrameReader, data: bytes) -> list[Record]:
     return [item for body in reader.feed(data) for item in parse_records(body)]
 
 
+@pytest.mark.slow
 @settings(max_examples=100)
 @given(st.lists(RECORDS, max_size=4), st.data())
 def test_random_splits(batches: list[Batch], data: st.DataObject) -> None:

@@ -156,6 +156,7 @@ def test_corrupt_byte_is_detected(log: SmallLog, bits: int) -> None:
             log.read(flip(log.content, offset, bits))
 
 
+@pytest.mark.slow
 def test_bit_flip_in_preamble_is_detected() -> None:
     """A flipped record type made metadata look like a marker (harsh seed 439)."""
     files, options = SimulatedFiles(), SegmentOptions(segment_bytes=2048)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -61,6 +62,7 @@ def test_events(
     assert data == rpc_pb2.WatchResponse(events=[message]).SerializeToString()
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.lists(st.integers(0, 400), min_size=1, max_size=5), max_size=8),
     st.booleans(),
