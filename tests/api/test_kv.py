@@ -318,6 +318,14 @@ def test_canceled_stream_releases_resources(member: FakeMember) -> None:
         (r.RangeRequest(), errors.EMPTY_KEY),
         (r.RangeRequest(key=b"a", sort_order=99), errors.INVALID_SORT_OPTION),  # type: ignore[arg-type] # open enum
         (r.RangeRequest(key=b"a", sort_order="DESCEND"), ranges.CUSTOM_SORT),
+        *(
+            (
+                r.RangeRequest(key=b"a", sort_order=order, sort_target=target),
+                ranges.CUSTOM_SORT,
+            )
+            for order in ("NONE", "ASCEND", "DESCEND")
+            for target in ("VERSION", "CREATE", "MOD", "VALUE")
+        ),
         (r.RangeRequest(key=b"a", min_mod_revision=1), ranges.REVISION_FILTER),
         (r.RangeRequest(key=b"a", revision=99), errors.FUTURE_REV),
     ],

@@ -95,7 +95,7 @@ class Differences:
         if not valid_sort(request):
             return errors.INVALID_SORT_OPTION
         order, target = request.sort_order, request.sort_target
-        custom_sort = order and (order, target) != (request.ASCEND, request.KEY)
+        custom_sort = order == request.DESCEND or target != request.KEY
         if custom_sort or any(getattr(request, name) for name in REVISION_FILTERS):
             self.use("range stream sort")
             message = SORT_UNSUPPORTED if custom_sort else FILTERS_UNSUPPORTED

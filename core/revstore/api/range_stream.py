@@ -47,8 +47,8 @@ REVISION_FILTER = ApiError(
 
 
 def _check_streamable(request: rpc_pb2.RangeRequest) -> None:
-    by_key = request.sort_order == request.ASCEND and request.sort_target == request.KEY
-    if request.sort_order != request.NONE and not by_key:
+    # As in Range, a sort target without an order means ascending.
+    if request.sort_target != request.KEY or request.sort_order == request.DESCEND:
         raise CUSTOM_SORT.fresh()
     if (
         request.min_mod_revision
@@ -83,8 +83,6 @@ class RangeStreamer(StreamHandler):
             request = parse(rpc_pb2.RangeRequest.FromString, message)
             check_range_request(request)
             _check_streamable(request)
-            # Range honors sort_target without sort_order; streams use key order.
-            request.ClearField("sort_target")
             info = self._replica.authenticate(self._stream.metadata())
             if request.serializable:
                 self._begin(request, info, None)
