@@ -144,6 +144,8 @@ def _normalize(fields: Mapping[str, Any]) -> dict[str, Any]:
             raise ValueError(f"{name} is set twice")
         if isinstance(value, dict):
             normal[name] = _normalize(value)
+        elif isinstance(value, str) and name in OPERATIONS:
+            normal[name] = float(value)
         elif not isinstance(value, str) or types.get(name, str) is str:
             normal[name] = value
         elif types[name] is int:

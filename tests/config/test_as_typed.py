@@ -116,10 +116,16 @@ def test_no_value_crashes(name, text):
         assert load_config({name: text}, {}).origins[name]
 
 
+def test_empty_file_warns(tmp_path):
+    """A failed export does not silently start a server with the defaults."""
+    (tmp_path / "a.toml").touch()
+    assert "is empty" in load_config({}, {}, tmp_path / "a.toml").warnings[0]
+
+
 SAMPLES = {
     "a.toml": '# Z\u00fcrich\n[server]\nname = "a" # \u00e9\ncors = [\n  "x",\n]\n',
     "a.yml": "# Z\u00fcrich\nname: >-\n  a\ncors: x # \u00e9\n",
-    "work.toml": '# Z\u00fcrich\nvalue_bytes = "4KiB"\n[mix]\nget = 1\n',
+    "work.toml": '# Z\u00fcrich\nvalue_bytes = "4KiB"\n[Mix]\nGET = "1"\n',
 }
 ENCODINGS = (
     "utf-8",
@@ -160,6 +166,7 @@ def test_files_as_editors_save_them(tmp_path, name):
         ("name = \u201ca\u201d".encode(), "left double quotation mark"),
         (b'data-dir = "C:\\data"', "single quotes"),
         (b"quota-backend-bytes = 8GiB", "in quotes"),
+        (b"```toml", "Markdown fence"),
         (b"pre-vote = True", "lower case"),
     ],
 )

@@ -144,6 +144,8 @@ def test_check_fails_on_unknown_security_keys(tmp_path, capsys, text):
         ("peer-transport-security:\n\u00a0auto-tls: true", "no-break space"),
         ('data-dir: "C:\\Users"', "single quotes"),
         ("name: \x01", "not valid YAML"),
+        ("name:\u00a0a", "no-break space .* on line 1"),
+        ("```yaml\nname: a\n```", "Markdown fence on line 1"),
         ("", "contains no settings"),
     ],
 )

@@ -86,6 +86,16 @@ def lookalike_hint(text: str) -> str:
     return ""
 
 
+def paste_hint(text: str) -> str:
+    """Return advice if a file that does not parse has the marks of a pasted web page."""
+    for number, line in enumerate(text.split("\n"), start=1):
+        if line.startswith("```"):
+            return f"; remove the Markdown fence on line {number}"
+        if hint := lookalike_hint(line.partition("#")[0]):
+            return f"{hint} on line {number}"
+    return ""
+
+
 def _detect_encoding(data: bytes) -> str:
     for mark, encoding in _BYTE_ORDER_MARKS:
         if data.startswith(mark):
@@ -100,6 +110,8 @@ def _detect_encoding(data: bytes) -> str:
 def _cause(line: str) -> str:
     if hint := lookalike_hint(line):
         return hint
+    if line.startswith("```"):
+        return "; remove the Markdown fence"
     if re.search(r'"[^"]*\\', line):
         return "; put a value with backslashes in single quotes"
     if re.search(r"=\s*(?i:true|false)\b", line) and line != line.lower():

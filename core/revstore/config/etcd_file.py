@@ -6,7 +6,7 @@ import re
 from difflib import get_close_matches
 
 from revstore.common.suggest import did_you_mean
-from revstore.common.text_files import lookalike_hint
+from revstore.common.text_files import lookalike_hint, paste_hint
 from revstore.config import unsupported
 from revstore.config.builder import ConfigBuilder
 from revstore.config.flags import SECURITY_GROUP, SETTINGS
@@ -84,7 +84,8 @@ def add_yaml(text: str, source: str, config: ConfigBuilder) -> None:
     """Add an etcd file to ``config``. Raises ConfigError if it cannot be parsed."""
     root, warnings = parse_yaml(text, source)
     if not isinstance(root.value, dict):
-        raise ConfigError(f"{source} contains no settings; expected NAME: VALUE")
+        hint = paste_hint(text) or "; expected NAME: VALUE"
+        raise ConfigError(f"{source} contains no settings{hint}")
     config.warnings += warnings
     _add_section("", root.value, source, config)
 

@@ -41,6 +41,8 @@ def _add_yaml(text: str, path: Path, config: ConfigBuilder) -> None:
 
 def _add_toml(text: str, path: Path, config: ConfigBuilder) -> None:
     document = parse_toml(text, str(path))
+    if not text.strip():
+        config.warnings.append(f"{path} is empty, so every setting has its default")
     lines = _toml_line_numbers(text)
 
     def origin(table: str, key: str) -> str:

@@ -13,7 +13,7 @@ from typing import Any
 
 import yaml
 
-from revstore.common.text_files import lookalike_hint
+from revstore.common.text_files import paste_hint
 from revstore.errors import ConfigError
 
 DEPTH_MAX = 64
@@ -160,7 +160,7 @@ def _explain(error: yaml.YAMLError, text: str) -> str:
         return str(error).partition("\n")[0]
     lines = text.removesuffix("\n").split("\n")
     index = min(error.problem_mark.line, len(lines) - 1)
-    hint = lookalike_hint(lines[index])
+    hint = paste_hint(text)
     if lines[index].lstrip(" ").startswith("\t"):
         hint = "; indent with spaces, not tabs"
     elif "escape" in str(error.problem) or "hexdecimal" in str(error.problem):
