@@ -187,6 +187,55 @@ class LmdbSnapshot(Snapshot):
         finally:
             self.busy -= 1
 
+    def scan_keys(
+        self, keyspace: str, lo: bytes, hi: bytes | None, limit: int
+    ) -> list[bytes]:
+        """See ``Snapshot.scan_keys``; reads no values."""
+        self._begin_read()
+        try:
+            space = self._space(keyspace)
+            if lo and not self._is_layered(self.txn, keyspace, space):
+                keys: list[bytes] = []
+                cursor = self.txn.cursor(space.rows)
+                if cursor.set_range(long_keys.row_bound(b"", lo)):
+                    for key in islice(cursor.iternext(True, False), limit):
+                        if hi is not None and key >= hi:
+                            break
+                        keys.append(key)
+                return keys
+        except lmdb.Error:
+            pass  # The general path translates the error.
+        finally:
+            self.busy -= 1
+        return super().scan_keys(keyspace, lo, hi, limit)
+
+    def get_neighbors(
+        self, keyspace: str, key: bytes
+    ) -> tuple[Pair | None, Pair | None]:
+        """See ``Snapshot.get_neighbors``; one seek, unless a neighbor's key is long."""
+        self.busy += 1
+        try:
+            if not self._frozen and 0 < len(key) <= DIRECT_BYTES_MAX:
+                cursor = self.txn.cursor(self._rows[keyspace])
+                after = cursor.item() if cursor.set_range(key) else None
+                if cursor.prev() if after else cursor.last():
+                    before = cursor.item()
+                elif (
+                    empty := long_keys.get(self.txn, self._spaces[keyspace], b"")
+                ) is None:
+                    before = None
+                else:
+                    before = b"", empty
+                if (not before or len(before[0]) <= DIRECT_BYTES_MAX) and (
+                    not after or len(after[0]) <= DIRECT_BYTES_MAX
+                ):
+                    return before, after
+        except (lmdb.Error, KeyError):
+            pass  # The general path translates the error.
+        finally:
+            self.busy -= 1
+        return super().get_neighbors(keyspace, key)
+
     def _scan_forward(
         self, keyspace: str, lo: bytes, hi: bytes | None, limit: int, chunk: int
     ) -> Iterator[list[Pair]]:

@@ -28,6 +28,7 @@ from revstore.state.mvcc.options import StoreOptions
 from revstore.state.mvcc.query import RangeResult, range_body
 from revstore.state.mvcc.ranges import read_range
 from revstore.state.mvcc.records import decode_key
+from revstore.state.mvcc.scrub import check_view
 from revstore.state.mvcc.store import Store
 from revstore.types import ApplyResult
 from revstore_conformance.backend.harness import contents
@@ -272,7 +273,9 @@ class Harness:
             actual = [pair for part in StoreView(snapshot).log_rows() for pair in part]
             assert actual == sorted(actual)
             assert {tables.split_log_key(key): row for key, row in actual} == log
-        stored = contents(self.backend, tuple(tables.KEYSPACES))
+        stored = contents(self.store.backend, tuple(tables.KEYSPACES))
+        with self.backend.snapshot() as snapshot:
+            assert not [f for part in check_view(snapshot) for f in part.findings]
         assert len(stored[tables.CHANGES]) == len(log)
         assert dict(stored[tables.REPLACED]) == replaced
         assert {key for key, _ in stored[tables.VERSIONS]} == versions

@@ -147,8 +147,9 @@ def test_work_is_proportional_to_changes(monkeypatch: pytest.MonkeyPatch) -> Non
     rows: list[object] = []
     view = backend.snapshot
     monkeypatch.setattr(backend, "snapshot", lambda: RecordingSnapshot(view(), rows))
-    compact(Store(backend, options))
-    assert len(rows) < 20
+    compact(Store(store.backend, options))
+    # Besides the changes, these are the neighbors that prove where each scan ends.
+    assert len(rows) < 50
     assert count_rows(backend) == 3000
 
 
@@ -199,7 +200,7 @@ def test_reader_pins_its_revision(store: Store) -> None:
         rows += chunk.kvs
     assert [row[-3:] for row in rows] == [b"old"] * 4
     finish_compaction(store)
-    assert count_rows(store._backend) == 4
+    assert count_rows(store.backend) == 4
 
 
 def test_abandoned_reader_does_not_block_compaction(store: Store) -> None:

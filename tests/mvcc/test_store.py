@@ -126,7 +126,7 @@ def test_flush_writes_each_key_once_in_order(store: Store) -> None:
     random = Random(1)
     for _ in range(3000):
         put(store, b"%d" % random.randrange(2000))
-    with patch.object(store._backend, "write") as write:
+    with patch.object(store.backend.engine, "write") as write:
         store.flush()
     keys = [key for key, _ in write.call_args_list[0].args[0].keyspaces[CURRENT].puts]
     assert len(keys) > 1000
@@ -367,7 +367,9 @@ def test_durable_index(backend: Backend) -> None:
 def test_failed_flush_poisons_the_store(store: Store) -> None:
     """After a failed write, reads still work but writing requires a reopen."""
     put(store, b"a")
-    disk_full = patch.object(store._backend, "write", side_effect=StorageError("full"))
+    disk_full = patch.object(
+        store.backend.engine, "write", side_effect=StorageError("full")
+    )
     with disk_full, pytest.raises(StorageError, match="full"):
         store.flush()
     put(store, b"b")

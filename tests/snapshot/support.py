@@ -10,6 +10,8 @@ from revstore.interfaces.backend import Backend, Pair
 from revstore.plugin.manager import PluginManager
 from revstore.replica.snapshot_inbox import FileInbox
 from revstore.state.apply.cluster import Cluster
+from revstore.state.mvcc.checked import checked
+from revstore.state.mvcc.meta_row import plain_state
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import KEYSPACES
 from revstore.state.snapshot.writer import describe, write_snapshot
@@ -49,8 +51,14 @@ def content(backend: Backend) -> Content:
         }
 
 
+def plain_content(backend: Backend) -> Content:
+    """Return every row as a snapshot has it: verified, and without checksums."""
+    rows = content(checked(backend))
+    return {**rows, "meta": [(key, plain_state(row)) for key, row in rows["meta"]]}
+
+
 def assert_same_data(first: Backend, second: Backend) -> None:
-    assert {**content(first), "meta": []} == {**content(second), "meta": []}
+    assert {**plain_content(first), "meta": []} == {**plain_content(second), "meta": []}
 
 
 def take_snapshot(backend: Backend, compression: str | None = "lz4") -> bytes:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from io import BytesIO
 from pathlib import Path
 from random import Random
-from unittest.mock import Mock
+from unittest.mock import patch
 
 import google_crc32c
 import msgspec
@@ -16,6 +16,7 @@ import pytest
 
 from revstore.errors import ConfigError, CorruptionError, FormatError
 from revstore.interfaces.backend import Pair
+from revstore.state.mvcc.checked import checked
 from revstore.state.mvcc.tables import CURRENT, KEYSPACES, META
 from revstore.state.snapshot import format as layout
 from revstore.state.snapshot import writer
@@ -26,7 +27,9 @@ from revstore.state.snapshot.format import (
 )
 from revstore.state.snapshot.reader import SnapshotReader, verify_snapshot
 from revstore.types import ConfState
-from tests.snapshot.support import content, fill, open_backend, take_snapshot
+from revstore_conformance.backend.harness import write_pairs
+from tests.snapshot.support import fill, open_backend, plain_content, take_snapshot
+from tests.support.store import memory_backend
 
 HEADER = SnapshotHeader(
     version="3.6.0",
@@ -40,17 +43,8 @@ HEADER = SnapshotHeader(
 )
 
 
-def fake_view(rows: dict[str, Sequence[Pair]]) -> Mock:
-    def scan(keyspace: str, *_: object, chunk: int) -> list[Sequence[Pair]]:
-        assert chunk == writer.SCAN_ROWS
-        pairs = rows.get(keyspace, ())
-        return [pairs[start : start + chunk] for start in range(0, len(pairs), chunk)]
-
-    return Mock(scan=scan)
-
-
 def encode(rows: dict[str, Sequence[Pair]], compression: str | None) -> bytes:
-    return b"".join(writer.write_snapshot(fake_view(rows), HEADER, compression))
+    return b"".join(writer.write_rows(lambda n: [rows.get(n, ())], HEADER, compression))
 
 
 def decode(data: bytes) -> dict[str, list[Pair]]:
@@ -72,7 +66,7 @@ def test_round_trip(tmp_path: Path, compression: str | None) -> None:
     with open_backend("memory", tmp_path) as backend:
         fill(backend, 300)
         data = take_snapshot(backend, compression)
-        assert decode(data) == content(backend)
+        assert decode(data) == plain_content(backend)
         header = SnapshotReader(BytesIO(data)).header
         with backend.snapshot() as view:
             assert header == writer.describe(view, 0xC1, 0xA1)
@@ -111,7 +105,11 @@ def test_memory_is_bounded_by_a_batch() -> None:
     """Output chunks stay close to the batch size, and scans are bounded."""
     for size in (4000, 400_000):
         rows = [(b"%08d" % n, b"x" * size) for n in range(8_000_000 // size)]
-        chunks = list(writer.write_snapshot(fake_view({CURRENT: rows}), HEADER, None))
+        write_pairs(backend := checked(memory_backend()), CURRENT, rows)
+        with backend.engine.snapshot() as view:
+            with patch.object(view, "scan", wraps=view.scan) as scan:
+                chunks = list(writer.write_snapshot(view, HEADER, None))
+            assert max(c.kwargs["chunk"] for c in scan.call_args_list) <= 64
         assert max(map(len, chunks)) < 1.1 * layout.BATCH_BYTES + size
         assert len(chunks) >= 6
 

@@ -90,4 +90,4 @@ def finish_compaction(store: Store, flush: bool = True) -> None:
 def hash_all(store: Store) -> int:
     """Flush a store and return its Maintenance.Hash."""
     store.flush()
-    return finish(hash_rows(store._backend.snapshot()))
+    return finish(hash_rows(store.backend.snapshot()))

@@ -6,6 +6,7 @@ Invariants:
 2. Only a few rows are held in memory and nothing is written locally, so a store
    whose disk is full can still be backed up.
 3. Steps may run on any thread, one at a time. They pause regularly (``common.gil``).
+4. All rows are verified before the first byte, so a damaged store yields no backup.
 """
 
 from __future__ import annotations
@@ -19,11 +20,13 @@ from revstore.backup.schema import export_buckets
 from revstore.common.gil import pause_if_due
 from revstore.common.paths import AnyPath
 from revstore.interfaces.backend import Snapshot
+from revstore.state.mvcc.checked_view import checked_view, damaged
 from revstore.state.mvcc.export_import import StoreView
+from revstore.state.mvcc.scrub import check_view
 
 STEP_BYTES = 256 * 1024
 BATCHES_PER_STEP = 64
-"""Number of row batches processed per step during the sizing pass."""
+"""Number of row batches processed per step while verifying and sizing."""
 
 
 class Backup:
@@ -41,9 +44,17 @@ class Backup:
         is the SHA-256 of everything before it.
 
         Raises:
+            CorruptionError: a row is damaged or missing.
             StorageError: the backend failed.
         """
-        database = DatabaseWriter(export_buckets(StoreView(self._snapshot)))
+        view = checked_view(self._snapshot)
+        for count, part in enumerate(check_view(view), 1):
+            if part.findings:
+                raise damaged(view, part.findings[0])
+            pause_if_due()
+            if count % BATCHES_PER_STEP == 0:
+                yield b""
+        database = DatabaseWriter(export_buckets(StoreView(view)))
         for count, _ in enumerate(database.measure()):
             pause_if_due()
             if count % BATCHES_PER_STEP == 0:

@@ -60,6 +60,7 @@ VALUE_BYTES_MAX = 256 << 20
 Pair = tuple[bytes, bytes]
 
 _COUNT_STEP = 4096
+_KEYS_CHUNK = 128
 
 
 class Durability(IntEnum):
@@ -91,6 +92,9 @@ class BackendCapabilities(msgspec.Struct, frozen=True, metaclass=OldFields):
     """True if ``compact`` returns space to the file system."""
     reuses_space: bool = False
     """True if freed space is reused, so quotas count used bytes, not file sizes."""
+    checksums: bool = False
+    """True if the engine verifies all that it reads, including its own index, and raises
+    CorruptionError for damage. Otherwise the store adds a checksum to each row."""
 
 
 class BackendStats(msgspec.Struct, frozen=True):
@@ -198,6 +202,28 @@ class Snapshot(Closing):
         """
         for pairs in self.scan(keyspace, lo, hi, limit=limit, chunk=chunk):
             yield pairs[-1][0], [value for _, value in pairs]
+
+    def scan_keys(
+        self, keyspace: str, lo: bytes, hi: bytes | None, limit: int
+    ) -> list[bytes]:
+        """Return the first ``limit`` keys with lo <= key < hi.
+
+        Override this if the engine can skip the values. Raises: same as ``get``.
+        """
+        chunks = self.scan(keyspace, lo, hi, limit=limit, chunk=_KEYS_CHUNK)
+        return [key for pairs in chunks for key, _ in pairs]
+
+    def get_neighbors(
+        self, keyspace: str, key: bytes
+    ) -> tuple[Pair | None, Pair | None]:
+        """Return the last pair before a key and the first pair at or after it, if any.
+
+        The store verifies every miss this way, unless the engine has ``checksums``.
+        Override this if one seek can find both. Raises: same as ``get``.
+        """
+        before = list(self.scan(keyspace, b"", key, reverse=True, limit=1, chunk=1))
+        after = list(self.scan(keyspace, key, None, limit=1, chunk=1))
+        return before[0][0] if before else None, after[0][0] if after else None
 
     def count(self, keyspace: str, lo: bytes, hi: bytes | None) -> int:
         """Count the keys with lo <= key < hi. Raises: same as ``get``."""

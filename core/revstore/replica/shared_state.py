@@ -71,7 +71,8 @@ class ReplicaView(ABC):
         self.quota_bytes = settings.quota_bytes
         self.multi_member = parts.consensus.capabilities.multi_member
         self.authenticate = parts.auth.authenticate
-        self.backend, self.store, self.wal, self.consensus = parts[:4]
+        self.store, self.wal, self.consensus = parts[1:4]
+        self.backend = parts.store.backend
         self.hub, self.lessor, self.auth = parts[4:7]
         self.alarms = Alarms(parts.store)
         self.cluster = Cluster(parts.store)

@@ -29,6 +29,7 @@ from revstore.interfaces.consensus import (
     ConfChangeType,
 )
 from revstore.proto import membership_pb2, raft_pb2, rpc_pb2
+from revstore.state.apply.faults import is_out_of_memory
 from revstore.state.mvcc import tables
 from revstore.state.mvcc.store import Store
 from revstore.types import ConfState, Entry, EntryType
@@ -118,6 +119,8 @@ def decode_conf_change(entry: Entry) -> ConfChange:
         change = _decode_conf_change(entry)
         parse_member_context(change.context)
     except (DecodeError, ValueError, CorruptionError) as exc:
+        if is_out_of_memory(exc):
+            raise
         LOG.error(
             "skipped an invalid membership change", index=entry.index, reason=f"{exc}"
         )

@@ -4,9 +4,9 @@ Invariants:
 
 1. Applying is deterministic. It depends on the store and the request, not on a clock or
    on randomness. All members get the same result, even if it is an error.
-2. Errors are raised before the first change; after that only the disk may fail. If a
-   bug breaks this rule, the entry has no effect and returns an error, identically on
-   every member. Otherwise it would crash every member on every restart.
+2. Errors are raised before the first change. If a value that validation has overlooked
+   breaks this rule, the entry has no effect and returns an error, identically on every
+   member. A local fault never changes an entry's outcome; it is raised (``faults``).
 3. Checks run in this order: alarms, permissions, then request-specific checks.
 """
 
@@ -20,13 +20,14 @@ from google.protobuf.message import DecodeError
 from revstore import errors
 from revstore.common import logs
 from revstore.common.steps import Steps, finish
-from revstore.errors import ApiError, InvariantViolation, StorageError
+from revstore.errors import ApiError
 from revstore.requests import Tag
 from revstore.state.apply import entries, kv, txn
 from revstore.state.apply.alarms import RANGE, Alarms
 from revstore.state.apply.cluster import Cluster
 from revstore.state.apply.comparisons import Prescans
 from revstore.state.apply.deferred_responses import Applied, DeferredResult
+from revstore.state.apply.faults import is_deterministic, is_out_of_memory
 from revstore.state.apply.put_fast_path import PlainPuts
 from revstore.state.apply.requests import PARSERS
 from revstore.state.apply.size_limits import size_error
@@ -43,7 +44,6 @@ LOG = logs.get(__name__)
 Apply = Callable[[Any], ApplyResult | Steps[Applied]]
 
 NOTHING = ApplyResult(0)
-_LOCAL_FAILURES = (StorageError, InvariantViolation, MemoryError, RecursionError)
 
 
 class InProgress:
@@ -165,15 +165,15 @@ class StateMachine:
         returns 0. The caller must then use ``begin`` to isolate the failing put, since
         other members may have grouped the same puts differently.
 
-        Raises: StorageError.
+        Raises: any local fault.
         """
         try:
             changes = self.store.begin()
             changes.put_all(puts, split=True)
             return changes.commit() - len(puts) + 1
-        except _LOCAL_FAILURES:
-            raise
-        except Exception:
+        except Exception as exc:
+            if not is_deterministic(exc, self.store):
+                raise
             self.store.undo()
             return 0
 
@@ -206,13 +206,13 @@ class StateMachine:
         Local failures, such as a full disk, are re-raised, because other members can
         still apply the entry.
         """
+        if not is_deterministic(exc, self.store):
+            raise exc
         if isinstance(exc, ApiError):
             # The traceback references the frames of all callers, and one of them will
             # hold the error: a reference cycle that keeps the request in memory.
             exc.__traceback__ = None
             return exc
-        if isinstance(exc, _LOCAL_FAILURES):
-            raise exc
         return self._undo(tag, exc)
 
     def apply_entry(self, data: bytes) -> tuple[int, ApplyResult | ApiError]:
@@ -234,6 +234,8 @@ class StateMachine:
             request = PARSERS[entry.tag](entry.request)
             error = size_error(entry.tag, request, len(data))
         except DecodeError as exc:
+            if is_out_of_memory(exc):
+                raise
             error = errors.unreadable_entry(exc)
         except ApiError as exc:
             error = exc

@@ -16,6 +16,9 @@ from revstore.interfaces.backend import Backend, Durability, Pair, Snapshot
 from revstore.proto.varint import varint
 from revstore.state.mvcc.changes import INDEX_EVERY
 from revstore.state.mvcc.changes_reader import log_rows
+from revstore.state.mvcc.checked import checked
+from revstore.state.mvcc.checked_view import checked_view, damaged
+from revstore.state.mvcc.findings import Finding
 from revstore.state.mvcc.flush import FlushJob
 from revstore.state.mvcc.layers import MISSING, Layers
 from revstore.state.mvcc.meta_row import StoreState, read_state
@@ -29,6 +32,7 @@ from revstore.state.mvcc.records import (
 )
 from revstore.state.mvcc.system import system_get, system_scan
 from revstore.state.mvcc.tables import (
+    CHANGES,
     LEASE_KEY,
     SUPERSEDED,
     lease_key_bounds,
@@ -54,8 +58,8 @@ class StoreView:
             CorruptionError: the state row cannot be read.
             StorageError: the backend failed.
         """
+        self._snapshot = snapshot = checked_view(snapshot)
         self.state = read_state(snapshot)
-        self._snapshot = snapshot
         self._layers = Layers(snapshot, self.state.revision)
 
     @property
@@ -66,9 +70,18 @@ class StoreView:
         """Yield lists of log rows, oldest first.
 
         Raises:
+            CorruptionError: a row is damaged or, after the last list, missing.
             StorageError: the backend failed.
         """
-        return log_rows(self._layers, _READ_ROWS)
+        count = 0
+        for rows in log_rows(self._layers, _READ_ROWS):
+            count += len(rows)
+            yield rows
+        ledger = self._snapshot.ledger
+        written = ledger.tally(CHANGES).rows + ledger.tally(SUPERSEDED).rows
+        if count != written and not ledger.unconverted:
+            problem = f"found {count} changes, but {written} were written"
+            raise damaged(self._snapshot, Finding(CHANGES, problem))
 
     def system_get(self, keyspace: str, key: bytes) -> bytes | None:
         """See ``Store.system_get``."""
@@ -95,12 +108,12 @@ class LogLoader:
 
     def __init__(self, backend: Backend) -> None:
         """Start with an empty backend. Raises: StorageError."""
-        self._backend = backend
+        self._backend = checked(backend)
         self._last_row_key = b""
         self._changed: set[bytes] = set()
         """Keys that the last revision changed."""
         self._durability = min(Durability.ORDERED, backend.capabilities.durability_max)
-        self._layers = Layers(backend.snapshot(), 0)
+        self._layers = Layers(self._backend.snapshot(), 0)
 
     @property
     def revision(self) -> int:

@@ -21,15 +21,11 @@ from typing import Any
 
 from revstore.common.gil import paced, pause_if_due
 from revstore.common.steps import clear
-from revstore.errors import CorruptionError
-from revstore.interfaces.backend import (
-    Backend,
-    Durability,
-    KeyspaceBatch,
-    Pair,
-    WriteBatch,
-)
+from revstore.interfaces.backend import Durability, KeyspaceBatch, Pair, WriteBatch
 from revstore.state.mvcc.changes import FIRST_PUT, deletion_value, put_value
+from revstore.state.mvcc.checked import CheckedBackend, Previous
+from revstore.state.mvcc.checked_view import damaged
+from revstore.state.mvcc.findings import row_finding
 from revstore.state.mvcc.meta_row import STATE_KEY, StoreState, encode_state
 from revstore.state.mvcc.overlay import Overlay
 from revstore.state.mvcc.tables import (
@@ -72,7 +68,7 @@ class FlushJob:
 
     def __init__(
         self,
-        backend: Backend,
+        backend: CheckedBackend,
         overlay: Overlay,
         state: StoreState,
         durability: Durability,
@@ -91,10 +87,11 @@ class FlushJob:
     def run(self) -> None:
         """Write the batch, storing any exception in ``error``."""
         try:
+            self._backend.convert_step()
             self._prewrite_replaced()
             batch = self._batch()
             started = perf_counter()
-            self._backend.write(batch, self.durability)
+            self._backend.write(batch, self.durability, self._previous(batch))
             self.write_s = perf_counter() - started
             if len(self.overlay.events) > FREE_INLINE_MAX:
                 # Invariant 4. Clear copies, since the backend may have kept the batch.
@@ -115,6 +112,16 @@ class FlushJob:
             _add_sorted(batch.keyspace(name), rows)
         batch.put(META, STATE_KEY, encode_state(self.state))
         return batch
+
+    def _previous(self, batch: WriteBatch) -> Previous:
+        """Return the stored rows that the batch replaces, as far as they are known."""
+        events = self.overlay.events
+        # A key's first event replaced its stored row.
+        current = {event.key: event.prev for event in paced(events[::-1])}
+        for position in paced(self.overlay.without_prev):
+            current.pop(events[position].key, None)
+        versions = dict.fromkeys(map(_get_key, paced(batch.keyspace(VERSIONS).puts)))
+        return {CURRENT: current, VERSIONS: versions}
 
     def _add_changes(self, batch: WriteBatch) -> None:
         """Add the CHANGES, REPLACED and VERSIONS rows."""
@@ -193,9 +200,8 @@ class FlushJob:
                 for offset, event in enumerate(part):
                     row = unflushed[start + offset] or stored_rows[offset]
                     if row is None:
-                        raise CorruptionError(
-                            f"the deleted row for key {event.key!r} is missing"
-                        )
+                        lost = row_finding(CURRENT, event.key, "the row is missing")
+                        raise damaged(snapshot, lost)
                     pairs.append((put_key(event.revision, event.key), row))
                     size += len(row)
                     if size >= _PREWRITE_BYTES:

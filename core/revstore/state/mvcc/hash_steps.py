@@ -6,6 +6,7 @@ import google_crc32c
 
 from revstore.common.steps import Steps
 from revstore.interfaces.backend import Snapshot
+from revstore.state.mvcc.checked_view import checked_view
 from revstore.state.mvcc.hashing import HashJob, HashResult
 from revstore.state.mvcc.layers import PAGE_ROWS
 from revstore.state.mvcc.tables import KEYSPACES, META
@@ -28,12 +29,13 @@ def hash_rows(snapshot: Snapshot) -> Steps[int]:
     """Compute a CRC-32C of all rows, and close the view. Raises: StorageError."""
     crc = 0
     with snapshot:
+        view = checked_view(snapshot)
         for keyspace in KEYSPACES:
             if keyspace == META:
                 # META holds the applied index, which can differ for identical data.
                 continue
             crc = google_crc32c.extend(crc, keyspace.encode())
-            for rows in snapshot.scan(keyspace, b"", None, chunk=PAGE_ROWS):
+            for rows in view.scan(keyspace, b"", None, chunk=PAGE_ROWS):
                 data = b"".join(part for row in rows for part in row)
                 crc = google_crc32c.extend(crc, data)
                 yield

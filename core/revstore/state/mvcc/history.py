@@ -16,9 +16,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Pair, Snapshot
 from revstore.state.mvcc.changes import INDEX_EVERY, Change
+from revstore.state.mvcc.checked_view import damaged
+from revstore.state.mvcc.findings import Finding
 from revstore.state.mvcc.records import decode_mod_revision, decode_version
 from revstore.state.mvcc.tables import (
     CURRENT,
@@ -93,6 +94,9 @@ def _search(
                     jumps.append((index, 0))
                 continue
             mod = decode_mod_revision(row, key)
+            if mod >= end:
+                # Each pass must move back, or the search might never end.
+                raise _damaged(snapshot, key, end, "the replaced row is not older")
             if mod <= revision:
                 results[index] = row, mod, end
             elif index in jumped or decode_version(row) <= INDEX_EVERY:
@@ -112,6 +116,10 @@ def _search(
         jumps = []
         ends = older
     return results
+
+
+def _damaged(snapshot: Snapshot, key: bytes, revision: int, problem: str) -> Exception:
+    return damaged(snapshot, Finding(REPLACED, problem, None, key, revision))
 
 
 def _next_indexed(snapshot: Snapshot, key: bytes, revision: int) -> int:
@@ -158,9 +166,7 @@ def find_written_rows(snapshot: Snapshot, changes: Sequence[Change]) -> list[Ver
         for index, version in zip(searches, versions, strict=True):
             key, main, _ = searches[index]
             if version[1] != main:
-                raise CorruptionError(
-                    f"the row for key {key!r} at revision {main} is missing"
-                )
+                raise _damaged(snapshot, key, main, "the row is missing")
             results[index] = version
     return results
 

@@ -86,7 +86,9 @@ class Layers:
         """Return a key's live row at the current revision."""
         row = self.active.records.get(key, MISSING)
         if row is MISSING:
-            row = self.below(key)
+            # Most reads take this path, so it saves the call to ``below``.
+            is_flushed = self.flushing is None
+            row = self.snapshot.get(CURRENT, key) if is_flushed else self.below(key)
         return None if self.tombstones and self._is_hidden(row, None) else row
 
     def get_at(self, key: bytes, revision: int) -> bytes | None:

@@ -4,19 +4,27 @@ Invariants:
 
 1. The row is written in the same atomic batch as the effects that it describes.
 2. Older formats are accepted; newer ones are rejected.
+3. The row is JSON in every format, so that any version can read the format number. From
+   format 3 on, its last field is the CRC-32C of everything before that field.
 """
 
 from __future__ import annotations
 
 import msgspec
+from google_crc32c import extend
 
 from revstore.errors import CorruptionError, FormatError
 from revstore.interfaces.backend import Snapshot
-from revstore.state.mvcc.tables import META
+from revstore.state.mvcc.checksums import Ledger
+from revstore.state.mvcc.tables import META, REPLACED, ROW_KEYSPACES
 
-FORMAT = 2
-"""Format 1 stored each value twice; see ``upgrade``."""
+FORMAT = 3
+PLAIN_FORMAT = 2
+"""The same layout without checksums. Format 1 stored each value twice (``upgrade``)."""
 STATE_KEY = b"state"
+
+_CRC_FIELD = b',"crc":"%08x"}'
+_CRC_FIELD_BYTES = len(_CRC_FIELD % 0)
 
 
 class StoreState(msgspec.Struct, frozen=True, kw_only=True):
@@ -37,16 +45,38 @@ class StoreState(msgspec.Struct, frozen=True, kw_only=True):
     """Unfinished compactions, as (previous, new) compact revision pairs."""
     deleting: bool = False
     """True if the first pending compaction may have started deleting rows."""
+    ledger: Ledger | msgspec.UnsetType = msgspec.UNSET
+    """Set by ``CheckedBackend`` when the row is stored."""
 
 
 class _Version(msgspec.Struct):
     format: int
+    ledger: msgspec.Raw = msgspec.Raw()
+    crc: msgspec.Raw = msgspec.Raw()
 
-
-encode_state = msgspec.json.Encoder().encode
 
 _decode = msgspec.json.Decoder(StoreState).decode
 _decode_version = msgspec.json.Decoder(_Version).decode
+
+
+def encode_state(state: StoreState) -> bytes:
+    """Encode the META row."""
+    row = msgspec.json.encode(state)
+    if state.format < FORMAT:
+        return row
+    return row[:-1] + _CRC_FIELD % int(extend(0, row[:-1]))
+
+
+def plain_state(row: bytes) -> bytes:
+    """Return a META row as it would be stored without checksums.
+
+    Raises: the same errors as ``decode_state``.
+    """
+    state = decode_state(row)
+    version = min(state.format, PLAIN_FORMAT)
+    return encode_state(
+        msgspec.structs.replace(state, format=version, ledger=msgspec.UNSET)
+    )
 
 
 def decode_state(row: bytes) -> StoreState:
@@ -57,14 +87,20 @@ def decode_state(row: bytes) -> StoreState:
         CorruptionError: the row is invalid.
     """
     try:
-        version = _decode_version(row).format
+        stored = _decode_version(row)
+        version = stored.format
+        # A single damaged field must not make the row pass for another format.
+        if version == FORMAT or stored.ledger or stored.crc:
+            body = row[:-_CRC_FIELD_BYTES]
+            if row[len(body) :] != _CRC_FIELD % extend(0, body):
+                raise CorruptionError("the meta row does not match its checksum")
         if version > FORMAT:
             raise FormatError(
                 f"the store has data format {version}, but this version reads up to"
                 f" {FORMAT}: use the version that wrote it, or a newer one"
             )
         return _decode(row)
-    except msgspec.MsgspecError as exc:
+    except (msgspec.MsgspecError, UnicodeError) as exc:
         raise CorruptionError(f"meta row {row[:80]!r} cannot be read: {exc}") from exc
 
 
@@ -78,9 +114,34 @@ def read_state(snapshot: Snapshot) -> StoreState:
     """
     row = snapshot.get(META, STATE_KEY)
     state = StoreState() if row is None else decode_state(row)
-    if state.format < FORMAT:
+    if state.format < PLAIN_FORMAT:
         raise FormatError(
             f"the store has data format {state.format} instead of {FORMAT}: start a"
             " server on it, or open it as a library, to convert it"
         )
-    return state
+    return msgspec.structs.replace(state, ledger=msgspec.UNSET)
+
+
+def legacy_ledger(sealed: bool) -> Ledger:
+    """Return the ledger of a store in which no row has been converted."""
+    return Ledger(sealed=sealed, unconverted=dict.fromkeys(ROW_KEYSPACES, b""))
+
+
+def read_ledger(snapshot: Snapshot, sealed: bool = True) -> Ledger:
+    """Read the ledger from an engine's view; ``sealed`` applies if there is none yet.
+
+    Raises:
+        CorruptionError: the META row is damaged or lost.
+        FormatError: the data was written by a newer version.
+        StorageError: the backend failed.
+    """
+    row = snapshot.get(META, STATE_KEY)
+    if row is not None:
+        ledger = decode_state(row).ledger
+        return legacy_ledger(sealed) if ledger is msgspec.UNSET else ledger
+    names = (META, *ROW_KEYSPACES)
+    used = [name for name in names if snapshot.scan_keys(name, b"", None, 1)]
+    # In data format 2, REPLACED could be written before the first META row.
+    if used not in ([], [REPLACED]):
+        raise CorruptionError(f"the meta row is lost, but there are rows in {used}")
+    return Ledger(sealed=sealed, unconverted=dict.fromkeys(used, b""))

@@ -23,11 +23,12 @@ from revstore.common.steps import Steps, finish, within
 from revstore.errors import PoisonedError, UsageError
 from revstore.interfaces.backend import Backend, Durability, Pair
 from revstore.state.mvcc.changes_reader import read_events
+from revstore.state.mvcc.checked import checked
 from revstore.state.mvcc.compaction import Compactor
 from revstore.state.mvcc.flush import FlushJob
 from revstore.state.mvcc.hash_steps import hash_kv
 from revstore.state.mvcc.hashing import HashJob, HashResult
-from revstore.state.mvcc.layers import MISSING, PAGE_ROWS, Layers
+from revstore.state.mvcc.layers import PAGE_ROWS, Layers
 from revstore.state.mvcc.meta_row import read_state
 from revstore.state.mvcc.options import StoreOptions
 from revstore.state.mvcc.overlay import Overlay
@@ -41,11 +42,7 @@ from revstore.state.mvcc.ranges import (
 )
 from revstore.state.mvcc.suspended import SuspendedSnapshot
 from revstore.state.mvcc.system import lease_key_pages, system_get, system_scan
-from revstore.state.mvcc.tables import (
-    CURRENT,
-    LEASE,
-    lease_key_prefix,
-)
+from revstore.state.mvcc.tables import CURRENT, LEASE, lease_key_prefix
 from revstore.state.mvcc.upgrade import upgrade
 from revstore.state.mvcc.view import ReadTxn, View
 from revstore.state.mvcc.write import WriteTxn
@@ -70,7 +67,8 @@ class Store:
             CorruptionError: the META row cannot be read.
             StorageError: the backend failed.
         """
-        self._backend = backend
+        self.backend = checked(backend)
+        """The backend with checksums. All rows must be read and written through it."""
         self._options = options = options or StoreOptions()
         self._flush_bytes = options.flush_bytes or backend.capabilities.flush_bytes
         self._durability = min(Durability.SYNC, backend.capabilities.durability_max)
@@ -81,8 +79,8 @@ class Store:
 
     def _load(self) -> None:
         """Load the state from the backend."""
-        backend, options = self._backend, self._options
-        upgrade(backend)
+        backend, options = self.backend, self._options
+        upgrade(backend.engine)
         snapshot = backend.snapshot()
         try:
             state = read_state(snapshot)
@@ -106,6 +104,7 @@ class Store:
         the revision before it, and nothing is flushed. Set by the code that applies it
         in steps."""
         self._layers = Layers(snapshot, state.revision)
+        self._layers.active.dirty = bool(snapshot.ledger.unconverted)
         self._job: FlushJob | None = None
         self._dirty_since: float | None = None
         self._drained = 0
@@ -179,13 +178,8 @@ class Store:
             StorageError: the backend failed.
         """
         layers = self._layers
-        if revision <= 0 and not self.half_applied and not layers.tombstones:
-            row = layers.active.records.get(key, MISSING)
-            if row is not MISSING:
-                return row
-            if layers.flushing is None:
-                return layers.snapshot.get(CURRENT, key)
-            return layers.below(key)
+        if revision <= 0 and not self.half_applied:
+            return layers.get(key)
         resolved = self._resolve_revision(revision)
         if resolved is None:
             return self._layers.get(key)
@@ -491,7 +485,7 @@ class Store:
 
     def _size_next_flush(self) -> None:
         options = self._options
-        self._flush_events = options.flush_events or self._backend.batch_rows(CURRENT)
+        self._flush_events = options.flush_events or self.backend.batch_rows(CURRENT)
         self._events_max = max(self._flush_events, options.overlay_events_max)
 
     def needs_flush(self, now: float) -> bool:
@@ -544,7 +538,7 @@ class Store:
         )
         level = Durability.SYNC if sync else Durability.ORDERED
         self._job = job = FlushJob(
-            self._backend, overlay, state, min(level, self._durability)
+            self.backend, overlay, state, min(level, self._durability)
         )
         self._undrained += overlay.events[self._drained :]
         self._drained = 0
@@ -570,12 +564,14 @@ class Store:
         layers = self._layers
         old = layers.snapshot
         # Order matters: other threads must find each change in at least one layer.
-        layers.snapshot = self._backend.snapshot()
+        layers.snapshot = snapshot = self.backend.snapshot()
         layers.base = job.state.revision
         layers.flushing = None
         old.close()
+        if snapshot.ledger.unconverted:
+            layers.active.dirty = True  # Each flush converts some rows.
         self._size_next_flush()
-        if job.durability >= Durability.SYNC and self._backend.capabilities.persistent:
+        if job.durability >= Durability.SYNC and self.backend.capabilities.persistent:
             self.durable_index = job.state.applied_index
 
     def renew_snapshot(self) -> None:
@@ -586,7 +582,7 @@ class Store:
         """
         if self._job is None and not self._suspended:
             layers = self._layers
-            old, layers.snapshot = layers.snapshot, self._backend.snapshot()
+            old, layers.snapshot = layers.snapshot, self.backend.snapshot()
             old.close()
 
     def flush(self, sync: bool = True) -> None:
@@ -604,9 +600,9 @@ class Store:
             job.run()
             self.end_flush(job)
         elif sync and self.durable_index < self.applied_index:
-            self._backend.sync()
+            self.backend.sync()
             if (
-                self._backend.capabilities.persistent
+                self.backend.capabilities.persistent
                 and self._durability >= Durability.SYNC
             ):
                 self.durable_index = self.applied_index
@@ -653,7 +649,7 @@ class Store:
         view = self.view() if self.expanding else None
         count = 0
         with self.pin(self.revision):
-            for keys in lease_key_pages(self._layers, self._backend, lease):
+            for keys in lease_key_pages(self._layers, self.backend, lease):
                 emit(list(filter(view.get, keys)) if view else keys)
                 count += len(keys)
                 if count >= PAGE_ROWS or not keys:
@@ -674,12 +670,12 @@ class Store:
     @property
     def size_bytes(self) -> int:
         """The backend's total size."""
-        return self._backend.stats().size_bytes
+        return self.backend.stats().size_bytes
 
     @property
     def size_in_use_bytes(self) -> int:
         """The portion of ``size_bytes`` that holds live data."""
-        return self._backend.stats().size_in_use_bytes
+        return self.backend.stats().size_in_use_bytes
 
     def close(self) -> None:
         """Release the read view; unflushed changes are dropped.

@@ -56,6 +56,8 @@ KEYSPACES: tuple[str, ...] = (
     FORMAT_1_LOG,
     FORMAT_1_INDEX,
 )
+ROW_KEYSPACES: tuple[str, ...] = tuple(name for name in KEYSPACES if name != META)
+"""The keyspaces that META describes."""
 
 _TERMINATOR = b"\x00\x00"
 _ESCAPED_ZERO = b"\x00\xff"

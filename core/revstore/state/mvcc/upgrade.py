@@ -30,7 +30,7 @@ from revstore.state.mvcc.changes import (
     put_value,
 )
 from revstore.state.mvcc.meta_row import (
-    FORMAT,
+    PLAIN_FORMAT,
     STATE_KEY,
     StoreState,
     decode_state,
@@ -59,7 +59,7 @@ _CHUNK = 64
 
 
 def upgrade(backend: Backend) -> None:
-    """Convert a backend to the current data format, if necessary.
+    """Convert an engine's rows from data format 1 to format 2, if necessary.
 
     Raises:
         CorruptionError: the data is inconsistent.
@@ -68,12 +68,14 @@ def upgrade(backend: Backend) -> None:
     """
     with backend.snapshot() as snapshot:
         row = snapshot.get(META, STATE_KEY)
-        if row is None:
-            return
-        state = decode_state(row)
-        if state.format == FORMAT:
-            return
-        LOG.info("converting the store", format=state.format, to=FORMAT)
+    if row is not None and (state := decode_state(row)).format < PLAIN_FORMAT:
+        convert_format_1(backend, state)
+
+
+def convert_format_1(backend: Backend, state: StoreState) -> None:
+    """Convert the rows, then write ``state``. Raises: as for ``upgrade``."""
+    with backend.snapshot() as snapshot:
+        LOG.info("converting the store", format=state.format, to=PLAIN_FORMAT)
         level = min(Durability.ORDERED, backend.capabilities.durability_max)
         cleanup_batch = WriteBatch()
         for keyspace in (CHANGES, REPLACED, VERSIONS):
@@ -85,7 +87,7 @@ def upgrade(backend: Backend) -> None:
     final_batch = WriteBatch()
     for keyspace in (FORMAT_1_LOG, FORMAT_1_INDEX):
         final_batch.delete_range(keyspace, b"", None)
-    converted = msgspec.structs.replace(state, format=FORMAT)
+    converted = msgspec.structs.replace(state, format=PLAIN_FORMAT)
     final_batch.put(META, STATE_KEY, encode_state(converted))
     backend.write(
         final_batch, min(Durability.SYNC, backend.capabilities.durability_max)

@@ -19,9 +19,15 @@ from typing import BinaryIO
 
 from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Backend, Durability, WriteBatch
-from revstore.state.mvcc.meta_row import STATE_KEY, decode_state
+from revstore.state.mvcc.checked import checked
+from revstore.state.mvcc.meta_row import (
+    PLAIN_FORMAT,
+    STATE_KEY,
+    StoreState,
+    decode_state,
+)
 from revstore.state.mvcc.tables import KEYSPACES, META
-from revstore.state.mvcc.upgrade import upgrade
+from revstore.state.mvcc.upgrade import convert_format_1
 from revstore.state.snapshot.reader import SnapshotReader, verify_snapshot
 
 BATCH_BYTES = 4 << 20
@@ -37,7 +43,7 @@ class Installation:
         Raises: the same errors as ``verify_snapshot`` and ``SnapshotReader``.
         """
         self._file = file
-        self._backend = backend
+        self._backend = checked(backend)
         level = backend.capabilities.durability_max
         self._ordered = min(Durability.ORDERED, level)
         self._sync = min(Durability.SYNC, level)
@@ -63,7 +69,9 @@ class Installation:
     def _run(self) -> Generator[bool, None, None]:
         """Yield False after each batch but the last."""
         backend = self._backend
-        for keyspace in (META, *(name for name in KEYSPACES if name != META)):
+        backend.begin_replace(self._ordered)
+        yield False
+        for keyspace in (name for name in KEYSPACES if name != META):
             batch = WriteBatch()
             batch.delete_range(keyspace, b"", None)
             backend.write(batch, self._ordered)
@@ -80,15 +88,17 @@ class Installation:
                 backend.write(batch, self._ordered)
                 batch, size = WriteBatch(), 0
                 yield False
-        self._check_rows(final_batch)
+        state = self._check_rows(final_batch)
         if batch.keyspaces:
             backend.write(batch, self._ordered)
             yield False
-        backend.write(final_batch, self._sync)
-        # The sender may be running an older version of revstore.
-        upgrade(backend)
+        if state.format < PLAIN_FORMAT:
+            # The sender is running an older version of revstore.
+            convert_format_1(backend, state)
+        else:
+            backend.write(final_batch, self._sync)
 
-    def _check_rows(self, final_batch: WriteBatch) -> None:
+    def _check_rows(self, final_batch: WriteBatch) -> StoreState:
         rows_read = self._reader.rows
         if rows_read != self._expected_rows:
             raise CorruptionError(
@@ -101,3 +111,4 @@ class Installation:
                 f"the snapshot is for entry {self.header.index}, but its rows are at "
                 f"entry {state.applied_index}"
             )
+        return state

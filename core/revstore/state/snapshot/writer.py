@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from io import BytesIO
 from typing import Any
 
@@ -11,7 +11,13 @@ import google_crc32c
 from revstore.interfaces.backend import Pair
 from revstore.interfaces.backend import Snapshot as Reader
 from revstore.state.apply.cluster import CONF, decode_conf_state
-from revstore.state.mvcc.meta_row import STATE_KEY, StoreState, decode_state
+from revstore.state.mvcc.checked_view import checked_view
+from revstore.state.mvcc.meta_row import (
+    STATE_KEY,
+    StoreState,
+    decode_state,
+    plain_state,
+)
 from revstore.state.mvcc.tables import CLUSTER, META
 from revstore.state.snapshot import format as layout
 from revstore.state.snapshot.format import SnapshotHeader
@@ -24,6 +30,7 @@ SCAN_ROWS = 64
 
 def describe(reader: Reader, cluster_id: int, member_id: int) -> SnapshotHeader:
     """Build the snapshot header for a read view. Raises: StorageError."""
+    reader = checked_view(reader)
     row = reader.get(META, STATE_KEY)
     state = StoreState() if row is None else decode_state(row)
     conf = reader.get(CLUSTER, CONF)
@@ -46,15 +53,33 @@ def write_snapshot(
 
     Raises:
         ConfigError: pyarrow is not installed.
+        CorruptionError: a row is damaged or missing; the snapshot gets no footer.
         StorageError: the backend failed.
     """
+    view = checked_view(reader)
+
+    def read(keyspace: str) -> Iterator[list[Pair]]:
+        for pairs in view.scan(keyspace, b"", None, chunk=SCAN_ROWS):
+            # Rows are sent without checksums, so that older members can install them.
+            is_meta = keyspace == META
+            yield [(key, plain_state(row)) for key, row in pairs] if is_meta else pairs
+
+    yield from write_rows(read, header, compression)
+
+
+def write_rows(
+    read: Callable[[str], Iterable[list[Pair]]],
+    header: SnapshotHeader,
+    compression: str | None,
+) -> Iterator[bytes]:
+    """Like ``write_snapshot``, for the rows that ``read`` returns for each keyspace."""
     pa = layout.arrow()
     schema, sink = make_schema(header), BytesIO()
     options = pa.ipc.IpcWriteOptions(compression=compression, use_threads=False)
     crc = rows = 0
     with pa.ipc.new_stream(sink, schema, options=options) as stream:
         for number, name in enumerate(header.keyspaces):
-            for pairs in _batches(reader, name):
+            for pairs in _batches(read(name)):
                 rows += len(pairs)
                 batch = make_batch(schema, number, pairs)
                 stream.write_batch(batch, {layout.CHECKSUM: batch_checksum(batch)})
@@ -67,11 +92,11 @@ def write_snapshot(
     yield chunk + layout.footer(rows, google_crc32c.extend(crc, chunk))
 
 
-def _batches(reader: Reader, keyspace: str) -> Iterator[list[Pair]]:
+def _batches(chunks: Iterable[list[Pair]]) -> Iterator[list[Pair]]:
     """Yield lists of rows that exceed ``BATCH_BYTES`` by at most one row."""
     batch: list[Pair] = []
     size = 0
-    for pairs in reader.scan(keyspace, b"", None, chunk=SCAN_ROWS):
+    for pairs in chunks:
         for pair in pairs:
             batch.append(pair)
             size += len(pair[0]) + len(pair[1])

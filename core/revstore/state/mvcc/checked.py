@@ -1,0 +1,348 @@
+"""Adds checksums to any backend (docs/design/checksums.md).
+
+Invariants:
+
+1. Every batch carries the META row, whose ledger describes the rows after the batch.
+   Only while the contents are being replaced is the ledger kept in memory instead.
+2. Opening writes nothing. A store in data format 2 becomes format 3 with its first
+   batch, and ``convert_step`` then seals the old rows, in key order.
+3. ``lock`` is held during a write, so its holder sees the rows and the notifications of
+   ``followers`` in step.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Generator, Mapping, Sequence
+from pathlib import Path
+from typing import Protocol
+
+from msgspec.structs import replace
+
+from revstore.common.gil import chunks, paced, pause_if_due
+from revstore.common.steps import clear
+from revstore.errors import CorruptionError
+from revstore.interfaces.backend import (
+    Backend,
+    BackendStats,
+    Durability,
+    KeyspaceBatch,
+    Pair,
+    WriteBatch,
+)
+from revstore.state.mvcc.checked_view import CheckedView, Report, handle_error
+from revstore.state.mvcc.checksums import EMPTY, Ledger, checksums, encode_checksum
+from revstore.state.mvcc.meta_row import (
+    FORMAT,
+    STATE_KEY,
+    StoreState,
+    decode_state,
+    encode_state,
+    read_ledger,
+)
+from revstore.state.mvcc.tables import META
+
+CONVERT_ROWS = 20_000
+CONVERT_BYTES = 8 << 20
+"""Limits of one conversion step."""
+_CHUNK = 64
+_FREE_INLINE_MAX = 30_000
+
+Previous = Mapping[str, Mapping[bytes, bytes | None]]
+"""By keyspace and key, stored values that the writer already knows; None if absent."""
+
+
+class Delta:
+    """The rows that a batch adds to and removes from a keyspace's tally."""
+
+    def __init__(self) -> None:
+        self.cleared = False
+        """True if all rows are removed first."""
+        self.added_keys: list[bytes] = []
+        self.added: list[int] = []
+        """The checksums of ``added_keys``."""
+        self.removed_keys: list[bytes] = []
+        self.removed: list[int] = []
+
+
+class Follower(Protocol):
+    """Tracks tallies across writes."""
+
+    def on_write(self, keyspace: str, delta: Delta) -> None:
+        """Called on the writer's thread after a batch, with ``lock`` held."""
+
+
+def checked(backend: Backend) -> CheckedBackend:
+    """Wrap an engine, unless it is already wrapped."""
+    return backend if isinstance(backend, CheckedBackend) else CheckedBackend(backend)
+
+
+class CheckedBackend(Backend):
+    """An engine that holds a store. All methods may raise CorruptionError."""
+
+    def __init__(self, engine: Backend) -> None:
+        self.engine = engine
+        self.capabilities = engine.capabilities
+        self.damage: CorruptionError | None = None
+        """The first damage that any reader or writer found."""
+        self.on_damage: Report | None = None
+        """Called once, when ``damage`` is set, on the thread that found it."""
+        self.lock = threading.Lock()
+        self.followers: list[Follower] = []
+        self._damage_lock = threading.Lock()
+        self._audited: set[str] = set()
+        self._unfinished: Ledger | None = None
+        """The ledger while the contents are being replaced."""
+
+    def report(self, error: CorruptionError) -> None:
+        """Record damage, and pass the first to ``on_damage``."""
+        with self._damage_lock:
+            if self.damage is not None:
+                return
+            self.damage = error
+        if self.on_damage is not None:
+            self.on_damage(error)
+
+    @property
+    def is_verified(self) -> bool:
+        """True if every row has a checksum, and no damage has been found."""
+        with self.snapshot() as view:
+            is_covered = not view.ledger.sealed or not view.ledger.unconverted
+        return is_covered and self.damage is None
+
+    def snapshot(self) -> CheckedView:
+        """See ``Backend.snapshot``. Also raises FormatError for newer data."""
+        try:
+            view = self.engine.snapshot()
+            try:
+                sealed = not self.capabilities.checksums
+                ledger = self._unfinished or read_ledger(view, sealed)
+            except BaseException:
+                view.close()
+                raise
+        except Exception as exc:
+            handle_error(exc, self.report)
+            raise
+        return CheckedView(view, ledger, self.report, self._audited)
+
+    # ----- writing
+
+    @property
+    def replacing(self) -> bool:
+        """True from ``begin_replace`` until a batch writes the META row."""
+        return self._unfinished is not None
+
+    def begin_replace(self, durability: Durability) -> None:
+        """Delete the META row. The caller must then clear every other keyspace."""
+        batch = WriteBatch()
+        batch.delete_range(META, b"", None)
+        with self.lock:
+            self._unfinished = Ledger(sealed=not self.capabilities.checksums)
+            self.engine.write(batch, durability)
+
+    def write(
+        self,
+        batch: WriteBatch,
+        durability: Durability,
+        previous: Previous | None = None,
+    ) -> None:
+        """See ``Backend.write``. The only change allowed in META is a new state.
+
+        Rows that are overwritten or deleted are read first, unless in ``previous``.
+        """
+        with self.lock:
+            with self.snapshot() as view:
+                staged = _Staged(view)
+                for name, changes in batch.keyspaces.items():
+                    if name != META:
+                        staged.add(name, changes, (previous or {}).get(name, {}))
+                meta = batch.keyspaces.get(META)
+                if meta is not None and meta.puts:
+                    staged.state = decode_state(meta.puts[-1][1])
+                elif not self.replacing:
+                    staged.keep_state()
+            self._commit(staged, durability)
+
+    def convert_step(self) -> None:
+        """Convert a bounded number of rows from data format 2, if any remain."""
+        with self.lock:
+            with self.snapshot() as view:
+                if not view.ledger.unconverted:
+                    return
+                staged = _Staged(view)
+                staged.keep_state()
+                staged.convert()
+            level = min(Durability.ORDERED, self.capabilities.durability_max)
+            self._commit(staged, level)
+
+    def _commit(self, staged: _Staged, durability: Durability) -> None:
+        ledger = staged.ledger()
+        if staged.state is not None:
+            state = replace(staged.state, format=FORMAT, ledger=ledger)
+            staged.batch.put(META, STATE_KEY, encode_state(state))
+        try:
+            self.engine.write(staged.batch, durability)
+        except Exception as exc:
+            handle_error(exc, self.report)
+            raise
+        self._unfinished = ledger if staged.state is None else None
+        for follower in self.followers:
+            for name, delta in staged.deltas.items():
+                follower.on_write(name, delta)
+        staged.free()
+
+    # ----- unchanged
+
+    def sync(self) -> None:
+        """See ``Backend.sync``."""
+        self.engine.sync()
+
+    def stats(self) -> BackendStats:
+        """See ``Backend.stats``."""
+        try:
+            return self.engine.stats()
+        except Exception as exc:
+            handle_error(exc, self.report)
+            raise
+
+    def batch_rows(self, keyspace: str) -> int:
+        """See ``Backend.batch_rows``."""
+        return self.engine.batch_rows(keyspace)
+
+    def set_quota(self, size_bytes: int) -> None:
+        """See ``Backend.set_quota``."""
+        self.engine.set_quota(size_bytes)
+
+    def checkpoint(self, path: Path) -> None:
+        """See ``Backend.checkpoint``."""
+        self.engine.checkpoint(path)
+
+    def compact(self) -> Generator[None, None, None]:
+        """See ``Backend.compact``."""
+        try:
+            yield from self.engine.compact()
+        except Exception as exc:
+            handle_error(exc, self.report)
+            raise
+
+    def verify(self) -> list[str]:
+        """See ``Backend.verify``."""
+        return self.engine.verify()
+
+    def close(self) -> None:
+        """See ``Backend.close``."""
+        self.engine.close()
+
+
+class _Staged:
+    """A batch for the engine, and its effect on the ledger."""
+
+    def __init__(self, view: CheckedView) -> None:
+        self._view = view
+        self._unconverted = dict(view.ledger.unconverted)
+        self.batch = WriteBatch()
+        self.deltas: dict[str, Delta] = {}
+        self.state: StoreState | None = None
+
+    def keep_state(self) -> None:
+        row = self._view.get(META, STATE_KEY)
+        self.state = StoreState() if row is None else decode_state(row)
+
+    def ledger(self) -> Ledger:
+        """Return the ledger after the batch."""
+        old = self._view.ledger
+        tallies = dict(old.tallies)
+        for name, delta in self.deltas.items():
+            tally = EMPTY if delta.cleared else old.tally(name)
+            tallies[name] = tally.plus(delta.added, delta.removed)
+        tallies = {name: t for name, t in sorted(tallies.items()) if t != EMPTY}
+        return replace(old, tallies=tallies, unconverted=self._unconverted)
+
+    def add(
+        self, name: str, changes: KeyspaceBatch, known: Mapping[bytes, bytes | None]
+    ) -> None:
+        """Stage a keyspace's changes."""
+        staged = self.batch.keyspace(name)
+        staged.deletes, staged.delete_ranges = changes.deletes, changes.delete_ranges
+        delta = self.deltas[name] = Delta()
+        puts = dict(paced(changes.puts))
+        if (b"", None) in changes.delete_ranges:
+            delta.cleared = True
+            self._unconverted.pop(name, None)
+        elif puts or changes.deletes or changes.delete_ranges:
+            deleted = dict.fromkeys(paced(changes.deletes))
+            for lo, hi in changes.delete_ranges:
+                for pairs in self._view.scan(name, lo, hi):
+                    deleted.update((key, None) for key, _ in pairs)
+            keys = [*puts, *(key for key in paced(list(deleted)) if key not in puts)]
+            self._remove(name, keys, known)
+        rows = changes.puts if len(puts) == len(changes.puts) else list(puts.items())
+        start = self._unconverted.get(name)
+        if start is not None:
+            self._seal(name, [pair for pair in paced(rows) if pair[0] < start])
+            staged.puts += [pair for pair in paced(rows) if pair[0] >= start]
+        else:
+            self._seal(name, rows)
+
+    def _remove(
+        self, name: str, keys: list[bytes], known: Mapping[bytes, bytes | None]
+    ) -> None:
+        """Take the stored rows with these keys out of the tally."""
+        view, delta = self._view, self.deltas[name]
+        # History is appended, and keys after the last row need no lookup.
+        end = self._unconverted.get(name)
+        if end is None:
+            last = next(view.scan(name, b"", None, reverse=True, limit=1), None)
+            end = last[0][0] + b"\0" if last else b""
+        for part in chunks(keys):
+            part = [key for key in part if key < end]
+            old = [(key, row) for key in part if (row := known.get(key)) is not None]
+            if unknown := [key for key in part if key not in known]:
+                stored = zip(unknown, view.get_many(name, unknown), strict=True)
+                old += [(key, row) for key, row in stored if row is not None]
+            delta.removed_keys += [key for key, _ in old]
+            delta.removed += checksums(name, old)
+
+    def _seal(self, name: str, rows: Sequence[Pair]) -> None:
+        """Stage puts in data format 3."""
+        delta, puts = self.deltas[name], self.batch.keyspace(name).puts
+        for part in chunks(rows):
+            sums = checksums(name, part)
+            delta.added_keys += [key for key, _ in part]
+            delta.added += sums
+            if self._view.ledger.sealed:
+                encoded = zip(part, map(encode_checksum, sums), strict=True)
+                puts += [(key, value + tail) for (key, value), tail in encoded]
+            else:
+                puts += part
+
+    def convert(self) -> None:
+        """Stage the conversion of the next rows."""
+        rows_left, bytes_left = CONVERT_ROWS, CONVERT_BYTES
+        for name, start in list(self._unconverted.items()):
+            self.deltas[name] = Delta()
+            staged = self.batch.keyspace(name)
+            for pairs in self._view.scan(name, start, None, chunk=_CHUNK):
+                pause_if_due()
+                self._seal(name, pairs)
+                if self._view.ledger.sealed:
+                    # A row that grows in place splits a full B-tree page in half.
+                    staged.deletes += [key for key, _ in pairs]
+                else:
+                    staged.puts.clear()
+                self._unconverted[name] = pairs[-1][0] + b"\0"
+                rows_left -= len(pairs)
+                bytes_left -= sum(len(key) + len(value) for key, value in pairs)
+                if rows_left <= 0 or bytes_left <= 0:
+                    return
+            del self._unconverted[name]
+
+    def free(self) -> None:
+        """Free a large batch in chunks, because requests wait for the GIL."""
+        parts = self.batch.keyspaces.values()
+        if sum(len(part.puts) for part in parts) > _FREE_INLINE_MAX:
+            # Clear copies, since the engine may have kept the batch.
+            puts = [list(paced(part.puts)) for part in parts]
+            del parts, self.batch
+            for _ in clear(*puts):
+                pause_if_due()

@@ -1,0 +1,312 @@
+"""A read view that verifies what the engine returns (docs/design/checksums.md).
+
+Invariants:
+
+1. A row is returned only if it matches its checksum, and only in key order.
+2. A key or range is reported empty only if the rows on both sides of it are intact and
+   really are on both sides. That fails if a damaged key or index misled the search.
+3. A scan of a whole keyspace ends normally only if the rows add up to the tally. A small
+   keyspace is compared with its tally before its first read.
+4. Damage is passed to ``report`` before it is raised.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from itertools import chain
+from operator import lt
+
+from google_crc32c import extend
+
+from revstore.errors import CorruptionError, RevstoreError, StorageError
+from revstore.interfaces.backend import Pair, Snapshot
+from revstore.state.mvcc import findings
+from revstore.state.mvcc.checksums import EMPTY, Ledger, seed_of, unseal
+from revstore.state.mvcc.findings import Finding, row_finding, tally_finding
+from revstore.state.mvcc.meta_row import read_ledger
+from revstore.state.mvcc.tables import META
+
+AUDIT_ROWS_MAX = 5000
+AUDIT_BYTES_MAX = 4 << 20
+"""Limits of a small keyspace (invariant 3)."""
+_AUDIT_CHUNK = 64
+
+Report = Callable[[CorruptionError], None]
+
+
+def checked_view(snapshot: Snapshot) -> CheckedView:
+    """Wrap an engine's read view; closing either one closes both.
+
+    Raises:
+        CorruptionError: the META row is damaged or lost.
+        FormatError: the data was written by a newer version.
+        StorageError: the backend failed.
+    """
+    if isinstance(snapshot, CheckedView):
+        return snapshot
+    return CheckedView(snapshot, read_ledger(snapshot), lambda _: None, set())
+
+
+def damaged(snapshot: Snapshot, finding: Finding) -> CorruptionError:
+    """Report that a view's rows contradict each other; return the error to raise."""
+    error = finding.error()
+    if isinstance(snapshot, CheckedView):
+        snapshot.report(error)
+    return error
+
+
+def handle_error(exc: Exception, report: Report) -> None:
+    """Report damage, and raise StorageError for an engine's own exception.
+
+    Callers could otherwise mistake that for a bug that every member has.
+    """
+    if isinstance(exc, CorruptionError):
+        report(exc)
+    elif not isinstance(exc, RevstoreError | MemoryError):
+        raise StorageError(f"the backend failed: {exc!r}") from exc
+
+
+class CheckedView(Snapshot):
+    """See the invariants above. Every read may raise CorruptionError."""
+
+    def __init__(
+        self,
+        engine: Snapshot,
+        ledger: Ledger,
+        report: Report,
+        audited: set[str],
+    ) -> None:
+        """``audited`` names the keyspaces that an earlier view has already read."""
+        self.engine = engine
+        self.ledger = ledger
+        self.report = report
+        self._audited = audited
+        self._get = engine.get
+        self._seeds: dict[str, int] = {}
+        """The results of ``_seed``."""
+        self._gaps: dict[str, tuple[bytes, bytes | None]] = {}
+        """By keyspace, the range that was last proven empty."""
+
+    def get(self, keyspace: str, key: bytes) -> bytes | None:
+        """See ``Snapshot.get``."""
+        try:
+            stored = self._get(keyspace, key)
+            if not self.ledger.sealed:
+                return stored
+            seed = self._seeds.get(keyspace)
+            if stored and seed and extend(seed, key + stored) == seed:
+                return stored[:-4]
+            return self._value(keyspace, key, stored)
+        except Exception as exc:
+            handle_error(exc, self.report)
+            raise
+
+    def get_many(self, keyspace: str, keys: Sequence[bytes]) -> list[bytes | None]:
+        """See ``Snapshot.get_many``."""
+        try:
+            rows = self.engine.get_many(keyspace, keys)
+            if not self.ledger.sealed:
+                return rows
+            seed = self._seed(keyspace)
+            return [
+                stored[:-4]
+                if stored and seed and extend(seed, key + stored) == seed
+                else self._value(keyspace, key, stored)
+                for key, stored in zip(keys, rows, strict=True)
+            ]
+        except Exception as exc:
+            handle_error(exc, self.report)
+            raise
+
+    def scan(
+        self,
+        keyspace: str,
+        lo: bytes,
+        hi: bytes | None,
+        *,
+        reverse: bool = False,
+        limit: int = 0,
+        chunk: int = 1000,
+    ) -> Iterator[list[Pair]]:
+        """See ``Snapshot.scan``."""
+        for keys, values in self._scan(keyspace, lo, hi, reverse, limit, chunk):
+            yield list(zip(keys, values, strict=True))
+
+    def scan_values(
+        self,
+        keyspace: str,
+        lo: bytes,
+        hi: bytes | None,
+        *,
+        limit: int = 0,
+        chunk: int = 1000,
+    ) -> Iterator[tuple[bytes, list[bytes]]]:
+        """See ``Snapshot.scan_values``."""
+        for keys, values in self._scan(keyspace, lo, hi, False, limit, chunk):
+            yield keys[-1], values
+
+    def count_some(
+        self, keyspace: str, lo: bytes, hi: bytes | None, limit: int
+    ) -> tuple[int, bytes | None]:
+        """See ``Snapshot.count_some``.
+
+        Only the rows at both ends are verified: a damaged key between them is either
+        out of order or does not change the count.
+        """
+        try:
+            if not self.ledger.sealed:
+                return self.engine.count_some(keyspace, lo, hi, limit)
+            # No key sorts between the empty key and a single zero byte.
+            if self._seed(keyspace) and lo <= b"\0" and hi is None:
+                skipped = bool(lo) and self.get(keyspace, b"") is not None
+                return self.ledger.tally(keyspace).rows - skipped, None
+            keys = self.engine.scan_keys(keyspace, lo, hi, limit)
+            if keys:
+                _check_order(keyspace, keys, lo, hi)
+                self._check_gap(keyspace, lo, keys[0])
+                lo = keys[-1] + b"\0"
+            is_full = len(keys) >= limit
+            self._check_gap(keyspace, lo, lo if is_full else hi)
+            return len(keys), lo if is_full else None
+        except Exception as exc:
+            handle_error(exc, self.report)
+            raise
+
+    def close(self) -> None:
+        """See ``Snapshot.close``."""
+        self.engine.close()
+
+    def _seed(self, keyspace: str) -> int:
+        """Return a keyspace's seed if all its rows are sealed, otherwise 0."""
+        seed = self._seeds.get(keyspace)
+        if seed is None:
+            ledger, seed = self.ledger, 0
+            if ledger.sealed and keyspace not in (META, *ledger.unconverted):
+                seed = seed_of(keyspace)
+                if keyspace not in self._audited:
+                    self._audit(keyspace)
+                    self._audited.add(keyspace)
+            self._seeds[keyspace] = seed
+        return seed
+
+    def _audit(self, keyspace: str) -> None:
+        """Compare a small keyspace with its tally.
+
+        The checksums are added up as stored, so a damaged value fails only its own key.
+        """
+        expected, found, size = self.ledger.tally(keyspace), EMPTY, 0
+        if expected.rows > AUDIT_ROWS_MAX:
+            return
+        limit = expected.rows + 1
+        for pairs in self.engine.scan(
+            keyspace, b"", None, limit=limit, chunk=_AUDIT_CHUNK
+        ):
+            found = found.plus(self.ledger.stored_checksums(keyspace, pairs))
+            size += sum(map(len, chain.from_iterable(pairs)))
+            if size > AUDIT_BYTES_MAX:
+                return
+        if found != expected:
+            raise tally_finding(keyspace, found, expected).error()
+
+    def _value(self, keyspace: str, key: bytes, stored: bytes | None) -> bytes | None:
+        """Verify the result of a lookup, and return the value."""
+        if keyspace not in self._seeds:
+            self._seed(keyspace)
+        if keyspace == META:
+            return stored  # See ``decode_state``.
+        if stored is None:
+            self._check_gap(keyspace, key, key + b"\0")
+            return None
+        if not self.ledger.is_intact(keyspace, key, stored):
+            raise row_finding(keyspace, key, findings.BAD_CHECKSUM).error()
+        return self.ledger.value(keyspace, key, stored)
+
+    def _scan(
+        self,
+        keyspace: str,
+        lo: bytes,
+        hi: bytes | None,
+        reverse: bool,
+        limit: int,
+        chunk: int,
+    ) -> Iterator[tuple[list[bytes], list[bytes]]]:
+        """Yield each chunk's keys and values. [lo, hi) is what remains to be read."""
+        ledger, count, found = self.ledger, 0, EMPTY
+        is_whole = not lo and hi is None and not limit and keyspace != META
+        try:
+            for pairs in self.engine.scan(
+                keyspace, lo, hi, reverse=reverse, limit=limit, chunk=chunk
+            ):
+                keys, values = self._split(keyspace, pairs)
+                _check_order(keyspace, keys[::-1] if reverse else keys, lo, hi)
+                if not count and reverse:
+                    self._check_gap(keyspace, keys[0] + b"\0", hi)
+                elif not count and keys[0] != lo:
+                    self._check_gap(keyspace, lo, keys[0])
+                lo, hi = (lo, keys[-1]) if reverse else (keys[-1] + b"\0", hi)
+                count += len(keys)
+                if is_whole:
+                    found = found.plus(ledger.stored_checksums(keyspace, pairs))
+                yield keys, values
+            if not limit or count < limit:
+                self._seed(keyspace)
+                self._check_gap(keyspace, lo, hi)
+            if is_whole and found != ledger.tally(keyspace):
+                raise tally_finding(keyspace, found, ledger.tally(keyspace)).error()
+        except Exception as exc:
+            handle_error(exc, self.report)
+            raise
+
+    def _split(
+        self, keyspace: str, pairs: list[Pair]
+    ) -> tuple[list[bytes], list[bytes]]:
+        """Verify a chunk's checksums; return its keys and its values."""
+        flat = list(chain.from_iterable(pairs))
+        keys, stored = flat[::2], flat[1::2]
+        if not self.ledger.sealed:
+            return keys, stored
+        seed = self._seed(keyspace)
+        # A zeroed row can have neither key nor value, and would not affect the CRC.
+        if seed and stored[0] and extend(seed, b"".join(flat)) == seed:
+            return keys, list(map(unseal, stored))
+        return keys, [self._value(keyspace, *pair) or b"" for pair in pairs]
+
+    def _check_gap(self, keyspace: str, lo: bytes, hi: bytes | None) -> None:
+        """Verify that there is no row with lo <= key < hi (invariant 2)."""
+        if not self.ledger.sealed:
+            return
+        gap = self._gaps.get(keyspace)
+        if gap is not None:
+            start, end = gap
+            if start <= lo and (end is None or (hi is not None and hi <= end)):
+                return
+        if hi is not None and hi < lo:
+            return
+        before, after = self.engine.get_neighbors(keyspace, lo)
+        seed = self._seeds.get(keyspace)
+        for pair in (before, after):
+            if pair is not None and not (
+                seed and pair[1] and extend(seed, pair[0] + pair[1]) == seed
+            ):
+                self._value(keyspace, *pair)
+        if before is not None and before[0] >= lo:
+            raise row_finding(keyspace, before[0], findings.UNREACHABLE).error()
+        if after is not None and (hi is None or after[0] < hi):
+            raise row_finding(keyspace, after[0], findings.UNREACHABLE).error()
+        self._gaps[keyspace] = (
+            b"" if before is None else before[0] + b"\0",
+            None if after is None else after[0],
+        )
+
+
+def _check_order(keyspace: str, keys: list[bytes], lo: bytes, hi: bytes | None) -> None:
+    """Verify that keys ascend within [lo, hi), which also bounds every scan."""
+    if keys[0] < lo:
+        key = keys[0]
+    elif hi is not None and keys[-1] >= hi:
+        key = keys[-1]
+    elif all(map(lt, keys, keys[1:])):
+        return
+    else:
+        key = keys[list(map(lt, keys, keys[1:])).index(False) + 1]
+    raise row_finding(keyspace, key, findings.OUT_OF_ORDER).error()

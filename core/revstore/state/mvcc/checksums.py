@@ -1,0 +1,105 @@
+"""Row checksums, and the ledger of counts and sums (docs/design/checksums.md).
+
+A sealed value ends with four bytes: the CRC-32C of the key and the value, started from
+the keyspace's seed and XORed with its mask. The seed is derived from the mask so that
+the CRC of a key and its sealed value is the seed again. A single CRC call therefore
+verifies any number of concatenated rows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from functools import cache
+from operator import itemgetter
+from struct import Struct
+from typing import NamedTuple
+
+import msgspec
+from google_crc32c import extend
+
+from revstore.interfaces.backend import Pair
+
+CHECKSUM_BYTES = 4
+_CHECKSUM = Struct("<I")
+encode_checksum = _CHECKSUM.pack
+unseal = itemgetter(slice(None, -CHECKSUM_BYTES))
+"""Remove the checksum from a sealed value."""
+
+
+class Tally(NamedTuple):
+    """A number of rows and the sum of their checksums."""
+
+    rows: int = 0
+    checksum_sum: int = 0
+
+    def plus(self, added: Sequence[int], removed: Sequence[int] = ()) -> Tally:
+        """Return the tally after adding and removing rows with these checksums."""
+        return Tally(
+            self.rows + len(added) - len(removed),
+            self.checksum_sum + sum(added) - sum(removed),
+        )
+
+
+EMPTY = Tally()
+
+
+class Ledger(msgspec.Struct, frozen=True, kw_only=True):
+    """The part of the META row that describes the rows of the other keyspaces."""
+
+    sealed: bool
+    """True if values end with a checksum; False if the engine has its own."""
+    tallies: dict[str, Tally] = {}
+    """The tally of each keyspace's converted rows."""
+    unconverted: dict[str, bytes] = {}
+    """By keyspace, the key from which rows are still in data format 2: neither sealed
+    nor tallied."""
+
+    def tally(self, keyspace: str) -> Tally:
+        return self.tallies.get(keyspace, EMPTY)
+
+    def covers(self, keyspace: str, key: bytes) -> bool:
+        """Return whether a row with this key is in data format 3."""
+        start = self.unconverted.get(keyspace)
+        return start is None or key < start
+
+    def covered(self, keyspace: str, pairs: list[Pair]) -> list[Pair]:
+        """Return the pairs that are in data format 3."""
+        start = self.unconverted.get(keyspace)
+        return pairs if start is None else [pair for pair in pairs if pair[0] < start]
+
+    def is_intact(self, keyspace: str, key: bytes, stored: bytes) -> bool:
+        """Return whether a stored row matches its checksum, or has none."""
+        if not self.sealed or not self.covers(keyspace, key):
+            return True
+        seed = seed_of(keyspace)
+        return len(stored) >= CHECKSUM_BYTES and extend(seed, key + stored) == seed
+
+    def value(self, keyspace: str, key: bytes, stored: bytes) -> bytes:
+        """Return a stored row's value, without verifying it."""
+        is_sealed = self.sealed and self.covers(keyspace, key)
+        return stored[:-CHECKSUM_BYTES] if is_sealed else stored
+
+    def stored_checksums(self, keyspace: str, stored: list[Pair]) -> Sequence[int]:
+        """Return the checksums with which stored rows were tallied."""
+        stored = self.covered(keyspace, stored)
+        if not self.sealed:
+            return checksums(keyspace, stored)
+        decode = int.from_bytes
+        return [decode(value[-CHECKSUM_BYTES:], "little") for _, value in stored]
+
+
+@cache
+def _mask_of(keyspace: str) -> int:
+    return int(extend(0, keyspace.encode()))
+
+
+@cache
+def seed_of(keyspace: str) -> int:
+    """Return a keyspace's seed, which makes its rows invalid in any other keyspace."""
+    return int(extend(0, encode_checksum(_mask_of(keyspace))))
+
+
+def checksums(keyspace: str, pairs: Iterable[Pair]) -> list[int]:
+    """Compute the checksums of unsealed rows."""
+    seed, mask = seed_of(keyspace), _mask_of(keyspace)
+    return [extend(seed, key + value) ^ mask for key, value in pairs]

@@ -1,0 +1,291 @@
+"""Verifies all rows, and compares them with the ledger (docs/design/checksums.md).
+
+Each row must match its checksum, follow the one before it, and be found by a lookup.
+Each keyspace's rows must add up to its tally. ``Scrub`` checks a store that is in use;
+``check_view`` checks one read view, and continues past damage.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from itertools import compress
+
+import msgspec
+
+from revstore.errors import CorruptionError, StorageError
+from revstore.interfaces.backend import Pair, Snapshot
+from revstore.state.mvcc import findings
+from revstore.state.mvcc.changes import decode_change
+from revstore.state.mvcc.checked import CheckedBackend, Delta
+from revstore.state.mvcc.checked_view import CheckedView
+from revstore.state.mvcc.checksums import EMPTY, Ledger
+from revstore.state.mvcc.findings import Finding, row_finding, tally_finding
+from revstore.state.mvcc.history import find_written_rows
+from revstore.state.mvcc.meta_row import legacy_ledger, read_ledger
+from revstore.state.mvcc.tables import CHANGES, CURRENT, META, ROW_KEYSPACES
+
+STEP_BYTES = 1 << 20
+DISORDER_MAX = 100
+"""Misplaced rows after which a scan is abandoned, because it may be in a cycle."""
+_CHUNK = 64
+
+
+class Part(msgspec.Struct, frozen=True):
+    """The result of one step of ``check_view``."""
+
+    keyspace: str
+    rows: list[Pair]
+    """The intact rows, without checksums. After a finding, they may repeat or be out of
+    order."""
+    findings: list[Finding]
+    rows_total: int
+    """The number of rows in all keyspaces, or 0 if that is not known."""
+
+
+class _Walk:
+    """Checks one keyspace's rows, chunk by chunk."""
+
+    def __init__(self, keyspace: str) -> None:
+        self.keyspace = keyspace
+        self.position = b""
+        """The key after the last intact row."""
+        self.tally = EMPTY
+        self.disorder = 0
+        self.is_clean = True
+
+    def check(
+        self, engine: Snapshot, ledger: Ledger, pairs: list[Pair]
+    ) -> tuple[list[Pair], list[Finding]]:
+        """Return the intact rows of the next chunk, as stored, and the findings."""
+        name, intact, found = self.keyspace, [], []
+        for pair, looked_up in zip(pairs, _look_up(engine, name, pairs), strict=True):
+            key, stored = pair
+            if not ledger.is_intact(name, key, stored):
+                found.append(row_finding(name, key, findings.BAD_CHECKSUM))
+                continue
+            if key < self.position:
+                self.disorder += 1
+                found.append(row_finding(name, key, findings.OUT_OF_ORDER))
+            elif looked_up != stored:
+                found.append(row_finding(name, key, findings.UNREACHABLE))
+            self.position = key + b"\0"
+            intact.append(pair)
+        self.tally = self.tally.plus(ledger.stored_checksums(name, intact))
+        self.is_clean = self.is_clean and not found
+        return intact, found
+
+    def finish(self, ledger: Ledger) -> list[Finding]:
+        expected = ledger.tally(self.keyspace)
+        if self.tally == expected:
+            return []
+        self.is_clean = False
+        return [tally_finding(self.keyspace, self.tally, expected)]
+
+    def unreadable(self, reason: object) -> Finding:
+        self.is_clean = False
+        problem = f"the rows from here on cannot be read: {reason}"
+        return Finding(self.keyspace, problem, self.position[:-1])
+
+
+def _look_up(engine: Snapshot, name: str, pairs: list[Pair]) -> list[bytes | None]:
+    try:
+        return engine.get_many(name, [key for key, _ in pairs])
+    except CorruptionError:
+        if len(pairs) == 1:
+            return [None]
+        return [_look_up(engine, name, [pair])[0] for pair in pairs]
+
+
+def _rows_total(ledger: Ledger) -> int:
+    return 0 if ledger.unconverted else sum(t.rows for t in ledger.tallies.values())
+
+
+class Scrub:
+    """One pass over a store that is in use. It must be closed.
+
+    No read view stays open between steps. Instead, writes to the part of a keyspace that
+    was already read are added to the running tally.
+    """
+
+    def __init__(self, backend: CheckedBackend) -> None:
+        self._backend = backend
+        self._walks = [_Walk(name) for name in ROW_KEYSPACES]
+        self.rows = 0
+        self.bytes = 0
+        """The amount of data verified so far."""
+        self.rows_total = 0
+        """The store's rows as of the last step, or 0 if that is not known."""
+        backend.followers = [*backend.followers, self]
+
+    @property
+    def done(self) -> bool:
+        return not self._walks
+
+    def step(self, rows: int = 512) -> list[Finding]:
+        """Verify up to ``rows`` rows or about ``STEP_BYTES``.
+
+        This never waits: during a write or an installation it does nothing. Findings are
+        also reported to the backend, and end the pass over their keyspace.
+
+        Raises:
+            StorageError: the backend failed for a reason other than damage.
+        """
+        backend = self._backend
+        if self.done or not backend.lock.acquire(blocking=False):
+            return []
+        try:
+            found = [] if backend.replacing else self._step(self._walks[0], rows)
+        finally:
+            backend.lock.release()
+        if found:
+            backend.report(found[0].error())
+        return found
+
+    def _step(self, walk: _Walk, rows: int) -> list[Finding]:
+        try:
+            with self._backend.snapshot() as view:
+                self.rows_total = _rows_total(view.ledger)
+                found = self._read(walk, view, rows)
+        except CorruptionError as exc:
+            found = [walk.unreadable(exc)]
+        if found is not None:
+            del self._walks[0]
+        return found or []
+
+    def _read(self, walk: _Walk, view: CheckedView, rows: int) -> list[Finding] | None:
+        """Return a keyspace's findings, or None if it has more rows."""
+        count = size = 0
+        for pairs in view.engine.scan(
+            walk.keyspace, walk.position, None, limit=rows, chunk=min(rows, _CHUNK)
+        ):
+            chunk_bytes = sum(len(key) + len(value) for key, value in pairs)
+            count, size = count + len(pairs), size + chunk_bytes
+            self.rows += len(pairs)
+            self.bytes += chunk_bytes
+            if found := walk.check(view.engine, view.ledger, pairs)[1]:
+                return found
+            if count >= rows or size >= STEP_BYTES:
+                return None
+        return walk.finish(view.ledger)
+
+    def on_write(self, keyspace: str, delta: Delta) -> None:
+        """See ``Follower``."""
+        if self._walks and (walk := self._walks[0]).keyspace == keyspace:
+            was_read = walk.position.__gt__
+            walk.tally = (EMPTY if delta.cleared else walk.tally).plus(
+                list(compress(delta.added, map(was_read, delta.added_keys))),
+                list(compress(delta.removed, map(was_read, delta.removed_keys))),
+            )
+
+    def close(self) -> None:
+        """Stop following writes. Idempotent."""
+        backend = self._backend
+        backend.followers = [other for other in backend.followers if other is not self]
+        self._walks = []
+
+
+def check_view(snapshot: Snapshot) -> Iterator[Part]:
+    """Check all rows of a read view in bounded steps. Damage is yielded, not raised.
+
+    Raises:
+        FormatError: the data was written by a newer version.
+        StorageError: the backend failed for a reason other than damage.
+    """
+    engine = snapshot.engine if isinstance(snapshot, CheckedView) else snapshot
+    try:
+        ledger, has_tallies = read_ledger(engine), True
+    except CorruptionError as exc:
+        yield Part(META, [], [Finding(META, f"{exc}")], 0)
+        ledger, has_tallies = _guess_ledger(engine), False
+    total = _rows_total(ledger)
+    walks = {name: _Walk(name) for name in ROW_KEYSPACES}
+    for name, walk in walks.items():
+        for intact, found in _check_keyspace(engine, ledger, walk):
+            rows = [(key, ledger.value(name, key, stored)) for key, stored in intact]
+            yield Part(name, rows, found, total)
+        if has_tallies and (found := walk.finish(ledger)):
+            yield Part(name, [], found, total)
+    if has_tallies and not walks[CURRENT].is_clean:
+        for found in _lost_keys(engine, ledger):
+            yield Part(CURRENT, [], found, total)
+
+
+def _check_keyspace(
+    engine: Snapshot, ledger: Ledger, walk: _Walk
+) -> Iterator[tuple[list[Pair], list[Finding]]]:
+    """Scan forward; if the engine fails, also scan backward up to the damage."""
+    name = walk.keyspace
+    scan = partial(engine.scan, name, b"", None)
+    try:
+        for pairs in _until_damage(scan):
+            yield walk.check(engine, ledger, pairs)
+            if walk.disorder > DISORDER_MAX:
+                raise CorruptionError(findings.OUT_OF_ORDER)
+        return
+    except CorruptionError as exc:
+        yield [], [walk.unreadable(exc)]
+    start, end = walk.position, None
+    with suppress(CorruptionError):
+        for pairs in _until_damage(partial(scan, reverse=True)):
+            for pair in pairs:
+                if ledger.is_intact(name, *pair):
+                    if pair[0] < start or (end is not None and pair[0] >= end):
+                        return
+                    end = pair[0]
+                walk.position = b""
+                yield walk.check(engine, ledger, [pair])
+
+
+def _until_damage(scan: Callable[..., Iterator[list[Pair]]]) -> Iterator[list[Pair]]:
+    """Yield a scan's chunks. Before an error, also yield the failed chunk's start."""
+    count = 0
+    try:
+        for pairs in _without_cycles(scan(chunk=_CHUNK)):
+            count += len(pairs)
+            yield pairs
+    except CorruptionError:
+        for index, pairs in enumerate(scan(limit=count + _CHUNK, chunk=1)):
+            if index >= count:
+                yield pairs
+        raise
+
+
+def _without_cycles(chunks: Iterator[list[Pair]]) -> Iterator[list[Pair]]:
+    """End a scan that returns the same chunk twice (Brent's algorithm)."""
+    remembered: list[Pair] = []
+    for number, pairs in enumerate(chunks, 1):
+        if pairs == remembered:
+            raise CorruptionError("the same rows repeat")
+        if number.bit_count() == 1:
+            remembered = pairs
+        yield pairs
+
+
+def _guess_ledger(engine: Snapshot) -> Ledger:
+    """Return a ledger without tallies for a store whose META row is lost."""
+    sealed = Ledger(sealed=True)
+    for name in ROW_KEYSPACES:
+        with suppress(CorruptionError):
+            for pairs in engine.scan(name, b"", None, limit=_CHUNK):
+                if any(sealed.is_intact(name, *pair) for pair in pairs):
+                    return sealed
+    return legacy_ledger(sealed=False)
+
+
+def _lost_keys(engine: Snapshot, ledger: Ledger) -> Iterator[list[Finding]]:
+    """Name the puts in CHANGES whose rows cannot be read."""
+    view = CheckedView(engine, ledger, lambda _: None, set(ROW_KEYSPACES))
+    for intact, _ in _check_keyspace(engine, ledger, _Walk(CHANGES)):
+        found = []
+        for row_key, stored in intact:
+            # Rows in data format 2 have no checksum, and may be malformed.
+            with suppress(IndexError):
+                change = decode_change(row_key, ledger.value(CHANGES, row_key, stored))
+                try:
+                    find_written_rows(view, [] if change.deleted else [change])
+                except StorageError:
+                    key, problem = change.key, "the value is lost"
+                    found.append(Finding(CURRENT, problem, key, key, change.main))
+        yield found
