@@ -1,0 +1,122 @@
+"""Compares the CPU time and disk use of this tree with another installation, on LMDB.
+
+    python -m tests.mvcc.cost OTHER_PYTHON {embedded,server} [ROUNDS]
+
+Both run at once and take turns. The result is the median ratio of the rounds. The server
+loads need etcd's ``benchmark`` tool on the path.
+"""
+
+from __future__ import annotations
+
+import socket
+import subprocess
+import sys
+import time
+from contextlib import ExitStack
+from pathlib import Path
+from statistics import median
+from tempfile import TemporaryDirectory
+
+import psutil
+
+WORKER = """
+import random, sys, time, revstore
+random.seed(1)
+new_keys = lambda count: [b"/k/%029d" % random.getrandbits(60) for _ in range(count)]
+store, keys, value = revstore.open(sys.argv[1]), new_keys(20_000), bytes(256)
+def put_all(keys):
+    for start in range(0, len(keys), 100):
+        store.put_many([(key, value) for key in keys[start : start + 100]])
+def put(keys):
+    for key in keys:
+        store.put(key, value)
+def get(keys):
+    for key in keys:
+        store.get(key)
+loads = {
+    "get": (get, lambda: random.sample(keys, 10_000)),
+    "get a missing key": (get, lambda: new_keys(5000)),
+    "range": (lambda limit: list(store.range(limit=limit)), lambda: 10_000),
+    "put": (put, lambda: new_keys(150) + random.sample(keys, 150)),
+    "put_many": (put_all, lambda: new_keys(1000) + random.sample(keys, 1000)),
+}
+put_all(keys)
+store.sync()
+for line in sys.stdin:
+    run, make = loads[line.strip()]
+    argument, start = make(), time.process_time()
+    run(argument)
+    store.sync()
+    print(time.process_time() - start, flush=True)
+store.close()
+"""
+PUTS = "put --key-size 32 --val-size 256 --key-space-size 20000 --total 10000"
+SERVER_LOADS = {
+    "put": f"{PUTS} --clients 200",
+    "get": "range key --total 15000 --clients 200",
+    "range": "range  z --total 15",
+}
+EMBEDDED_LOADS = ("get", "get a missing key", "range", "put", "put_many")
+FLUSH_WAIT_S = 2.5
+
+
+def start_embedded(python, directory, stack):
+    pipe = subprocess.PIPE
+    command = [python, "-c", WORKER, directory]
+    worker = stack.enter_context(subprocess.Popen(command, stdin=pipe, stdout=pipe))
+
+    def measure(load):
+        worker.stdin.write(f"{load}\n".encode())
+        worker.stdin.flush()
+        return float(worker.stdout.readline())
+
+    return measure
+
+
+def free_url():
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        return f"http://127.0.0.1:{probe.getsockname()[1]}"
+
+
+def start_server(python, directory, stack):
+    url, quiet = free_url(), subprocess.DEVNULL
+    command = [python, "-m", "revstore", "serve", f"--data-dir={directory}"]
+    command += [f"--listen-client-urls={url}", f"--advertise-client-urls={url}"]
+    command += [f"--listen-peer-urls={free_url()}"]
+    server = stack.enter_context(subprocess.Popen(command, stderr=quiet))
+    stack.callback(server.terminate)
+    control = ["etcdctl", f"--endpoints={url}", "--command-timeout=60s"]
+    subprocess.run([*control, "put", "key", "v" * 256], check=True, stdout=quiet)
+    process = psutil.Process(server.pid)
+
+    def measure(load):
+        start = sum(process.cpu_times()[:2])
+        tool = ["benchmark", f"--endpoints={url}", *SERVER_LOADS[load].split(" ")]
+        subprocess.run(tool, check=True, stdout=quiet, stderr=quiet)
+        time.sleep(FLUSH_WAIT_S if load == "put" else 0)
+        return sum(process.cpu_times()[:2]) - start
+
+    return measure
+
+
+def main(other, mode, rounds="9"):
+    is_server = mode == "server"
+    start = start_server if is_server else start_embedded
+    with TemporaryDirectory() as scratch:
+        directories = [Path(scratch, name) for name in ("other", "this")]
+        with ExitStack() as stack:
+            before = start(other, directories[0], stack)
+            after = start(sys.executable, directories[1], stack)
+            for load in SERVER_LOADS if is_server else EMBEDDED_LOADS:
+                samples = [(before(load), after(load)) for _ in range(int(rounds))]
+                ratios = sorted(new / old for old, new in samples)
+                sys.stdout.write(
+                    f"{load}: {median(ratios):.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f}),"
+                    f" {median(old for old, _ in samples):.3f} s per round\n"
+                )
+        old, new = (next(d.rglob("data.mdb")).stat().st_size for d in directories)
+        sys.stdout.write(f"disk: {new / old:.3f}\n")
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
