@@ -63,6 +63,16 @@ class MemorySnapshot(Snapshot):
         """Count the whole range, which is cheap."""
         return self._table(keyspace).count(lo, hi), None
 
+    def scan_keys(
+        self, keyspace: str, lo: bytes, hi: bytes | None, limit: int
+    ) -> list[bytes]:
+        return self._table(keyspace).keys(lo, hi, limit)
+
+    def get_neighbors(
+        self, keyspace: str, key: bytes
+    ) -> tuple[Pair | None, Pair | None]:
+        return self._table(keyspace).neighbors(key)
+
     def _scan(
         self, runs: Iterator[list[Pair]], limit: int, chunk: int
     ) -> Iterator[list[Pair]]:

@@ -66,6 +66,31 @@ class Table:
             if run:
                 yield run
 
+    def keys(self, lo: bytes, hi: bytes | None, limit: int) -> list[bytes]:
+        """Return the first ``limit`` keys with lo <= key < hi."""
+        found: list[bytes] = []
+        for index in range(*self._overlapping(lo, hi)):
+            keys = self.chunks[index][0]
+            right = len(keys) if hi is None else bisect_left(keys, hi)
+            found += keys[bisect_left(keys, lo) : right]
+            if len(found) >= limit:
+                break
+        return found[:limit]
+
+    def neighbors(self, key: bytes) -> tuple[Pair | None, Pair | None]:
+        """Return the last pair before a key and the first pair at or after it."""
+        index, before = bisect_left(self.first_keys, key), None
+        if index:
+            keys, values = self.chunks[index - 1]
+            slot = bisect_left(keys, key)
+            before = keys[slot - 1], values[slot - 1]
+            if slot < len(keys):
+                return before, (keys[slot], values[slot])
+        if index == len(self.chunks):
+            return before, None
+        keys, values = self.chunks[index]
+        return before, (keys[0], values[0])
+
     def count(self, lo: bytes, hi: bytes | None) -> int:
         """Return the number of keys with lo <= key < hi."""
         start, end = self._overlapping(lo, hi)
