@@ -48,10 +48,11 @@ check: $(STAMP) ## check formatting, lint, types and import contracts without ch
 	$(BIN)/lint-imports
 	$(BIN)/mypy
 
-fix: $(STAMP) ## format the code, fix lint errors and regenerate the synchronous library
+fix: $(STAMP) ## format the code, fix lint errors and regenerate the synchronous library and the reference pages
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 	$(BIN)/python -m revstore.library.make_sync
+	$(BIN)/python -m revstore.cli.document
 
 bench: $(STAMP) ## compare LMDB and RocksDB in 5 minutes (ARGS="--workload queue")
 	$(BIN)/revstore bench compare lmdb rocksdb --minutes 5 $(ARGS)

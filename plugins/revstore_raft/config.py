@@ -75,10 +75,13 @@ class RaftOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Plugin options, with defaults suitable for a server."""
 
     pre_vote: bool = True
+    """Ask for votes before raising the term, which avoids needless elections."""
     check_quorum: bool = True
+    """A leader steps down if no quorum responds within an election timeout."""
     lease_reads: bool = False
     """Serve reads without contacting a quorum. Requires bounded clock drift."""
     step_down_on_removal: bool = True
+    """A leader steps down when it is removed or demoted to a learner."""
     message_bytes_max: int = 1 << 20
     """Size limit for the entries in one append message, as in etcd."""
     inflight_messages_max: int = 512

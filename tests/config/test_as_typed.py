@@ -14,6 +14,7 @@ from revstore.cli.main import main
 from revstore.config import load_config, parse_flags
 from revstore.config.flags import SETTINGS
 from revstore.errors import ConfigError, UsageError
+from revstore.plugin import PluginManager
 from revstore_bench.workload import find_workload
 
 URL = "http://localhost:2380"
@@ -114,6 +115,41 @@ def test_no_value_crashes(name, text):
     """Any text is either accepted or rejected as a configuration error."""
     with suppress(ConfigError):
         assert load_config({name: text}, {}).origins[name]
+
+
+@pytest.mark.parametrize(
+    ("option", "text", "expected"),
+    [
+        ("block_cache_bytes", "1 GiB", 2**30),
+        ("Write-Buffer-Bytes", "512MB", 512 * 10**6),
+        ("stall_seconds_max", "2m", 120),
+        ("COMPRESSION", "Zstd", "zstd"),
+    ],
+)
+def test_plugin_options_have_the_same_spellings(tmp_path, option, text, expected):
+    """Options take units and any letter case from --set, variables and files."""
+    field = option.lower().replace("-", "_")
+    file = tmp_path / "a.toml"
+    file.write_text(f'[Backend.RocksDB]\n{option} = "{text}"')
+    flags = {"backend": "rocksdb"}
+    for loaded in (
+        load_config(flags | {"set": [f"RocksDB.{option} = {text}"]}, {}),
+        load_config(flags, {f"REVSTORE_SET_ROCKSDB_{field.upper()}": f"{text}\r"}),
+        load_config(flags, {}, file),
+    ):
+        values = loaded.plugin_options["backend"]
+        options = PluginManager().convert_options("backend", "rocksdb", values)
+        assert getattr(options, field) == expected
+
+
+def test_option_units_in_show(capsys):
+    """``config show`` prints the parsed size, and explains an ambiguous one."""
+    assert main(["config", "show", "--json", "--set=lmdb.map_bytes=1GiB"]) == 0
+    assert (
+        json.loads(capsys.readouterr().out)["backend.lmdb.map_bytes"]["value"] == 2**30
+    )
+    assert main(["config", "show", "--set=lmdb.map_bytes=1G"]) == 1
+    assert "'1G' is ambiguous" in capsys.readouterr().err
 
 
 def test_empty_file_warns(tmp_path):

@@ -13,6 +13,7 @@ import click
 from revstore.cli import output
 from revstore.cli.version import print_version
 from revstore.common import logs
+from revstore.common.option_spellings import field_name
 from revstore.config import (
     ConfigProblems,
     LoadedConfig,
@@ -163,7 +164,8 @@ def _effective_values(
     for _, kind, plugin, options in loaded.selected_plugins():
         converted = manager.convert_options(kind, plugin, options)
         for option, value in manager.redact_options(kind, plugin, options).items():
-            parsed = getattr(converted, option, None)
+            field = field_name(option, converted.__struct_fields__)
+            parsed = getattr(converted, field)
             if value != REDACTED and isinstance(parsed, int | float | str):
                 value = parsed
             yield f"{kind}.{plugin}.{option}", value, str(value)

@@ -2,6 +2,7 @@
 
 Values from a file must already have the right type. Values from flags and environment
 variables are ``OptionText`` strings, which are converted to the model's types.
+Sizes, durations and choices may be text in either; see ``option_spellings``.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from typing import Annotated, Any, get_args
 
 import msgspec
 
+from revstore.common.option_spellings import field_name, parse_spelling
 from revstore.common.paths import absolute_path
 from revstore.errors import ConfigError, PluginError
 from revstore.redaction import REDACTED, add_secret, redact
@@ -45,10 +47,10 @@ def convert_options(
     fields = {field.name: field for field in msgspec.structs.fields(model)}
     converted = {}
     for key, value in values.items():
-        if (field := fields.get(key.replace("-", "_"))) and is_secret(field.type):
+        if (field := fields.get(field_name(key, fields))) and is_secret(field.type):
             add_secret(value)
     for key, value in values.items():
-        name = key.replace("-", "_")
+        name = field_name(key, fields)
         field = fields.get(name)
         if field is None:
             raise ConfigError(_unknown_option(key, sorted(fields), owner))
@@ -87,7 +89,7 @@ def redact_options(
     fields = msgspec.structs.fields(model) if model else ()
     public = {field.name for field in fields if not is_secret(field.type)}
     return {
-        key: value if key.replace("-", "_") in public or value == "" else REDACTED
+        key: value if field_name(key, public) in public or value == "" else REDACTED
         for key, value in values.items()
     }
 
@@ -105,13 +107,15 @@ def _parts(annotation: Any) -> list[Any]:
 def _convert_value(expected: Any, value: Any, name: str, owner: str) -> Any:
     is_text = isinstance(value, OptionText)
     try:
+        if (parsed := parse_spelling(name, expected, value)) is not None:
+            return msgspec.convert(parsed, expected, dec_hook=_decode)
         return msgspec.convert(
             str(value) if is_text else value,
             expected,
             strict=not is_text,
             dec_hook=_decode,
         )
-    except msgspec.ValidationError as exc:
+    except (msgspec.ValidationError, ValueError) as exc:
         shown = REDACTED if is_secret(expected) else repr(value)
         raise ConfigError(
             f"option {name!r} for {owner}: {exc}; the value is {shown}"
