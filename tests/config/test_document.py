@@ -53,7 +53,7 @@ def test_profile_values_are_documented(name: str) -> None:
     """Each profile setting has a row with its value and a reason."""
     section = page("profiles.md").partition(f"\n## {name}\n")[2].partition("\n## ")[0]
     for setting, value in PROFILES[name].settings.items():
-        text = format_value(SETTINGS[setting].format, value)
+        text = format_value(SETTINGS[setting].syntax, value)
         assert f"| `{setting}` | `{text}` | " in section
     for (kind, plugin), options in PROFILES[name].options.items():
         for option in options:

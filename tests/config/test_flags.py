@@ -114,12 +114,12 @@ def test_accepts_values_etcd_accepts(name: str) -> None:
 @pytest.mark.parametrize("name", sorted({*FLAGS} & {*SETTINGS}))
 def test_rejects_values_etcd_rejects(name: str) -> None:
     """A value of the wrong type is rejected as in etcd."""
-    if SETTINGS[name].format in (Format.TEXT, Format.NAME, Format.LIST):
+    if SETTINGS[name].syntax in (Format.TEXT, Format.NAME, Format.LIST):
         return
     rejected = [value for value in VALUES if value not in FLAGS[name][1]]
     if name == "enable-log-rotation":
         rejected = ["10s"]  # As in etcd, startup also requires a log file.
-    friendlier = ACCEPTED_ONLY_BY_REVSTORE.get(SETTINGS[name].format, [])
+    friendlier = ACCEPTED_ONLY_BY_REVSTORE.get(SETTINGS[name].syntax, [])
     accepted = [value for value in rejected if not problems(name, value)]
     assert [value for value in accepted if value not in friendlier] == []
 
@@ -158,7 +158,7 @@ def test_defaults_match_etcd(name: str) -> None:
     if name == "auto-compaction-retention":
         assert (setting.default, default) == (0, "0")
         return
-    assert setting.default == parse_value(setting.format, default)
+    assert setting.default == parse_value(setting.syntax, default)
 
 
 @pytest.mark.parametrize("name", sorted(unsupported.RENAMED))

@@ -58,8 +58,8 @@ def toml(path: Path, text: str) -> Path:
 @pytest.mark.parametrize("setting", SETTINGS.values(), ids=SETTINGS)
 def test_defaults_round_trip_as_flags(setting: Any) -> None:
     """Each documented default parses to the actual default."""
-    if setting.format is not Format.RETENTION:
-        assert parse_value(setting.format, setting.default_text()) == setting.default
+    if setting.syntax is not Format.RETENTION:
+        assert parse_value(setting.syntax, setting.default_text()) == setting.default
 
 
 @pytest.mark.slow
@@ -411,8 +411,8 @@ def test_profiles_are_valid_and_overridable(name: str) -> None:
     profile = PROFILES[name]
     loaded = load(f"--profile={name}")
     for setting, value in profile.settings.items():
-        text = format_value(SETTINGS[setting].format, value)
-        assert parse_value(SETTINGS[setting].format, text) == value
+        text = format_value(SETTINGS[setting].syntax, value)
+        assert parse_value(SETTINGS[setting].syntax, text) == value
         assert loaded.config.get(setting) == value
         assert value != SETTINGS[setting].default or setting in ("backend", "consensus")
     assert load(f"--profile={name}", "--backend=memory").config.backend == "memory"

@@ -173,7 +173,8 @@ def setting_names():
             names.append(f"{plugin.kind} {plugin.name}")
             options = manager.find(plugin.kind, plugin.name).options
             names += [f"--set {plugin.name}.{x}" for x in options.__struct_fields__]
-    return dict.fromkeys(names, "")
+    formats = {f"--{name}": str(setting.format) for name, setting in SETTINGS.items()}
+    return dict.fromkeys(names, "") | formats
 
 
 def server_names():

@@ -59,7 +59,7 @@ def _complete_serve_flags(previous: str, incomplete: str) -> list[CompletionItem
             f"--{name}": SETTINGS[name].description if name in SETTINGS else None
             for name in (*SETTINGS, *COMMAND_FLAGS)
         }
-    elif setting and setting.format is Format.PLUGIN:
+    elif setting and setting.syntax is Format.PLUGIN:
         kind = flag.removeprefix("peer-")
         reports = PluginManager().all()
         candidates = {item.name: item.summary for item in reports if item.kind == kind}

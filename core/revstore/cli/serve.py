@@ -101,7 +101,7 @@ def _serve_help() -> Iterator[str]:
         yield f"\n{group}:"
         for name, setting in items:
             text = setting.default_text()
-            default = f"={text}" if setting.format is Format.BOOLEAN else f" '{text}'"
+            default = f"={text}" if setting.syntax is Format.BOOLEAN else f" '{text}'"
             yield f"  --{name}{default}\n{wrap(setting.help_text(), 6)}"
     yield "\nProfiles:"
     yield from (f"  {name:13}{profile.summary}" for name, profile in PROFILES.items())
@@ -155,7 +155,7 @@ def _effective_values(
 ) -> Iterator[tuple[str, Any, str]]:
     """Yield (name, value, formatted value) for each setting and plugin option."""
     for name, setting in SETTINGS.items():
-        value, fmt = loaded.config.get(name), setting.format
+        value, fmt = loaded.config.get(name), setting.syntax
         if fmt is Format.RETENTION and loaded.config.auto_compaction_mode == "periodic":
             fmt = Format.DURATION
         if value and name in SECRETS:

@@ -91,7 +91,7 @@ class ConfigBuilder:
             name = new_name
         try:
             if setting := SETTINGS.get(name):
-                self.set(name, setting.validate(parse(setting.format, raw)), origin)
+                self.set(name, setting.validate(parse(setting.syntax, raw)), origin)
             elif gate := unsupported.GATED.get(name):
                 self.set("feature-gates", {gate: parse(Format.BOOLEAN, raw)}, origin)
                 self.warnings.append(

@@ -25,7 +25,7 @@ def _tables() -> Iterator[str]:
         yield _heading(group, "setting", "type", "default", "meaning")
         for name in names:
             setting = SETTINGS[name]
-            kind = _TYPES.get(setting.format, setting.format)
+            kind = _TYPES.get(setting.syntax, setting.syntax)
             default = _code(setting.default_text())
             yield _row(_code(name), kind, default, setting.help_text())
     yield _heading("Ignored etcd flags", "flag", "ignored", "other values", "reason")

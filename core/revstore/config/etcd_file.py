@@ -122,7 +122,7 @@ def _in_order_of_effect(entries: dict[str, Entry]) -> list[tuple[str, Entry]]:
 
 def _add_setting(name: str, node: Node, origin: str, config: ConfigBuilder) -> None:
     setting = SETTINGS.get(unsupported.RENAMED.get(name, name))
-    fmt = setting.format if setting else Format.LIST
+    fmt = setting.syntax if setting else Format.LIST
     try:
         text = _flag_text(node, fmt)
     except ValueError as exc:

@@ -47,7 +47,7 @@ class Setting:
     group: str
     default: Any
     description: str
-    format: Format
+    syntax: Format
     choices: tuple[str, ...] = ()
     aliases: Mapping[str, str] = field(default_factory=dict)
     """Alternative spellings for the choices."""
@@ -57,6 +57,11 @@ class Setting:
     """If true, 0 selects the default."""
     usual: tuple[float, float] = (0, math.inf)
     """Positive values outside this range probably lack a unit, and cause a warning."""
+
+    @property
+    def format(self) -> Format:
+        """The plain format, whose values stay valid when ``syntax`` accepts more."""
+        return self.syntax.plain
 
     def validate(self, value: Any) -> Any:
         """Return the normalized value, or raise ValueError if it is not allowed."""
@@ -72,31 +77,31 @@ class Setting:
             hint = did_you_mean(value, self.choices)
             raise ValueError(f"{value!r} is not one of {allowed}{hint}")
         if self.low is not None and value < self.low:
-            raise ValueError(f"must be at least {format_value(self.format, self.low)}")
+            raise ValueError(f"must be at least {format_value(self.syntax, self.low)}")
         if self.high is not None and value > self.high:
-            raise ValueError(f"must be at most {format_value(self.format, self.high)}")
+            raise ValueError(f"must be at most {format_value(self.syntax, self.high)}")
         return value
 
     def doubt(self, value: Any) -> str:
         """Return the reason why a valid value is probably a mistake, if any."""
-        if self.format in (Format.TEXT, Format.PATH):
+        if self.syntax in (Format.TEXT, Format.PATH):
             if value != value.strip():
                 return "begins or ends with white space, which is part of the value"
             if value.endswith(_QUOTES):
                 return "ends with a quotation mark, which is part of the value"
-        elif self.format in _UNIT_HINTS and value > 0:
+        elif self.syntax in _UNIT_HINTS and value > 0:
             low, high = self.usual
-            if self.format is Format.DURATION:
+            if self.syntax is Format.DURATION:
                 low = low or 0.001
             if not low <= value <= high:
-                text = format_value(self.format, value)
+                text = format_value(self.syntax, value)
                 size = "small" if value < low else "large"
-                return f"of {text} is unusually {size}; {_UNIT_HINTS[self.format]}"
+                return f"of {text} is unusually {size}; {_UNIT_HINTS[self.syntax]}"
         return ""
 
     def default_text(self) -> str:
         """Return the default in flag syntax."""
-        return format_value(self.format, self.default)
+        return format_value(self.syntax, self.default)
 
     def help_text(self) -> str:
         """Return the description, followed by the choices and the meaning of 0."""

@@ -59,6 +59,15 @@ class Format(StrEnum):
     def is_list(self) -> bool:
         return self in _LIST_FORMATS
 
+    @property
+    def plain(self) -> Format:
+        """The format that this one extends with units or other spellings."""
+        if self in (Format.SIZE, Format.MILLISECONDS, Format.SECONDS, Format.YEARS):
+            return Format.INTEGER
+        if self in (Format.NAME, Format.PLUGIN, Format.TOKEN):
+            return Format.TEXT
+        return self
+
 
 def parse_value(fmt: Format, text: str) -> Any:
     """Parse a flag or environment variable, using etcd's syntax."""

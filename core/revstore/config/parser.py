@@ -68,7 +68,7 @@ def is_switch(name: str) -> bool:
     """Return whether the flag can be given without a value."""
     name = unsupported.RENAMED.get(name, name)
     if name in SETTINGS:
-        return SETTINGS[name].format is Format.BOOLEAN
+        return SETTINGS[name].syntax is Format.BOOLEAN
     if name in unsupported.FLAGS:
         return unsupported.FLAGS[name].switch
     return name in COMMAND_SWITCHES or name in unsupported.GATED
