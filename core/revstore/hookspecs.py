@@ -31,6 +31,7 @@ from revstore.interfaces.consensus import (
     ConsensusCapabilities,
     ConsensusStart,
 )
+from revstore.interfaces.external_log import ExternalLogDriver
 from revstore.interfaces.inspection import BackendInspection, LogInspection
 from revstore.interfaces.transport import Transport, TransportCapabilities
 from revstore.interfaces.wal import Wal, WalCapabilities
@@ -103,6 +104,8 @@ class ConsensusPlugin(_Descriptor, frozen=True, kw_only=True):
     factory: Callable[[ConsensusStart, Any], Consensus]
     options_unsafe_with_etcd: Sequence[str] = ()
     """Options that must be off if other members of the cluster may be etcd servers."""
+    external_log: ExternalLogDriver | None = None
+    """Required with the ``external_log`` capability."""
 
 
 class TransportPlugin(_Descriptor, frozen=True, kw_only=True):

@@ -44,7 +44,7 @@ for _name, _kind in EXAMPLES.items():
         kind=_kind, module=f"revstore_{_name}.plugin", name=_name, quick=True
     )
     globals()[f"test_{_name}"] = pytest.mark.slow(conformance_test(_example))
-for _name in BUILTIN:
+for _name in sorted(BUILTIN.keys() - {"postgres"}):  # See tests/postgres for that one.
     globals()[f"test_{_name}"] = pytest.mark.slow(conformance_test(_name))
 for _name, _options in VARIANTS.items():
     _test = conformance_test(_name.partition("-")[0], options=_options, quick=True)

@@ -22,6 +22,7 @@ from revstore.errors import UsageError
 from revstore.offline.datadir import BuildResult
 from revstore.offline.migrate import migrate as migrate_directory
 from revstore.offline.restore import restore_snapshot
+from revstore.offline.restore_external import restore_to_external_log
 from revstore.plugin.manager import PluginManager
 from revstore.replica.settings import MemberSettings
 from revstore.server.server import member_settings
@@ -32,6 +33,7 @@ Usage: revstore restore FILE --data-dir DIRECTORY [SERVE FLAGS]
   Create a data directory from a revstore or etcd snapshot. The member starts a new
   cluster. To restore a multi-member cluster, run this on every member with the same
   FILE and --initial-cluster, but a unique --name and --initial-advertise-peer-urls.
+  If --consensus has an external log, run this once: it also creates the store there.
 
   Accepts all 'revstore serve' flags. Start the member with the same flags.
 
@@ -63,11 +65,14 @@ def restore(arguments: tuple[str, ...]) -> None:
     path, options, settings = _parse(arguments, command_flags, "FILE", _RESTORE_HELP)
     bump = _parse_bump_revision(options)
     passes = 1 if "skip-hash-check" in options else 2
+    plugins = PluginManager()
+    consensus = plugins.find("consensus", settings.consensus.name)
+    is_external = consensus.capabilities.external_log
     with _progress(path, "Restoring", passes) as progress:
-        result = restore_snapshot(
+        result = (restore_to_external_log if is_external else restore_snapshot)(
             path,
             settings,
-            PluginManager(),
+            plugins,
             skip_hash_check="skip-hash-check" in options,
             bump_revision=bump,
             progress=progress,

@@ -34,6 +34,7 @@ from typing import Protocol
 import msgspec
 
 from revstore.errors import RevstoreError, UsageError
+from revstore.interfaces.external_log import LogAccess
 from revstore.types import ConfState, Entry, HardState, SnapshotMeta
 
 
@@ -211,6 +212,8 @@ class ConsensusCapabilities(msgspec.Struct, frozen=True):
     lease_read: bool = False
     rebuild: bool = False
     """Implements ``report_new_log``, so a damaged member can repair itself."""
+    external_log: bool = False
+    """The log lives outside the members; see ``interfaces.external_log``."""
 
 
 class LogReader(Protocol):
@@ -242,6 +245,9 @@ class ConsensusStart(msgspec.Struct, frozen=True):
     """Identifies the log. Vote requests and responses carry it in ``vote``, so that
     peers can detect a member that has lost its data.
     """
+    external_log: LogAccess | None = None
+    """Set by a server if the plugin has that capability. ``log`` then has no entries,
+    and ``hard_state.term`` is the term of the entry at ``applied``."""
 
 
 class Consensus(ABC):

@@ -18,6 +18,7 @@ RESTRICT_VARIABLE = "REVSTORE_PLUGINS"
 BUILTIN: dict[str, tuple[str, str]] = {
     "solo": ("consensus", "revstore_solo.plugin"),
     "raft": ("consensus", "revstore_raft.plugin"),
+    "postgres": ("consensus", "revstore_postgres.plugin"),
     "etcd": ("transport", "revstore_etcd.plugin"),
     "grpcio": ("transport", "revstore_grpcio.plugin"),
     "grpc": ("transport", "revstore_grpc.plugin"),

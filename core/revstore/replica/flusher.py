@@ -144,7 +144,8 @@ class Flusher:
         durable = self._store.durable_index
         term = wal.term(durable)
         conf = replica.cluster.conf_state() or ConfState()
-        if term is None:
+        if term is None:  # The log is external.
+            self._purged_to = durable
             return
         wal.save_snapshot(SnapshotMeta(durable, term, conf))
         self._purged_to = durable

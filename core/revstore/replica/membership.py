@@ -169,6 +169,8 @@ class Membership:
             for single in change.changes:
                 message = _LOG_MESSAGES[single.type]
                 LOG.info(message, member=f"{single.node_id:x}", voters=len(conf.voters))
+        if replica.has_external_log:
+            replica.cluster.forget_removed()
         replica.cluster.set_conf_state(conf)
         self.removal.last_change_index = entry.index
         self._sync_soon()

@@ -37,6 +37,7 @@ from revstore.replica.background import BackgroundTask
 from revstore.replica.compaction import Compaction
 from revstore.replica.corruption import Corruption
 from revstore.replica.damage.rebuild import Rebuild, RebuildService
+from revstore.replica.external.roster import MEMBERSHIP_IS_AUTOMATIC
 from revstore.replica.flusher import Flusher
 from revstore.replica.forwarding import Forwarding
 from revstore.replica.leadership import Leadership
@@ -136,6 +137,8 @@ class Replica(ReplicaView):
         """Propose a membership change; requires ``multi_member``."""
         if self.stopped:
             done(self.stop_error())
+        elif self.has_external_log:
+            done(MEMBERSHIP_IS_AUTOMATIC)
         elif self.is_leader or self.send_call is None:
             self.membership.change(change, done)
         else:

@@ -70,6 +70,7 @@ class ReplicaView(ABC):
         self.max_request_bytes = settings.max_request_bytes
         self.quota_bytes = settings.quota_bytes
         self.multi_member = parts.consensus.capabilities.multi_member
+        self.has_external_log = parts.consensus.capabilities.external_log
         self.authenticate = parts.auth.authenticate
         self.store, self.wal, self.consensus = parts[1:4]
         self.backend = parts.store.backend
@@ -83,7 +84,8 @@ class ReplicaView(ABC):
         """Returns the Unix time; used only to derive new member IDs."""
         self.member_id = member_id
         self.cluster_id = cluster_id
-        self.log_id = decode_log_id(parts.wal.recovery().metadata)
+        metadata = parts.wal.recovery().metadata
+        self.log_id = 0 if self.has_external_log else decode_log_id(metadata)
         """See ``lost_log``; 0 if the log has no ID."""
         self.role = Role.FOLLOWER
         self.leader = 0

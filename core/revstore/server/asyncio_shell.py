@@ -35,6 +35,7 @@ from revstore.replica.startup.bootstrap import (
 )
 from revstore.replica.startup.datadir import has_data
 from revstore.server.etcd.peering import peering_class
+from revstore.server.external.session import ExternalSession
 from revstore.server.join import request_membership
 
 LOG = logs.get(__name__)
@@ -71,6 +72,7 @@ class AsyncNode:
         """The member's replica; set by ``open``."""
         self.peering: Peering | None = None
         """The links to other members, or None without ``peers``."""
+        self._external: ExternalSession | None = None
 
     @classmethod
     async def open(
@@ -96,16 +98,21 @@ class AsyncNode:
         node = cls(asyncio.get_running_loop())
         random_source = random or SystemRandom()
         try:
+            plugins = plugins or PluginManager()
+            external = await ExternalSession.open(settings, plugins, peers)
+            if external is not None:
+                node._external, joining = external, external.joining
             if joining is None and peers is not None and _is_first_start(settings):
                 joining = await request_membership(settings, peers)
             node._member = open_member(
                 settings,
-                plugins or PluginManager(),
+                plugins,
                 node,
                 threaded=True,
                 random=random_source,
                 unix_time=time.time(),
                 joining=joining,
+                external=None if external is None else external.start,
             )
             node.replica = node.pump.replica = node._member.replica
             node.replica.log_appender.wakes_shell = True
@@ -125,8 +132,8 @@ class AsyncNode:
     async def _start(self, peers: PeerSettings | None, random: Random) -> None:
         replica = self.replica
         if peers is not None:
-            peering_type = peering_class(peers.transport)
-            self.peering = await peering_type.join(replica, peers, random)
+            joiner = self._external or peering_class(peers.transport)
+            self.peering = await joiner.join(replica, peers, random)
         self._tick()
         await self._wait_until_ready()
         if replica.settings.initial_corrupt_check:
@@ -276,6 +283,8 @@ class AsyncNode:
         if self._ticker is not None:
             self._ticker.cancel()
         replica.stop()
+        if self._external is not None:
+            await self._external.close()
         if self.peering is not None:
             await self.peering.close()
         await self._thread_idle.wait()

@@ -27,6 +27,7 @@ from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import RejoinInfo
 from revstore.server.asyncio_shell import AsyncNode
 from revstore.server.damage_report import report_damage
+from revstore.server.external.session import find_rebuild_obstacle
 from revstore.server.listeners import Listener
 
 LOG = logs.get(__name__)
@@ -55,6 +56,9 @@ class Repairs:
     ) -> None:
         self._settings = settings
         self._peers = peers
+        self._plugins = plugins
+        consensus = plugins.find("consensus", settings.consensus.name)
+        self._is_cache = consensus.capabilities.external_log
         self._open = partial(AsyncNode.open, settings, plugins, peers=peers)
         self._report = partial(report_damage, listeners, config)
         self._enabled = config.self_repair
@@ -80,7 +84,8 @@ class Repairs:
             LOG.error("this member's data is damaged", error=f"{damage}")
             self._check_possible(damage)
             async with self._report(damage, len(self._times)):
-                identity = await self._set_aside(damage)
+                set_aside = self._discard_cache if self._is_cache else self._set_aside
+                identity = await set_aside(damage)
                 try:
                     node = await self._open(joining=identity)
                 except (CorruptionError, OutdatedError) as exc:
@@ -94,7 +99,7 @@ class Repairs:
         if isinstance(damage, DivergedError):
             raise damage
         peers = self._peers
-        if peers is None or not self._peer_urls():
+        if peers is None or not (self._is_cache or self._peer_urls()):
             raise self._give_up(damage, "it has no peers")
         if not self._enabled or self._settings.force_new_cluster:
             flag = "--force-new-cluster" if self._enabled else "--self-repair=false"
@@ -133,6 +138,15 @@ class Repairs:
         self._times.append(time.monotonic())
         LOG.warn("set the damaged files aside; rebuilding from peers", path=str(path))
         return identity
+
+    async def _discard_cache(self, damage: Damage) -> None:
+        """Like ``_set_aside``, for a member that rebuilds from an external log."""
+        settings = self._settings
+        if obstacle := await find_rebuild_obstacle(settings, self._plugins):
+            raise self._give_up(damage, obstacle)
+        path = files.set_aside(settings.data_dir, settings.wal_dir)
+        self._times.append(time.monotonic())
+        LOG.warn("set the damaged files aside; starting empty", path=str(path))
 
     def _peer_urls(self) -> set[str]:
         settings = self._settings

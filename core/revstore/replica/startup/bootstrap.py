@@ -30,10 +30,12 @@ from revstore.interfaces.consensus import (
     Consensus,
     ConsensusStart,
 )
+from revstore.interfaces.external_log import LostEntriesError
 from revstore.interfaces.wal import Wal
 from revstore.plugin.manager import PluginManager
 from revstore.proto import membership_pb2
 from revstore.replica import ids
+from revstore.replica.external import cache
 from revstore.replica.lost_log import check_log_not_lost, is_rebuilding
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings
@@ -138,6 +140,7 @@ def open_member(
     random: Random,
     unix_time: float,
     joining: JoinInfo | None = None,
+    external: cache.ExternalStart | None = None,
 ) -> Member:
     """Open a member's data and create its replica, which the shell must pump.
 
@@ -164,6 +167,7 @@ def open_member(
             random=random,
             unix_time=unix_time,
             joining=joining,
+            external=external,
             has_log=not directory.is_new
             and joining in (None, IDS_FROM_LOG)
             and plugins.find("wal", settings.wal.name).capabilities.persistent,
@@ -192,6 +196,7 @@ def open_replica(
     random: Random,
     unix_time: float,
     joining: JoinInfo | None = None,
+    external: cache.ExternalStart | None = None,
     has_log: bool = False,
 ) -> Replica:
     """Like ``open_member``, but for storage that is simulated or already locked.
@@ -214,7 +219,10 @@ def open_replica(
             flush_interval_s=settings.flush_interval_s,
         )
         store = Store(backend, store_options)
-        start, cluster_id = _recover(settings, wal, store, initial, random)
+        if external is None:
+            start, cluster_id = _recover(settings, wal, store, initial, random)
+        else:
+            start, cluster_id = cache.recover(settings, wal, store, random, external)
         name, options = settings.consensus.name, dict(settings.consensus.options)
         consensus = plugins.make_consensus(name, start, options)
         started_at = shell.clock.now()
@@ -255,7 +263,8 @@ def _open_storage(
     on_error.callback(_close_quietly, backend.close)
     finish_install(backend, wal, storage.inbox)
     applied = read_applied_index(backend)
-    check_log_range(storage, applied, wal.first_index(), wal.last_index())
+    if not cache.is_cache(wal.recovery().metadata):
+        check_log_range(storage, applied, wal.first_index(), wal.last_index())
     return backend, wal
 
 
@@ -280,6 +289,7 @@ def _recover(
 ) -> tuple[ConsensusStart, int]:
     """Validate or bootstrap the log; return the consensus state and the cluster ID."""
     recovery = wal.recovery()
+    cache.check_not_cache(settings, recovery.metadata)
     local_id, cluster_id = entries.decode_metadata(recovery.metadata)
     if not local_id:
         raise ConfigError(
@@ -478,7 +488,8 @@ def close_member(member: Member) -> None:
         StorageError: the last flush or sync failed. Everything is closed anyway.
     """
     replica, directory = member
-    failed = replica.failure is not None
+    # If an external log has lost entries, this directory may be their only copy.
+    failed = not isinstance(replica.failure, LostEntriesError | None)
     if isinstance(replica.failure, OutdatedError):
         # The disk is healthy, so mark the data as stale; that way the next startup
         # fails without contacting other members.

@@ -197,6 +197,11 @@ class Cluster:
         key = REMOVED + pack(">Q", member_id)
         return self._store.system_get(tables.CLUSTER, key) is not None
 
+    def forget_removed(self) -> None:
+        """Delete the tombstones, so that removed members can be added again."""
+        for member_id in self.removed():
+            self._store.system_delete(tables.CLUSTER, REMOVED + pack(">Q", member_id))
+
     def api_members(self) -> list[rpc_pb2.Member]:
         """Return all members as API messages."""
         return [

@@ -1,0 +1,1 @@
+"""Connects a server to an external log; see ``interfaces.external_log``."""

@@ -1,0 +1,193 @@
+"""Runs a consensus plugin's calls to its external log on a thread."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from functools import partial
+from random import Random, SystemRandom
+from typing import TypeVar
+
+from revstore.common import logs
+from revstore.errors import ConfigError, Unavailable
+from revstore.interfaces.external_log import ExternalLog, LogHead
+from revstore.plugin.external_logs import open_external_log
+from revstore.plugin.manager import PluginManager
+from revstore.replica.damage import files
+from revstore.replica.external.cache import CACHE_MEMBER_ID, ExternalStart
+from revstore.replica.peers.peering import Peering, PeerSettings
+from revstore.replica.replica import Replica
+from revstore.replica.settings import MemberSettings
+from revstore.replica.startup.bootstrap import JoinInfo
+from revstore.replica.startup.datadir import has_data
+from revstore.server.external.peering import OpenPeering
+from revstore.server.external.transfers import Transfers, in_thread
+
+LOG = logs.get(__name__)
+
+T = TypeVar("T")
+
+UNAVAILABLE = "the external log is unavailable"
+WARNING_INTERVAL_S = 10.0
+
+
+class ExternalSession:
+    """A member's ``LogAccess``. It holds no resources until ``join`` is called."""
+
+    def __init__(self, open_log: Callable[[], ExternalLog], cluster_id: int) -> None:
+        self.cluster_id = cluster_id
+        self.joining = JoinInfo(CACHE_MEMBER_ID, cluster_id)
+        self.start = ExternalStart(self, cluster_id)
+        self._open_log = open_log
+        self._log = open_log()
+        self._loop = asyncio.get_running_loop()
+        self._thread = ThreadPoolExecutor(1, "revstore-external-log")
+        self._warned_at: float | None = None
+        self._maintenance: asyncio.Task[None] | None = None
+        self._transfers: Transfers | None = None
+        self._replica: Replica
+
+    @classmethod
+    async def open(
+        cls,
+        settings: MemberSettings,
+        plugins: PluginManager,
+        peers: PeerSettings | None,
+    ) -> ExternalSession | None:
+        """Wait for the log, creating the store if both it and the directory are new.
+
+        Returns None if the consensus plugin has no external log.
+
+        Raises: ConfigError, FormatError, PluginError.
+        """
+        name, options = settings.consensus.name, settings.consensus.options
+        if not plugins.find("consensus", name).capabilities.external_log:
+            return None
+        if peers is None or peers.transport.capabilities.etcd_peers:
+            raise ConfigError(f"consensus {name!r} needs --peer-transport grpc or tcp")
+        open_log = partial(open_external_log, plugins, name, options)
+        is_used = has_data(settings.data_dir) or files.is_set_aside(settings.data_dir)
+        may_create = not is_used and not settings.force_new_cluster
+        head = await _wait_for_log(settings, open_log, partial(_find, may_create))
+        return cls(open_log, 0 if head is None else head.cluster_id)
+
+    async def join(
+        self, replica: Replica, peers: PeerSettings, random: Random
+    ) -> Peering:
+        """Connect the replica to the log and to its peers. Call ``close`` later.
+
+        Raises: see ``Peering.join`` and ``Transfers.create_store``.
+        """
+        self._replica, self.cluster_id = replica, replica.cluster_id
+        self._transfers = Transfers(replica, self._open_log)
+        if not self.start.cluster_id:
+            await self._transfers.create_store()
+        peering = await OpenPeering.join(replica, peers, random)
+        assert isinstance(peering, OpenPeering)
+        self._maintenance = self._loop.create_task(peering.maintain(peers))
+        return peering
+
+    async def close(self) -> None:
+        """Abandon all calls and transfers."""
+        self._log.close()
+        if self._maintenance is not None:
+            self._maintenance.cancel()
+            await asyncio.wait([self._maintenance])
+        if self._transfers is not None:
+            await self._transfers.close()
+        await asyncio.to_thread(self._thread.shutdown)
+
+    # ----- LogAccess
+
+    def call(
+        self, work: Callable[[ExternalLog], T], done: Callable[[T | Exception], None]
+    ) -> None:
+        """See ``LogAccess``."""
+
+        def run() -> None:
+            result: T | Exception
+            try:
+                result = work(self._log)
+            except Exception as exc:
+                result = exc
+            self._loop.call_soon_threadsafe(self._on_result, done, result)
+
+        if self._maintenance is None:
+            # The store may not exist yet.
+            self._loop.call_soon(done, Unavailable("the member is starting"))
+        else:
+            self._thread.submit(run)
+
+    def _on_result(
+        self, done: Callable[[T | Exception], None], result: T | Exception
+    ) -> None:
+        replica = self._replica
+        if replica.stopped:
+            return
+        if isinstance(result, Exception):
+            now = replica.clock.now()
+            if self._warned_at is None or now > self._warned_at + WARNING_INTERVAL_S:
+                self._warned_at = now
+                LOG.warn(UNAVAILABLE, reason=f"{result}")
+        elif self._warned_at is not None:
+            self._warned_at = None
+            LOG.info("the external log is available again")
+        try:
+            done(result)
+        except Exception as exc:
+            replica.fail(exc)
+        replica.shell.request_pump()
+
+    def save_snapshot(self) -> None:
+        """See ``LogAccess``."""
+        assert self._transfers is not None
+        self._transfers.save()
+
+    def load_snapshot(self) -> None:
+        """See ``LogAccess``."""
+        assert self._transfers is not None
+        self._transfers.load()
+
+
+async def find_rebuild_obstacle(
+    settings: MemberSettings, plugins: PluginManager
+) -> str:
+    """Return the reason why the log cannot replace a damaged directory, or "".
+
+    Raises: see ``ExternalSession.open``.
+    """
+    name, options = settings.consensus.name, settings.consensus.options
+    open_log = partial(open_external_log, plugins, name, options)
+    head = await _wait_for_log(settings, open_log, lambda log: log.head())
+    contacts = files.read_contacts(settings.data_dir)
+    if head is None or (contacts and contacts.cluster_id != head.cluster_id):
+        return "its store does not exist in the external log"
+    return "the external log has lost entries" if head.lost else ""
+
+
+async def _wait_for_log(
+    settings: MemberSettings,
+    open_log: Callable[[], ExternalLog],
+    work: Callable[[ExternalLog], T],
+) -> T:
+    """Run ``work`` on a connection of its own, retrying until the log is available."""
+    with closing(open_log()) as log:
+        while True:
+            try:
+                return await in_thread(log, partial(work, log))
+            except Unavailable as exc:
+                LOG.warn(f"{UNAVAILABLE}; waiting for it", reason=f"{exc}")
+                await asyncio.sleep(settings.election_timeout_s)
+
+
+def _find(may_create: bool, log: ExternalLog) -> LogHead | None:
+    head = log.head()
+    if head is None and may_create:
+        if log.create(SystemRandom().randrange(1, 1 << 64)):
+            LOG.info("created a new store in the external log")
+        head = log.head()
+    for warning in log.warnings():
+        LOG.warn(warning)
+    return head

@@ -1,0 +1,1 @@
+"""The "postgres" consensus plugin: stateless members with a log in PostgreSQL."""

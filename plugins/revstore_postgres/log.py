@@ -1,0 +1,258 @@
+"""One store's log and snapshots in PostgreSQL.
+
+Invariants:
+
+1. The store's row is the only source of truth. It changes in the same statement as the
+   log, and refers only to snapshots that are complete.
+2. The two newest snapshots are retained, and the log after the older one. A member that
+   is loading a snapshot can therefore finish while the next one is published.
+3. Rows are deleted only after a durable write has made them obsolete.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from revstore.errors import FormatError, RevstoreError, Unavailable
+from revstore.interfaces.external_log import ExternalLog, LogBatch, LogHead, LogSnapshot
+from revstore_postgres import statements as sql
+from revstore_postgres.connection import Connection, MissingTablesError, Row
+from revstore_postgres.options import PostgresOptions
+
+ROW_BYTES = 100
+"""The approximate size of a log row and its index entry, excluding the data."""
+BIGINT_MAX = (1 << 63) - 1
+UNSIGNED = 1 << 64
+
+UNSAFE_SETTINGS = {
+    ("fsync", "off"): "PostgreSQL has fsync=off, so a power failure loses writes",
+    ("full_page_writes", "off"): (
+        "PostgreSQL has full_page_writes=off, so a power failure can corrupt the log "
+        "unless the storage prevents torn pages"
+    ),
+    ("synchronous_standby_names", ""): (
+        "PostgreSQL has no synchronous_standby_names, so a failover loses writes "
+        "unless the storage itself is replicated"
+    ),
+}
+
+
+class _Uploads(NamedTuple):
+    """The snapshot columns of the store's row."""
+
+    store_id: int
+    latest: int
+    """The only upload that can still be published."""
+    newest: int
+    previous: int
+    previous_index: int
+    log_bytes: int
+
+
+class PostgresLog(ExternalLog):
+    """See ``ExternalLog``."""
+
+    def __init__(self, options: PostgresOptions, name: str) -> None:
+        self._connection = Connection(options)
+        self._name = name
+        self._snapshot_bytes = options.snapshot_bytes
+
+    # ----- the log
+
+    def head(self) -> LogHead | None:
+        return self._to_head(self._select(sql.HEAD))
+
+    def read(self, after: int, bytes_max: int) -> tuple[LogHead | None, list[LogBatch]]:
+        if not bytes_max:
+            return self.head(), []
+        rows = self._select(sql.READ, after=after, bytes_max=bytes_max)
+        batches = [row[sql.HEAD_COLUMNS :] for row in rows if row[-1] is not None]
+        return self._to_head(rows), [LogBatch(*columns) for columns in batches]
+
+    def claim(self, seen: LogHead, term: int, leader: int) -> bool:
+        rows = self._run(
+            sql.CLAIM,
+            term=term,
+            leader=_signed(leader),
+            cluster_id=_signed(seen.cluster_id),
+            seen_term=seen.term,
+            seen_beat=seen.beat,
+            seen_index=seen.last_index,
+        )
+        return bool(rows)
+
+    def append(self, term: int, after: int, batch: LogBatch | None) -> LogHead | None:
+        if batch is None:
+            return self._to_head(self._run(sql.CONFIRM, term=term, after=after))
+        rows = self._run(
+            sql.APPEND,
+            term=term,
+            after=after,
+            first=batch.first_index,
+            last=batch.last_index,
+            previous_term=batch.previous_term,
+            size=len(batch.data) + ROW_BYTES,
+            data=batch.data,
+        )
+        return self._to_head(rows)
+
+    def mark_lost(self, reason: str) -> None:
+        self._run(sql.MARK_LOST, reason=reason)
+
+    def _to_head(self, rows: list[Row]) -> LogHead | None:
+        if not rows:
+            return None
+        version, cluster_id, term, leader, beat, last_index, last_term = rows[0][:7]
+        commit, snapshot, snapshot_bytes, grown, lost = rows[0][7 : sql.HEAD_COLUMNS]
+        if version > sql.FORMAT:
+            raise FormatError(
+                f"store {self._name!r} has format {version} in PostgreSQL, but this "
+                f"version supports up to {sql.FORMAT}; upgrade revstore"
+            )
+        return LogHead(
+            cluster_id=cluster_id % UNSIGNED,
+            term=term,
+            leader=leader % UNSIGNED,
+            beat=beat,
+            last_index=last_index,
+            last_term=last_term,
+            commit_index=commit,
+            snapshot_index=snapshot,
+            # Tied to the store's size, so snapshots at most triple the bytes written.
+            needs_snapshot=grown >= max(self._snapshot_bytes, snapshot_bytes // 2),
+            lost=lost,
+        )
+
+    # ----- snapshots
+
+    def save_snapshot(self, snapshot: LogSnapshot) -> None:
+        rows = self._run(sql.BEGIN_UPLOAD, index=snapshot.index)
+        if not rows:
+            return
+        uploads = _Uploads(*rows[0])
+        self._trim(uploads)
+        chunks, size = self._upload(uploads.store_id, uploads.latest, snapshot.chunks)
+        rows = self._run(
+            sql.PUBLISH,
+            id=uploads.store_id,
+            upload=uploads.latest,
+            index=snapshot.index,
+            chunks=chunks,
+            bytes=size,
+            log_bytes=uploads.log_bytes,
+        )
+        if not rows:
+            raise Unavailable("the store changed while the snapshot was being saved")
+        self._trim(_Uploads(*rows[0]))
+
+    def load_snapshot(self) -> Iterator[bytes]:
+        for store_id, upload, chunks in self._select(sql.SNAPSHOT):
+            for chunk in range(chunks):
+                rows = self._run(
+                    sql.READ_CHUNK, id=store_id, upload=upload, chunk=chunk
+                )
+                if not rows:
+                    raise Unavailable(f"chunk {chunk} of the snapshot has been deleted")
+                yield rows[0][0]
+
+    def _upload(
+        self, store_id: int, upload: int, chunks: Iterable[bytes]
+    ) -> tuple[int, int]:
+        """Write a snapshot's chunks; return their number and total size."""
+        count = size = 0
+        for data in chunks:
+            self._run(
+                sql.WRITE_CHUNK, id=store_id, upload=upload, chunk=count, data=data
+            )
+            count += 1
+            size += len(data)
+        return count, size
+
+    def _trim(self, uploads: _Uploads) -> None:
+        """Delete everything that invariant 2 does not retain."""
+        self._delete(sql.TRIM_LOG, id=uploads.store_id, index=uploads.previous_index)
+        self._delete(
+            sql.TRIM_SNAPSHOTS,
+            id=uploads.store_id,
+            upload=uploads.latest,
+            newest=uploads.newest,
+            previous=uploads.previous,
+        )
+
+    def _delete(self, statement: str, **values: Any) -> None:
+        """Delete in small transactions, which keeps each within the time limit."""
+        while self._run(statement, **values):
+            pass
+
+    # ----- the store
+
+    def create(self, cluster_id: int, snapshot: LogSnapshot | None = None) -> bool:
+        try:
+            if self._run(sql.HEAD):
+                return False
+        except MissingTablesError:
+            self._create_tables()
+        snapshot = snapshot or LogSnapshot(0, 0, ())
+        store_id = secrets.randbelow(BIGINT_MAX)
+        chunks, size = self._upload(store_id, 0, snapshot.chunks)
+        if self._run(sql.COUNT_CHUNKS, id=store_id, upload=0) != [(chunks,)]:
+            raise Unavailable(
+                "PostgreSQL lost a part of the snapshot during the upload"
+            )
+        rows = self._run(
+            sql.CREATE,
+            id=store_id,
+            cluster_id=_signed(cluster_id),
+            term=snapshot.term,
+            index=snapshot.index,
+            chunks=chunks,
+            bytes=size,
+        )
+        for (other_id,) in self._run(sql.OTHER_STORE_IDS):
+            self._delete_all(other_id)
+        return bool(rows)
+
+    def _create_tables(self) -> None:
+        for statement in sql.CREATE_TABLES:
+            try:
+                self._connection.run(statement)
+            except Unavailable:
+                # IF NOT EXISTS fails if another member is creating the same table.
+                self._connection.run(statement)
+        for statement in sql.DISABLE_COMPRESSION:
+            with suppress(RevstoreError):
+                self._connection.run(statement)
+
+    def destroy(self) -> None:
+        for (store_id,) in self._select(sql.DESTROY):
+            self._delete_all(store_id)
+
+    def _delete_all(self, store_id: int) -> None:
+        self._trim(_Uploads(store_id, BIGINT_MAX, -1, -1, BIGINT_MAX, 0))
+
+    def warnings(self) -> list[str]:
+        settings = self._connection.run(sql.SETTINGS)
+        return [
+            text for setting, text in UNSAFE_SETTINGS.items() if setting in settings
+        ]
+
+    def close(self) -> None:
+        self._connection.close()
+
+    def _run(self, statement: str, **values: Any) -> list[Row]:
+        return self._connection.run(statement, values | {"name": self._name})
+
+    def _select(self, statement: str, **values: Any) -> list[Row]:
+        """Like ``_run``, but treat missing tables as empty."""
+        try:
+            return self._run(statement, **values)
+        except MissingTablesError:
+            return []
+
+
+def _signed(number: int) -> int:
+    """Map an unsigned 64-bit ID to a ``bigint``."""
+    return number - UNSIGNED if number > BIGINT_MAX else number

@@ -1,0 +1,1 @@
+"""Tests of the "postgres" consensus plugin against real PostgreSQL servers."""

@@ -1,0 +1,163 @@
+"""Real members on a real PostgreSQL: joining, leaving, snapshots and restores."""
+
+from __future__ import annotations
+
+import os
+import signal
+from pathlib import Path
+
+import pytest
+
+import revstore
+from revstore.errors import ApiError, Code, ConfigError
+from revstore_postgres.temporary import LocalServer
+from tests.postgres.support import PostgresCluster, connect, query, wipe
+from tests.support.cluster import MemberProcess
+from tests.support.process import REVSTORE, run_command, wait_for
+from tests.support.server import start_server
+
+pytestmark = pytest.mark.slow
+
+SMALL_LOG = "--set=postgres.snapshot_bytes=20000"
+IMPATIENT = "--heartbeat-interval=30", "--election-timeout=300"
+
+
+def listed(member: MemberProcess) -> set[str]:
+    with connect(member) as client:
+        return {row.name for row in client.cluster.members()}
+
+
+def table_rows(database: LocalServer, store: str) -> tuple[int, int, int]:
+    """Return the first retained index, and the numbers of batches and snapshots."""
+    [row] = query(
+        database,
+        """SELECT min(first_index), count(*),
+            (SELECT count(DISTINCT upload) FROM revstore_snapshots WHERE store = %s)
+        FROM revstore_log
+        WHERE store_id = (SELECT id FROM revstore_stores WHERE name = %s)""",
+        store,
+        store,
+    )
+    return row
+
+
+def test_members_come_and_go(
+    cluster: PostgresCluster, database: LocalServer, store_name: str
+) -> None:
+    """An evicted member returns through a snapshot, and a new one outlives them all."""
+    first, paused, newcomer = cluster.members.values()
+    cluster.run(first, SMALL_LOG, *IMPATIENT)
+    cluster.run(paused, SMALL_LOG)
+    assert listed(first) == {"a", "b"}
+    os.kill(paused.pid, signal.SIGSTOP)
+    with connect(first) as client:
+        with pytest.raises(ApiError, match="maintains itself") as refusal:
+            client.cluster.remove(int(paused.member_id, 16))
+        assert refusal.value.code == Code.FAILED_PRECONDITION
+        client.put("kept", "first")
+        wait_for(lambda: listed(first) == {"a"}, "the eviction")
+
+        def is_trimmed() -> bool:
+            client.put("filler", b"x" * 5000)
+            return table_rows(database, store_name)[0] > 40
+
+        wait_for(is_trimmed, "trimming")
+        assert table_rows(database, store_name)[2] <= 3
+        os.kill(paused.pid, signal.SIGCONT)
+        wait_for(lambda: listed(first) == {"a", "b"}, "the return")
+        expected = client.hash_kv()
+    with connect(paused) as client:
+        assert client.get("kept").value == b"first"
+        assert client.hash_kv() == expected
+        client.put("kept", "second")
+        expected = client.hash_kv()
+    assert "applied snapshot" in paused.log_text
+
+    wipe(first)
+    wipe(paused)
+    cluster.run(newcomer, *IMPATIENT)
+    with connect(newcomer) as client:
+        assert client.hash_kv() == expected
+    wait_for(lambda: listed(newcomer) == {"c"}, "the eviction of the lost members")
+    assert database.password not in first.log_text
+
+
+def test_backups_lead_in_and_out(
+    cluster: PostgresCluster, tmp_path: Path, database: LocalServer
+) -> None:
+    """A backup fills a new store once, and the store's backup restores to Raft."""
+    with revstore.open(tmp_path / "source") as source:
+        source.put("key", "old")
+        lease = source.lease(600)
+        source.put("key", "new", lease=lease)
+        expected = source.hash_kv()
+        source.backup(tmp_path / "in.db")
+    restored, empty, _ = cluster.members.values()
+    restore = [REVSTORE, "restore", tmp_path / "in.db", *restored.command[2:]]
+    run_command(*restore)
+    run_command(*restore, f"--data-dir={tmp_path / 'again'}", status=1)
+    assert not (tmp_path / "again").exists()
+    for member in (empty, restored):
+        with connect(cluster.run(member)) as client:
+            assert client.hash_kv() == expected
+            assert client.leases() == [lease.id]
+    with connect(empty) as client:
+        client.put("key", "newest")
+        expected = client.hash_kv()
+        client.backup(tmp_path / "out.db")
+    revstore.restore(tmp_path / "out.db", tmp_path / "raft")
+    with (
+        start_server("lmdb", tmp_path / "raft") as server,
+        revstore.connect(server.url) as client,
+    ):
+        assert client.hash_kv() == expected
+
+
+def test_directories_stay_with_their_store(cluster: PostgresCluster) -> None:
+    """A cache never starts with Raft or another store, nor Raft's data as a cache."""
+    member, other, _ = cluster.members.values()
+    with connect(cluster.run(member)) as client:
+        client.put("key", "value")
+    assert member.stop() == 0
+    typo = f"--set=postgres.store={member.member_id}"
+    assert "does not exist" in cluster.refusal(member, typo)
+    with pytest.raises(ConfigError, match="cache of an external log"):
+        revstore.open(member.data_dir, consensus="raft")
+    cluster.run(other, typo)
+    assert "is a copy of cluster" in cluster.refusal(member, typo)
+    wipe(other)
+    revstore.open(other.data_dir, backend=other.backend).close()
+    assert "has a log of its own" in cluster.refusal(other)
+
+
+def test_damaged_directory(cluster: PostgresCluster) -> None:
+    """A member on its own sets a damaged directory aside and reloads from the log."""
+    member = cluster.members["a"]
+    with connect(cluster.run(member)) as client:
+        client.put("key", "value")
+    assert member.stop() == 0
+    for path in (member.data_dir / "member" / "lmdb").glob("*.mdb"):
+        path.write_bytes(b"damage" * 2000)
+    with connect(cluster.run(member)) as client:
+        assert client.get("key").value == b"value"
+    assert (member.data_dir / "damaged").is_dir()
+
+
+def test_embedded_stores_are_refused(tmp_path: Path) -> None:
+    """An embedded store has no peers, so it cannot use the plugin."""
+    with pytest.raises(ConfigError, match="only in 'revstore serve'"):
+        revstore.open(tmp_path / "data", consensus="postgres")
+
+
+def test_duplicate_peer_url(cluster: PostgresCluster) -> None:
+    """A newcomer with a live member's peer URL waits, says why, and replaces it later."""
+    member, twin, _ = cluster.members.values()
+    cluster.run(member)
+    twin.command = cluster.command(
+        twin, f"--initial-advertise-peer-urls={member.peer_url}"
+    )
+    twin.spawn()
+    twin.wait_for_log(lambda text: "'a' has the same peer URL" in text or None)
+    member.kill()
+    cluster.await_ready(twin)
+    assert listed(twin) == {"b"}
