@@ -50,11 +50,12 @@ for line in sys.stdin:
     print(time.process_time() - start, flush=True)
 store.close()
 """
-PUTS = "put --key-size 32 --val-size 256 --key-space-size 20000 --total 10000"
+PUTS = "put --key-size 32 --val-size 256 --key-space-size 20000 --total 20000"
 SERVER_LOADS = {
     "put": f"{PUTS} --clients 200",
     "get": "range key --total 15000 --clients 200",
-    "range": "range  z --total 15",
+    # The end is the byte 0xff, so the range has nearly all keys.
+    "range": "range \x01 \udcff --total 8",
 }
 EMBEDDED_LOADS = ("get", "get a missing key", "range", "put", "put_many")
 FLUSH_WAIT_S = 2.5

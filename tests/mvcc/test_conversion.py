@@ -13,7 +13,7 @@ from tests.mvcc import damaged
 from tests.mvcc.damaged import answers, exports, reads
 from tests.support.store import compact, memory_backend, put
 
-from revstore.errors import StorageError
+from revstore.errors import CorruptionError, StorageError
 from revstore.state.mvcc import checked, tables
 from revstore.state.mvcc.meta_row import STATE_KEY, decode_state
 from revstore.state.mvcc.scrub import Scrub
@@ -49,6 +49,18 @@ def test_opening_neither_scans_nor_writes():
     with scan, patch.object(engine, "write", side_effect=AssertionError):
         assert Store(engine).get(damaged.key_of(KEYS - 1))
     assert stored_state(engine).format == 2
+
+
+def test_malformed_old_row_is_not_sealed():
+    """A row whose length is damaged is reported, and never gets a valid checksum."""
+    store = Store(engine := old_store(memory_backend()))
+    key, row = contents(engine, (tables.CURRENT,))[tables.CURRENT][0]
+    damaged.set_row(engine, tables.CURRENT, key, row[:-1])
+    store.renew_snapshot()
+    for use in (lambda: put(store, key), store.flush):
+        with pytest.raises(CorruptionError, match=f"key {key!r}"):
+            use()
+    assert key in {finding.key for finding in damaged.check(engine)}
 
 
 def test_idle_store_converts_itself():

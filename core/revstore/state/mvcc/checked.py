@@ -13,7 +13,9 @@ Invariants:
 from __future__ import annotations
 
 import threading
-from collections.abc import Generator, Mapping, Sequence
+from bisect import bisect_left
+from collections.abc import Generator, Iterable, Mapping, Sequence
+from operator import add, itemgetter
 from pathlib import Path
 from typing import Protocol
 
@@ -47,6 +49,8 @@ CONVERT_BYTES = 8 << 20
 """Limits of one conversion step."""
 _CHUNK = 64
 _FREE_INLINE_MAX = 30_000
+_EVERYTHING: tuple[bytes, bytes | None] = (b"", None)
+_get_key, _get_value = itemgetter(0), itemgetter(1)
 
 Previous = Mapping[str, Mapping[bytes, bytes | None]]
 """By keyspace and key, stored values that the writer already knows; None if absent."""
@@ -149,13 +153,19 @@ class CheckedBackend(Backend):
         """See ``Backend.write``. The only change allowed in META is a new state.
 
         Rows that are overwritten or deleted are read first, unless in ``previous``.
+        With ``previous``, puts must be sorted and unique, no key may be both put and
+        deleted, and there must be no range deletes.
         """
         with self.lock:
             with self.snapshot() as view:
                 staged = _Staged(view)
                 for name, changes in batch.keyspaces.items():
-                    if name != META:
-                        staged.add(name, changes, (previous or {}).get(name, {}))
+                    if name == META:
+                        continue
+                    if previous is None:
+                        staged.add(name, staged.normalize(name, changes), {})
+                    else:
+                        staged.add(name, changes, previous.get(name, {}))
                 meta = batch.keyspaces.get(META)
                 if meta is not None and meta.puts:
                     staged.state = decode_state(meta.puts[-1][1])
@@ -261,60 +271,78 @@ class _Staged:
     def add(
         self, name: str, changes: KeyspaceBatch, known: Mapping[bytes, bytes | None]
     ) -> None:
-        """Stage a keyspace's changes."""
-        staged = self.batch.keyspace(name)
+        """Stage a keyspace's changes. Puts must be sorted, unique and not deleted."""
+        staged, puts = self.batch.keyspace(name), changes.puts
         staged.deletes, staged.delete_ranges = changes.deletes, changes.delete_ranges
         delta = self.deltas[name] = Delta()
-        puts = dict(paced(changes.puts))
-        if (b"", None) in changes.delete_ranges:
+        if _EVERYTHING in changes.delete_ranges:
             delta.cleared = True
             self._unconverted.pop(name, None)
-        elif puts or changes.deletes or changes.delete_ranges:
-            deleted = dict.fromkeys(paced(changes.deletes))
+        elif puts or changes.deletes:
+            # History is appended, and keys after the last row need no lookup.
+            end = self._tallied_end(name)
+            for part in chunks(puts, 0, bisect_left(puts, end, key=_get_key)):
+                self._remove(name, map(_get_key, part), known)
+            # Compaction may delete a row twice.
+            for keys in chunks(list(dict.fromkeys(paced(changes.deletes)))):
+                self._remove(name, filter(end.__gt__, keys), known)
+        count = len(puts)
+        if name in self._unconverted:
+            count = bisect_left(puts, self._unconverted[name], key=_get_key)
+        for part in chunks(puts, 0, count):
+            self._seal(name, part)
+        staged.puts += puts[count:]
+
+    def normalize(self, name: str, changes: KeyspaceBatch) -> KeyspaceBatch:
+        """Return equivalent changes that ``add`` accepts."""
+        normal, puts = KeyspaceBatch(), dict(paced(changes.puts))
+        deletes = list(changes.deletes)
+        if _EVERYTHING in changes.delete_ranges:
+            normal.delete_ranges = [_EVERYTHING]
+        else:
             for lo, hi in changes.delete_ranges:
                 for pairs in self._view.scan(name, lo, hi):
-                    deleted.update((key, None) for key, _ in pairs)
-            keys = [*puts, *(key for key in paced(list(deleted)) if key not in puts)]
-            self._remove(name, keys, known)
-        rows = changes.puts if len(puts) == len(changes.puts) else list(puts.items())
-        start = self._unconverted.get(name)
-        if start is not None:
-            self._seal(name, [pair for pair in paced(rows) if pair[0] < start])
-            staged.puts += [pair for pair in paced(rows) if pair[0] >= start]
-        else:
-            self._seal(name, rows)
+                    deletes += map(_get_key, pairs)
+        normal.deletes = [key for key in deletes if key not in puts]
+        normal.puts = sorted(puts.items())
+        return normal
+
+    def _tallied_end(self, name: str) -> bytes:
+        """Return a key that is greater than those of all tallied rows."""
+        if name in self._unconverted:
+            return self._unconverted[name]
+        for pairs in self._view.scan(name, b"", None, reverse=True, limit=1):
+            return pairs[0][0] + b"\0"
+        return b""
 
     def _remove(
-        self, name: str, keys: list[bytes], known: Mapping[bytes, bytes | None]
+        self, name: str, keys: Iterable[bytes], known: Mapping[bytes, bytes | None]
     ) -> None:
         """Take the stored rows with these keys out of the tally."""
-        view, delta = self._view, self.deltas[name]
-        # History is appended, and keys after the last row need no lookup.
-        end = self._unconverted.get(name)
-        if end is None:
-            last = next(view.scan(name, b"", None, reverse=True, limit=1), None)
-            end = last[0][0] + b"\0" if last else b""
-        for part in chunks(keys):
-            part = [key for key in part if key < end]
-            old = [(key, row) for key in part if (row := known.get(key)) is not None]
-            if unknown := [key for key in part if key not in known]:
-                stored = zip(unknown, view.get_many(name, unknown), strict=True)
-                old += [(key, row) for key, row in stored if row is not None]
-            delta.removed_keys += [key for key, _ in old]
-            delta.removed += checksums(name, old)
+        old, unknown = [], []
+        for key in keys:
+            if key not in known:
+                unknown.append(key)
+            elif (row := known[key]) is not None:
+                old.append((key, row))
+        if unknown:
+            stored = zip(unknown, self._view.get_many(name, unknown), strict=True)
+            old += [(key, row) for key, row in stored if row is not None]
+        delta = self.deltas[name]
+        delta.removed_keys += map(_get_key, old)
+        delta.removed += checksums(name, old)
 
     def _seal(self, name: str, rows: Sequence[Pair]) -> None:
         """Stage puts in data format 3."""
         delta, puts = self.deltas[name], self.batch.keyspace(name).puts
-        for part in chunks(rows):
-            sums = checksums(name, part)
-            delta.added_keys += [key for key, _ in part]
-            delta.added += sums
-            if self._view.ledger.sealed:
-                encoded = zip(part, map(encode_checksum, sums), strict=True)
-                puts += [(key, value + tail) for (key, value), tail in encoded]
-            else:
-                puts += part
+        keys, sums = list(map(_get_key, rows)), checksums(name, rows)
+        delta.added_keys += keys
+        delta.added += sums
+        if self._view.ledger.sealed:
+            values = map(add, map(_get_value, rows), map(encode_checksum, sums))
+            puts += zip(keys, values, strict=True)
+        else:
+            puts += rows
 
     def convert(self) -> None:
         """Stage the conversion of the next rows."""

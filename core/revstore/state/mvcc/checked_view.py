@@ -21,7 +21,7 @@ from google_crc32c import extend
 from revstore.errors import CorruptionError, RevstoreError, StorageError
 from revstore.interfaces.backend import Pair, Snapshot
 from revstore.state.mvcc import findings
-from revstore.state.mvcc.checksums import EMPTY, Ledger, seed_of, unseal
+from revstore.state.mvcc.checksums import CHECKSUM_BYTES, EMPTY, Ledger, seed_of, unseal
 from revstore.state.mvcc.findings import Finding, row_finding, tally_finding
 from revstore.state.mvcc.meta_row import read_ledger
 from revstore.state.mvcc.tables import META
@@ -30,6 +30,7 @@ AUDIT_ROWS_MAX = 5000
 AUDIT_BYTES_MAX = 4 << 20
 """Limits of a small keyspace (invariant 3)."""
 _AUDIT_CHUNK = 64
+_VALUE = slice(None, -CHECKSUM_BYTES)
 
 Report = Callable[[CorruptionError], None]
 
@@ -82,6 +83,7 @@ class CheckedView(Snapshot):
         self.report = report
         self._audited = audited
         self._get = engine.get
+        self._sealed = ledger.sealed
         self._seeds: dict[str, int] = {}
         """The results of ``_seed``."""
         self._gaps: dict[str, tuple[bytes, bytes | None]] = {}
@@ -91,12 +93,11 @@ class CheckedView(Snapshot):
         """See ``Snapshot.get``."""
         try:
             stored = self._get(keyspace, key)
-            if not self.ledger.sealed:
-                return stored
+            # This is the store's hottest path, so ``_value`` is partly inlined.
             seed = self._seeds.get(keyspace)
-            if stored and seed and extend(seed, key + stored) == seed:
-                return stored[:-4]
-            return self._value(keyspace, key, stored)
+            if seed and stored and extend(seed, key + stored) == seed:
+                return stored[_VALUE]
+            return self._value(keyspace, key, stored) if self._sealed else stored
         except Exception as exc:
             handle_error(exc, self.report)
             raise
@@ -105,11 +106,11 @@ class CheckedView(Snapshot):
         """See ``Snapshot.get_many``."""
         try:
             rows = self.engine.get_many(keyspace, keys)
-            if not self.ledger.sealed:
+            if not self._sealed:
                 return rows
             seed = self._seed(keyspace)
             return [
-                stored[:-4]
+                stored[_VALUE]
                 if stored and seed and extend(seed, key + stored) == seed
                 else self._value(keyspace, key, stored)
                 for key, stored in zip(keys, rows, strict=True)
@@ -154,7 +155,7 @@ class CheckedView(Snapshot):
         out of order or does not change the count.
         """
         try:
-            if not self.ledger.sealed:
+            if not self._sealed:
                 return self.engine.count_some(keyspace, lo, hi, limit)
             # No key sorts between the empty key and a single zero byte.
             if self._seed(keyspace) and lo <= b"\0" and hi is None:
@@ -263,7 +264,7 @@ class CheckedView(Snapshot):
         """Verify a chunk's checksums; return its keys and its values."""
         flat = list(chain.from_iterable(pairs))
         keys, stored = flat[::2], flat[1::2]
-        if not self.ledger.sealed:
+        if not self._sealed:
             return keys, stored
         seed = self._seed(keyspace)
         # A zeroed row can have neither key nor value, and would not affect the CRC.
@@ -273,7 +274,7 @@ class CheckedView(Snapshot):
 
     def _check_gap(self, keyspace: str, lo: bytes, hi: bytes | None) -> None:
         """Verify that there is no row with lo <= key < hi (invariant 2)."""
-        if not self.ledger.sealed:
+        if not self._sealed:
             return
         gap = self._gaps.get(keyspace)
         if gap is not None:
@@ -284,10 +285,14 @@ class CheckedView(Snapshot):
             return
         before, after = self.engine.get_neighbors(keyspace, lo)
         seed = self._seeds.get(keyspace)
-        for pair in (before, after):
-            if pair is not None and not (
-                seed and pair[1] and extend(seed, pair[0] + pair[1]) == seed
-            ):
+        if not (
+            seed
+            and before
+            and after
+            and before[1]
+            and extend(seed, b"".join(before + after)) == seed
+        ):
+            for pair in filter(None, (before, after)):
                 self._value(keyspace, *pair)
         if before is not None and before[0] >= lo:
             raise row_finding(keyspace, before[0], findings.UNREACHABLE).error()

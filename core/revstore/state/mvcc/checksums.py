@@ -15,9 +15,12 @@ from struct import Struct
 from typing import NamedTuple
 
 import msgspec
+from google.protobuf.message import DecodeError
 from google_crc32c import extend
 
 from revstore.interfaces.backend import Pair
+from revstore.state.mvcc.records import decode_kv
+from revstore.state.mvcc.tables import CURRENT, REPLACED
 
 CHECKSUM_BYTES = 4
 _CHECKSUM = Struct("<I")
@@ -68,9 +71,11 @@ class Ledger(msgspec.Struct, frozen=True, kw_only=True):
         return pairs if start is None else [pair for pair in pairs if pair[0] < start]
 
     def is_intact(self, keyspace: str, key: bytes, stored: bytes) -> bool:
-        """Return whether a stored row matches its checksum, or has none."""
-        if not self.sealed or not self.covers(keyspace, key):
+        """Return whether a stored row matches its checksum or, without one, parses."""
+        if not self.sealed:
             return True
+        if not self.covers(keyspace, key):
+            return _is_well_formed(keyspace, key, stored)
         seed = seed_of(keyspace)
         return len(stored) >= CHECKSUM_BYTES and extend(seed, key + stored) == seed
 
@@ -86,6 +91,17 @@ class Ledger(msgspec.Struct, frozen=True, kw_only=True):
             return checksums(keyspace, stored)
         decode = int.from_bytes
         return [decode(value[-CHECKSUM_BYTES:], "little") for _, value in stored]
+
+
+def _is_well_formed(keyspace: str, key: bytes, row: bytes) -> bool:
+    """Check what can be checked of a row in data format 2, before it is sealed."""
+    if keyspace not in (CURRENT, REPLACED):
+        return True
+    try:
+        pair = decode_kv(row)
+    except DecodeError:
+        return False
+    return pair.key == key if keyspace == CURRENT else key.endswith(pair.key)
 
 
 @cache

@@ -8,7 +8,7 @@ from revstore.errors import CorruptionError
 from revstore.state.mvcc import tables
 from revstore.state.mvcc.checksums import Tally
 
-BAD_CHECKSUM = "the row does not match its checksum"
+BAD_CHECKSUM = "the row fails its checksum or format check"
 OUT_OF_ORDER = "rows are out of order"
 UNREACHABLE = "a lookup and a scan disagree about the row"
 
