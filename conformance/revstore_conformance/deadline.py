@@ -26,6 +26,7 @@ TIMED_OUT = "within the time limit of"
 BUSY_FACTOR = 3
 """Timeout multiplier for a call that is using the CPU or waiting for the disk."""
 _SAMPLES = 20
+_progress = [0]
 
 
 class CallTimeoutError(AssertionError):
@@ -63,6 +64,11 @@ class CallThread(threading.Thread, Generic[T]):
         return self._result
 
 
+def note_progress() -> None:
+    """Restart the time limit; for a check that waits for a working child process."""
+    _progress[0] += 1
+
+
 def run_with_deadline(
     check: Callable[[], None], timeout_s: float
 ) -> BaseException | None:
@@ -98,7 +104,8 @@ def _position(thread: threading.Thread) -> object:
     """
     stack = _stack(thread)
     callees = [id(frame) for frame in takewhile(lambda f: not in_suite(f), stack)]
-    return callees[-1:], [(id(f), f.f_lasti) for f in stack if in_suite(f)]
+    calls = [(id(frame), frame.f_lasti) for frame in stack if in_suite(frame)]
+    return _progress[0], callees[-1:], calls
 
 
 def _first_suite_line(frames: Iterable[FrameType]) -> str:

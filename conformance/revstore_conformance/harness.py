@@ -9,6 +9,8 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
 from importlib import import_module
 from itertools import count
 from pathlib import Path
@@ -23,6 +25,7 @@ from revstore.interfaces import channel, peers
 from revstore.plugin.document import clauses
 from revstore.plugin.manager import PluginManager
 from revstore.plugin.options import OptionText, convert_options, redact_options
+from revstore_conformance.deadline import note_progress
 from revstore_conformance.failures import Unsupported, child_error, summarize
 from revstore_conformance.recorder import recordable
 from revstore_conformance.system_calls import CHILD_TIMEOUT_S, child_environment
@@ -32,6 +35,7 @@ ChildTask = tuple[Callable[..., None], *tuple[int, ...]]
 """A function to run in a child process, and its extra arguments; see ``child_main``."""
 
 QUICK_DIVISOR = 10
+POLL_S = 0.2
 TIMEOUT_AFTER_HANG_S = 5.0
 """Call timeout once a plugin has hung, so that the rest of its run fails quickly."""
 _hung_plugins: set[tuple[str, str]] = set()
@@ -105,6 +109,17 @@ def find(display_name: str, **settings: Any) -> Subject:
     return msgspec.structs.replace(subject, display_name=display_name, **settings)
 
 
+class MemberSetup(msgspec.Struct, frozen=True):
+    """How to run the plugin under test in real members."""
+
+    flags: list[str]
+    members: int = 1
+    scheme: str = "http"
+    """The scheme of the client URLs."""
+    uses_own_channel: bool = False
+    is_persistent: bool = True
+
+
 class PluginUnderTest(Closing):
     """Base class for the harnesses; there is one for each plugin kind."""
 
@@ -117,6 +132,8 @@ class PluginUnderTest(Closing):
         self.seed = subject.seed
         self.plugin = subject.descriptor()
         self.capabilities = self.plugin.capabilities
+        self.forced_options: dict[str, Any] = {}
+        """Options that the current check needs, whatever the user has set."""
         if (subject.module, subject.name) in _hung_plugins:
             timeout_s = min(timeout_s, TIMEOUT_AFTER_HANG_S)
         self.call_timeout_s = max(timeout_s, self.call_timeout_s_min)
@@ -126,6 +143,7 @@ class PluginUnderTest(Closing):
 
     def plugin_options(self) -> Any:
         options = {**getattr(self.plugin, "small_options", {}), **self.subject.options}
+        options |= self.forced_options
         options |= {k: OptionText(v) for k, v in options.items() if isinstance(v, str)}
         owner = f"{self.subject.kind} {self.subject.name!r}"
         return convert_options(self.plugin.options, options, owner)
@@ -136,6 +154,23 @@ class PluginUnderTest(Closing):
     def perform(self, check: Check) -> None:
         """Call a check. Subclasses override this to pass other arguments."""
         check(self)
+
+    def member_setup(self) -> MemberSetup:
+        return MemberSetup([f"--{self.subject.kind}={self.subject.name}"])
+
+    def run_in_members(self) -> None:
+        """Run the script in ``end_to_end``, which has its own time limits."""
+        self.member_setup()  # Raises Unsupported, which a child process cannot report.
+        script = ["revstore_conformance.end_to_end", "run_script"]
+        subject = msgspec.json.encode(self.subject).decode()
+        with self._spawn([*script, subject, str(self.new_directory()), "[]"]) as child:
+            while True:
+                with suppress(subprocess.TimeoutExpired):
+                    output, _ = child.communicate(timeout=POLL_S)
+                    break
+                note_progress()
+        if child.returncode != 0:
+            raise child_error(output)
 
     def scaled(self, full: int) -> int:
         """Return ``full``, or a fraction of it in a quick run."""
@@ -159,7 +194,7 @@ class PluginUnderTest(Closing):
 
     def run_child(self, task: ChildTask, directory: Path) -> None:
         """Run ``task`` to completion; a nonzero exit code fails the check."""
-        with self._spawn(task, directory) as child:
+        with self._spawn(self.child_command(task, directory)) as child:
             output, _ = child.communicate(timeout=CHILD_TIMEOUT_S)
         if child.returncode != 0:
             raise child_error(output)
@@ -167,7 +202,7 @@ class PluginUnderTest(Closing):
     def kill_child(self, task: ChildTask, directory: Path, after: int) -> bytes:
         """Run ``task``, kill it once step ``after`` is acked, and return its output."""
         output = b""
-        with self._spawn(task, directory) as child:
+        with self._spawn(self.child_command(task, directory)) as child:
             assert child.stdout is not None
             for line in child.stdout:
                 if not line.startswith(("started ", "acked ")):
@@ -182,10 +217,14 @@ class PluginUnderTest(Closing):
     def child_main(cls) -> None:
         """In a child process, call ``function(harness, directory, *args)``."""
         signal.alarm(CHILD_TIMEOUT_S)  # Never hang forever, even if orphaned.
-        name, subject, root, args = sys.argv[1:]
+        name, text, root, args = sys.argv[1:]
+        subject = msgspec.json.decode(text, type=Subject)
         function = getattr(sys.modules["__main__"], name)
         try:
-            harness = cls(msgspec.json.decode(subject, type=Subject), Path(root))
+            is_generic = cls is PluginUnderTest
+            harness = (subject.harness if is_generic else partial(cls, subject))(
+                Path(root)
+            )
             function(harness, Path(root), *json.loads(args))
         except Exception as exc:
             sys.exit(summarize(exc))
@@ -201,9 +240,9 @@ class PluginUnderTest(Closing):
         for cleanup in self._cleanups:
             cleanup()
 
-    def _spawn(self, task: ChildTask, directory: Path) -> subprocess.Popen[str]:
+    def _spawn(self, arguments: list[str]) -> subprocess.Popen[str]:
         child = subprocess.Popen(
-            [sys.executable, "-m", *self.child_command(task, directory)],
+            [sys.executable, "-m", *arguments],
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,

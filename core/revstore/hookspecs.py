@@ -42,7 +42,7 @@ GROUP = "revstore"
 COMMANDS_GROUP = "revstore.commands"
 """Entry point group for modules that add commands to the command line."""
 
-API_VERSION = 1
+API_VERSION = 2
 """The current plugin API version; see ``docs/plugins/versions.md``."""
 
 API_VERSION_OLDEST = 1

@@ -59,6 +59,19 @@ CONSENSUS = {
     "CommitsBeforeSync": ("c04_committed_entries_are_durable", "C-04"),
     "SkipsReadQuorum": ("c05_deposed_leader_confirms_no_reads", "C-05"),
     "Nondeterministic": ("c08_same_inputs_same_outputs", "C-08"),
+    "ForgetsCommit": ("c03_hard_state_never_regresses", "C-03"),
+    "SilentNewTerm": ("c11_every_term_starts_with_an_empty_entry", "C-11"),
+    "SkipsLogMatching": ("c12_deposed_leaders_entries_are_replaced", "C-12"),
+    "HidesLeader": ("c13_members_report_the_leader", "C-13"),
+    "AlwaysActive": ("c14_leader_reports_progress", "C-14"),
+    "IgnoresSnapshotReports": ("c15_lagging_member_gets_a_snapshot", "C-15"),
+    "LearnersVote": ("c16_learner_follows_but_does_not_count", "C-16"),
+    "NeverHandsOver": ("c17_leadership_is_transferred", "C-17"),
+    "SkipsJointPhase": ("c18_joint_change_needs_both_quorums", "C-18"),
+    "NoPreVote": ("c19_returning_member_does_not_disrupt", "C-19"),
+    "NoQuorumCheck": ("c28_isolated_leader_steps_down", "C-28"),
+    "EndlessLease": ("c29_lease_ends_before_the_next_term", "C-29"),
+    "OnlySmallEntries": ("c30_works_in_members", "C-30"),
 }
 
 TRANSPORTS = {

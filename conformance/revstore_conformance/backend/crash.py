@@ -76,6 +76,11 @@ def check_failed_sync_is_fatal(harness: BackendHarness) -> None:
         failures.cut_after_failed_syncs()
 
 
+def check_works_in_a_member(harness: BackendHarness) -> None:
+    """B-22: a member with this backend serves clients, and survives a kill."""
+    harness.run_in_members()
+
+
 def _kill_while_writing(harness: BackendHarness, level: Durability) -> None:
     _require_durability(harness, level)
     random = Random(harness.seed)

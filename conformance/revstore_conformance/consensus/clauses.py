@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 
 import pytest
@@ -19,9 +20,20 @@ from revstore.interfaces.consensus import (
     Role,
 )
 from revstore_conformance.consensus.cluster import Cluster, Member
+from revstore_conformance.harness import Check
 
 TICKS_MAX = 200
 """Upper bound on any wait in a check."""
+
+
+def needs(*capabilities: str) -> Callable[[Check], Check]:
+    """Mark a check that applies only to plugins with all of these capabilities."""
+
+    def mark(check: Check) -> Check:
+        vars(check)["capabilities"] = capabilities
+        return check
+
+    return mark
 
 
 def vote_request(sender: int) -> Message:
@@ -150,6 +162,23 @@ def check_c03_batches_do_not_wait_for_disk(solo: Member) -> None:
     with pytest.raises(InvariantViolation):
         machine.persisted(sequences[2] + 1)
     machine.persisted(sequences[2])
+
+
+def check_c03_hard_state_never_regresses(solo: Member) -> None:
+    """C-03: the stored commit index does not fall back to ``applied`` in a restart.
+
+    Usual cause: the commit index starts from ``applied`` instead of the hard state.
+    """
+    for _ in range(3):
+        for _ in range(2):
+            solo.machine.propose([b"a"])
+            solo.settle()
+        stored = solo.disk.durable.hard_state
+        solo.crash()
+        solo.start()
+        solo.machine.campaign()
+        solo.settle()
+        assert solo.disk.durable.hard_state.commit >= stored.commit
 
 
 def check_c04_committed_entries_are_durable(solo: Member) -> None:
@@ -285,17 +314,17 @@ def check_c07_dropped_proposal_has_no_effect(cluster: Cluster) -> None:
 def check_c07_one_change_at_a_time(cluster: Cluster) -> None:
     """C-07: a second membership change is dropped until the first one is applied."""
     leader = cluster.elect(1)
-    first = conf_change(ConfChangeType.ADD_LEARNER_NODE, 4)
-    second = conf_change(ConfChangeType.ADD_LEARNER_NODE, 5)
+    first = conf_change(ConfChangeType.ADD_NODE, 4)
+    second = conf_change(ConfChangeType.ADD_NODE, 5)
     position = leader.machine.propose_conf_change(first)
     assert position is not None
     with pytest.raises(ProposalDropped):
         leader.machine.propose_conf_change(second)
     cluster.settle()
-    assert leader.machine.status().conf_state.learners == (4,)
+    assert set(leader.machine.status().conf_state.voters) == {1, 2, 3, 4}
     leader.machine.propose_conf_change(second)
     cluster.settle()
-    assert leader.machine.status().conf_state.learners == (4, 5)
+    assert set(leader.machine.status().conf_state.voters) == {1, 2, 3, 4, 5}
 
 
 def check_c08_same_inputs_same_outputs(plugin: ConsensusPlugin) -> None:

@@ -155,6 +155,8 @@ class History:
     def __init__(self) -> None:
         self.states: dict[int, State] = {}
         self.leaders: dict[int, int] = {}
+        self.data: dict[tuple[int, int], bytes] = {}
+        """The data of each applied entry, by term and index."""
         self.committed = 0
 
     def check_applied(self, member: int, state: State) -> None:
@@ -196,6 +198,10 @@ class Member:
         self._starts = 0
         self._waiting: deque[tuple[int, tuple[Message, ...]]] = deque()
         self.role = Role.FOLLOWER
+        self.leader = 0
+        """The leader according to the last ``Ready`` that reported one."""
+        self.applied: list[tuple[Role, Entry]] = []
+        """The entries applied since the last start, and the role at the time."""
         self.machine: Consensus
         self.up = False
 
@@ -211,7 +217,7 @@ class Member:
         if self.state.index > self.disk.live.last_index():
             # We crashed after installing a snapshot but before logging it.
             self.disk.restart_after(self.state.meta())
-        self.role = Role.FOLLOWER
+        self.role, self.leader, self.applied = Role.FOLLOWER, 0, []
         start = ConsensusStart(
             id=self.id,
             hard_state=self.disk.durable.hard_state,
@@ -249,6 +255,14 @@ class Member:
         self.reads[context] = self.history.committed
         return True
 
+    def check_immediate_read(self) -> None:
+        """Check that a read without a round trip would not be stale (C-05)."""
+        index, committed = self.machine.read_index_now(), self.history.committed
+        if index is not None and index < committed:
+            raise Violation(
+                f"member {self.id} would read at {index}; {committed} was committed"
+            )
+
     def step(self, message: Message) -> None:
         with suppress(ProposalDropped):
             self.machine.step(message)
@@ -265,7 +279,7 @@ class Member:
             self._send(ready.messages_after_persist)
         self._send(ready.messages)
         if ready.role is not None:
-            self.role = ready.role
+            self.role, self.leader = ready.role, ready.leader or 0
             if ready.role is Role.LEADER:
                 term = self.machine.status().term
                 self.history.check_leader(self.id, term, self.disk.live)
@@ -293,7 +307,7 @@ class Member:
     def _write(self, persist: Persist) -> None:
         previous = self.disk.live.hard_state
         state = persist.hard_state or previous
-        if state.term < previous.term:
+        if state.term < previous.term or state.commit < previous.commit:
             raise Violation(f"member {self.id} regressed from {previous} to {state}")
         if state.term == previous.term and previous.vote not in (0, state.vote):
             raise Violation(f"member {self.id} voted twice in term {state.term}")
@@ -313,6 +327,8 @@ class Member:
         if entry.type is not EntryType.NORMAL:
             conf_state = self.machine.apply_conf_change(decode_conf_change(entry))
         self.state = self.state.next(entry, conf_state)
+        self.history.data[entry.term, entry.index] = entry.data
+        self.applied.append((self.role, entry))
         self.history.check_applied(self.id, self.state)
 
     def _check_reads(self, ready: Ready) -> None:
@@ -343,6 +359,7 @@ class Cluster:
     seed: int = 0
     options: msgspec.Struct | None = None
     election_ticks: int = 10
+    snapshots_to_lose: int = 0
 
     def __post_init__(self) -> None:
         self.history = History()
@@ -368,8 +385,16 @@ class Cluster:
         """Deliver a message, unless its target is down or unreachable."""
         target = self.members.get(message.to)
         is_cut = (message.sender, message.to) in self.cut
-        if target is not None and target.up and not is_cut:
+        arrives = target is not None and target.up and not is_cut
+        is_snapshot = message.type is MessageType.SNAP
+        if is_snapshot and self.snapshots_to_lose:
+            self.snapshots_to_lose -= 1
+            arrives = False
+        if target is not None and arrives:
             target.step(message)
+        sender = self.members.get(message.sender)
+        if is_snapshot and sender is not None and sender.up:
+            sender.machine.report_snapshot(message.to, arrives)
 
     def deliver_all(self) -> bool:
         """Deliver the pending messages in order; return False if there were none."""
@@ -392,8 +417,19 @@ class Cluster:
     def run(self, ticks: int) -> None:
         for _ in range(ticks):
             for member in self.members.values():
-                member.machine.tick()
+                if member.up:
+                    member.machine.tick()
             self.settle()
+
+    def wait_for_leader(self, ticks_max: int, above_term: int = 0) -> Member:
+        """Run until there is a leader with a term higher than ``above_term``."""
+        self.settle()
+        for _ in range(ticks_max):
+            leader = self.leader()
+            if leader is not None and leader.machine.status().term > above_term:
+                return leader
+            self.run(1)
+        raise Violation(f"no new leader was elected within {ticks_max} ticks")
 
     def isolate(self, id: int) -> None:
         self.split({id})

@@ -4,29 +4,57 @@ from __future__ import annotations
 
 import inspect
 
-from msgspec.structs import replace
+from msgspec.structs import fields, replace
 
-from revstore_conformance.consensus import clauses
+from revstore_conformance.consensus import clauses, leadership, membership, schedules
 from revstore_conformance.consensus.cluster import Cluster
-from revstore_conformance.harness import Check, PluginUnderTest, collect_checks
+from revstore_conformance.harness import (
+    Check,
+    MemberSetup,
+    PluginUnderTest,
+    collect_checks,
+)
 
 
 class ConsensusHarness(PluginUnderTest):
     hang_clause = "C-10"
 
     def perform(self, check: Check) -> None:
-        """Pass a three-member ``cluster``, a ``solo`` leader, or the ``plugin``."""
+        """Pass a three-member ``cluster``, a ``solo`` leader, or the ``plugin``.
+
+        A check may also ask for this ``harness``.
+        """
+        for capability in getattr(check, "capabilities", ()):
+            self.require(getattr(self.capabilities, capability), f"{capability}=False")
+            self._switch_on(capability)
         # Instantiate through the harness, which supplies the requested options.
         plugin = replace(self.plugin, factory=lambda start, _: self.instantiate(start))
-        (parameter,) = inspect.signature(check).parameters
-        if parameter == "cluster":
+        parameter, *others = inspect.signature(check).parameters
+        extra = [self] if others else []
+        if parameter == "harness":
+            check(self)
+        elif parameter == "cluster":
             self.require(self.capabilities.multi_member, "multi_member=False")
-            check(Cluster(plugin, 3))
+            check(Cluster(plugin, 3, self.seed), *extra)
         elif parameter == "solo":
-            check(Cluster(plugin, 1).elect(1))
+            check(Cluster(plugin, 1).elect(1), *extra)
         else:
-            check(plugin)
+            check(plugin, *extra)
+
+    def member_setup(self) -> MemberSetup:
+        members = 3 if self.capabilities.multi_member else 1
+        return replace(super().member_setup(), members=members)
+
+    def _switch_on(self, capability: str) -> None:
+        """Set the boolean options that are named after a capability."""
+        # A lease is only safe if the leader checks its quorum.
+        names = (
+            (capability, "check_quorum") if capability == "lease_read" else capability
+        )
+        for field in fields(self.plugin.options):
+            if field.type is bool and field.name.startswith(names):
+                self.forced_options[field.name] = True
 
 
 HARNESS = ConsensusHarness
-CHECKS = collect_checks(clauses)
+CHECKS = collect_checks(clauses, leadership, membership, schedules)

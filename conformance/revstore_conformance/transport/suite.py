@@ -7,10 +7,16 @@ from typing import Any
 
 from revstore.interfaces.channel import Channel
 from revstore.interfaces.transport import ClientServer, ServeOptions, Transport
-from revstore_conformance.harness import Check, PluginUnderTest, collect_checks
+from revstore_conformance.harness import (
+    Check,
+    MemberSetup,
+    PluginUnderTest,
+    collect_checks,
+)
 from revstore_conformance.recorder import recordable
 from revstore_conformance.transport import (
     channel,
+    in_members,
     members,
     peer_streams,
     peers,
@@ -19,7 +25,7 @@ from revstore_conformance.transport import (
 
 CHANNEL_CHECKS = collect_checks(channel)
 PEER_CHECKS = collect_checks(peers, peer_streams)
-CHECKS = [*server.CHECKS, *CHANNEL_CHECKS, *PEER_CHECKS]
+CHECKS = [*server.CHECKS, *CHANNEL_CHECKS, *PEER_CHECKS, *collect_checks(in_members)]
 
 ETCD_EXEMPT = {
     # E-01: until the streams are open, all lanes share one unordered pipeline.
@@ -43,6 +49,9 @@ class TransportHarness(PluginUnderTest):
     call_timeout_s_min = 2 * channel.OPTIONS.connect_timeout_s
 
     def perform(self, check: Check) -> None:
+        if check is in_members.check_t14_works_in_members:
+            check(self)
+            return
         if check in PEER_CHECKS:
             self.require(self.capabilities.peers, "peers=False")
             is_exempt = self.capabilities.etcd_peers and check in ETCD_EXEMPT
@@ -55,6 +64,18 @@ class TransportHarness(PluginUnderTest):
             asyncio.run(channel.run(check, self.transport, self.url()))
         else:
             asyncio.run(check(self))
+
+    def member_setup(self) -> MemberSetup:
+        """Use the transport in every role that it declares."""
+        capabilities, name = self.capabilities, self.subject.name
+        flags = [f"--peer-transport={name}"] if capabilities.peers else []
+        members = 3 if capabilities.peers else 1
+        if not (capabilities.clients and capabilities.channel_schemes):
+            self.require(capabilities.peers, "peers=False, channel_schemes=()")
+            return MemberSetup(flags, members)
+        flags.append(f"--transport={name}")
+        scheme = capabilities.channel_schemes[0]
+        return MemberSetup(flags, members, scheme, uses_own_channel=True)
 
     def transport(self) -> Any:
         return self.instantiate()

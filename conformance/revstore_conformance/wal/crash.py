@@ -127,6 +127,11 @@ def check_w14_closed_log_releases_resources(harness: WalHarness) -> None:
             use_log()
 
 
+def check_w17_works_in_a_member(harness: WalHarness) -> None:
+    """W-17: a member with this log serves clients, and survives a kill."""
+    harness.run_in_members()
+
+
 def _memory_usage(harness: WalHarness, count: int) -> int:
     harness.reset()
     gc.collect()

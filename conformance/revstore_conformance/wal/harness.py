@@ -6,10 +6,12 @@ from pathlib import Path
 from random import Random
 from typing import Protocol
 
+from msgspec.structs import replace
+
 from revstore.interfaces.wal import Wal
 from revstore.types import Entry
 from revstore_conformance.failures import NotRun
-from revstore_conformance.harness import Check, PluginUnderTest
+from revstore_conformance.harness import Check, MemberSetup, PluginUnderTest
 
 METADATA = b"\x00member 1\xff"
 TIMEOUT_S = 20.0
@@ -41,6 +43,10 @@ class WalHarness(PluginUnderTest, LogDirectory):
     def perform(self, check: Check) -> None:
         self.reset()  # A failed check is rerun, and may have left its log open.
         check(self)
+
+    def member_setup(self) -> MemberSetup:
+        is_persistent = self.capabilities.persistent
+        return replace(super().member_setup(), is_persistent=is_persistent)
 
     def reset(self) -> None:
         self._directory = None

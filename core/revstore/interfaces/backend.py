@@ -32,6 +32,7 @@ B-20  A checkpoint is an atomically written point-in-time copy that opens as a b
       Without the capability, ``checkpoint`` raises UsageError.
 B-21  ``compact`` never changes the data, and ``verify`` finds no problems in a healthy
       store. Without the capability, ``verify`` raises UsageError.
+B-22  The backend works in a real member: puts, a watch, lease expiry and a restart.
 """
 
 from __future__ import annotations

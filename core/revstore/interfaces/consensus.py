@@ -10,6 +10,7 @@ C-02  ``messages`` may be sent immediately. ``messages_after_persist`` must wait
       the same Ready's ``persist`` is durable.
 C-03  Batches are persisted in ``persist.sequence`` order, and the shell reports each
       one with ``persisted(sequence)``. It may call ``ready`` again in the meantime.
+      The stored term and commit index never decrease, not even after a restart.
 C-04  ``committed`` entries are durable on a quorum; this member counts toward it only
       once its own copy is durable. Each is returned once, in order, with no gaps.
 C-05  A read state's index is at least as high as any index that was committed anywhere
@@ -21,6 +22,31 @@ C-08  Given the same sequence of inputs and random source, the outputs are ident
 C-09  ``applied(index)`` reports the state machine's progress. The plugin limits how far
       the committed entries that it returns can run ahead of that index.
 C-10  Every call returns.
+C-11  A new leader's first entry is an empty normal entry, which it commits without any
+      proposal, and no earlier than it reports its role. Applying that entry starts the
+      expiry of leases.
+C-12  If two logs have an entry with the same index and term, they are identical up to
+      that entry. The shell recognizes its proposals by index and term.
+C-13  A term has at most one leader. A connected majority elects a leader and keeps it,
+      and ``Ready`` reports every change of role or leader.
+C-14  ``status`` is current. On a leader, ``progress`` has each other member's last
+      replicated index, and whether it responded in the last two election timeouts.
+C-15  With ``multi_member``, voters are added and removed one at a time. A change is
+      committed as an etcd ConfChange or ConfChangeV2 entry; updating member 0 changes
+      nothing. A member that needs purged entries is sent a SNAP message, and another
+      if ``report_snapshot`` reports a failure.
+C-16  With ``learner``, a learner receives all entries but never campaigns or counts
+      toward a quorum. Adding it as a voter promotes it.
+C-17  With ``transfer_leader``, a reachable voter becomes the leader within an election
+      timeout of the request. Otherwise the leader gives up and accepts proposals again.
+C-18  With ``joint``, one change may replace several voters. Until the joint phase ends,
+      every decision needs a quorum of the old voters and one of the new voters.
+C-19  With ``pre_vote``, a member that cannot win an election does not raise its term.
+C-28  With ``check_quorum``, a leader that has no responses from a quorum for two
+      election timeouts steps down.
+C-29  With ``lease_read``, a leader with a recent quorum may answer ``read_index_now``.
+      Its lease ends before another leader can commit, if clocks tick at the same rate.
+C-30  The plugin works in real members: puts, a watch, lease expiry and a restart.
 """
 
 from __future__ import annotations
@@ -201,7 +227,11 @@ class Status(msgspec.Struct, frozen=True):
 
 
 class ConsensusCapabilities(msgspec.Struct, frozen=True):
-    """The features that a consensus plugin supports."""
+    """The features that a consensus plugin supports (C-15 to C-29).
+
+    The shell makes no request that needs a missing capability. A boolean option whose
+    name starts with a capability's name may switch that feature off.
+    """
 
     multi_member: bool
     learner: bool = False

@@ -21,6 +21,7 @@ T-11  Every call returns.
 T-12  A request larger than ``ServeOptions.request_bytes_max`` fails with
       RESOURCE_EXHAUSTED, without affecting other calls.
 T-13  A stream that the client is not reading never blocks that client's other calls.
+T-14  The transport works in real members: puts, a watch, lease expiry and a restart.
 """
 
 from __future__ import annotations

@@ -33,6 +33,7 @@ W-13  ``append_here`` behaves like ``append``, but may sync the batch and run th
 W-14  Closing a log frees its descriptors and threads.
 W-15  Every call returns.
 W-16  ``read`` returns each entry's index, term, type and data exactly as appended.
+W-17  The log works in a real member: puts, a watch, lease expiry and a restart.
 """
 
 from __future__ import annotations

@@ -31,8 +31,14 @@ from revstore.interfaces.backend import Backend
 from revstore.interfaces.consensus import Consensus, ConsensusStart
 from revstore.interfaces.transport import Transport
 from revstore.interfaces.wal import Wal
+from revstore.plugin.consensus_capabilities import adapt_version_1, check_membership
 from revstore.plugin.kinds import KINDS, TYPES, Kind, get_kind
-from revstore.plugin.load import TRACE_VARIABLE, check_descriptor, load_source
+from revstore.plugin.load import (
+    TRACE_VARIABLE,
+    api_version,
+    check_descriptor,
+    load_source,
+)
 from revstore.plugin.options import convert_options, redact_options, safe_cause
 from revstore.plugin.report import PluginReport, install_advice, missing_requirements
 from revstore.plugin.sources import (
@@ -156,8 +162,13 @@ class PluginManager:
     def make_consensus(
         self, name: str, start: ConsensusStart, options: Options = None
     ) -> Consensus:
-        """Create a consensus instance."""
-        return cast(Consensus, self._make("consensus", name, options, start))
+        """Create a consensus instance that can handle the stored membership."""
+        consensus = cast(Consensus, self._make("consensus", name, options, start))
+        plugin, source = self._find("consensus", name)
+        if api_version(plugin, source.distribution) == 1:
+            adapt_version_1(consensus)
+        check_membership(name, consensus.capabilities, start.conf_state)
+        return consensus
 
     def make_transport(self, name: str, options: Options = None) -> Transport:
         """Create a transport without starting it."""

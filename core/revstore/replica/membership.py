@@ -92,6 +92,8 @@ class Membership:
         try:
             if request.kind == MemberChangeKind.ADD:
                 require_arrow()
+            if request.is_learner and not self._supports("learner"):
+                raise UsageError(self._unsupported("learners"))
             change = self._build_change(request)
             error = replica.cluster.check_change(change) or self._check(request)
             if error is not None:
@@ -104,6 +106,15 @@ class Membership:
             done(ApiError(errors.Code.FAILED_PRECONDITION, f"revstore: {exc}"))
         else:
             self._wait_for(change, done, errors.TIMEOUT)
+
+    def _supports(self, capability: str) -> bool:
+        """Single-member plugins explain their limits themselves, so they pass."""
+        capabilities = self._replica.consensus.capabilities
+        return not capabilities.multi_member or getattr(capabilities, capability)
+
+    def _unsupported(self, feature: str) -> str:
+        name = self._replica.settings.consensus.name
+        return f"consensus {name!r} does not support {feature}"
 
     def _build_change(self, request: MemberChange) -> ConfChange:
         replica = self._replica
@@ -193,6 +204,10 @@ class Membership:
         replica = self._replica
         if replica.stopped or not replica.is_leader:
             done(replica.stop_error() if replica.stopped else errors.NOT_LEADER)
+            return
+        if not self._supports("transfer_leader"):
+            text = f"revstore: {self._unsupported('leadership transfer')}"
+            done(ApiError(errors.Code.FAILED_PRECONDITION, text))
             return
         try:
             replica.consensus.transfer_leader(target)

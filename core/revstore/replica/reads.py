@@ -43,7 +43,7 @@ class Reads:
         if replica.stopped:
             done(replica.stop_error())
             return
-        index = replica.consensus.read_index_now()
+        index = self._index_now()
         if index is None:
             self.queue.append(done)
             replica.shell.request_pump()
@@ -57,8 +57,16 @@ class Reads:
         replica = self._replica
         if replica.stopped:
             return False
-        index = replica.consensus.read_index_now()
+        index = self._index_now()
         return index is not None and index <= replica.applied
+
+    def _index_now(self) -> int | None:
+        """Return a read index without a round trip, if the plugin can be sure of it."""
+        replica = self._replica
+        consensus = replica.consensus
+        if replica.is_only_member or consensus.capabilities.lease_read:
+            return consensus.read_index_now()
+        return None
 
     def wait_applied(self, index: int, done: OnFinished) -> None:
         """Call ``done(None)`` once ``index`` has been applied."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from random import SystemRandom
 
 from msgspec.structs import replace
@@ -9,13 +10,20 @@ from tests.conformance.faulty.plugin import make_hook
 
 from revstore.hookspecs import ConsensusPlugin
 from revstore.interfaces.consensus import (
+    ConfChange,
+    ConfChangeType,
     ConsensusStart,
+    Message,
+    MessageType,
     ReadState,
     Ready,
     Role,
+    Status,
 )
+from revstore.types import ConfState
 from revstore_raft.config import RaftOptions
 from revstore_raft.machine import RaftConsensus
+from revstore_solo.machine import SoloConsensus
 
 
 class DefaultRaft(RaftConsensus):
@@ -87,6 +95,119 @@ class Nondeterministic(DefaultRaft):
 
     def __init__(self, start: ConsensusStart) -> None:
         super().__init__(replace(start, random=SystemRandom()))
+
+
+class SilentNewTerm(DefaultRaft):
+    """Hides the new leader's empty entry behind a payload."""
+
+    def ready(self) -> Ready:
+        batch = super().ready()
+        entries = tuple(replace(e, data=e.data or b"noop") for e in batch.committed)
+        return replace(batch, committed=entries)
+
+
+class SkipsLogMatching(DefaultRaft):
+    """Accepts an append whatever the term of the entry before it."""
+
+    def __init__(self, start: ConsensusStart) -> None:
+        super().__init__(start)
+        self._disk = start.log
+
+    def step(self, message: Message) -> None:
+        if message.type is MessageType.APP and (term := self._disk.term(message.index)):
+            message = replace(message, log_term=term)
+        super().step(message)
+
+
+class HidesLeader(DefaultRaft):
+    """Reports only its own promotions."""
+
+    def ready(self) -> Ready:
+        batch = super().ready()
+        return batch if batch.role is Role.LEADER else replace(batch, leader=0)
+
+
+class AlwaysActive(DefaultRaft):
+    """Reports unreachable members as active."""
+
+    def status(self) -> Status:
+        status = super().status()
+        rows = tuple(replace(row, recent_active=True) for row in status.progress)
+        return replace(status, progress=rows)
+
+
+class IgnoresSnapshotReports(DefaultRaft):
+    """Waits forever for a snapshot that was lost."""
+
+    def report_snapshot(self, member: int, ok: bool) -> None:
+        pass
+
+
+class LearnersVote(DefaultRaft):
+    """Adds learners as voters."""
+
+    def apply_conf_change(self, change: ConfChange) -> ConfState:
+        steps = (replace(s, type=ConfChangeType.ADD_NODE) for s in change.changes)
+        return super().apply_conf_change(replace(change, changes=tuple(steps)))
+
+
+class NeverHandsOver(DefaultRaft):
+    """Starts a transfer, but the target ignores the signal to campaign."""
+
+    def step(self, message: Message) -> None:
+        if message.type is not MessageType.TIMEOUT_NOW:
+            super().step(message)
+
+
+class SkipsJointPhase(DefaultRaft):
+    """Applies the steps of a joint change one after the other."""
+
+    def apply_conf_change(self, change: ConfChange) -> ConfState:
+        apply = super().apply_conf_change
+        return [apply(ConfChange((step,))) for step in change.changes][-1]
+
+
+class NoPreVote(RaftConsensus):
+    def __init__(self, start: ConsensusStart) -> None:
+        super().__init__(start, RaftOptions(pre_vote=False))
+
+
+class NoQuorumCheck(RaftConsensus):
+    def __init__(self, start: ConsensusStart) -> None:
+        super().__init__(start, RaftOptions(check_quorum=False))
+
+
+class EndlessLease(NoQuorumCheck):
+    """Trusts its lease for as long as it believes that it leads."""
+
+    def read_index_now(self) -> int | None:
+        status = self.status()
+        return status.commit if status.role is Role.LEADER else None
+
+
+class ForgetsCommit(DefaultRaft):
+    """Persists the applied index of its start as the commit index, once."""
+
+    def __init__(self, start: ConsensusStart) -> None:
+        super().__init__(start)
+        self._first_commit = start.applied
+
+    def ready(self) -> Ready:
+        batch = super().ready()
+        if not (self._first_commit and batch.persist and batch.persist.hard_state):
+            return batch
+        state = replace(batch.persist.hard_state, commit=self._first_commit)
+        self._first_commit = 0
+        return replace(batch, persist=replace(batch.persist, hard_state=state))
+
+
+class OnlySmallEntries(SoloConsensus):
+    """Drops large proposals, which the member cannot work around."""
+
+    def propose(self, data: Sequence[bytes]) -> tuple[int, int]:
+        if any(len(item) > 10_000 for item in data):
+            raise ValueError("the entry is too large")
+        return super().propose(data)
 
 
 revstore_register_consensus = make_hook(ConsensusPlugin, globals())

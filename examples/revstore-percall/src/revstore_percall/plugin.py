@@ -21,6 +21,6 @@ def revstore_register_transport(register: Callable[[TransportPlugin], None]) -> 
             summary="One TCP connection per call.",
             capabilities=CAPABILITIES,
             factory=make,
-            api_version=1,
+            api_version=2,
         )
     )

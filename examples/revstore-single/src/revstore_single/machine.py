@@ -42,7 +42,8 @@ class SingleConsensus(Consensus):
         self._start = start
         self._conf_state = start.conf_state
         self._term = start.hard_state.term + 1
-        self._commit = self._applied = self._delivered = start.applied
+        self._applied = self._delivered = start.applied
+        self._commit = max(start.hard_state.commit, start.applied)
         self._last = max(start.log.last_index(), start.applied)
         self._term_start = self._last + 1
         self._pending: list[Entry] = []

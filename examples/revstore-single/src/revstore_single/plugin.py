@@ -22,6 +22,6 @@ def revstore_register_consensus(register: Callable[[ConsensusPlugin], None]) -> 
             summary="Consensus for single-member clusters.",
             capabilities=CAPABILITIES,
             factory=make,
-            api_version=1,
+            api_version=2,
         )
     )

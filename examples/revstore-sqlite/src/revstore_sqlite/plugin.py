@@ -25,6 +25,6 @@ def revstore_register_backend(register: Callable[[BackendPlugin], None]) -> None
             summary="SQLite, from Python's standard library.",
             capabilities=CAPABILITIES,
             factory=open_backend,
-            api_version=1,
+            api_version=2,
         )
     )

@@ -25,6 +25,6 @@ def revstore_register_wal(register: Callable[[WalPlugin], None]) -> None:
             summary="A log in an SQLite table.",
             capabilities=CAPABILITIES,
             factory=open_log,
-            api_version=1,
+            api_version=2,
         )
     )
