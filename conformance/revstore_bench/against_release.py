@@ -1,6 +1,6 @@
 """Compares the CPU time and disk use of this tree with another installation, on LMDB.
 
-    python -m tests.mvcc.cost OTHER_PYTHON {embedded,server} [ROUNDS]
+    python -m revstore_bench.against_release OTHER_PYTHON {embedded,server} [ROUNDS]
 
 Both run at once and take turns. The result is the median ratio of the rounds. The server
 loads need etcd's ``benchmark`` tool on the path.
@@ -8,16 +8,18 @@ loads need etcd's ``benchmark`` tool on the path.
 
 from __future__ import annotations
 
-import socket
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
 
 import psutil
+
+from revstore_bench.servers import free_port
 
 WORKER = """
 import random, sys, time, revstore
@@ -34,10 +36,10 @@ def get(keys):
     for key in keys:
         store.get(key)
 loads = {
-    "get": (get, lambda: random.sample(keys, 10_000)),
-    "get a missing key": (get, lambda: new_keys(5000)),
+    "get": (get, lambda: random.sample(keys, 5000)),
+    "get a missing key": (get, lambda: new_keys(2000)),
     "range": (lambda limit: list(store.range(limit=limit)), lambda: 10_000),
-    "put": (put, lambda: new_keys(150) + random.sample(keys, 150)),
+    "put": (put, lambda: new_keys(50) + random.sample(keys, 50)),
     "put_many": (put_all, lambda: new_keys(1000) + random.sample(keys, 1000)),
 }
 put_all(keys)
@@ -60,13 +62,18 @@ SERVER_LOADS = {
 EMBEDDED_LOADS = ("get", "get a missing key", "range", "put", "put_many")
 FLUSH_WAIT_S = 2.5
 
+Measure = Callable[[str], float]
+"""Runs one round of a load, and returns the store's CPU time."""
 
-def start_embedded(python, directory, stack):
+
+def start_embedded(python: str, directory: Path, stack: ExitStack) -> Measure:
     pipe = subprocess.PIPE
-    command = [python, "-c", WORKER, directory]
+    command = [python, "-c", WORKER, str(directory)]
     worker = stack.enter_context(subprocess.Popen(command, stdin=pipe, stdout=pipe))
 
-    def measure(load):
+    def measure(load: str) -> float:
+        assert worker.stdin
+        assert worker.stdout
         worker.stdin.write(f"{load}\n".encode())
         worker.stdin.flush()
         return float(worker.stdout.readline())
@@ -74,12 +81,11 @@ def start_embedded(python, directory, stack):
     return measure
 
 
-def free_url():
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        return f"http://127.0.0.1:{probe.getsockname()[1]}"
+def free_url() -> str:
+    return f"http://127.0.0.1:{free_port()}"
 
 
-def start_server(python, directory, stack):
+def start_server(python: str, directory: Path, stack: ExitStack) -> Measure:
     url, quiet = free_url(), subprocess.DEVNULL
     command = [python, "-m", "revstore", "serve", f"--data-dir={directory}"]
     command += [f"--listen-client-urls={url}", f"--advertise-client-urls={url}"]
@@ -90,17 +96,17 @@ def start_server(python, directory, stack):
     subprocess.run([*control, "put", "key", "v" * 256], check=True, stdout=quiet)
     process = psutil.Process(server.pid)
 
-    def measure(load):
+    def measure(load: str) -> float:
         start = sum(process.cpu_times()[:2])
         tool = ["benchmark", f"--endpoints={url}", *SERVER_LOADS[load].split(" ")]
         subprocess.run(tool, check=True, stdout=quiet, stderr=quiet)
         time.sleep(FLUSH_WAIT_S if load == "put" else 0)
-        return sum(process.cpu_times()[:2]) - start
+        return float(sum(process.cpu_times()[:2]) - start)
 
     return measure
 
 
-def main(other, mode, rounds="9"):
+def main(other: str, mode: str, rounds: str = "9") -> None:
     is_server = mode == "server"
     start = start_server if is_server else start_embedded
     with TemporaryDirectory() as scratch:
