@@ -169,6 +169,8 @@ class KvService:
                 info = replica.authenticate(call.metadata())
         except ApiError as error:
             call.fail(error)
+        except StorageError as error:
+            call.fail(errors.storage_failure(error))
         except DecodeError as error:
             call.fail(errors.bad_request(str(error)))
         else:
@@ -198,10 +200,7 @@ class KvService:
                     calls.reply(responses)
                     return
         for call, key in zip(calls.split(), keys, strict=True):
-            try:
-                self._read_range(call, rpc_pb2.RangeRequest(key=key), None, error)
-            except StorageError as exc:
-                call.fail(errors.storage_failure(exc))
+            self._read_range(call, rpc_pb2.RangeRequest(key=key), None, error)
 
     def _read_small_rows(self, keys: list[bytes]) -> list[bytes] | None:
         """Return each key's response, or None if one of them is large."""
@@ -236,6 +235,8 @@ class KvService:
             result = apply_range(replica.store, request)
         except ApiError as failure:
             call.fail(failure)
+        except StorageError as exc:
+            call.fail(errors.storage_failure(exc))
         else:
             reply_with(replica, call, result)
 

@@ -20,7 +20,7 @@ from google.protobuf.message_factory import GetMessageClass
 
 from revstore import errors
 from revstore.common.steps import Steps
-from revstore.errors import ApiError
+from revstore.errors import ApiError, StorageError
 from revstore.interfaces.transport import Call, Method, MethodKind, StreamHandler
 from revstore.proto._pool import POOL
 from revstore.replica.replica import Replica
@@ -93,6 +93,8 @@ def unary_methods(
                 handler(RequestContext(replica, call, message), parse(parser, message))
             except ApiError as error:
                 call.fail(error)
+            except StorageError as error:
+                call.fail(errors.storage_failure(error))
 
         return Method(path, MethodKind.UNARY, serve)
 
@@ -134,6 +136,8 @@ def on_success(call: Call, step: Callable[[Any], None]) -> Callable[[Any], None]
             step(result)
         except ApiError as error:
             call.fail(error)
+        except StorageError as error:
+            call.fail(errors.storage_failure(error))
 
     return callback
 

@@ -332,7 +332,7 @@ class ServerConfig:
         30.0, "Pause between scrubs of the stored data; 0 disables them.", low=0
     )
     scrub_rate_bytes: int = _store(
-        8 << 20, "Maximum bytes that a scrub reads per second.", low=1
+        8 << 20, "Maximum bytes that a scrub reads per second.", Format.SIZE, low=1
     )
     self_repair: bool = _store(
         True, "Set damaged data aside and rebuild it from the other members."

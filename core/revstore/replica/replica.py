@@ -13,7 +13,7 @@ Invariants:
    callback, which records a sequence number and wakes the loop.
 4. After a storage failure or an error during apply, the replica stops: the on-disk
    state is unknown, or an entry is only partly applied. The entry is reapplied in full
-   after a restart.
+   after a restart. It also stops once any read, on any thread, has found damage.
 """
 
 from __future__ import annotations
@@ -37,6 +37,7 @@ from revstore.replica.background import BackgroundTask
 from revstore.replica.compaction import Compaction
 from revstore.replica.corruption import Corruption
 from revstore.replica.damage.rebuild import Rebuild, RebuildService
+from revstore.replica.damage.scrubber import Scrubber
 from revstore.replica.external.roster import MEMBERSHIP_IS_AUTOMATIC
 from revstore.replica.flusher import Flusher
 from revstore.replica.forwarding import Forwarding
@@ -107,6 +108,8 @@ class Replica(ReplicaView):
         self.corruption = Corruption(self, self.calls, self.proposer, self.reads)
         self.rebuild = Rebuild(self, self.calls, self.flusher)
         RebuildService(self, self.calls, self.proposer)
+        self.scrubber = Scrubber(self)
+        self.store.backend.on_damage = lambda error: shell.wake()
         self.applier = Applier(
             self,
             self.machine,
@@ -193,6 +196,9 @@ class Replica(ReplicaView):
             return
         self._pumping = True
         try:
+            if (damage := self.store.backend.damage) is not None:
+                self.fail(damage)
+                return
             if self.has_background_work:
                 self._after_apply()
             self._pump(propose)
@@ -392,6 +398,7 @@ class Replica(ReplicaView):
         if progress_at is not None and progress_at <= now:
             self.hub.tick()
         self._slow_requests.tick(now)
+        self.scrubber.tick(now)
 
     def _timeout_error(self, deadline: float) -> ApiError:
         return self.leadership.timeout_error(deadline - self.settings.request_timeout_s)
@@ -431,6 +438,7 @@ class Replica(ReplicaView):
         self.membership.fail_all(error)
         self.forwarding.fail_all(error)
         self.calls.fail_all(error)
+        self.scrubber.close()
         self._notify_idle()
 
     def when_idle(self, done: Callable[[], None]) -> None:

@@ -18,7 +18,13 @@ from typing import TypeVar
 from revstore.common import gil, logs
 from revstore.common.clock import MonotonicClock
 from revstore.common.histogram import NETWORK_BOUNDS_S, Histogram
-from revstore.errors import INSTALLING, ApiError, DivergedError, Unavailable
+from revstore.errors import (
+    INSTALLING,
+    ApiError,
+    DivergedError,
+    StorageError,
+    Unavailable,
+)
 from revstore.plugin.manager import PluginManager
 from revstore.replica.batching import Pump
 from revstore.replica.damage import files
@@ -67,7 +73,7 @@ class AsyncNode:
         """Event loop lag, sampled at each heartbeat."""
         self.repairs = 0
         """The number of repairs that this process has made; set by the server."""
-        self._closed = False
+        self._has_started = self._closed = False
         self.replica: Replica
         """The member's replica; set by ``open``."""
         self.peering: Peering | None = None
@@ -131,6 +137,8 @@ class AsyncNode:
 
     async def _start(self, peers: PeerSettings | None, random: Random) -> None:
         replica = self.replica
+        if files.is_suspect(replica.settings.data_dir):
+            await self._verify()
         if peers is not None:
             joiner = self._external or peering_class(peers.transport)
             self.peering = await joiner.join(replica, peers, random)
@@ -141,6 +149,18 @@ class AsyncNode:
         await self._announce()
         replica.on_members = self._save_contacts
         self._save_contacts()
+        self._has_started = True
+
+    async def _verify(self) -> None:
+        """Scrub all data at full speed. Raises: StorageError."""
+        LOG.warn("damage was found earlier; verifying all data")
+        try:
+            while self.replica.scrubber.step():  # noqa: ASYNC110 - only yields
+                await asyncio.sleep(0)
+        except StorageError as exc:
+            self.replica.fail(exc)
+            raise
+        files.clear_suspect(self.replica.settings.data_dir)
 
     def _save_contacts(self) -> None:
         """Save the peers' addresses, because a repair cannot read the member list."""
@@ -276,6 +296,9 @@ class AsyncNode:
             return
         self._closed = True
         replica = self.replica
+        # Startup would find the same damage again, but it reads only a few rows.
+        if self._has_started and replica.damage is not None:
+            files.mark_suspect(replica.settings.data_dir, replica.damage)
         if replica.leader:
             # Heartbeats continue, so Raft can resend lost messages.
             await self._wait_for_requests()

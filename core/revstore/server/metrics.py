@@ -222,6 +222,16 @@ def _damage(node: AsyncNode) -> Iterator[Metric]:
     is_damaged = replica.damage is not None
     yield gauge("revstore_damaged", "1 if this member's data is damaged.", is_damaged)
     yield counter("revstore_repairs_total", "Repairs by this process.", node.repairs)
+    scrubber = replica.scrubber
+    yield counter("revstore_scrub_passes_total", "Scrubs completed.", scrubber.passes)
+    yield counter("revstore_scrub_bytes_total", "Bytes scrubbed.", scrubber.bytes)
+    yield gauge("revstore_scrub_progress_ratio", "Rows scrubbed.", scrubber.progress)
+    if replica.settings.scrub_interval_s:
+        yield gauge(
+            "revstore_scrub_last_completed_timestamp_seconds",
+            "End of the last scrub, or 0.",
+            scrubber.completed_at,
+        )
 
 
 def _identity(replica: Replica) -> Iterator[Metric]:

@@ -1,0 +1,23 @@
+groups:
+  - name: revstore
+    rules:
+      - alert: RevstoreDataDamaged
+        expr: revstore_damaged == 1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has damaged data and is not serving; see its /readyz."
+      - alert: RevstoreMemberRepaired
+        expr: increase(revstore_repairs_total[1h]) > 0 or (revstore_repairs_total > 0 unless revstore_repairs_total offset 1h > 0)
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has repaired damaged data; check its disk and memory."
+      - alert: RevstoreScrubStalled
+        expr: time() - revstore_scrub_last_completed_timestamp_seconds > 3600
+        for: 23h
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has not verified its data for a day; see --scrub-rate-bytes."
