@@ -22,7 +22,10 @@ Result = TypeVar("Result")
 
 
 def wait_for(
-    condition: Callable[[], Result | None], what: str, timeout_s: float = READY_S
+    condition: Callable[[], Result | None],
+    what: str,
+    timeout_s: float = READY_S,
+    poll_s: float = POLL_S,
 ) -> Result:
     """Poll until ``condition`` is truthy and return its value. Raises: TimeoutError."""
     pause = threading.Event()
@@ -33,7 +36,7 @@ def wait_for(
             return result
         if time.monotonic() > deadline:
             raise TimeoutError(f"{what}: timed out after {timeout_s} s")
-        pause.wait(POLL_S)
+        pause.wait(poll_s)
 
 
 def system_tool(name: str) -> str | None:

@@ -1,0 +1,1 @@
+"""Damaged data is detected, contained and repaired."""

@@ -1,0 +1,102 @@
+"""Real members report damage, repair it if they can, and otherwise keep their files."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from tests.damage import members
+from tests.support.cluster import Cluster, MemberProcess
+from tests.support.damage import digest, flip_pattern
+
+from revstore.replica.damage import files
+
+pytestmark = pytest.mark.slow
+
+DATA = {b"balance": b"amount=1000", b"other": b"x"}
+FLAGS = ("--scrub-interval=0", "--snapshot-count=2", "--snapshot-catchup-entries=1")
+
+
+def flip_value(member: MemberProcess) -> None:
+    flip_pattern(member.data_dir / "member" / "lmdb" / "data.mdb", DATA[b"balance"])
+
+
+def test_repair_waits_for_a_quorum(tmp_path: Path) -> None:
+    """A read finds the damage; the member says so, and rebuilds when peers return."""
+    with Cluster(tmp_path, ("lmdb",) * 3, FLAGS) as cluster:
+        cluster.start()
+        a, b, c = cluster.members.values()
+        members.put(a, DATA)
+        assert a.stop() == 0
+        # Without peers in its flags, the member relies on the saved addresses.
+        alone = f"--initial-cluster=a={a.peer_url}"
+        a.command = cluster.command(a, alone, "--election-timeout=2500")
+        a.start()
+        b.kill()
+        c.kill()
+        flip_value(a)
+        assert not members.call(a, "kv/range", key="YmFsYW5jZQ==", serializable=True)
+        members.until(
+            lambda: "raft" not in members.request(a, "/debug/vars")[1], "stop"
+        )
+        members.until(lambda: members.metric(a, "revstore_damaged"), "the report")
+        for path in ("/health", "/readyz"):
+            status, text = members.request(a, path)
+            assert (status, "balance" in text) == (503, True), text
+        assert members.request(a, "/livez")[0] == 200
+        assert members.request(a, "/v3/kv/range", {"key": "AA=="})[0] == 503
+        assert not (a.data_dir / files.DAMAGED).exists()
+        b.spawn()
+        c.spawn()
+        members.assert_consistent(cluster, DATA)
+        assert members.metric(a, "revstore_repairs_total") == 1
+        assert (a.data_dir / files.DAMAGED / "member" / "lmdb" / "data.mdb").exists()
+
+
+def test_damage_does_not_spread(tmp_path: Path) -> None:
+    """A damaged leader sends no snapshot; without a healthy quorum it keeps its files."""
+    flags = (*FLAGS, "--set=segment.segment_bytes=65536")
+    with Cluster(tmp_path, ("lmdb",) * 3, flags) as cluster:
+        cluster.start()
+        a, b, c = cluster.members.values()
+        members.put(a, DATA)
+        assert c.stop() == 0
+        fillers = {b"filler-%d" % number: bytes(30_000) for number in range(12)}
+        for key, value in fillers.items():
+            members.put(a, {key: value})
+        assert (a.stop(), b.stop()) == (0, 0)
+        flip_value(a)
+        a.spawn()
+        c.spawn()
+        assert a.wait() == 1
+        assert "--salvage" in a.run_log_text
+        assert "applied snapshot" not in c.run_log_text
+        assert not (a.data_dir / files.DAMAGED).exists()
+        # A kill in the middle of the repair changes nothing.
+        files.set_aside(a.data_dir, None)
+        b.spawn()
+        a.spawn()
+        members.assert_consistent(cluster, DATA | fillers)
+
+
+def test_single_member_stops_until_its_data_is_intact(tmp_path: Path) -> None:
+    """It names the way out, and from then on verifies its data before it serves."""
+    with Cluster(tmp_path, ("lmdb",), FLAGS) as cluster:
+        cluster.start()
+        (a,) = cluster.members.values()
+        members.put(a, DATA)
+        a.restart()
+        data_file = a.data_dir / "member" / "lmdb" / "data.mdb"
+        flip_value(a)
+        assert members.contents(a) is None
+        assert a.wait() == 1
+        assert "--salvage" in a.run_log_text
+        before = digest(a.data_dir)
+        a.spawn()
+        assert a.wait() == 1
+        assert "balance" in a.run_log_text
+        assert digest(a.data_dir) == before
+        flip_pattern(data_file, b"`mount=1000")
+        a.start()
+        assert members.contents(a) == DATA
+        assert not files.is_suspect(a.data_dir)
