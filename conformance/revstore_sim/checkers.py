@@ -82,11 +82,20 @@ class Observations:
         self.wals: dict[int, SimulatedWal] = {}
         self.wiped: set[int] = set()
         """Members that lost acknowledged data; a leader may still count them."""
+        self._forgotten: dict[int, int] = {}
+        """The last index that a leader may still count for a log that was set aside."""
         self.on_install: Callable[[int], None] = lambda member: None
         """Called when a member starts installing a snapshot."""
 
+    def forget(self, name: str, member: int) -> None:
+        """Record that a member has set its log aside, and with it its promises."""
+        self.votes.pop(name, None)
+        if wal := self.wals.pop(member, None):
+            last = max(wal.last_index(), self._forgotten.get(member, 0))
+            self._forgotten[member] = last
+
     def is_durable(self, member: int, entry: Entry) -> bool:
-        if member in self.wiped:
+        if member in self.wiped or entry.index <= self._forgotten.get(member, 0):
             return True
         wal = self.wals.get(member)
         if wal is None or wal.durable_index < entry.index:

@@ -67,7 +67,8 @@ class SimCluster:
             node.shut_down()
             return
         if self.world.faults_enabled:
-            if self._random.random() < self.world.profile.corruption:
+            is_checked = self._random.random() < self.world.profile.corruption
+            if is_checked and not node.damaged:
                 check_corruption_detection(
                     self.world, node.name, node.disk, node.random
                 )
@@ -78,6 +79,10 @@ class SimCluster:
         except PowerCut:
             pass  # The node has recorded the failure, and will be restarted.
         except StorageError as exc:
+            if node.is_repairable(exc) and not node.disk.dead:
+                node.set_files_aside(self.cluster_id)
+                self.restart(node)
+                return
             if not (node.disk.failed or node.disk.dead):
                 text = f"{node.name} cannot be started: {exc}"
                 self.world.fail("restart after a crash", text)

@@ -39,6 +39,7 @@ from revstore_wal.log import SegmentWal
 from revstore_wal.options import SegmentOptions
 
 WAL_DIRECTORY = Path("/wal")
+DAMAGE_ATTEMPTS = 5
 
 
 class Disk:
@@ -278,29 +279,12 @@ def check_corruption_detection(
     world: World, name: str, disk: Disk, random: Random
 ) -> None:
     """Flip one bit in a copy of the WAL; the flip must be detected or harmless."""
-
-    def recover() -> tuple[int, int, int]:
-        options = SegmentOptions(segment_bytes=disk.segment_bytes)
-        copy = files.crashed(random, 1.0)
-        with closing(SegmentWal(WAL_DIRECTORY, b"", False, options, copy)) as wal:
-            state = wal.recovery().hard_state
-            return state.term, state.commit, wal.recovery().last_index
-
-    files = disk.files
-    names = files.listdir(WAL_DIRECTORY) if files.is_dir(WAL_DIRECTORY) else []
-    if not (segments := sorted(n for n in names if n.endswith(".wal"))):
+    if (path := _pick_segment(disk, random)) is None:
         return
-    path = WAL_DIRECTORY / random.choice(segments)
-    content = files.content(path)
-    if (written := len(content.rstrip(b"\0"))) < 64:
-        return
-    expected = recover()
-    offset = random.randrange(written)
-    corrupted = bytearray(content)
-    corrupted[offset] ^= 1 << random.randrange(8)
-    files.replace(path, bytes(corrupted))
+    content, expected = disk.files.content(path), _recover_copy(disk, random)
+    offset = _flip_bit(disk, path, random)
     try:
-        actual = recover()
+        actual = _recover_copy(disk, random)
     except CorruptionError:
         world.counters["fault: WAL corruption, detected"] += 1
     else:
@@ -309,4 +293,44 @@ def check_corruption_detection(
             world.fail(
                 "corruption detection", f"{name} recovered {actual}, not {expected}"
             )
-    files.replace(path, content)
+    disk.files.replace(path, content)
+
+
+def damage_wal(disk: Disk, random: Random) -> bool:
+    """Flip a bit that the next start will notice; return False if none was found."""
+    for _ in range(DAMAGE_ATTEMPTS):
+        if (path := _pick_segment(disk, random)) is None:
+            continue
+        content = disk.files.content(path)
+        _flip_bit(disk, path, random)
+        try:
+            _recover_copy(disk, random)
+        except CorruptionError:
+            return True
+        disk.files.replace(path, content)
+    return False
+
+
+def _pick_segment(disk: Disk, random: Random) -> Path | None:
+    files = disk.files
+    names = files.listdir(WAL_DIRECTORY) if files.is_dir(WAL_DIRECTORY) else []
+    if not (segments := sorted(n for n in names if n.endswith(".wal"))):
+        return None
+    path = WAL_DIRECTORY / random.choice(segments)
+    return path if len(files.content(path).rstrip(b"\0")) >= 64 else None
+
+
+def _flip_bit(disk: Disk, path: Path, random: Random) -> int:
+    content = bytearray(disk.files.content(path))
+    offset = random.randrange(len(content.rstrip(b"\0")))
+    content[offset] ^= 1 << random.randrange(8)
+    disk.files.replace(path, bytes(content))
+    return offset
+
+
+def _recover_copy(disk: Disk, random: Random) -> tuple[int, int, int]:
+    options = SegmentOptions(segment_bytes=disk.segment_bytes)
+    copy = disk.files.crashed(random, 1.0)
+    with closing(SegmentWal(WAL_DIRECTORY, b"", False, options, copy)) as wal:
+        state = wal.recovery().hard_state
+        return state.term, state.commit, wal.recovery().last_index

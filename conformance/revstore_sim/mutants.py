@@ -15,10 +15,14 @@ from unittest import mock
 import msgspec
 from msgspec.structs import replace
 
+from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Backend, Durability, WriteBatch
 from revstore.interfaces.consensus import Message, MessageType, Persist, Ready, Role
 from revstore.proto import raft_pb2, rpc_pb2
 from revstore.replica import replica as replica_module
+from revstore.replica.damage import rebuild
+from revstore.replica.damage.rebuild import REPLICATION_TYPES, Rebuild, RebuildService
+from revstore.replica.damage.scrubber import Scrubber
 from revstore.replica.forwarding import Forwarding
 from revstore.replica.leases import Leases
 from revstore.replica.log_appender import LogAppender
@@ -494,6 +498,58 @@ def heartbeats_commit_blindly() -> Sequence[Patch]:
                 progress.sent_commit = committed
 
     return [(replication, "broadcast_heartbeat", broadcast_heartbeat)]
+
+
+# ----- damage
+
+
+@mutant("damage")
+def rebuilding_member_votes() -> Sequence[Patch]:
+    """A member that is being rebuilt votes before it has caught up."""
+    original = Rebuild.admits
+
+    def admits(self: Rebuild, message: Message) -> bool:
+        return message.type not in REPLICATION_TYPES or original(self, message)
+
+    return [(Rebuild, "admits", admits)]
+
+
+@mutant("damage")
+def rebuild_without_fence() -> Sequence[Patch]:
+    """A leader lets a member with a new log acknowledge before the fence commits."""
+    original = RebuildService._serve
+
+    def serve(self: RebuildService, sender: int, body: bytes, done: OnResponse) -> None:
+        if self._replica.is_leader:
+            self._replica.consensus.report_new_log(sender)
+            done(self._replica.term.to_bytes(8, "big"))
+        original(self, sender, body, done)
+
+    return [(RebuildService, "_serve", serve)]
+
+
+@mutant("damage")
+def new_log_counts_at_once() -> Sequence[Patch]:
+    """A member with a new log behaves like any other."""
+    return [(rebuild, "is_rebuilding", lambda cluster, member_id, log_id: False)]
+
+
+@mutant("damage")
+def damaged_member_carries_on() -> Sequence[Patch]:
+    """A member keeps running after it has found damage."""
+    original = Replica.fail
+
+    def fail(self: Replica, error: Exception) -> None:
+        if not isinstance(error, CorruptionError):
+            original(self, error)
+
+    return [(Replica, "fail", fail)]
+
+
+@mutant("damage")
+def no_scrub() -> Sequence[Patch]:
+    """Rows that no request reads are never verified."""
+    return [(Scrubber, "tick", lambda self, now: None)]
 
 
 # ----- communication between members

@@ -16,7 +16,13 @@ from typing import TypeVar
 
 from revstore.api.inprocess import DirectCall, DirectStream, invoke, open_stream
 from revstore.api.service import Services, build_table
-from revstore.errors import ApiError, OutdatedError
+from revstore.errors import (
+    INSTALLING,
+    ApiError,
+    CorruptionError,
+    DivergedError,
+    OutdatedError,
+)
 from revstore.replica.batching import Pump
 from revstore.replica.ids import member_id
 from revstore.replica.replica import Replica
@@ -24,6 +30,7 @@ from revstore.replica.settings import MemberSettings, PluginChoice
 from revstore.replica.startup.bootstrap import (
     JoinInfo,
     MemberStorage,
+    RejoinInfo,
     announce,
     open_replica,
 )
@@ -108,6 +115,9 @@ class Node:
         self.slow_disk = False
         self.lost_disk = False
         """True if the disk has been replaced by an empty one."""
+        self.damaged = False
+        """True from the moment that stored data is damaged until that is repaired."""
+        self.has_damaged_row = False
         self.knows_former_identity = False
         """True if a peer tells the restarted member its former identity."""
         self.starts = 0
@@ -119,6 +129,8 @@ class Node:
         self.wal: SimulatedWal
         self.peers: SimulatedPeers | None = None
         self.on_crash: Callable[[Node], None] = lambda node: None
+        self._is_rebuilding = False
+        self._rebuilt_at = 0
         self._backlog: list[Callable[[], None]] = []
         self._batching: Pump | None = None
         self._pump_requested = False
@@ -142,6 +154,7 @@ class Node:
             snapshot_count=profile.snapshot_count,
             catchup_entries=profile.catchup_entries,
             compaction_batch_limit=profile.compaction_batch_limit,
+            scrub_interval_s=profile.scrub_interval_s,
             flush_interval_s=1.0,
             progress_notify_s=3.0,
         )
@@ -198,7 +211,10 @@ class Node:
             elif not self.replica.stopped:
                 self.schedule(self._start_serving, self.settings.heartbeat_s)
 
-        self.replica.read(on_read)
+        if self.replica.rebuild.active:
+            on_read(INSTALLING)
+        else:
+            self.replica.read(on_read)
         self.request_pump()
 
     def crash(self, power: bool) -> None:
@@ -227,6 +243,26 @@ class Node:
         self.disk = Disk(self.world.profile.segment_bytes, self._power_cut)
         self.observations.wiped.add(self.member_id)
         self.observations.votes.pop(self.name, None)
+
+    def is_repairable(self, error: Exception | None) -> bool:
+        """Return whether an error reports damage that was really injected."""
+        is_expected = self.damaged and not self._is_rebuilding
+        is_damage = isinstance(error, CorruptionError)
+        return is_expected and is_damage and not isinstance(error, DivergedError)
+
+    def set_files_aside(self, cluster_id: int) -> None:
+        """Give up the damaged files.
+
+        A server first waits for a healthy leader, but a rebuild must be safe even if
+        that leader is gone a moment later.
+        """
+        self.world.trace(self.name, "sets its damaged files aside")
+        self.world.counters["members that detected damage"] += 1
+        self.disk = Disk(self.world.profile.segment_bytes, self._power_cut)
+        self.joining = RejoinInfo(self.member_id, cluster_id)
+        self.observations.forget(self.name, self.member_id)
+        self.has_damaged_row = False
+        self._is_rebuilding, self._rebuilt_at = True, 0
 
     def _exit(self) -> None:
         self.up = self.serving = self.frozen = False
@@ -361,8 +397,19 @@ class Node:
         replica.tick()
         if replica.stopped:
             self._on_stopped()
-        else:
-            self.schedule(self._tick, self.settings.heartbeat_s)
+            return
+        if self.damaged:
+            self._check_repair()
+        self.schedule(self._tick, self.settings.heartbeat_s)
+
+    def _check_repair(self) -> None:
+        """Record the end of a rebuild, once a power failure cannot undo it."""
+        replica = self.replica
+        if self._is_rebuilding and not replica.rebuild.active:
+            self._rebuilt_at = self._rebuilt_at or replica.applied
+            if replica.store.durable_index >= self._rebuilt_at:
+                self.damaged = self._is_rebuilding = False
+                self.world.counters["members rebuilt"] += 1
 
     def _on_stopped(self) -> None:
         replica = self.replica
@@ -375,6 +422,11 @@ class Node:
         if self.lost_disk and isinstance(replica.failure, OutdatedError):
             self.world.counters["members that detected their data loss"] += 1
             self.shut_down()
+            return
+        if self.is_repairable(replica.damage):
+            self._exit()
+            self.set_files_aside(replica.cluster_id)
+            self.on_crash(self)
             return
         if not self.disk.failed:
             text = f"{self.name} stopped without a fault: {replica.failure!r}"

@@ -80,6 +80,8 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     """Mean time between backend write failures."""
     lost_disk_every_s: float = 0.0
     """Mean time between disk wipes."""
+    damage_every_s: float = 0.0
+    """Mean time between attempts to damage a row or the log for good."""
     corruption: float = 0.08
     """Probability that a member finds corrupted data in its WAL when it restarts."""
 
@@ -93,6 +95,7 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     election_timeout_s: float = 1.0
     snapshot_count: int = 40
     catchup_entries: int = 10
+    scrub_interval_s: float = 0.0
     segment_bytes: int = 8 * 1024
     compaction_batch_limit: int = 50
 
@@ -171,4 +174,9 @@ BATCHED = Profile(name="batched", batching=True)
 LOSSES = Profile(name="losses", lost_disk_every_s=3.0, membership_every_s=1.5)
 """The standard faults plus permanent disk loss."""
 
-PROFILES = {p.name: p for p in (STANDARD, HARSH, CALM, SOLO, FRAMED, LOSSES, BATCHED)}
+DAMAGE = Profile(name="damage", damage_every_s=1.0, scrub_interval_s=3.0)
+"""The standard faults plus damaged rows and logs, which members must repair."""
+
+PROFILES = {
+    p.name: p for p in (STANDARD, HARSH, CALM, SOLO, FRAMED, LOSSES, DAMAGE, BATCHED)
+}

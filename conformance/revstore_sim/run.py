@@ -12,6 +12,7 @@ import msgspec
 from revstore_sim import final_checks
 from revstore_sim.clients import KvClient
 from revstore_sim.cluster import SimCluster
+from revstore_sim.damage import Damages, has_damage
 from revstore_sim.faults import DiskLosses, Faults
 from revstore_sim.lease_client import LeaseClient
 from revstore_sim.operators import Operators
@@ -84,6 +85,7 @@ class Run:
         self.faults.start()
         Operators(self.cluster).start()
         DiskLosses(self.cluster, "losses").start()
+        Damages(self.cluster, "damage").start()
         world.run_for(profile.fault_phase_s - WARM_UP_S)
         while (
             world.loop.now < profile.fault_phase_max_s
@@ -123,6 +125,8 @@ class Run:
         for node in members:
             if not node.serving and not (node.up and node.replica.is_learner):
                 return f"{node.name} is not serving"
+            if node.has_damaged_row and has_damage(node):
+                return f"{node.name} still has a damaged row"
         if len({node.replica.applied for node in members}) > 1:
             return "members have different applied indexes"
         revision = self.cluster.observations.journal.current_revision

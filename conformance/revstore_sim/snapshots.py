@@ -58,7 +58,11 @@ class SnapshotTransfer:
         if not self._source.replica.snapshots.is_current(outgoing):
             self._abort("the transfer was canceled")
             return
-        chunk = outgoing.read()
+        try:
+            chunk = outgoing.read()
+        except RevstoreError as exc:
+            self._abort(f"{exc}")
+            return
         if chunk is None:
             self._run_at_target(self._finish)
         else:

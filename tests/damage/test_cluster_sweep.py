@@ -13,6 +13,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
+
 from tests.damage import members
 from tests.support.cluster import Cluster, MemberProcess
 from tests.support.damage import KINDS, damage, files_by_kind

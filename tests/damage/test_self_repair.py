@@ -5,11 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+
+from revstore.replica.damage import files
 from tests.damage import members
 from tests.support.cluster import Cluster, MemberProcess
 from tests.support.damage import digest, flip_pattern
-
-from revstore.replica.damage import files
 
 pytestmark = pytest.mark.slow
 

@@ -24,6 +24,7 @@ RUNS: dict[str, tuple[range, dict[str, float], str]] = {
     "framed": (range(3), {"operations_min": 200}, "links with framing grpc"),
     "batched": (range(1), {"operations_min": 300}, "checked: operations"),
     "losses": (range(1, 3), {"lost_disk_every_s": 0.5}, "fault: lost disk"),
+    "damage": (range(2), {}, "members rebuilt"),
     "solo": (range(3), {"fault_phase_s": 15.0}, "checked: operations"),
 }
 SHORT = {"fault_phase_s": 20.0, "operations_min": 200, "fault_phase_max_s": 30.0}
