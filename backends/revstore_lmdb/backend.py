@@ -74,8 +74,6 @@ COPY_PREFIX = "copy-"
 BUSY_POLL_S = 0.0002
 LARGE_BATCH_ROWS = 1000
 """Batches that change at least this many rows trigger ``_release_pages``."""
-STALLED_WRITES = 2
-"""Minimum age of a stalled read view. The store renews its own after every write."""
 FILE_QUOTAS_MAX = 1.5
 """File size, as a multiple of the quota, at which stalled read views are closed."""
 CLOSED = "the lmdb backend is closed"
@@ -99,7 +97,6 @@ class LmdbBackend(Backend):
         self._closed_reason = ""
         self._poison_reason = ""
         self._quota_bytes = 0
-        self.writes = 0
         self._copy_numbers = count(1)
         self._copies: dict[Path, lmdb.Environment] = {}
         self._old_files: dict[Path, BinaryIO] = {}
@@ -163,7 +160,6 @@ class LmdbBackend(Backend):
                 self._close_stalled_views(batch)
                 while not self._try_write(batch):
                     self._grow()
-                self.writes += 1
                 if self._rewrite is not None:
                     self._rewrite.record(batch)
                 changes = batch.keyspaces.values()
@@ -189,9 +185,7 @@ class LmdbBackend(Backend):
         stalled = [
             view
             for view in self._open_snapshots()
-            if not view.on_release
-            and view.opened_at[0] + STALLED_WRITES <= self.writes
-            and view.opened_at[1] < size
+            if view.may_be_cut_off and not view.on_release and view.file_bytes < size
         ]
         if not stalled or not self._quota_bytes:
             return

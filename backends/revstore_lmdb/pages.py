@@ -10,6 +10,7 @@ import mmap
 import os
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
 from struct import Struct, unpack_from
 from struct import error as struct_error
@@ -25,6 +26,7 @@ META_PAGES = 2
 META_BYTES = 160
 """Enough for the page header and the meta record of either version."""
 DEPTH_MAX = 32
+CACHED_PAGES = 256
 
 _HEADER_BYTES = {"0.9": 16, "1.0": 24}
 _BRANCH, _LEAF = 1, 2
@@ -94,6 +96,7 @@ class PageFile(Closing):
         metas = filter(None, (first, self._meta(1, self.page_bytes)))
         self.metas = sorted(metas, reverse=True)
         """The readable meta pages, newest first."""
+        self.page = lru_cache(CACHED_PAGES)(self._page)
 
     def close(self) -> None:
         """Close the file."""
@@ -116,7 +119,7 @@ class PageFile(Closing):
         except OSError as exc:
             raise PageError(f"offset {offset} cannot be read: {exc}") from exc
 
-    def page(self, number: int) -> tuple[bool, bytes, list[Node | None]]:
+    def _page(self, number: int) -> tuple[bool, bytes, list[Node | None]]:
         """Return True for a leaf, the page's bytes, and its nodes; None if invalid."""
         data = self._read(number * self.page_bytes, self.page_bytes)
         header = self._header_bytes
@@ -156,11 +159,14 @@ class PageFile(Closing):
 
     def rows(self, tree: Tree, lo: bytes = b"") -> Iterator[list[Pair] | Gap]:
         """Yield a tree's rows, starting at the page of ``lo``. Never raises."""
-        stack = [] if tree.root == NO_PAGE else [(tree.root, 1)]
+        # Each page comes with its level, and the range of keys that lookups find in it.
+        stack: list[tuple[int, int, bytes, bytes | None]] = []
+        if tree.root != NO_PAGE:
+            stack.append((tree.root, 1, b"", None))
         # Damage can make pages share children, which multiplies the paths.
         visited = set()
         while stack:
-            number, level = stack.pop()
+            number, level, first, end = stack.pop()
             try:
                 if number in visited or level > DEPTH_MAX:
                     raise PageError(f"page {number} is reached twice")
@@ -171,13 +177,23 @@ class PageFile(Closing):
                 continue
             if None in nodes:
                 yield Gap(f"page {number} has an invalid element")
-            valid = [node for node in nodes if node is not None]
+            if not (valid := [node for node in nodes if node is not None]):
+                continue
             if is_leaf:
+                # The free list, which has flags, is ordered by number.
+                if not tree.flags and (
+                    valid[0].key < first or (end is not None and valid[-1].key >= end)
+                ):
+                    yield Gap(f"page {number} has keys that a lookup cannot find")
                 yield from self._leaf_rows(number, data, valid)
                 continue
-            while lo and len(valid) > 1 and valid[1].key <= lo:
-                del valid[0]
-            stack += [(n.size | n.flags << 32, level + 1) for n in reversed(valid)]
+            bounds = [first, *(node.key for node in valid[1:])]
+            for index in reversed(range(len(valid))):
+                child = valid[index].size | valid[index].flags << 32
+                stack.append((child, level + 1, bounds[index], end))
+                end = bounds[index]
+                if lo and end <= lo:
+                    break
 
     def _leaf_rows(
         self, number: int, data: bytes, nodes: list[Node]

@@ -12,6 +12,7 @@ from revstore.common.extras import install_hint
 from revstore.errors import PluginError
 from revstore.hookspecs import BackendPlugin, hookimpl
 from revstore.interfaces.backend import Backend, BackendCapabilities, Durability
+from revstore.interfaces.inspection import BackendInspection
 
 CAPABILITIES = BackendCapabilities(
     durability_max=Durability.SYNC,
@@ -61,6 +62,12 @@ def make_backend(directory: Path, keyspaces: Sequence[str], options: Any) -> Bac
     return LmdbBackend(directory, keyspaces, options or LmdbOptions())
 
 
+def _inspect(directory: Path, options: Any) -> BackendInspection:
+    from revstore_lmdb.inspection import LmdbInspection
+
+    return LmdbInspection(directory, options or LmdbOptions())
+
+
 @hookimpl
 def revstore_register_backend(register: Callable[[BackendPlugin], None]) -> None:
     """Register "lmdb"."""
@@ -70,6 +77,7 @@ def revstore_register_backend(register: Callable[[BackendPlugin], None]) -> None
             summary="a memory-mapped B+tree: fast reads, one synced write per batch",
             capabilities=CAPABILITIES,
             factory=make_backend,
+            inspect=_inspect,
             options=LmdbOptions,
             extra="lmdb",
         )

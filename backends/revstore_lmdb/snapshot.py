@@ -54,8 +54,9 @@ class LmdbSnapshot(Snapshot):
     ) -> None:
         self._backend = backend
         self.guard = backend.guard
-        self.opened_at = (backend.writes, backend.guard.size_bytes)
-        """The number of writes and the file's size when this view was opened."""
+        self.file_bytes = backend.guard.size_bytes
+        """The file's size when this view was opened."""
+        self.may_be_cut_off = False
         self._layered: dict[str, bool] = {}
         self.closed_reason = ""
         """Why the read view is closed; empty if it is still usable."""
@@ -343,6 +344,10 @@ class LmdbSnapshot(Snapshot):
                 f"keyspace {keyspace!r} was not declared when the backend was opened"
             )
         return space
+
+    def allow_cutoff(self) -> None:
+        """See ``Snapshot.allow_cutoff``."""
+        self.may_be_cut_off = True
 
     def close(self) -> None:
         """See ``Snapshot.close``."""

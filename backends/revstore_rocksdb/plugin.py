@@ -12,6 +12,7 @@ from revstore.common.extras import install_hint
 from revstore.errors import PluginError
 from revstore.hookspecs import BackendPlugin, hookimpl
 from revstore.interfaces.backend import Backend, BackendCapabilities, Durability
+from revstore.interfaces.inspection import BackendInspection
 
 CAPABILITIES = BackendCapabilities(
     durability_max=Durability.SYNC,
@@ -20,6 +21,7 @@ CAPABILITIES = BackendCapabilities(
     verify=True,
     compact=True,
     reuses_space=True,
+    checksums=True,
 )
 
 
@@ -72,6 +74,12 @@ def make_backend(directory: Path, keyspaces: Sequence[str], options: Any) -> Bac
     return RocksdbBackend(directory, keyspaces, options or RocksdbOptions())
 
 
+def _inspect(directory: Path, options: Any) -> BackendInspection:
+    from revstore_rocksdb.inspection import RocksdbInspection
+
+    return RocksdbInspection(directory, options or RocksdbOptions())
+
+
 @hookimpl
 def revstore_register_backend(register: Callable[[BackendPlugin], None]) -> None:
     """Register "rocksdb"."""
@@ -81,6 +89,7 @@ def revstore_register_backend(register: Callable[[BackendPlugin], None]) -> None
             summary="a log-structured merge tree: small on disk, cheap random writes",
             capabilities=CAPABILITIES,
             factory=make_backend,
+            inspect=_inspect,
             options=RocksdbOptions,
             small_options={"write_buffer_bytes": 64 * 1024},
             extra="rocksdb",

@@ -141,7 +141,8 @@ class SegmentWal(Wal):
             self._writer.make_durable(scanner.synced)
             # The caller may still reject this log, so leave any evidence in place
             # until the first write.
-            if is_new or (witness and not self._recovery.truncated_bytes):
+            is_clean = witness is not None and not self._recovery.truncated_bytes
+            if is_new or (is_clean and self._writer.is_allocated()):
                 self._writer.begin()
         except BaseException:
             self._writer.close()

@@ -134,6 +134,7 @@ class SegmentWriter:
     ) -> None:
         self.segment = segment
         self.offset = offset
+        self._opened_at = offset
         self.synced = offset
         """Durable length of the segment."""
         self.syncs = Histogram(DISK_BOUNDS_S)
@@ -160,6 +161,10 @@ class SegmentWriter:
             files.pwrite(self._handle, files.read(self._handle, size, start), start)
         files.fdatasync(self._handle)
         files.fsync_dir(self._directory)
+
+    def is_allocated(self) -> bool:
+        """Return True if ``begin`` would not change the segment's length."""
+        return self._files.size(self._handle) == max(self._segment_bytes, self.offset)
 
     def begin(self) -> None:
         """Prepare for writing: discard anything after the tail, and open the witness."""
@@ -232,7 +237,7 @@ class SegmentWriter:
         self._write_witness(sync=True)
 
     def needs_next_segment(self) -> bool:
-        if self._prepared_handle is not None or self._witness_handle is None:
+        if self._prepared_handle is not None or self.offset == self._opened_at:
             return False
         return self.offset > self._prepare_threshold
 

@@ -10,7 +10,7 @@ from random import Random
 
 KINDS = ("flip", "zero", "truncate", "delete", "swap")
 BLOCK_BYTES = 4096
-_VOLATILE = re.compile(r"lock|LOCK|owner\.lock|LOG.*")
+_VOLATILE = re.compile(r"lock(\.mdb)?|LOCK|owner\.lock|LOG.*")
 """Files that hold no data, and that even a refused start rewrites."""
 
 

@@ -38,8 +38,10 @@ class BackendInspection(Closing):
         """
 
     @abstractmethod
-    def rows(self, keyspace: str) -> Iterator[list[Pair] | Gap]:
-        """Yield every readable row in stored order, and a gap for each damaged part.
+    def rows(self, keyspace: str, lo: bytes = b"") -> Iterator[list[Pair] | Gap]:
+        """Yield the readable rows in stored order, and a gap for each damaged part.
+
+        Rows before ``lo`` may be skipped. No list is empty.
 
         Raises:
             StorageError: the check itself could not run.
