@@ -14,11 +14,13 @@ from revstore.plugin.manager import PluginManager
 from tests.backup.content import Api, dump_state, fill
 from tests.support.etcd import (
     ETCD,
+    free_ports,
     needs_etcd,
     needs_tools,
     start_etcd,
     tool,
 )
+from tests.support.process import run_command, system_tool
 from tests.support.server import start_server
 
 pytestmark = pytest.mark.slow
@@ -73,6 +75,28 @@ def test_from_etcd_killed_right_after_startup(tmp_path: Path, binary: str) -> No
     server = start_server("lmdb", tmp_path / "ours", name="m")
     with server, Api(server.address) as api:
         assert api.put("a", "1") == 2
+
+
+@needs_etcd
+def test_from_etcd_3_4_that_was_restored(tmp_path: Path) -> None:
+    """The old cluster's member is still in the database, but is not a member."""
+    etcdctl, backup = system_tool("etcdctl"), tmp_path / "backup"
+    with start_etcd(tmp_path / "old") as etcd, Api(etcd.address) as api:
+        api.put("a", "1")
+        run_command(etcdctl, f"--endpoints={etcd.url}", "snapshot", "save", backup)
+    source = tmp_path / "etcd"
+    run_command(etcdctl, "snapshot", "restore", backup, f"--data-dir={source}")
+    with start_etcd(source) as etcd, Api(etcd.address) as api:
+        peer = f"http://127.0.0.1:{free_ports(1)[0]}"
+        api("Cluster/MemberAdd", peerURLs=[peer], isLearner=True)
+        api.put("a", "2")
+        members = {m.ID for m in api("Cluster/MemberList").members}
+        etcd.stop()
+    migrate_to(source, tmp_path / "ours", "lmdb")
+    server = start_server("lmdb", tmp_path / "ours")
+    with server, Api(server.address) as api:
+        assert api.put("a", "3") == 4
+        assert {m.ID for m in api("Cluster/MemberList").members} == members
 
 
 def test_migrate_between_backends(tmp_path: Path) -> None:

@@ -98,7 +98,7 @@ def test_invalid_backup_files_are_rejected(tmp_path: Path, snapshot: Path) -> No
         "truncated": data[: middle - middle % 4096],
         "is corrupt: its SHA-256": data[:middle] + b"?" + data[middle + 1 :],
         "has no checksum at the end": data[:-32],
-        "is not a bbolt database": b"RVSTDUMP" + bytes(9000),
+        "is not a bbolt database": b"SOMEFILE" + bytes(9000),
         "not from etcd v3": other.read_bytes() + bytes(32),
         "is truncated": b"",
     }

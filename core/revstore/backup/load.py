@@ -150,9 +150,7 @@ def load_member(
     for key, _ in _rows(database, schema.REMOVED):
         step = ConfChangeSingle(ConfChangeType.REMOVE_NODE, int(key, 16))
         cluster.apply_change(ConfChange((step,)))
-    rows = dict(_rows(database, schema.CLUSTER))
-    if schema.VERSION in rows:
-        cluster.set_version(rows[schema.VERSION].decode())
+    load_cluster_version(database, cluster)
     stored = dict(_rows(database, schema.META)).get(schema.CONF_STATE)
     if stored is not None:
         conf = _decode_conf_state(stored)
@@ -165,6 +163,13 @@ def load_member(
         )
     cluster.set_conf_state(conf)
     return store
+
+
+def load_cluster_version(database: Database, cluster: Cluster) -> None:
+    """Load the cluster version, if the members have agreed on one."""
+    rows = dict(_rows(database, schema.CLUSTER))
+    if schema.VERSION in rows:
+        cluster.set_version(rows[schema.VERSION].decode())
 
 
 def _decode_conf_state(row: bytes) -> ConfState:

@@ -15,6 +15,7 @@ import click
 
 from revstore.cli import output
 from revstore.cli.serve import RAW_ARGUMENTS
+from revstore.cli.source import Flags, source_options, source_settings
 from revstore.common.paths import absolute_path
 from revstore.config import load_config, parse_flags
 from revstore.config.parser import is_switch
@@ -23,8 +24,10 @@ from revstore.offline.datadir import BuildResult
 from revstore.offline.migrate import migrate as migrate_directory
 from revstore.offline.restore import restore_snapshot
 from revstore.offline.restore_external import restore_to_external_log
+from revstore.offline.source import NO_OPTIONS, SourceOptions
 from revstore.plugin.manager import PluginManager
 from revstore.replica.settings import MemberSettings
+from revstore.replica.startup.manifest import has_data, read_manifest
 from revstore.server.server import member_settings
 
 _RESTORE_HELP = """\
@@ -54,7 +57,9 @@ Usage: revstore migrate DIRECTORY --data-dir NEW [SERVE FLAGS]
   Accepts all 'revstore serve' flags. Start the member with the same flags.
 
 Options:
-  --from-wal-dir DIR   The old member's write-ahead log, if it is outside DIRECTORY."""
+  --from-wal-dir DIR   The old member's write-ahead log, if it is outside DIRECTORY.
+  --from-config FILE   The old member's configuration, for its plugin options. By default
+                       they are taken from --set and --config."""
 
 
 @click.command(context_settings=RAW_ARGUMENTS)
@@ -62,7 +67,10 @@ Options:
 def restore(arguments: tuple[str, ...]) -> None:
     """Create a data directory from a snapshot."""
     command_flags = ("skip-hash-check", "bump-revision=", "mark-compacted")
-    path, options, settings = _parse(arguments, command_flags, "FILE", _RESTORE_HELP)
+    path, options, flags = parse_arguments(
+        arguments, command_flags, "FILE", _RESTORE_HELP
+    )
+    settings = _load_settings(flags)
     bump = _parse_bump_revision(options)
     passes = 1 if "skip-hash-check" in options else 2
     plugins = PluginManager()
@@ -84,10 +92,14 @@ def restore(arguments: tuple[str, ...]) -> None:
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 def migrate(arguments: tuple[str, ...]) -> None:
     """Convert a data directory from etcd or another backend."""
-    command_flags = ("from-wal-dir=",)
-    path, options, settings = _parse(
+    command_flags = ("from-wal-dir=", "from-config=")
+    path, options, flags = parse_arguments(
         arguments, command_flags, "DIRECTORY", _MIGRATE_HELP
     )
+    source = NO_OPTIONS
+    if has_data(path):
+        source, flags = _split_source_options(path, options.get("from-config"), flags)
+    settings = _load_settings(flags)
     wal_dir = options.get("from-wal-dir")
     with _progress(path / "member" / "snap" / "db", "Migrating", 1) as progress:
         result = migrate_directory(
@@ -96,14 +108,44 @@ def migrate(arguments: tuple[str, ...]) -> None:
             PluginManager(),
             wal_dir=absolute_path(wal_dir) if wal_dir else None,
             progress=progress,
+            options=source,
         )
     _report(settings, result)
 
 
-def _parse(
+def _split_source_options(
+    path: Path, config: str | None, flags: Flags
+) -> tuple[SourceOptions, Flags]:
+    """Return the old member's plugin options, and the flags for the new member."""
+    if config is not None:
+        return source_options(source_settings(path, {"config": config})), flags
+    manifest = read_manifest(path)
+    old = {manifest["backend"], manifest["wal"]}
+    target = load_config({**flags, "set": []}).config
+    old_only = old - {target.backend, target.wal}
+    given = {
+        text: "".join(text.partition("=")[0].split(".")[-2:-1])
+        for text in flags.get("set", [])
+    }
+    old_flags = {**flags, "set": [text for text in given if given[text] in old]}
+    new_flags = {
+        **flags,
+        "set": [text for text in given if given[text] not in old_only],
+    }
+    settings = source_settings(path, old_flags)
+    return SourceOptions(settings.backend.options, settings.wal.options), new_flags
+
+
+def _load_settings(flags: Flags) -> MemberSettings:
+    loaded = load_config(flags)
+    output.warn(*loaded.warnings)
+    return member_settings(loaded)
+
+
+def parse_arguments(
     arguments: Sequence[str], command_flags: Sequence[str], metavar: str, help_text: str
-) -> tuple[Path, dict[str, str], MemberSettings]:
-    """Return the path argument, the command's own options and the member settings.
+) -> tuple[Path, dict[str, str], Flags]:
+    """Return the path argument, the command's own options and the server's flags.
 
     As in getopt, a trailing "=" in ``command_flags`` marks a flag that takes a value.
     """
@@ -129,9 +171,7 @@ def _parse(
         click.get_current_context().exit()
     if len(paths) != 1:
         raise UsageError(f"expected one {metavar}, got {', '.join(paths) or 'none'}")
-    loaded = load_config(flags)
-    output.warn(*loaded.warnings)
-    return absolute_path(paths[0]), options, member_settings(loaded)
+    return absolute_path(paths[0]), options, flags
 
 
 def _parse_bump_revision(options: Mapping[str, str]) -> int:

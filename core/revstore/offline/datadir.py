@@ -11,7 +11,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -21,8 +21,8 @@ from revstore.errors import ConfigError
 from revstore.interfaces.backend import Backend
 from revstore.replica.settings import MemberSettings
 from revstore.replica.snapshot_inbox import FileInbox
-from revstore.replica.startup.bootstrap import PluginFactory
-from revstore.replica.startup.datadir import DataDir, manifest_backend, read_manifest
+from revstore.replica.startup.bootstrap import PluginFactory, read_applied_index
+from revstore.replica.startup.datadir import DataDir, has_data
 from revstore.state.apply import entries
 from revstore.state.apply.cluster import Cluster
 from revstore.state.mvcc import tables
@@ -49,35 +49,27 @@ class BuildResult(msgspec.Struct, frozen=True):
     """Number of log entries left to apply on the next startup."""
 
 
-def open_stopped_member(
-    path: Path, wal_dir: Path | None, plugins: PluginFactory, stack: ExitStack
-) -> tuple[DataDir, Backend]:
-    """Lock a stopped member's directory and open its backend; ``stack`` closes both."""
-    manifest = read_manifest(path)
-    if wal_dir is None and not (path / "member" / "wal").exists():
-        wal_dir = Path(manifest["wal_dir"])
-    name = manifest["backend"]
-    directory = DataDir(path, wal_dir, name, manifest["wal"])
-    stack.callback(directory.close)
-    backend = plugins.make_backend(name, directory.backend_path, tables.KEYSPACES, {})
-    stack.callback(backend.close)
-    directory.complete()
-    return directory, backend
+def check_is_new(target: Path, source: Path | None = None) -> None:
+    """Raise ConfigError if ``target`` has data, or is inside ``source``."""
+    if has_data(target):
+        raise ConfigError(
+            f"{target} already contains data; remove it, or choose another --data-dir"
+        )
+    if source is not None and target.resolve().is_relative_to(source.resolve()):
+        raise ConfigError(f"{target} is inside {source}; choose a separate directory")
 
 
 @contextmanager
 def new_directory(settings: MemberSettings) -> Iterator[DataDir]:
     """Create a data directory, and mark it complete if the block succeeds."""
     path = settings.data_dir
-    not_empty = f"{path} already contains data; remove it, or choose another --data-dir"
-    if manifest_backend(path) is not None:
-        raise ConfigError(not_empty)
+    check_is_new(path)
     directory = DataDir(
         path, settings.wal_dir, settings.backend.name, settings.wal.name
     )
     with closing(directory):
         if not directory.is_new:  # Another process got there first.
-            raise ConfigError(not_empty)
+            check_is_new(path)
         yield directory
         directory.complete()
 
@@ -100,6 +92,8 @@ class MemberBuilder:
             choice.name, path, tables.KEYSPACES, dict(choice.options)
         )
         with closing(backend):
+            if read_applied_index(backend):
+                raise _in_use_error("backend", choice.name)
             store = load(backend)
             store.flush(sync=True)
             conf = Cluster(store).conf_state() or ConfState()
@@ -138,6 +132,8 @@ class MemberBuilder:
             choice.name, self.directory.wal_path, metadata, False, dict(choice.options)
         )
         with closing(wal):
+            if wal.recovery().metadata != metadata:
+                raise _in_use_error("wal", choice.name)
             if meta.index:
                 wal.save_snapshot(meta)
             for batch in batches:
@@ -146,3 +142,10 @@ class MemberBuilder:
             commit = max(state.commit, meta.index)
             wal.append(msgspec.structs.replace(state, commit=commit), [])
             wal.sync()
+
+
+def _in_use_error(kind: str, name: str) -> ConfigError:
+    return ConfigError(
+        f"the options of {kind} {name!r} point to a store that already has data, which "
+        "was not changed; give the new member a store of its own"
+    )

@@ -17,6 +17,7 @@ import shutil
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from time import time
@@ -24,21 +25,29 @@ from time import time
 import msgspec
 from google.protobuf.message import DecodeError
 
+from revstore.backup import schema
 from revstore.backup.bolt.reader import BoltFile
+from revstore.backup.etcd_members import load_v2_members
 from revstore.backup.file import Progress, no_progress
-from revstore.backup.load import load_history, load_member, read_state
+from revstore.backup.load import (
+    load_cluster_version,
+    load_history,
+    load_member,
+    load_store,
+    read_state,
+)
 from revstore.errors import ConfigError, CorruptionError
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.wal import Wal
 from revstore.offline import datadir
+from revstore.offline.source import NO_OPTIONS, SourceOptions, open_stopped_member
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore.replica import ids
 from revstore.replica.settings import MemberSettings
-from revstore.replica.snapshot_inbox import FileInbox
-from revstore.replica.snapshots import finish_install
 from revstore.replica.startup.bootstrap import PluginFactory
-from revstore.replica.startup.datadir import manifest_backend, read_manifest
+from revstore.replica.startup.datadir import manifest_backend
 from revstore.state.apply import entries
+from revstore.state.apply.cluster import Cluster
 from revstore.state.mvcc import tables
 from revstore.state.mvcc.export_import import StoreView
 from revstore.state.mvcc.store import Store
@@ -58,10 +67,12 @@ def migrate(
     *,
     wal_dir: Path | None = None,
     progress: Progress = no_progress,
+    options: SourceOptions = NO_OPTIONS,
 ) -> datadir.BuildResult:
     """Create ``settings.data_dir`` from a stopped member's directory.
 
-    ``wal_dir`` is the source's WAL directory, if it is outside ``source``.
+    ``wal_dir`` is the source's WAL directory, if it is outside ``source``. ``options``
+    are those of a revstore member's plugins.
 
     Raises:
         ConfigError: ``source`` is not a data directory, or the target already has data.
@@ -69,6 +80,8 @@ def migrate(
         LockedError: another process has the source open.
         StorageError: the source cannot be read, or the target cannot be written.
     """
+    wal_dir = wal_dir or options.wal_dir
+    options = msgspec.structs.replace(options, wal_dir=wal_dir)
     with datadir.new_directory(settings) as directory, ExitStack() as stack:
         is_etcd = manifest_backend(source) is None
         if is_etcd:
@@ -77,7 +90,7 @@ def migrate(
             )
             wal, load = _open_etcd(source, wal_dir, plugins, Path(scratch), stack)
         else:
-            wal, load = _open_revstore(source, wal_dir, plugins, stack)
+            wal, load = _open_revstore(source, options, plugins, stack)
         recovery = wal.recovery()
         member, cluster = entries.decode_metadata(recovery.metadata)
         # Peers check the log ID. An etcd member does not have one yet.
@@ -98,15 +111,9 @@ def migrate(
 
 
 def _open_revstore(
-    source: Path, wal_dir: Path | None, plugins: PluginFactory, stack: ExitStack
+    source: Path, options: SourceOptions, plugins: PluginFactory, stack: ExitStack
 ) -> tuple[Wal, Loader]:
-    directory, old_backend = datadir.open_stopped_member(
-        source, wal_dir, plugins, stack
-    )
-    wal_plugin = read_manifest(source)["wal"]
-    wal = plugins.make_wal(wal_plugin, directory.wal_path, b"", False, {})
-    stack.callback(wal.close)
-    finish_install(old_backend, wal, FileInbox(source / "member" / "snapshot.in"))
+    old_backend, wal = open_stopped_member(source, options, plugins, stack)
 
     def load(progress: Progress, backend: Backend) -> Store:
         with old_backend.snapshot() as snapshot:
@@ -145,7 +152,13 @@ def _open_etcd(
         database.lock()
 
     def load(progress: Progress, backend: Backend) -> Store:
-        store = load_member(database, backend, progress)
+        meta = dict(chain.from_iterable(database.rows(schema.META)))
+        if schema.STORAGE_VERSION in meta:  # etcd 3.6 or later
+            store = load_member(database, backend, progress)
+        else:
+            store = load_store(database, backend, progress)
+            load_cluster_version(database, Cluster(store))
+            load_v2_members(Cluster(store), snap, wal, store.applied_index)
         if not store.applied_term:  # etcd 3.4 does not store it in the database.
             store.set_applied(store.applied_index, wal.term(store.applied_index) or 0)
         return store

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from time import time
 
@@ -10,7 +11,13 @@ from revstore.backup.load import add_member, load_store
 from revstore.common.paths import AnyPath, absolute_path
 from revstore.embedded.settings import make_settings
 from revstore.interfaces.backend import Backend
-from revstore.offline.datadir import BuildResult, Identity, MemberBuilder, new_directory
+from revstore.offline.datadir import (
+    BuildResult,
+    Identity,
+    MemberBuilder,
+    check_is_new,
+    new_directory,
+)
 from revstore.plugin.manager import PluginManager
 from revstore.replica import ids
 from revstore.replica.settings import MemberSettings
@@ -21,7 +28,9 @@ from revstore.replica.startup.bootstrap import (
 )
 from revstore.state.apply.cluster import Cluster, member_context
 from revstore.state.mvcc.store import Store
-from revstore.types import ConfState, HardState
+from revstore.types import ConfState, Entry, HardState
+
+BATCH_ENTRIES = 1000
 
 
 def restore_snapshot(
@@ -37,16 +46,34 @@ def restore_snapshot(
 
     Every member in ``settings.initial_cluster`` must be restored from the same file.
     """
+    initial_members(settings)  # Reject bad flags before reading a large file.
+    check_is_new(settings.data_dir)
+    with open_snapshot(
+        file, skip_hash_check=skip_hash_check, progress=progress
+    ) as backup:
+        return build_new_cluster(
+            settings,
+            plugins,
+            lambda backend: load_store(backup, backend, progress, bump_revision),
+        )
+
+
+def build_new_cluster(
+    settings: MemberSettings,
+    plugins: PluginFactory,
+    load_data: Callable[[Backend], Store],
+    requests: Sequence[bytes] = (),
+) -> BuildResult:
+    """Create a new cluster's member, which applies ``requests`` at its first start."""
     members = initial_members(settings)
     member_id = next(m.ID for m in members if m.member_attributes.name == settings.name)
     voters = tuple(member.ID for member in members)
     identity = Identity(
         member_id, ids.cluster_id(voters), ids.log_id(member_id, time())
     )
-    database = open_snapshot(file, skip_hash_check=skip_hash_check, progress=progress)
 
     def load(backend: Backend) -> Store:
-        store = load_store(database, backend, progress, bump_revision)
+        store = load_data(backend)
         # Record the initial membership as if its log entries had been applied.
         cluster = Cluster(store)
         for member in members:
@@ -55,11 +82,20 @@ def restore_snapshot(
         store.set_applied(len(members), BOOTSTRAP_TERM)
         return store
 
-    with database, new_directory(settings) as directory:
+    with new_directory(settings) as directory:
         builder = MemberBuilder(settings, plugins, directory, identity)
         revision, meta = builder.write_backend(load)
-        builder.write_log(meta, HardState(term=meta.term, vote=0, commit=meta.index))
-    return BuildResult(identity, revision)
+        entries = [
+            Entry(meta.term, index, data)
+            for index, data in enumerate(requests, meta.index + 1)
+        ]
+        batches = (
+            entries[start : start + BATCH_ENTRIES]
+            for start in range(0, len(entries), BATCH_ENTRIES)
+        )
+        state = HardState(term=meta.term, vote=0, commit=meta.index + len(entries))
+        builder.write_log(meta, state, batches)
+    return BuildResult(identity, revision, len(entries))
 
 
 def restore(

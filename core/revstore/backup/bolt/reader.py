@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import pairwise
 from pathlib import Path
 from struct import unpack_from
@@ -37,6 +37,8 @@ class BoltFile(Closing):
             StorageError: the file cannot be read.
         """
         self._path = path
+        self.on_damage: Callable[[CorruptionError], None] | None = None
+        """If set, a damaged page is reported here and skipped."""
         try:
             self._file = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
             self._size = size_bytes or os.fstat(self._file).st_size
@@ -123,24 +125,28 @@ class BoltFile(Closing):
         last: bytes | None = None
         while stack:
             number, level = stack.pop()
-            data = self._page(number)
-            kind = PAGE_HEADER.unpack_from(data)[1]
-            if kind == pages.LEAF:
+            try:
+                data = self._page(number)
+                kind = PAGE_HEADER.unpack_from(data)[1]
+                if kind == pages.BRANCH and level < _DEPTH_MAX:
+                    children = self._child_pages(data, number)
+                    stack += [(child, level + 1) for child in reversed(children)]
+                    continue
+                if kind != pages.LEAF:
+                    reason = f"it is not a tree page (flags {kind})"
+                    raise self._corruption_error(number, reason)
                 rows = self._leaf_rows(data, number, flags)
-                if rows:
-                    if last is not None and rows[0][0] <= last:
-                        raise self._corruption_error(
-                            number, "its keys are out of order"
-                        )
-                    last = rows[-1][0]
-                    yield rows
-            elif kind == pages.BRANCH and level < _DEPTH_MAX:
-                children = self._child_pages(data, number)
-                stack += [(child, level + 1) for child in reversed(children)]
-            else:
-                raise self._corruption_error(
-                    number, f"it is not a tree page (flags {kind})"
-                )
+                if rows and last is not None and rows[0][0] <= last:
+                    raise self._corruption_error(number, "its keys are out of order")
+            except CorruptionError as exc:
+                # Skipping the pages of a cycle would take exponential time.
+                if self.on_damage is None or level >= _DEPTH_MAX:
+                    raise
+                self.on_damage(exc)
+                continue
+            if rows:
+                last = rows[-1][0]
+                yield rows
 
     def _page(self, number: int) -> bytes:
         size = self._meta.page_bytes

@@ -43,6 +43,7 @@ from revstore.replica.startup.manifest import (
     Manifest,
     has_data,
     is_foreign,
+    is_intact,
     manifest_backend,
     read_manifest,
     save_spare,
@@ -198,10 +199,7 @@ class DataDir:
         """Rewrite the small files that are damaged or lost."""
         manifest = read_manifest(self.path)
         save_spare(self.path, manifest)
-        stored = None
-        with suppress(FileNotFoundError, ValueError):
-            stored = json.loads((self.path / MANIFEST).read_bytes())
-        if stored != manifest:
+        if not is_intact(self.path):
             _write(self.path / MANIFEST, json.dumps(manifest, indent=2))
         for subdir in (self.backend_path, self.wal_path):
             if _read_id(subdir) != manifest.get("id"):

@@ -13,7 +13,7 @@ from typing import Any
 from zlib import crc32
 
 from revstore.common.damage import damaged
-from revstore.errors import FormatError
+from revstore.errors import CorruptionError, FormatError
 from revstore.version import DATA_FORMAT
 
 MANIFEST = "revstore.json"
@@ -57,6 +57,13 @@ def _check_format(path: Path, manifest: Manifest) -> None:
             f"to {DATA_FORMAT}; upgrade revstore (the data was written by "
             f"{manifest.get('revstore', 'a newer version')})"
         )
+
+
+def is_intact(path: Path) -> bool:
+    """Return True if the manifest can be read without the help of its spare."""
+    with suppress(FileNotFoundError, ValueError, CorruptionError):
+        return bool(json.loads((path / MANIFEST).read_bytes()) == read_manifest(path))
+    return False
 
 
 def is_foreign(actual: object, expected: object) -> bool:

@@ -1,0 +1,80 @@
+"""Recovers the membership of an etcd 3.4 or 3.5 member.
+
+These versions read it from their v2 store, and only write to the ``members`` bucket.
+After a restore the bucket may list the old cluster, and 3.5 may keep a promoted member
+as a learner. The v2 store is in the newest ``.snap`` file, and the log has the rest.
+"""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from google.protobuf.message import DecodeError
+from google_crc32c import value as crc32c
+
+from revstore.backup.load import add_member
+from revstore.errors import CorruptionError
+from revstore.interfaces.consensus import ConfChange, ConfChangeSingle, ConfChangeType
+from revstore.interfaces.wal import Wal
+from revstore.proto import raft_pb2
+from revstore.state.apply.cluster import Cluster, decode_conf_change
+from revstore.state.mvcc.records import read_varint
+from revstore.types import ConfState, EntryType
+
+READ_BYTES = 4 << 20
+
+
+def load_v2_members(cluster: Cluster, snap: Path, wal: Wal, applied: int) -> None:
+    """Fill an empty ``cluster`` with the membership as of entry ``applied``.
+
+    Raises:
+        CorruptionError: no snapshot connects to the log.
+    """
+    index, root = _newest_snapshot(snap, wal.first_index() - 1, applied)
+    for name, node in _children(root, "0", "members").items():
+        fields: dict[str, Any] = {"id": int(name, 16)}
+        for attributes in _children(node).values():
+            fields |= json.loads(attributes["Value"])
+        add_member(cluster, json.dumps(fields).encode())
+    for name in _children(root, "0", "removed_members"):
+        step = ConfChangeSingle(ConfChangeType.REMOVE_NODE, int(name, 16))
+        cluster.apply_change(ConfChange((step,)))
+    end = min(applied, wal.last_index())
+    while index < end:
+        for entry in wal.read(index + 1, end + 1, READ_BYTES):
+            index = entry.index
+            if entry.type is not EntryType.NORMAL:
+                change = decode_conf_change(entry)
+                if cluster.check_change(change) is None:
+                    cluster.apply_change(change)
+    members = cluster.members()
+    learners = tuple(m.ID for m in members if m.raft_attributes.is_learner)
+    voters = tuple(m.ID for m in members if m.ID not in learners)
+    cluster.set_conf_state(ConfState(voters, learners))
+
+
+def _newest_snapshot(snap: Path, oldest: int, newest: int) -> tuple[int, Any]:
+    """Return the index and root node of the newest valid snapshot in a range."""
+    for path in sorted(snap.glob("*.snap"), reverse=True):
+        with suppress(DecodeError, IndexError, KeyError, ValueError):
+            # A snappb.Snapshot: the checksum in field 1, and the data in field 2.
+            content = path.read_bytes()
+            checksum, position = read_varint(content, 1)
+            data = content[read_varint(content, position + 1)[1] :]
+            snapshot = raft_pb2.Snapshot.FromString(data)
+            if crc32c(data) == checksum and oldest <= snapshot.metadata.index <= newest:
+                return snapshot.metadata.index, json.loads(snapshot.data)["Root"]
+    if oldest > 0:
+        raise CorruptionError(
+            f"{snap} has no valid .snap file between entries {oldest} and {newest}, so "
+            "the members are unknown; restore a snapshot instead"
+        )
+    return 0, {}
+
+
+def _children(node: Any, *path: str) -> dict[str, Any]:
+    children: dict[str, Any] = node.get("Children") or {}
+    return _children(children.get(path[0], {}), *path[1:]) if path else children

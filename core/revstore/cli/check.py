@@ -1,0 +1,122 @@
+"""``revstore check``, which verifies a data directory or a backup."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import click
+import msgspec
+
+from revstore.cli import output
+from revstore.cli.ctl.values import bytes_fields
+from revstore.cli.offline import parse_arguments
+from revstore.cli.serve import RAW_ARGUMENTS
+from revstore.cli.source import source_options, source_settings
+from revstore.common.paths import absolute_path
+from revstore.offline import check as checking
+from revstore.offline.salvage import Salvage, salvage
+from revstore.plugin.manager import PluginManager
+
+PROBLEMS_SHOWN_MAX = 50
+_STEPS = 1000
+
+_CHECK_HELP = """\
+Usage: revstore check DIRECTORY|BACKUP [--json] [--salvage NEW_DIR] [SERVE FLAGS]
+
+  Verify a stopped member's data directory, or a backup file, without changing it.
+  The exit status is 0 if it is intact, and 1 if it is damaged or cannot be checked.
+
+  If the member runs with --wal-dir or with plugin options, pass the same flags or
+  --config.
+
+Options:
+  --json             Print JSON.
+  --salvage NEW_DIR  Also save what is readable as a new single-member cluster, and list
+                     what is lost."""
+
+
+@click.command(context_settings=RAW_ARGUMENTS)
+@click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
+def check(arguments: tuple[str, ...]) -> int:
+    """Verify a data directory or a backup."""
+    path, options, flags = parse_arguments(
+        arguments, ("json", "salvage="), "DIRECTORY or BACKUP", _CHECK_HELP
+    )
+    settings = source_settings(path, flags)
+    source, saved = source_options(settings), None
+    with _progress("Salvaging" if "salvage" in options else "Checking") as progress:
+        if "salvage" in options:
+            new = msgspec.structs.replace(
+                settings, data_dir=absolute_path(options["salvage"])
+            )
+            saved = salvage(path, new, PluginManager(), source, progress)
+            report = saved.report
+        else:
+            report = checking.check(path, PluginManager(), source, progress)
+    lines = map(_escape, _lines(path, report, saved))
+    output.result("json" in options, _document(path, report, saved), lines)
+    return output.FAILURE if report.problems else output.OK
+
+
+@contextmanager
+def _progress(label: str) -> Iterator[checking.OnProgress]:
+    """Show a progress bar on a terminal."""
+    if not sys.stderr.isatty():
+        yield checking.no_progress
+        return
+    with click.progressbar(length=_STEPS, label=label, file=sys.stderr) as bar:
+
+        def show(done: float) -> None:
+            if (steps := int(done * _STEPS) - bar.pos) > 0:
+                bar.update(steps)
+
+        yield show
+
+
+def _lines(path: Path, report: checking.Report, saved: Salvage | None) -> Iterator[str]:
+    yield from report.problems[:PROBLEMS_SHOWN_MAX]
+    if (hidden := len(report.problems) - PROBLEMS_SHOWN_MAX) > 0:
+        yield f"... and {hidden} more problems; --json lists all"
+    for key in report.damaged_keys:
+        yield f"damaged key: {repr(key)[1:]}"
+    verdict = "is damaged" if report.problems else "is intact"
+    yield f"{path} {verdict}: {report.keys} readable keys at revision {report.revision}"
+    if saved is not None:
+        yield from (f"salvage: {loss}" for loss in saved.losses)
+        settings, pending = saved.settings, saved.result.entries
+        yield (
+            f"saved revision {saved.result.revision} and {pending} later requests"
+            f"{'' if saved.losses else ', without loss'}; start it with: revstore serve "
+            f"--data-dir {settings.data_dir} --backend {settings.backend.name}"
+        )
+    elif report.problems:
+        yield "restore a backup, or save what is readable with --salvage NEW_DIR"
+
+
+def _escape(line: str) -> str:
+    """Keep stored bytes from controlling the terminal."""
+    return "".join(char if char.isprintable() else ascii(char)[1:-1] for char in line)
+
+
+def _document(path: Path, report: checking.Report, saved: Salvage | None) -> Any:
+    document = {
+        "path": str(path),
+        "intact": not report.problems,
+        "revision": report.revision,
+        "keys": report.keys,
+        "problems": report.problems,
+        "damaged_keys": [bytes_fields("key", key) for key in report.damaged_keys],
+    }
+    if saved is not None:
+        document["salvage"] = {
+            "data_dir": str(saved.settings.data_dir),
+            "backend": saved.settings.backend.name,
+            "revision": saved.result.revision,
+            "later_requests": saved.result.entries,
+            "losses": saved.losses,
+        }
+    return document

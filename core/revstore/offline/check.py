@@ -1,0 +1,136 @@
+"""Verifies a stopped member's directory or a backup, without changing it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import msgspec
+
+from revstore.backup.readable import ReadableBackup
+from revstore.common.damage import ADVICE
+from revstore.errors import ConfigError, CorruptionError
+from revstore.offline.inspection import InspectionView, MemberFiles
+from revstore.offline.source import NO_OPTIONS, OPTIONS_HINT, SourceOptions
+from revstore.plugin.manager import PluginManager
+from revstore.replica.snapshot_inbox import FileInbox
+from revstore.replica.startup.bootstrap import MemberStorage, check_log_range
+from revstore.state.mvcc import tables
+from revstore.state.mvcc.scrub import check_view
+
+OnProgress = Callable[[float], None]
+"""Called with the fraction of the work that is done."""
+
+_ROWS_SHARE = 0.8
+"""The rest of the time goes to the engine's own structures."""
+
+
+class Report(msgspec.Struct):
+    """The result of a check."""
+
+    revision: int = 0
+    """0 if it is unknown. For a directory, the log may hold later revisions."""
+    keys: int = 0
+    """The number of intact keys at that revision."""
+    problems: list[str] = []
+    damaged_keys: list[bytes] = []
+    """Keys whose current value is unreadable, as far as they can be named."""
+    damaged_keyspaces: set[str] = set()
+
+
+def no_progress(done: float) -> None:
+    """A progress callback that does nothing."""
+
+
+def check(
+    path: Path,
+    plugins: PluginManager,
+    options: SourceOptions = NO_OPTIONS,
+    progress: OnProgress = no_progress,
+) -> Report:
+    """Check a data directory or a backup file. Damage is reported, not raised.
+
+    Raises:
+        ConfigError: ``path`` is neither.
+        LockedError: the directory is open.
+        FormatError: the data was written by a newer version.
+        StorageError: the check itself could not run.
+    """
+    if not path.exists():
+        raise ConfigError(f"{path} does not exist")
+    if not path.is_dir():
+        return _check_backup(path, progress)
+    with ExitStack() as stack:
+        return check_member(MemberFiles(path, options, plugins, stack), progress)
+
+
+def check_member(files: MemberFiles, progress: OnProgress) -> Report:
+    """Check a directory's rows, its engine's structures and its log."""
+    state = files.state()
+    report = Report(state.revision if state else 0, problems=list(files.problems))
+    view, rows, size = InspectionView(files.backend), 0, 0
+    stored = sum(file.stat().st_size for file in files.backend_path.glob("*"))
+    has_tallies = False
+    for part in check_view(view):
+        if part.keyspace == tables.CURRENT:
+            # The empty key is a placeholder; see ``export_import``.
+            report.keys += sum(bool(key) for key, _ in part.rows)
+            report.damaged_keys += [f.key for f in part.findings if f.key]
+        if part.findings:
+            report.problems += map(str, part.findings)
+            report.damaged_keyspaces.add(part.keyspace)
+        rows += len(part.rows)
+        size += sum(len(key) + len(value) for key, value in part.rows)
+        has_tallies = bool(part.rows_total)
+        done = rows / part.rows_total if has_tallies else size / max(stored, 1)
+        progress(min(done, 1) * _ROWS_SHARE)
+    for keyspace, reason in view.gaps:
+        report.problems.append(f"{files.backend_path}, keyspace {keyspace!r}: {reason}")
+        if not has_tallies:  # Otherwise the tally shows whether rows are missing.
+            report.damaged_keyspaces.add(keyspace)
+    report.problems += files.backend.problems()
+    if state is not None:
+        report.problems += _mismatches(files, state.applied_index)
+    report.damaged_keys = sorted(set(report.damaged_keys))
+    return _finish(report, progress)
+
+
+def _mismatches(files: MemberFiles, applied: int) -> Iterator[str]:
+    """Yield the ways in which the log and the backend do not fit together."""
+    if (log := files.recovery) is None:
+        return
+    if not log.metadata:
+        yield f"{files.wal_path} has no log; {OPTIONS_HINT}"
+        return
+    storage = MemberStorage(files.backend_path, files.wal_path, FileInbox(Path()))
+    try:
+        check_log_range(storage, applied, log.first_index, log.last_index)
+    except CorruptionError as exc:
+        yield str(exc)
+    if files.is_persistent and applied < log.snapshot.index:
+        hint = "" if applied else f"; {OPTIONS_HINT}"
+        yield (
+            f"{files.backend_path} ends at entry {applied}, but once had entry "
+            f"{log.snapshot.index}{hint}"
+        )
+
+
+def _check_backup(path: Path, progress: OnProgress) -> Report:
+    size, done = max(2 * path.stat().st_size, 1), 0
+
+    def advance(count: int) -> None:
+        nonlocal done
+        done += count
+        progress(min(done / size, 1))
+
+    with ReadableBackup(path, advance) as backup:
+        revision, keys = backup.read_all(advance)
+        return _finish(Report(revision, keys, backup.problems), progress)
+
+
+def _finish(report: Report, progress: OnProgress) -> Report:
+    problems = (problem.removesuffix(f"; {ADVICE}") for problem in report.problems)
+    report.problems = list(dict.fromkeys(problems))
+    progress(1)
+    return report

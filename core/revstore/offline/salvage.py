@@ -1,0 +1,274 @@
+"""Builds a new single-member cluster from what is readable of a directory or backup.
+
+The new member has new IDs: its data may differ from the old cluster's, so the two must
+never meet. See docs/damage.md for what is kept.
+"""
+
+from __future__ import annotations
+
+import secrets
+import sqlite3
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, suppress
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import cast
+
+import msgspec
+from google.protobuf.message import DecodeError
+
+from revstore.backup import file as backup_file
+from revstore.backup.load import load_history, load_store
+from revstore.backup.readable import ReadableBackup
+from revstore.errors import CorruptionError
+from revstore.interfaces.backend import Backend, Durability, Pair, WriteBatch
+from revstore.offline.check import OnProgress, Report, check, check_member, no_progress
+from revstore.offline.datadir import BuildResult, check_is_new
+from revstore.offline.inspection import (
+    DEFAULT_BACKEND,
+    DEFAULT_WAL,
+    InspectionView,
+    MemberFiles,
+)
+from revstore.offline.restore import build_new_cluster
+from revstore.offline.source import NO_OPTIONS, SourceOptions
+from revstore.plugin.manager import PluginManager
+from revstore.proto.lease_pb2 import Lease
+from revstore.replica.settings import MemberSettings, PluginChoice
+from revstore.requests import Tag
+from revstore.state.apply import entries
+from revstore.state.auth.state import AuthState
+from revstore.state.mvcc import tables
+from revstore.state.mvcc.checked import checked
+from revstore.state.mvcc.meta_row import (
+    PLAIN_FORMAT,
+    STATE_KEY,
+    StoreState,
+    encode_state,
+    plain_state,
+)
+from revstore.state.mvcc.records import decode_kv
+from revstore.state.mvcc.scrub import check_view
+from revstore.state.mvcc.store import Store
+from revstore.state.mvcc.upgrade import convert_format_1
+from revstore.types import Entry, EntryType
+
+LOST_LEASE_TTL_S = 300
+"""TTL of a lease that is granted again because only its keys survived."""
+BATCH_BYTES = 4 << 20
+
+_OLD_CLUSTER_KEYSPACES = (tables.CLUSTER, tables.ALARM)
+_OLD_CLUSTER_TAGS = (Tag.ALARM, Tag.CLUSTER_MEMBER_ATTR_SET, Tag.DOWNGRADE_INFO_SET)
+
+
+class Salvage(msgspec.Struct, frozen=True):
+    """The outcome of a salvage."""
+
+    report: Report
+    """The check of the source."""
+    settings: MemberSettings
+    result: BuildResult
+    losses: list[str]
+    """Everything that the new directory lacks or may have wrong."""
+
+
+def salvage(
+    path: Path,
+    settings: MemberSettings,
+    plugins: PluginManager,
+    options: SourceOptions = NO_OPTIONS,
+    progress: OnProgress = no_progress,
+) -> Salvage:
+    """Check ``path``, and save what is readable in ``settings.data_dir``.
+
+    Raises: the errors of ``check``, and ConfigError if the target already has data.
+    """
+    check_is_new(settings.data_dir, path)
+    losses: list[str] = []
+    requests: list[bytes] = []
+    with ExitStack() as stack:
+        backend = DEFAULT_BACKEND
+        if path.is_dir():
+            files = MemberFiles(path, options, plugins, stack)
+            report = check_member(files, lambda done: progress(done / 2))
+            load, requests = _plan(files, report, losses)
+            # Any other backend may keep its data elsewhere, in the place of the old.
+            if plugins.find("backend", files.manifest["backend"]).inspect:
+                backend = files.manifest["backend"]
+        else:
+            report = check(path, plugins, options, lambda done: progress(done / 2))
+            backup = stack.enter_context(ReadableBackup(path, backup_file.no_progress))
+            load = partial(_load_backup, backup)
+            if report.problems:
+                losses.append("any key may be missing, outdated or wrong")
+        settings = msgspec.structs.replace(
+            settings,
+            backend=PluginChoice(backend),
+            wal=PluginChoice(DEFAULT_WAL),
+            wal_dir=None,
+            initial_cluster={},
+            cluster_token=secrets.token_hex(8),
+        )
+        result = build_new_cluster(settings, plugins, load, requests)
+    progress(1)
+    return Salvage(report, settings, result, losses)
+
+
+def _load_backup(backup: ReadableBackup, backend: Backend) -> Store:
+    if not backup.buckets:
+        raise CorruptionError(f"nothing can be saved: {backup.problems[-1]}")
+    database = cast("backup_file.Database", backup)
+    return load_store(database, backend, backup_file.no_progress)
+
+
+def _plan(
+    files: MemberFiles, report: Report, losses: list[str]
+) -> tuple[Callable[[Backend], Store], list[bytes]]:
+    """Return how to fill the new backend, and the requests to apply after that."""
+    state, log = files.state(), files.recovery
+    damaged = report.damaged_keyspaces.difference(_OLD_CLUSTER_KEYSPACES)
+    applied = state.applied_index if state else 0
+    load: Callable[[Backend], Store]
+    if state is not None and not damaged:
+        load = partial(_copy_store, files, state)
+    elif log is not None and log.first_index <= 1 and log.last_index >= applied:
+        load, applied = Store, 0  # The log alone has everything.
+    else:
+        load = partial(
+            _load_current_rows, files, state or StoreState(), damaged, losses
+        )
+        if not applied and log is not None:
+            applied = log.snapshot.index
+            losses.append(f"entries after {applied} may have been applied twice")
+    return load, _read_requests(files, applied, losses)
+
+
+def _read_requests(files: MemberFiles, applied: int, losses: list[str]) -> list[bytes]:
+    """Return the readable requests after ``applied``, committed or not."""
+    tail: list[Entry] = []
+    for entry in files.log.entries() if files.log else ():
+        while tail and tail[-1].index >= entry.index:
+            tail.pop()
+        if entry.index > applied:
+            tail.append(entry)
+    if (log := files.recovery) is not None:
+        tail = [
+            entry for entry in tail if log.first_index <= entry.index <= log.last_index
+        ]
+    for entry in tail:
+        if entry.index > applied + 1:
+            losses.append(f"log entries {applied + 1} to {entry.index - 1} are lost")
+        applied = entry.index
+    if log is None:
+        losses.append(f"any log entries after {applied} are lost")
+    elif applied < log.last_index:
+        losses.append(f"log entries {applied + 1} to {log.last_index} are lost")
+    return [entry.data for entry in tail if _is_request(entry)]
+
+
+def _is_request(entry: Entry) -> bool:
+    if entry.type is EntryType.NORMAL and entry.data:
+        with suppress(DecodeError):
+            return entries.decode(entry.data).tag not in _OLD_CLUSTER_TAGS
+    return False
+
+
+def _intact_rows(files: MemberFiles) -> Iterator[tuple[str, list[Pair]]]:
+    for part in check_view(InspectionView(files.backend)):
+        if part.keyspace not in _OLD_CLUSTER_KEYSPACES:
+            yield part.keyspace, part.rows
+
+
+def _copy_store(files: MemberFiles, state: StoreState, engine: Backend) -> Store:
+    """Copy an intact store with its history, as a snapshot would."""
+    backend = checked(engine)
+    backend.begin_replace(Durability.ORDERED)
+    batch, size = WriteBatch(), 0
+    for keyspace, rows in _intact_rows(files):
+        batch.keyspace(keyspace).puts.extend(rows)
+        size += sum(len(key) + len(row) for key, row in rows)
+        if size >= BATCH_BYTES:
+            backend.write(batch, Durability.ORDERED)
+            batch, size = WriteBatch(), 0
+    backend.write(batch, Durability.ORDERED)
+    if state.format < PLAIN_FORMAT:
+        convert_format_1(backend, state)
+    else:
+        batch = WriteBatch()
+        batch.put(tables.META, STATE_KEY, plain_state(encode_state(state)))
+        backend.write(batch, Durability.ORDERED)
+    return Store(engine)
+
+
+def _load_current_rows(
+    files: MemberFiles,
+    state: StoreState,
+    damaged: set[str],
+    losses: list[str],
+    backend: Backend,
+) -> Store:
+    """Load the intact keys without their history, and the leases and users."""
+    system: dict[str, dict[bytes, bytes]] = {tables.LEASE: {}, tables.AUTH: {}}
+    leases, revision = set(), state.revision
+    # The history is loaded by revision, so sort on disk.
+    with (
+        TemporaryDirectory(prefix="revstore-salvage-") as scratch,
+        closing(sqlite3.connect(Path(scratch, "rows"))) as sorter,
+    ):
+        sorter.execute("CREATE TABLE rows (key PRIMARY KEY, revision, row)")
+        for keyspace, rows in _intact_rows(files):
+            if keyspace in system:
+                system[keyspace].update(rows)
+            for key, row in rows if keyspace == tables.CURRENT else ():
+                with suppress(DecodeError):  # Old formats have no checksums.
+                    if key and (kv := decode_kv(row)).key == key:
+                        values = key, kv.mod_revision, row
+                        sorter.execute("REPLACE INTO rows VALUES (?, ?, ?)", values)
+                        leases.add(kv.lease)
+                        revision = max(revision, kv.mod_revision)
+        history = sorter.execute(
+            "SELECT revision, row FROM rows ORDER BY revision, key"
+        )
+        compacted = StoreState(compact_revision=revision, finished=revision)
+        store = load_history(
+            _log_rows(history), compacted, backend, backup_file.no_progress
+        )
+    losses.append(f"the history before revision {revision} is lost")
+    if tables.CURRENT in damaged or tables.META in damaged:
+        losses.append("the damaged keys are lost; others may be missing or outdated")
+    _load_system_rows(store, system, leases - {0}, losses)
+    if tables.AUTH in damaged:
+        auth = AuthState(store)
+        # The lost row may be the one that enabled it.
+        auth.set_enabled(auth.enabled or "root" in auth.users)
+        status = "enabled" if auth.enabled else "DISABLED"
+        losses.append(f"users or roles are lost; authentication is {status}")
+    return store
+
+
+def _log_rows(history: sqlite3.Cursor) -> Iterator[list[Pair]]:
+    previous = sub = 0
+    while batch := history.fetchmany(64):
+        rows = []
+        for revision, row in batch:
+            previous, sub = revision, sub + 1 if revision == previous else 0
+            rows.append((tables.log_key(revision, sub, False), row))
+        yield rows
+
+
+def _load_system_rows(
+    store: Store,
+    system: dict[str, dict[bytes, bytes]],
+    leases: set[int],
+    losses: list[str],
+) -> None:
+    for lease in sorted(leases):
+        key = tables.lease_key_prefix(lease)
+        if key not in system[tables.LEASE]:
+            row = Lease(ID=lease, TTL=LOST_LEASE_TTL_S).SerializeToString()
+            system[tables.LEASE][key] = row
+            losses.append(f"lease {lease:x} is lost; it now has {LOST_LEASE_TTL_S} s")
+    for keyspace, rows in system.items():
+        for key, row in rows.items():
+            store.system_put(keyspace, key, row)

@@ -1,0 +1,102 @@
+"""Opens a stopped member's log and backend for defragmentation or migration."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import msgspec
+
+from revstore.errors import ConfigError
+from revstore.interfaces.backend import Backend
+from revstore.interfaces.wal import Wal
+from revstore.replica.snapshot_inbox import FileInbox
+from revstore.replica.snapshots import finish_install
+from revstore.replica.startup.bootstrap import (
+    MemberStorage,
+    PluginFactory,
+    check_log_range,
+    read_applied_index,
+)
+from revstore.replica.startup.datadir import MEMBER, DataDir
+from revstore.replica.startup.manifest import Manifest, read_manifest
+from revstore.state.mvcc import tables
+
+OPTIONS_HINT = (
+    "if the member runs with options for this plugin, pass the same ones with --set or "
+    "--config"
+)
+
+
+class SourceOptions(msgspec.Struct, frozen=True):
+    """The settings with which a stopped member ran, as far as they locate its data."""
+
+    backend: Mapping[str, Any] = {}
+    wal: Mapping[str, Any] = {}
+    wal_dir: Path | None = None
+
+
+NO_OPTIONS = SourceOptions()
+
+
+class StoppedMember(NamedTuple):
+    backend: Backend
+    wal: Wal
+
+
+def find_log(path: Path, manifest: Manifest, wal_dir: Path | None) -> Path:
+    """Return the log's directory: the given one, the usual one, or the original one."""
+    usual = path / MEMBER / "wal"
+    original = usual if usual.exists() else manifest.get("wal_dir", usual)
+    return Path(os.path.realpath(wal_dir or original))
+
+
+def open_stopped_member(
+    path: Path, options: SourceOptions, plugins: PluginFactory, stack: ExitStack
+) -> StoppedMember:
+    """Lock and open a member's data; ``stack`` closes it.
+
+    A plugin's options may say where its data is. Without them it opens another, empty
+    store, so that is rejected.
+
+    Raises:
+        ConfigError: a plugin has opened an empty store.
+        StorageError: the directory is locked, corrupt or unreadable.
+    """
+    manifest = read_manifest(path)
+    backend_name, wal_name = manifest["backend"], manifest["wal"]
+    wal_dir = find_log(path, manifest, options.wal_dir)
+    directory = DataDir(path, wal_dir, backend_name, wal_name)
+    stack.callback(directory.close)
+    wal = plugins.make_wal(wal_name, directory.wal_path, b"", False, options.wal)
+    stack.callback(wal.close)
+    if wal.capabilities.persistent and not wal.recovery().metadata:
+        wal.close()
+        directory.remove_new_log()
+        raise ConfigError(f"wal {wal_name!r} has no log for {path}; {OPTIONS_HINT}")
+    backend = plugins.make_backend(
+        backend_name, directory.backend_path, tables.KEYSPACES, options.backend
+    )
+    stack.callback(backend.close)
+    inbox = FileInbox(directory.path / MEMBER / "snapshot.in")
+    finish_install(backend, wal, inbox)
+    applied = read_applied_index(backend)
+    # A marker is written only for entries that are durable in the backend.
+    if (
+        not applied
+        and wal.recovery().snapshot.index
+        and backend.capabilities.persistent
+    ):
+        raise empty_backend_error(path)
+    storage = MemberStorage(directory.backend_path, directory.wal_path, inbox)
+    check_log_range(storage, applied, wal.first_index(), wal.last_index())
+    return StoppedMember(backend, wal)
+
+
+def empty_backend_error(path: Path) -> ConfigError:
+    """Return the error for a backend that should have data."""
+    name = read_manifest(path)["backend"]
+    return ConfigError(f"backend {name!r} has no data for {path}; {OPTIONS_HINT}")
