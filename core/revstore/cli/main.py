@@ -21,6 +21,7 @@ _COMMANDS: dict[str, tuple[str, str]] = {
     "ctl": ("ctl:ctl", "Read, write and manage a cluster."),
     "restore": ("offline:restore", "Create a data directory from a snapshot."),
     "migrate": ("offline:migrate", "Convert data from etcd or another backend."),
+    "check": ("check:check", "Verify a data directory or a backup."),
     "config": ("serve:config", "Check and show the configuration."),
     "plugins": ("plugins:plugins", "List, check and create plugins."),
     "completion": ("completion:completion", "Print a shell completion script."),

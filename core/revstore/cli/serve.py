@@ -12,7 +12,7 @@ import click
 
 from revstore.cli import output
 from revstore.cli.version import print_version
-from revstore.common import logs
+from revstore.common import logs, native_faults
 from revstore.common.option_spellings import field_name
 from revstore.config import (
     ConfigProblems,
@@ -84,6 +84,8 @@ def _run_server(loaded: LoadedConfig) -> int:
     if problems := plugin_problems(loaded, PluginManager()):
         raise ConfigProblems(problems)
     config, rotation = loaded.config, None
+    if not config.force_new_cluster:  # That must not be repeated unasked.
+        native_faults.restart_after_faults()
     if config.enable_log_rotation:
         rotation = logs.parse_rotation(config.log_rotation_config_json)
     with logs.setup(config.log_level, config.log_format, config.log_outputs, rotation):

@@ -252,6 +252,12 @@ class Snapshot(Closing):
                 resume = last + b"\0"
         return count, resume
 
+    def allow_cutoff(self) -> None:
+        """Let the engine close this view if it makes the files outgrow the quota.
+
+        Used for readers whose pace a client or peer controls. Raises: nothing.
+        """
+
     @abstractmethod
     def close(self) -> None:
         """Release the view. Idempotent. Raises: nothing."""
@@ -313,8 +319,7 @@ class Backend(ABC):
     def set_quota(self, size_bytes: int) -> None:  # noqa: B027 - optional
         """Announce the store's quota, which the caller enforces.
 
-        An engine may size its buffers by it. It may also close a read view that is
-        several writes old and keeps the files growing far beyond the quota.
+        An engine may size its buffers by it. See also ``Snapshot.allow_cutoff``.
         Raises: same as ``stats``.
         """
 

@@ -176,6 +176,7 @@ class Flusher:
             except StorageError as exc:
                 done(ApiError(errors.Code.UNAVAILABLE, f"revstore: {exc}"))
                 return
+            snapshot.allow_cutoff()
             done(snapshot)
 
         self.when_flushed(on_flushed)

@@ -212,17 +212,30 @@ def _print_alarms(session: Session, alarms: tuple[Alarm, ...]) -> None:
 @click.command(params=list(CONNECTION_OPTIONS))
 @click.option("--cluster", is_flag=True, help="Defragment all members, one at a time.")
 @click.option("--data-dir", metavar="PATH", help="Defragment a stopped member's data.")
+@click.option(
+    "--wal-dir", metavar="PATH", help="The stopped member's log, if it moved."
+)
+@click.option("--config", metavar="FILE", help="The stopped member's configuration.")
+@click.option(
+    "--set", multiple=True, metavar="PLUGIN.OPTION=VALUE", help="As for serve."
+)
 @click.make_pass_decorator(Flags, ensure=True)
-def defrag(flags: Flags, cluster: bool, data_dir: str | None) -> int:
+def defrag(flags: Flags, /, cluster: bool, data_dir: str | None, **member: Any) -> int:
     """Reclaim unused disk space, one member at a time."""
+    given = {name.replace("_", "-"): value for name, value in member.items() if value}
     if data_dir is None:
+        if given:
+            raise UsageError(f"--{min(given)} needs --data-dir")
         return execute(lambda session: _defrag_online(session, cluster))
     if cluster:
         raise UsageError("--data-dir and --cluster are mutually exclusive")
+    from revstore.cli.source import source_options, source_settings
     from revstore.offline.defragment import defragment
     from revstore.plugin.manager import PluginManager
 
-    before, after = defragment(absolute_path(data_dir), PluginManager())
+    path = absolute_path(data_dir)
+    options = source_options(source_settings(path, given))
+    before, after = defragment(path, PluginManager(), options)
     text = f"defragmented {data_dir} from {format_size(before)} to {format_size(after)}"
     output.result(flags.output == "json", {"before": before, "after": after}, [text])
     return output.OK

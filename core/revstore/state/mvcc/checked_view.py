@@ -173,6 +173,10 @@ class CheckedView(Snapshot):
             handle_error(exc, self.report)
             raise
 
+    def allow_cutoff(self) -> None:
+        """See ``Snapshot.allow_cutoff``."""
+        self.engine.allow_cutoff()
+
     def close(self) -> None:
         """See ``Snapshot.close``."""
         self.engine.close()
