@@ -14,6 +14,7 @@ from revstore.errors import ConfigError, CorruptionError
 from revstore.offline.inspection import InspectionView, MemberFiles
 from revstore.offline.source import NO_OPTIONS, OPTIONS_HINT, SourceOptions
 from revstore.plugin.manager import PluginManager
+from revstore.replica.external.cache import is_cache
 from revstore.replica.snapshot_inbox import FileInbox
 from revstore.replica.startup.bootstrap import MemberStorage, check_log_range
 from revstore.state.mvcc import tables
@@ -103,6 +104,8 @@ def _mismatches(files: MemberFiles, applied: int) -> Iterator[str]:
     if not log.metadata:
         yield f"{files.wal_path} has no log; {OPTIONS_HINT}"
         return
+    if is_cache(log.metadata):
+        return  # Its entries are in an external log.
     storage = MemberStorage(files.backend_path, files.wal_path, FileInbox(Path()))
     try:
         check_log_range(storage, applied, log.first_index, log.last_index)

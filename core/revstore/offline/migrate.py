@@ -43,6 +43,7 @@ from revstore.offline import datadir
 from revstore.offline.source import NO_OPTIONS, SourceOptions, open_stopped_member
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore.replica import ids
+from revstore.replica.external.cache import is_cache
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import PluginFactory
 from revstore.replica.startup.datadir import manifest_backend
@@ -114,6 +115,11 @@ def _open_revstore(
     source: Path, options: SourceOptions, plugins: PluginFactory, stack: ExitStack
 ) -> tuple[Wal, Loader]:
     old_backend, wal = open_stopped_member(source, options, plugins, stack)
+    if is_cache(wal.recovery().metadata):
+        raise ConfigError(
+            f"{source} is only a cache of an external log; to change its backend, start "
+            "the member with an empty data directory"
+        )
 
     def load(progress: Progress, backend: Backend) -> Store:
         with old_backend.snapshot() as snapshot:

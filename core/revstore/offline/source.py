@@ -13,6 +13,7 @@ import msgspec
 from revstore.errors import ConfigError
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.wal import Wal
+from revstore.replica.external.cache import is_cache
 from revstore.replica.snapshot_inbox import FileInbox
 from revstore.replica.snapshots import finish_install
 from revstore.replica.startup.bootstrap import (
@@ -92,7 +93,8 @@ def open_stopped_member(
     ):
         raise empty_backend_error(path)
     storage = MemberStorage(directory.backend_path, directory.wal_path, inbox)
-    check_log_range(storage, applied, wal.first_index(), wal.last_index())
+    if not is_cache(wal.recovery().metadata):
+        check_log_range(storage, applied, wal.first_index(), wal.last_index())
     return StoppedMember(backend, wal)
 
 
