@@ -47,6 +47,9 @@ from revstore.state.mvcc.tables import META
 CONVERT_ROWS = 20_000
 CONVERT_BYTES = 8 << 20
 """Limits of one conversion step."""
+_SMALL_ROW_BYTES = 200
+"""Smaller rows are deleted and inserted again. Growing in place, they would split every
+full page of a B-tree in half; a page of larger rows usually has room."""
 _CHUNK = 64
 _FREE_INLINE_MAX = 30_000
 _EVERYTHING: tuple[bytes, bytes | None] = (b"", None)
@@ -353,14 +356,14 @@ class _Staged:
             for pairs in self._view.scan(name, start, None, chunk=_CHUNK):
                 pause_if_due()
                 self._seal(name, pairs)
-                if self._view.ledger.sealed:
-                    # A row that grows in place splits a full B-tree page in half.
-                    staged.deletes += [key for key, _ in pairs]
-                else:
+                size = sum(len(key) + len(value) for key, value in pairs)
+                if not self._view.ledger.sealed:
                     staged.puts.clear()
+                elif size < _SMALL_ROW_BYTES * len(pairs):
+                    staged.deletes += map(_get_key, pairs)
                 self._unconverted[name] = pairs[-1][0] + b"\0"
                 rows_left -= len(pairs)
-                bytes_left -= sum(len(key) + len(value) for key, value in pairs)
+                bytes_left -= size
                 if rows_left <= 0 or bytes_left <= 0:
                     return
             del self._unconverted[name]
