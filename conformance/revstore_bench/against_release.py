@@ -55,9 +55,9 @@ store.close()
 PUTS = "put --key-size 32 --val-size 256 --key-space-size 20000 --total 20000"
 SERVER_LOADS = {
     "put": f"{PUTS} --clients 200",
-    "get": "range key --total 15000 --clients 200",
+    "get": "range key --total 30000 --clients 200",
     # The end is the byte 0xff, so the range has nearly all keys.
-    "range": "range \x01 \udcff --total 8",
+    "range": "range \x01 \udcff --total 5",
 }
 EMBEDDED_LOADS = ("get", "get a missing key", "range", "put", "put_many")
 FLUSH_WAIT_S = 2.5

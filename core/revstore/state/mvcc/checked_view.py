@@ -13,8 +13,9 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from functools import reduce
 from itertools import chain
-from operator import lt
+from operator import iadd, lt
 
 from google_crc32c import extend
 
@@ -266,7 +267,7 @@ class CheckedView(Snapshot):
         self, keyspace: str, pairs: list[Pair]
     ) -> tuple[list[bytes], list[bytes]]:
         """Verify a chunk's checksums; return its keys and its values."""
-        flat = list(chain.from_iterable(pairs))
+        flat: list[bytes] = reduce(iadd, pairs, [])
         keys, stored = flat[::2], flat[1::2]
         if not self._sealed:
             return keys, stored

@@ -12,9 +12,7 @@ Invariants:
 from __future__ import annotations
 
 import re
-from contextlib import suppress
 from functools import lru_cache
-from operator import itemgetter
 
 from revstore.errors import CorruptionError
 from revstore.proto import kv_pb2
@@ -189,13 +187,6 @@ def messages_field(field: int, messages: list[bytes]) -> bytes:
     if heads is None:
         tag = bytes([field << 3 | 2])
         heads = _HEADS[field] = [tag + varint(size) for size in range(2048)]
-    if len(messages) > 8:
-        # Interleave the prefixes without a loop, unless a message is too long.
-        with suppress(IndexError):
-            interleaved = messages * 2
-            interleaved[::2] = itemgetter(*map(len, messages))(heads)
-            interleaved[1::2] = messages
-            return b"".join(interleaved)
     parts: list[bytes] = []
     for message in messages:
         size = len(message)
