@@ -82,7 +82,7 @@ class Scrubber:
                 self.progress = min(scrub.rows / (scrub.rows_total or 1), 1.0)
                 yield scrub.bytes - verified
         # Later entries may still be replaced. The log verifies what it reads.
-        index, end = 0, replica.applied + 1
+        index, end = 0, min(replica.applied, wal.last_index()) + 1
         while (index := max(index, wal.first_index())) < end:
             entries = wal.read(index, min(index + STEP_ROWS, end), STEP_LOG_BYTES)
             index = entries[-1].index + 1
