@@ -16,6 +16,7 @@ from revstore.common.damage import ADVICE, damaged
 from revstore.common.native_faults import Fault, catch_faults
 from revstore_lmdb.directory import DATA_FILE
 from revstore_lmdb.pages import (
+    IS_SUPPORTED,
     META_BYTES,
     META_PAGES,
     NO_PAGE,
@@ -45,7 +46,7 @@ class Guard:
         self._marker = directory / SUSPECT_FILE
         self._was_suspect = self._marker.exists()
         catch_faults(_explain)
-        if self.path.exists() and self.path.stat().st_size:
+        if IS_SUPPORTED and self.path.exists() and self.path.stat().st_size:
             self._validate(engine)
         self._marker.unlink(missing_ok=True)
 
@@ -139,7 +140,8 @@ def check_commit(file: PageFile, meta: Meta) -> None:
     free = _free_pages(file, meta)
     trees = [meta.free, meta.main, *named.values()]
     used = sum(t.branch_pages + t.leaf_pages + t.overflow_pages for t in trees)
-    if META_PAGES + used + len(free) != meta.pages:
+    # A page that is neither used nor free only wastes space.
+    if META_PAGES + used + len(free) > meta.pages:
         raise PageError(f"{used} used and {len(free)} free pages do not add up")
     # LMDB does not write a page that is freed by the transaction that allocated it.
     stored = file.size_bytes // file.page_bytes

@@ -17,7 +17,14 @@ from revstore_lmdb.long_keys import (
     ID_BYTES,
     MARKER_BYTES,
 )
-from revstore_lmdb.pages import Meta, PageError, PageFile, Tree, decode_tree
+from revstore_lmdb.pages import (
+    IS_SUPPORTED,
+    Meta,
+    PageError,
+    PageFile,
+    Tree,
+    decode_tree,
+)
 from revstore_lmdb.plugin import LmdbOptions
 from revstore_lmdb.verify import page_problems
 
@@ -26,6 +33,8 @@ class LmdbInspection(BackendInspection):
     """The newest commit whose list of databases can be read."""
 
     def __init__(self, directory: Path, options: LmdbOptions) -> None:
+        if not IS_SUPPORTED:
+            raise StorageError("LMDB's files can only be checked on a 64-bit system")
         self._path = directory / DATA_FILE
         self._problems: list[str] = []
         self._trees: dict[bytes, Tree] = {}

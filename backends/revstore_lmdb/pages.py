@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import mmap
 import os
+import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import lru_cache
@@ -20,6 +21,7 @@ from revstore.common.closing import Closing
 from revstore.interfaces.backend import Pair
 from revstore.interfaces.inspection import Gap
 
+IS_SUPPORTED = sys.maxsize > 1 << 32
 MAGIC = 0xBEEFC0DE
 NO_PAGE = (1 << 64) - 1
 META_PAGES = 2

@@ -83,6 +83,8 @@ def _lines(path: Path, report: checking.Report, saved: Salvage | None) -> Iterat
         yield f"... and {hidden} more problems; --json lists all"
     for key in report.damaged_keys:
         yield f"damaged key: {repr(key)[1:]}"
+    if report.has_old_rows:
+        yield "rows from an older release have no checksums; their values are not verified"
     verdict = "is damaged" if report.problems else "is intact"
     yield f"{path} {verdict}: {report.keys} readable keys at revision {report.revision}"
     if saved is not None:
@@ -108,6 +110,7 @@ def _document(path: Path, report: checking.Report, saved: Salvage | None) -> Any
         "intact": not report.problems,
         "revision": report.revision,
         "keys": report.keys,
+        "has_old_rows": report.has_old_rows,
         "problems": report.problems,
         "damaged_keys": [bytes_fields("key", key) for key in report.damaged_keys],
     }

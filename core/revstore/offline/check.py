@@ -38,6 +38,8 @@ class Report(msgspec.Struct):
     damaged_keys: list[bytes] = []
     """Keys whose current value is unreadable, as far as they can be named."""
     damaged_keyspaces: set[str] = set()
+    has_old_rows: bool = False
+    """True if some rows are in an older format, which has no checksums."""
 
 
 def no_progress(done: float) -> None:
@@ -86,6 +88,7 @@ def check_member(files: MemberFiles, progress: OnProgress) -> Report:
         has_tallies = bool(part.rows_total)
         done = rows / part.rows_total if has_tallies else size / max(stored, 1)
         progress(min(done, 1) * _ROWS_SHARE)
+    report.has_old_rows = state is not None and bool(rows) and not has_tallies
     for keyspace, reason in view.gaps:
         report.problems.append(f"{files.backend_path}, keyspace {keyspace!r}: {reason}")
         if not has_tallies:  # Otherwise the tally shows whether rows are missing.

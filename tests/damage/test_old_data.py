@@ -1,0 +1,52 @@
+"""Data of older releases can be checked and salvaged."""
+
+from __future__ import annotations
+
+import gzip
+import os
+from pathlib import Path
+
+import pytest
+
+import revstore
+from revstore.embedded.settings import make_settings
+from revstore.errors import CorruptionError
+from revstore.offline.salvage import salvage
+from revstore.plugin.manager import PluginManager
+from tests.released import stored
+from tests.released.test_stored import expected, files
+from tests.support.damage import digest
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize(
+    "archive", files("embedded-*-killed.tar.gz") + files("*.db.gz")
+)
+def test_old_data_is_intact_and_salvaged_whole(archive: Path, tmp_path: Path) -> None:
+    """The check raises no false alarm, and converts nothing in place."""
+    if archive.name.endswith(".db.gz"):
+        source = tmp_path / "backup"
+        source.write_bytes(gzip.decompress(archive.read_bytes()))
+    else:
+        source = stored.unpack(archive, tmp_path)
+    before = digest(source)
+    saved = salvage(source, make_settings(tmp_path / "new"), PluginManager())
+    assert (saved.report.problems, saved.losses) == ([], [])
+    assert digest(source) == before
+    if "2bec8c6d/embedded-lmdb" in str(archive):
+        assert saved.report.has_old_rows
+    with revstore.open(tmp_path / "new") as store:
+        assert stored.contents(store) == expected(archive)["contents"]
+
+
+@pytest.mark.parametrize("archive", files("embedded-lmdb-killed.tar.gz"))
+def test_old_log_that_was_cut_short_is_refused(archive: Path, tmp_path: Path) -> None:
+    """It has no witness, but a torn write cannot shrink a file."""
+    directory = stored.unpack(archive, tmp_path)
+    log = max(directory.rglob("*.wal"))
+    os.truncate(log, len(log.read_bytes().rstrip(b"\0")) - 3)
+    before = digest(directory)
+    with pytest.raises(CorruptionError, match=log.name):
+        revstore.open(directory)
+    assert digest(directory) == before
