@@ -172,7 +172,7 @@ def _check_root(file: PageFile, tree: Tree) -> None:
     if tree.root == NO_PAGE:
         is_valid = not (tree.depth or tree.entries)
     else:
-        is_leaf, _, nodes = file.page(tree.root)
+        is_leaf, _, nodes, _ = file.page(tree.root)
         is_valid = (
             (tree.depth, tree.entries) == (1, len(nodes)) if is_leaf else tree.depth > 1
         )

@@ -9,9 +9,11 @@ from __future__ import annotations
 import mmap
 import os
 import sys
+from bisect import bisect_right
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import lru_cache
+from operator import attrgetter
 from pathlib import Path
 from struct import Struct, unpack_from
 from struct import error as struct_error
@@ -28,7 +30,7 @@ META_PAGES = 2
 META_BYTES = 160
 """Enough for the page header and the meta record of either version."""
 DEPTH_MAX = 32
-CACHED_PAGES = 256
+CACHED_PAGES = 4096
 
 _HEADER_BYTES = {"0.9": 16, "1.0": 24}
 _BRANCH, _LEAF = 1, 2
@@ -77,6 +79,16 @@ class Node(NamedTuple):
     value_at: int
 
 
+class Page(NamedTuple):
+    """A branch or leaf page."""
+
+    is_leaf: bool
+    data: bytes
+    nodes: list[Node]
+    is_complete: bool
+    """False if invalid nodes were left out."""
+
+
 def decode_tree(record: bytes) -> Tree:
     """Decode a value of the main tree. Raises: PageError."""
     if len(record) != _TREE.size:
@@ -121,8 +133,7 @@ class PageFile(Closing):
         except OSError as exc:
             raise PageError(f"offset {offset} cannot be read: {exc}") from exc
 
-    def _page(self, number: int) -> tuple[bool, bytes, list[Node | None]]:
-        """Return True for a leaf, the page's bytes, and its nodes; None if invalid."""
+    def _page(self, number: int) -> Page:
         data = self._read(number * self.page_bytes, self.page_bytes)
         header = self._header_bytes
         base = header if self._is_new_layout else 0
@@ -135,7 +146,8 @@ class PageFile(Closing):
             raise PageError(f"page {number} has an invalid header")
         offsets = unpack_from(f"={(lower + base - header) // 2}H", data, header)
         nodes = [self._node(data, at + base) if at >= upper else None for at in offsets]
-        return kind == _LEAF, data, nodes
+        valid = [node for node in nodes if node is not None]
+        return Page(kind == _LEAF, data, valid, len(valid) == len(nodes))
 
     def _node(self, data: bytes, offset: int) -> Node | None:
         start = offset + _NODE.size
@@ -161,41 +173,46 @@ class PageFile(Closing):
 
     def rows(self, tree: Tree, lo: bytes = b"") -> Iterator[list[Pair] | Gap]:
         """Yield a tree's rows, starting at the page of ``lo``. Never raises."""
-        # Each page comes with its level, and the range of keys that lookups find in it.
-        stack: list[tuple[int, int, bytes, bytes | None]] = []
         if tree.root != NO_PAGE:
-            stack.append((tree.root, 1, b"", None))
-        # Damage can make pages share children, which multiplies the paths.
-        visited = set()
-        while stack:
-            number, level, first, end = stack.pop()
-            try:
-                if number in visited or level > DEPTH_MAX:
-                    raise PageError(f"page {number} is reached twice")
-                visited.add(number)
-                is_leaf, data, nodes = self.page(number)
-            except PageError as exc:
-                yield Gap(str(exc))
-                continue
-            if None in nodes:
-                yield Gap(f"page {number} has an invalid element")
-            if not (valid := [node for node in nodes if node is not None]):
-                continue
-            if is_leaf:
-                # The free list, which has flags, is ordered by number.
-                if not tree.flags and (
-                    valid[0].key < first or (end is not None and valid[-1].key >= end)
-                ):
-                    yield Gap(f"page {number} has keys that a lookup cannot find")
-                yield from self._leaf_rows(number, data, valid)
-                continue
-            bounds = [first, *(node.key for node in valid[1:])]
-            for index in reversed(range(len(valid))):
-                child = valid[index].size | valid[index].flags << 32
-                stack.append((child, level + 1, bounds[index], end))
-                end = bounds[index]
-                if lo and end <= lo:
-                    break
+            yield from self._walk(tree, [tree.root], b"", None, lo, set())
+
+    def _walk(
+        self,
+        tree: Tree,
+        path: list[int],
+        first: bytes,
+        end: bytes | None,
+        lo: bytes,
+        visited: set[int],
+    ) -> Iterator[list[Pair] | Gap]:
+        """Yield the rows below ``path[-1]``, where lookups find first <= key < end."""
+        number = path[-1]
+        try:
+            # Damage can make pages share children, which multiplies the paths.
+            if number in visited or len(path) > DEPTH_MAX:
+                raise PageError(f"page {number} is reached twice")
+            visited.add(number)
+            is_leaf, data, nodes, is_complete = self.page(number)
+        except PageError as exc:
+            yield Gap(str(exc))
+            return
+        if not is_complete:
+            yield Gap(f"page {number} has an invalid element")
+        if is_leaf:
+            # The free list, which has flags, is ordered by number.
+            if (nodes and not tree.flags) and (
+                nodes[0].key < first or (end is not None and nodes[-1].key >= end)
+            ):
+                yield Gap(f"page {number} has keys that a lookup cannot find")
+            yield from self._leaf_rows(number, data, nodes)
+            return
+        start = bisect_right(nodes, lo, 1, key=attrgetter("key")) - 1 if lo else 0
+        for index in range(start, len(nodes)):
+            node = nodes[index]
+            child = [*path, node.size | node.flags << 32]
+            child_first = node.key if index else first
+            child_end = nodes[index + 1].key if index + 1 < len(nodes) else end
+            yield from self._walk(tree, child, child_first, child_end, lo, visited)
 
     def _leaf_rows(
         self, number: int, data: bytes, nodes: list[Node]

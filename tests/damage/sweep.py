@@ -21,6 +21,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache, partial
+from hashlib import sha256
 from importlib import import_module
 from itertools import product
 from pathlib import Path
@@ -47,6 +48,8 @@ from tests.support.damage import KINDS, damage, digest, files_by_kind
 BACKENDS = ("lmdb", "rocksdb")
 CPU_S_MAX = 30
 WALL_S_MAX = 240
+EMPTY_DIGEST = sha256().hexdigest()
+"""LMDB initializes an empty file, which has no data to preserve."""
 PLUGINS = PluginManager()
 WAL_OPTIONS = {"segment_bytes": 32 << 10, "tail_bytes_max": 1024}
 
@@ -294,7 +297,8 @@ class Trial:
         changed = [
             name
             for name, content in before.items()
-            if name.endswith((".mdb", ".sst")) and content != after.get(name)
+            if name.endswith((".mdb", ".sst"))
+            and content not in (after.get(name), EMPTY_DIGEST)
         ]
         changed += [
             path.name

@@ -167,21 +167,24 @@ class InspectionView(Snapshot):
 
     def __init__(self, inspection: BackendInspection) -> None:
         self._inspection = inspection
-        self._last_chunk: tuple[str, list[Pair]] = ("", [])
+        self._recent: dict[str, dict[bytes, bytes]] = {}
+        """The rows that were last read from each keyspace."""
         self.gaps: dict[tuple[str, str], None] = {}
         """The keyspace and reason of each gap that a scan has met."""
 
     def get(self, keyspace: str, key: bytes) -> bytes | None:
         """See ``Snapshot.get``."""
+        if (value := self._recent.get(keyspace, {}).get(key)) is not None:
+            return value
         for part in self._inspection.rows(keyspace, key):
             if not isinstance(part, Gap) and part[-1][0] >= key:
-                return dict(part).get(key)
+                self._recent[keyspace] = dict(part)
+                return self._recent[keyspace].get(key)
         return None
 
     def get_many(self, keyspace: str, keys: Sequence[bytes]) -> list[bytes | None]:
-        """See ``Snapshot.get_many``. Rows that were just scanned are not read again."""
-        known = dict(self._last_chunk[1]) if self._last_chunk[0] == keyspace else {}
-        return [known[key] if key in known else self.get(keyspace, key) for key in keys]
+        """See ``Snapshot.get_many``."""
+        return [self.get(keyspace, key) for key in keys]
 
     def get_neighbors(self, keyspace: str, key: bytes) -> tuple[None, None]:
         """Return no rows: the inspection has already reported any gap around a key."""
@@ -207,7 +210,7 @@ class InspectionView(Snapshot):
                 continue
             rows = [row for row in part if row[0] >= lo and (hi is None or row[0] < hi)]
             rows = rows[: limit - count] if limit else rows
-            self._last_chunk = (keyspace, rows)
+            self._recent[keyspace] = dict(rows)
             for start in range(0, len(rows), chunk):
                 yield rows[start : start + chunk]
             count += len(rows)
