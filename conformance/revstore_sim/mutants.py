@@ -433,8 +433,8 @@ def deposed_leader_revokes() -> Sequence[Patch]:
         if not self._leases:
             self.is_primary = False
 
-    def mutant_tick(self: Leases, now: float) -> None:
-        tick(self, now)
+    def mutant_tick(self: Leases) -> None:
+        tick(self)
         replica = self._replica
         if replica.lessor.is_primary:
             for lease in replica.lessor.expired():
@@ -455,7 +455,7 @@ def new_leader_shortens_leases() -> Sequence[Patch]:
         promote(self, extend_s)
         for lease in self._leases.values():
             lease.deadline -= extend_s + 0.7 * lease.ttl
-            self._arm(lease, self._clock.now())
+            self._arm(lease, self.clock.now())
 
     return [(Lessor, "promote", mutant_promote)]
 

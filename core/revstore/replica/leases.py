@@ -7,12 +7,14 @@ Invariants:
    renewed (etcd #15247). The confirmation also waits for earlier grants to be applied.
 2. Revocations are proposed like other requests, but never forwarded to another leader.
 3. A renewal succeeds only if the lease still exists afterwards.
+4. Leases age only between confirmations that follow each other closely (``LeaseClock``).
+   This covers every kind of outage, with any consensus plugin: a paused process, a
+   blocked loop, a lost quorum or database, and entries that cannot be applied.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 
 from revstore import errors
 from revstore.common import logs
@@ -21,8 +23,9 @@ from revstore.proto import rpc_pb2
 from revstore.replica.proposals import Proposer
 from revstore.replica.read_scheduler import ReadScheduler
 from revstore.replica.reads import Reads
+from revstore.replica.settings import MemberSettings
 from revstore.replica.shared_state import ReplicaView
-from revstore.requests import OnResponse, Tag, parse
+from revstore.requests import OnFinished, OnResponse, Tag, parse
 from revstore.state.mvcc.records import messages_field
 from revstore.types import ApplyResult
 
@@ -31,26 +34,76 @@ LOG = logs.get(__name__)
 DEPOSED = frozenset({errors.LEADER_CHANGED, errors.NO_LEADER, errors.PROPOSAL_DROPPED})
 """Retryable errors from a member that is no longer the leader."""
 
+OUTAGE_TIMEOUTS = 0.5
+OUTAGE_HEARTBEATS_MIN = 4
+"""A gap between confirmations is an outage if it is longer than both of these."""
+CONFIRMATIONS_PER_OUTAGE = 3
+"""How often an idle leader confirms its leadership in the time of such a gap."""
+
 _KEYS_FIELD = rpc_pb2.LeaseTimeToLiveResponse.KEYS_FIELD_NUMBER
 
 
-@dataclass
+def outage_min_s(settings: MemberSettings) -> float:
+    """Return the longest gap between confirmations that counts against leases."""
+    return max(
+        OUTAGE_TIMEOUTS * settings.election_timeout_s,
+        OUTAGE_HEARTBEATS_MIN * settings.heartbeat_s,
+    )
+
+
 class Leases:
     """Manages leases while the replica is the leader."""
 
-    _replica: ReplicaView
-    _proposer: Proposer
-    _reads: Reads
-    _read_scheduler: ReadScheduler
-    _confirming: bool = False
+    def __init__(
+        self,
+        replica: ReplicaView,
+        proposer: Proposer,
+        reads: Reads,
+        read_scheduler: ReadScheduler,
+    ) -> None:
+        self._replica = replica
+        self._proposer = proposer
+        self._reads = reads
+        self._read_scheduler = read_scheduler
+        self._confirming = False
+        self._waiting: dict[OnFinished, None] = {}
+        """Callbacks that wait for a confirmation."""
 
-    def tick(self, now: float) -> None:
-        """Confirm leadership, then revoke expired leases (invariant 1)."""
-        deadline = self._replica.lessor.next_deadline()
-        is_due = deadline is not None and deadline <= now
-        if is_due and self._replica.is_leader and not self._confirming:
+    def tick(self) -> None:
+        """Confirm leadership, then revoke expired leases (invariants 1 and 4)."""
+        lessor = self._replica.lessor
+        if not lessor.is_primary or not len(lessor) or self._confirming:
+            return
+        clock, deadline = lessor.clock, lessor.next_deadline()
+        is_due = deadline is not None and deadline <= clock.now()
+        interval_s = clock.gap_max_s / CONFIRMATIONS_PER_OUTAGE
+        if is_due or clock.unconfirmed_s() >= interval_s:
             self._confirming = True
-            self._reads.read(self._revoke_expired)
+            self._confirm(self._revoke_expired)
+
+    def on_deposed(self) -> None:
+        """Stop expiring leases, and let waiting requests go to the next leader.
+
+        They would otherwise wait for this member's disk, which may have stalled.
+        """
+        self._replica.lessor.demote()
+        waiting, self._waiting = self._waiting, {}
+        for done in waiting:
+            done(errors.LEADER_CHANGED)
+
+    def _confirm(self, done: OnFinished) -> None:
+        def on_read(error: ApiError | None) -> None:
+            if self._waiting.pop(once, once) is None:
+                once(error)
+
+        def once(error: ApiError | None) -> None:
+            lessor = self._replica.lessor
+            if error is None and lessor.is_primary:
+                lessor.clock.confirm()
+            done(error)
+
+        self._waiting[once] = None
+        self._reads.read(on_read)
 
     def _revoke_expired(self, error: ApiError | None) -> None:
         self._confirming = False
@@ -78,11 +131,14 @@ class Leases:
 
     def _revoke_next(self) -> None:
         if not self._replica.stopped:
-            self.tick(self._replica.clock.now())
+            self.tick()
 
     def renew(self, lease_id: int, respond: OnResponse) -> None:
         """Renew a lease; the response has TTL 0 if the lease does not exist."""
         lessor = self._replica.lessor
+        # The request was in time, however long the confirmation takes. Extending a
+        # lease is always safe; only the response is a promise.
+        lessor.renew(lease_id)
 
         def on_confirmed(error: ApiError | None) -> None:
             if error is None and lessor.must_checkpoint(lease_id):
@@ -97,13 +153,14 @@ class Leases:
             if isinstance(outcome, ApiError):
                 respond(outcome)
             elif lessor.is_primary:
+                lessor.clock.confirm()
                 respond(self._renewal_response(lease_id))
             else:
                 # We lost leadership in the meantime. The lessor would return TTL 0,
                 # and the client would conclude that its lease has expired.
                 respond(errors.LEADER_CHANGED)
 
-        self._reads.read(on_confirmed)
+        self._confirm(on_confirmed)
 
     def renew_now(self, lease_id: int) -> bytes | None:
         """Renew a lease inline, or return None if a Raft round trip is needed."""
@@ -113,6 +170,7 @@ class Leases:
             and self._reads.can_serve_now()
             and not lessor.must_checkpoint(lease_id)
         ):
+            lessor.clock.confirm()
             return self._renewal_response(lease_id)
         return None
 
@@ -148,7 +206,7 @@ class Leases:
             )
             self._read_scheduler.run(steps, on_keys_read, lambda: False)
 
-        self._reads.read(on_confirmed)
+        self._confirm(on_confirmed)
 
     def serve_forwarded(self, name: str, message: bytes, respond: OnResponse) -> None:
         """Serve a forwarded request. The peer has already checked permissions."""

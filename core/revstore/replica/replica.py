@@ -42,7 +42,7 @@ from revstore.replica.external.roster import MEMBERSHIP_IS_AUTOMATIC
 from revstore.replica.flusher import Flusher
 from revstore.replica.forwarding import Forwarding
 from revstore.replica.leadership import Leadership
-from revstore.replica.leases import Leases
+from revstore.replica.leases import Leases, outage_min_s
 from revstore.replica.log_appender import LogAppender
 from revstore.replica.lost_log import VOTE_TYPES, has_lost_log
 from revstore.replica.membership import Membership
@@ -97,6 +97,7 @@ class Replica(ReplicaView):
         self.space = Space(self, self.proposer, self.flusher)
         self.compaction = Compaction(self, self.proposer, self.flusher)
         self.leases = Leases(self, self.proposer, self.reads, self.read_scheduler)
+        self.lessor.clock.gap_max_s = outage_min_s(settings)
         self.watches = BackgroundTask(self, self.hub.step)
         self.hub.on_work = self.watches.schedule
         self.membership = Membership(
@@ -352,8 +353,7 @@ class Replica(ReplicaView):
         self.leader = ready.leader or 0
         self._set_term(self.consensus.status().term)
         if was_leader and not self.is_leader:
-            # Leases expire only on the leader.
-            self.lessor.demote()
+            self.leases.on_deposed()
         self.leadership.on_leader_changed()
         self.membership.on_leader_changed(self.leader)
         self.forwarding.on_leader_changed()
@@ -392,7 +392,7 @@ class Replica(ReplicaView):
         self.corruption.tick(now)
         self.space.measure()
         self._start_due_work()
-        self.leases.tick(now)
+        self.leases.tick()
         self.compaction.tick(now)
         progress_at = self.hub.next_deadline()
         if progress_at is not None and progress_at <= now:

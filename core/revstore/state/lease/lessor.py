@@ -25,6 +25,7 @@ from revstore.common.steps import Steps
 from revstore.interfaces.ports import Clock
 from revstore.proto.lease_pb2 import Lease as LeaseRow
 from revstore.proto.rpc_pb2 import LeaseCheckpoint
+from revstore.state.lease.clock import LeaseClock
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import LEASE
 
@@ -126,7 +127,8 @@ class Lessor:
         ``checkpoints``, long leases keep their remaining time when the leader changes.
         """
         self._store = store
-        self._clock = clock
+        self.clock = LeaseClock(clock)
+        """All deadlines are on this clock."""
         self._random = random
         self._checkpoints = checkpoints
         self.min_ttl_s = min_ttl_s
@@ -158,7 +160,8 @@ class Lessor:
         """
         self.demote()
         self.is_primary = True
-        now = self._clock.now()
+        self.clock.restart()
+        now = self.clock.now()
         leases = sorted(self._leases.values(), key=Lease.effective_ttl)
         stagger = len(leases) >= STAGGER_THRESHOLD
         earliest = -NEVER
@@ -202,8 +205,8 @@ class Lessor:
         lease = self._leases.get(lease_id)
         if lease is None or not self.is_primary:
             return 0
-        now = self._clock.now()
-        if lease.deadline <= now:
+        now = self.clock.now()
+        if lease.deadline <= now or lease.revoking:
             return 0
         # After ``promote`` the deadline may be later than a full TTL from now.
         lease.deadline = max(lease.deadline, now + lease.ttl)
@@ -228,7 +231,7 @@ class Lessor:
             return None
         if not self.is_primary:
             return lease.effective_ttl(), lease.ttl
-        return max(0, math.floor(lease.deadline - self._clock.now())), lease.ttl
+        return max(0, math.floor(lease.deadline - self.clock.now())), lease.ttl
 
     def sort_leases(self) -> Steps[Iterator[int]]:
         """Return all lease IDs by deadline; sorted in steps, merged while consumed."""
@@ -251,7 +254,7 @@ class Lessor:
         forward the revocations to a new leader, and must report any failures through
         ``revoke_failed``.
         """
-        now = self._clock.now()
+        now = self.clock.now()
         if not self.is_primary:
             return []
         if now >= self._round_end:
@@ -281,11 +284,11 @@ class Lessor:
         if lease is not None and lease.revoking:
             lease.revoking = False
             self._revoking -= 1
-            self._queue.push(self._clock.now() + RETRY_S, lease)
+            self._queue.push(self.clock.now() + RETRY_S, lease)
 
     def checkpoints(self, limit: int = CHECKPOINTS_MAX) -> list[LeaseCheckpoint]:
         """Return the checkpoints that are due."""
-        now = self._clock.now()
+        now = self.clock.now()
         due: list[LeaseCheckpoint] = []
         while len(due) < limit and (lease := self._checkpoint_queue.pop_due(now)):
             if not lease.alive or lease.deadline <= now:
@@ -310,9 +313,11 @@ class Lessor:
         return None if deadline == NEVER else deadline
 
     def granted(self, lease_id: int, ttl: int) -> None:
+        if not self._leases:
+            self.clock.restart()
         lease = self._leases[lease_id] = Lease(lease_id, ttl)
         if self.is_primary:
-            now = self._clock.now()
+            now = self.clock.now()
             lease.deadline = now + ttl
             self._arm(lease, now)
 
