@@ -9,7 +9,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Mapping
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
 from importlib import import_module
 from itertools import count
@@ -21,7 +21,7 @@ import msgspec
 
 from revstore.common.closing import Closing
 from revstore.errors import PluginError, UsageError
-from revstore.interfaces import channel, peers
+from revstore.interfaces import channel, external_log, peers
 from revstore.plugin.document import clauses
 from revstore.plugin.manager import PluginManager
 from revstore.plugin.options import OptionText, convert_options, redact_options
@@ -140,6 +140,11 @@ class PluginUnderTest(Closing):
         self._directories = (root / f"store-{number}" for number in count(1))
         self._children: list[subprocess.Popen[str]] = []
         self._cleanups: list[Callable[[], None]] = []
+
+    @staticmethod
+    def share(subject: Subject) -> AbstractContextManager[dict[str, str]]:
+        """Start what all of a run's workers need; yield environment variables for them."""
+        return nullcontext({})
 
     def plugin_options(self) -> Any:
         options = {**getattr(self.plugin, "small_options", {}), **self.subject.options}
@@ -279,4 +284,6 @@ def short_name(check: Check) -> str:
 def clause_texts(kind: str) -> dict[str, str]:
     """Return the clauses that apply to a plugin kind, keyed by number."""
     texts = clauses(import_module(f"revstore.interfaces.{kind}"))
+    if kind == "consensus":
+        return dict(sorted((texts | clauses(external_log)).items()))
     return texts | clauses(channel) | clauses(peers) if kind == "transport" else texts

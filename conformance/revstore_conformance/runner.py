@@ -18,7 +18,12 @@ from msgspec.structs import replace
 
 from revstore_conformance.checks import make_outcome, parse_docstring
 from revstore_conformance.deadline import BUSY_FACTOR, TIMED_OUT
-from revstore_conformance.harness import TIMEOUT_AFTER_HANG_S, Check, Subject
+from revstore_conformance.harness import (
+    TIMEOUT_AFTER_HANG_S,
+    Check,
+    Subject,
+    load_suite,
+)
 from revstore_conformance.resources import is_busy
 from revstore_conformance.system_calls import child_environment
 from revstore_conformance.verdict import Explanation, Outcome, Verdict
@@ -48,7 +53,10 @@ class Runner:
         self._timeout_s = timeout_s or SLOW_MACHINE_FACTOR * self._failing_timeout_s
 
     def run(self, jobs: int = 2) -> list[Outcome]:
-        with TemporaryDirectory(prefix="revstore-", ignore_cleanup_errors=True) as root:
+        with (
+            TemporaryDirectory(prefix="revstore-", ignore_cleanup_errors=True) as root,
+            load_suite(self._subject.kind).HARNESS.share(self._subject) as self._shared,
+        ):
             asyncio.run(self._supervise(root, min(jobs, len(self._pending))))
         reason = (
             f"the run timed out after {self._timeout_s:g} s; raise --timeout, "
@@ -83,7 +91,7 @@ class Runner:
                     stdin=PIPE,
                     stdout=PIPE,
                     stderr=log,
-                    env=child_environment(),
+                    env=child_environment() | self._shared,
                     start_new_session=True,
                     limit=sys.maxsize,
                 )

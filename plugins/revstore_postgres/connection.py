@@ -40,6 +40,9 @@ _REJECTED = re.compile(
     "|not support SSL|permission denied|invalid .*value|no schema has been selected"
 )
 """Errors that retrying does not cure. libpq has no codes for connection errors."""
+_HAS_WEAK_COMMITS = """
+    SELECT 1 FROM pg_settings
+    WHERE name = 'synchronous_commit' AND setting IN ('off', 'local', 'remote_write')"""
 
 
 class MissingTablesError(Unavailable):
@@ -125,8 +128,7 @@ class Connection:
             self._watchdog = watchdog
         # Abandoned statements must not pile up on the server, waiting for a lock.
         self._execute(cursor, f"SET statement_timeout = {ceil(self._timeout_s * 1000)}")
-        [(level,)] = self._execute(cursor, "SHOW synchronous_commit")
-        if level not in ("on", "remote_apply"):
+        if self._execute(cursor, _HAS_WEAK_COMMITS):
             self._execute(cursor, "SET synchronous_commit = on")
         return cursor
 

@@ -55,9 +55,9 @@ class _Uploads(NamedTuple):
 class PostgresLog(ExternalLog):
     """See ``ExternalLog``."""
 
-    def __init__(self, options: PostgresOptions, name: str) -> None:
+    def __init__(self, options: PostgresOptions) -> None:
         self._connection = Connection(options)
-        self._name = name
+        self._name = options.store
         self._snapshot_bytes = options.snapshot_bytes
 
     # ----- the log

@@ -59,7 +59,11 @@ from revstore_postgres.leader import READS_MAX, Leader, Write
 T = TypeVar("T")
 
 CAPABILITIES = ConsensusCapabilities(
-    multi_member=True, transfer_leader=True, check_quorum=True, external_log=True
+    multi_member=True,
+    transfer_leader=True,
+    pre_vote=True,  # A claim fails while the leader writes.
+    check_quorum=True,  # A leader that cannot write steps down.
+    external_log=True,
 )
 
 READ_BYTES = 2 << 20

@@ -21,12 +21,14 @@ def revstore_register_consensus(register: Callable[[ConsensusPlugin], None]) -> 
             factory=lambda start, options: SharedLogConsensus(start),
             options=PostgresOptions,
             extra="postgres",
-            external_log=ExternalLogDriver(open=_open, temporary=temporary_database),
+            external_log=ExternalLogDriver(
+                open=_open, store_option="store", temporary=temporary_database
+            ),
         )
     )
 
 
-def _open(options: PostgresOptions, scratch: str) -> ExternalLog:
+def _open(options: PostgresOptions) -> ExternalLog:
     from revstore_postgres.log import PostgresLog
 
-    return PostgresLog(options, scratch or options.store)
+    return PostgresLog(options)

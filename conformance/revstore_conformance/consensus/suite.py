@@ -6,8 +6,19 @@ import inspect
 
 from msgspec.structs import fields, replace
 
-from revstore_conformance.consensus import clauses, leadership, membership, schedules
+from revstore_conformance.consensus import (
+    clauses,
+    external_members,
+    external_storage,
+    leadership,
+    membership,
+    schedules,
+)
 from revstore_conformance.consensus.cluster import Cluster
+from revstore_conformance.consensus.external_service import (
+    scratch_service,
+    shared_service,
+)
 from revstore_conformance.harness import (
     Check,
     MemberSetup,
@@ -18,11 +29,13 @@ from revstore_conformance.harness import (
 
 class ConsensusHarness(PluginUnderTest):
     hang_clause = "C-10"
+    share = staticmethod(shared_service)
 
     def perform(self, check: Check) -> None:
         """Pass a three-member ``cluster``, a ``solo`` leader, or the ``plugin``.
 
-        A check may also ask for this ``harness``.
+        Checks for an external log get its ``service`` instead. A check may also ask
+        for this ``harness``.
         """
         for capability in getattr(check, "capabilities", ()):
             self.require(getattr(self.capabilities, capability), f"{capability}=False")
@@ -31,7 +44,12 @@ class ConsensusHarness(PluginUnderTest):
         plugin = replace(self.plugin, factory=lambda start, _: self.instantiate(start))
         parameter, *others = inspect.signature(check).parameters
         extra = [self] if others else []
-        if parameter == "harness":
+        if parameter == "service" or self.capabilities.external_log:
+            self.require(self.capabilities.external_log, "external_log=False")
+            self.require(parameter in ("service", "harness"), "external_log=True")
+            with scratch_service(self) as service:
+                check(service if parameter == "service" else self, *extra)
+        elif parameter == "harness":
             check(self)
         elif parameter == "cluster":
             self.require(self.capabilities.multi_member, "multi_member=False")
@@ -57,4 +75,6 @@ class ConsensusHarness(PluginUnderTest):
 
 
 HARNESS = ConsensusHarness
-CHECKS = collect_checks(clauses, leadership, membership, schedules)
+CHECKS = collect_checks(
+    clauses, leadership, membership, external_storage, external_members, schedules
+)

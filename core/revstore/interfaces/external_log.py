@@ -184,9 +184,10 @@ class LogAccess(Protocol):
 class ExternalLogDriver(msgspec.Struct, frozen=True, kw_only=True):
     """Opens a consensus plugin's logs."""
 
-    open: Callable[[Any, str], ExternalLog]
-    """``open(options, scratch)`` returns a client without connecting. A non-empty
-    ``scratch`` names a store for tests, to use instead of the configured one."""
+    open: Callable[[Any], ExternalLog]
+    """``open(options)`` returns a client without connecting."""
+    store_option: str
+    """The option that names the store. The conformance suite uses its own stores."""
     temporary: Callable[[Path | None], TemporaryService] | None = None
     """``temporary(directory)`` runs a private service and yields the options for it.
     Without a directory, its files are deleted afterwards. It raises ConfigError if the

@@ -12,7 +12,15 @@ from collections.abc import Callable
 from pathlib import Path
 from types import ModuleType
 
-from revstore.interfaces import backend, channel, consensus, peers, transport, wal
+from revstore.interfaces import (
+    backend,
+    channel,
+    consensus,
+    external_log,
+    peers,
+    transport,
+    wal,
+)
 
 BEGIN = "<!-- interfaces: begin (generated) -->"
 END = "<!-- interfaces: end -->"
@@ -21,6 +29,7 @@ _SECTIONS = {
     "Backend": (backend, ["Backend", "Snapshot"]),
     "WAL": (wal, ["Wal"]),
     "Consensus": (consensus, ["Consensus"]),
+    "External log": (external_log, ["ExternalLog"]),
     "Transport": (
         transport,
         ["Transport", "ClientServer", "Call", "CallBatch", "Stream"],

@@ -18,12 +18,12 @@ def find_driver(plugins: PluginManager, name: str) -> ExternalLogDriver:
 
 
 def open_external_log(
-    plugins: PluginManager, name: str, options: Options, scratch: str = ""
+    plugins: PluginManager, name: str, options: Options
 ) -> ExternalLog:
     """Return a client that is not connected yet. Raises: PluginError, ConfigError."""
     converted = plugins.convert_options("consensus", name, options)
     try:
-        return find_driver(plugins, name).open(converted, scratch)
+        return find_driver(plugins, name).open(converted)
     except ImportError as exc:
         message = f"consensus {name!r} needs a driver that cannot be imported ({exc})"
         if name in BUILTIN:

@@ -1,0 +1,208 @@
+"""An external log in memory, and faulty plugins that add one defect to it or its user."""
+
+from __future__ import annotations
+
+import threading
+from dataclasses import dataclass, field
+
+import msgspec
+from msgspec.structs import replace
+
+from revstore.errors import Unavailable
+from revstore.hookspecs import ConsensusPlugin
+from revstore.interfaces.consensus import ReadState
+from revstore.interfaces.external_log import ExternalLog, ExternalLogDriver, LogHead
+from revstore_postgres.leader import Leader
+from revstore_postgres.machine import SharedLogConsensus
+
+
+@dataclass
+class Stored:
+    head: LogHead
+    chunks: list
+    batches: list = field(default_factory=list)
+
+    def update(self, **changes):
+        self.head = replace(self.head, beat=self.head.beat + 1, **changes)
+        return self.head
+
+
+STORES: dict[str, Stored] = {}
+LOCK = threading.Lock()
+
+
+class Options(msgspec.Struct, frozen=True):
+    store: str = ""
+
+
+class MemoryLog(ExternalLog):
+    """A correct log."""
+
+    def __init__(self, options: Options) -> None:
+        self.name = options.store
+
+    @property
+    def stored(self) -> Stored:
+        return STORES[self.name]
+
+    def head(self):
+        return self.stored.head if self.name in STORES else None
+
+    def create(self, cluster_id, snapshot=None):
+        head, chunks = LogHead(cluster_id=cluster_id), []
+        if snapshot is not None:
+            index, term, chunks = snapshot.index, snapshot.term, list(snapshot.chunks)
+            head = replace(head, term=term, last_term=term, last_index=index)
+            head = replace(head, commit_index=index, snapshot_index=index)
+        stored = Stored(head, chunks)
+        return STORES.setdefault(self.name, stored) is stored
+
+    def read(self, after, bytes_max):
+        batches = []
+        for batch in self.stored.batches:
+            if batch.last_index > after and bytes_max > 0:
+                batches.append(batch)
+                bytes_max -= len(batch.data) + 1
+        return self.head(), batches
+
+    def claim(self, seen, term, leader):
+        with LOCK:
+            head = self.stored.head
+            if head.lost or (head.term, head.beat) != (seen.term, seen.beat):
+                return False
+            return bool(self.stored.update(term=term, leader=leader))
+
+    def append(self, term, after, batch):
+        stored, head = self.stored, self.stored.head
+        last = after if batch is None else batch.last_index
+        if head.lost or head.term != term or head.last_index not in (after, last):
+            return None
+        if head.last_index < last:
+            stored.batches.append(batch)
+            stored.update(last_index=last, last_term=term)
+        return stored.update(commit_index=max(head.commit_index, after))
+
+    def mark_lost(self, reason):
+        self.stored.update(lost=reason)
+
+    def save_snapshot(self, snapshot):
+        chunks, stored = list(snapshot.chunks), self.stored
+        if snapshot.index > stored.head.snapshot_index:
+            stored.chunks = chunks
+            stored.head = replace(stored.head, snapshot_index=snapshot.index)
+            stored.batches = [
+                b for b in stored.batches if b.last_index > snapshot.index
+            ]
+
+    def load_snapshot(self):
+        return iter(self.stored.chunks)
+
+    def destroy(self):
+        STORES.pop(self.name, None)
+
+    def close(self):
+        """Do nothing: there is no connection."""
+
+
+class ClaimsBlindly(MemoryLog):
+    """Compares only the term, so a candidate can miss the leader's last entries."""
+
+    def claim(self, seen, term, leader):
+        return super().claim(replace(seen, beat=self.head().beat), term, leader)
+
+
+class IgnoresTerm(MemoryLog):
+    """Fences by index only."""
+
+    def append(self, term, after, batch):
+        return super().append(self.head().term, after, batch)
+
+
+class StoresRetries(MemoryLog):
+    """Stores a repeated append a second time."""
+
+    def append(self, term, after, batch):
+        if batch is not None and self.stored.batches[-1:] == [batch]:
+            self.stored.batches.append(batch)
+        return super().append(term, after, batch)
+
+
+class SkipsSplitBatch(MemoryLog):
+    """Looks batches up by their first index, and misses one that is half applied."""
+
+    def read(self, after, bytes_max):
+        head, batches = super().read(after, bytes_max)
+        return head, [batch for batch in batches if batch.first_index > after]
+
+
+class OverwritesSnapshot(MemoryLog):
+    """Writes a new snapshot over the old one."""
+
+    def save_snapshot(self, snapshot):
+        self.stored.chunks = []
+        self.stored.chunks.extend(snapshot.chunks)
+        super().save_snapshot(replace(snapshot, chunks=self.stored.chunks))
+
+
+class TrimsSplitBatch(MemoryLog):
+    """Trims the batch that the snapshot ends in."""
+
+    def save_snapshot(self, snapshot):
+        super().save_snapshot(snapshot)
+        stored = self.stored
+        stored.batches = [b for b in stored.batches if b.first_index > snapshot.index]
+
+
+class ProposesAgain(SharedLogConsensus):
+    """Proposes a batch again after an error, although it may have been stored."""
+
+    def _write(self, leader: Leader) -> None:
+        write = leader.next_write()
+
+        def append(log):
+            try:
+                return log.append(leader.term, write.after, write.batch)
+            except Unavailable:
+                leader.propose([entry.data for entry in write.entries])
+                raise
+
+        self._call(append, lambda head: self._on_written(leader, write, head))
+
+
+class TrustsReads(SharedLogConsensus):
+    """Commits whatever it finds in the log."""
+
+    def _follow(self, head, batches):
+        super()._follow(replace(head, commit_index=head.last_index), batches)
+
+
+class ReadsLocally(SharedLogConsensus):
+    """Confirms reads without asking the log whether it still leads."""
+
+    def read_index(self, context):
+        self._read_states.append(ReadState(self.status().commit, context))
+
+
+class ReusesTerms(SharedLogConsensus):
+    """Counts terms up by one, so a log that went back in time can look intact."""
+
+    def __init__(self, start):
+        super().__init__(start)
+        self._random.randrange = lambda limit: 0
+
+
+def revstore_register_consensus(register):
+    """Pair each log with the correct consensus, and each consensus with the correct log."""
+    logs = [(log, log, SharedLogConsensus) for log in MemoryLog.__subclasses__()]
+    users = [(user, MemoryLog, user) for user in SharedLogConsensus.__subclasses__()]
+    for cls, log, user in [(MemoryLog, MemoryLog, SharedLogConsensus), *logs, *users]:
+        register(
+            ConsensusPlugin(
+                name=cls.__name__,
+                summary="",
+                capabilities=user.capabilities,
+                factory=lambda start, options, user=user: user(start),
+                options=Options,
+                external_log=ExternalLogDriver(open=log, store_option="store"),
+            )
+        )
