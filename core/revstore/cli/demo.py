@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import json
 import signal
 import socket
 import sys
 import time
-from contextlib import AsyncExitStack, nullcontext, suppress
+from contextlib import AsyncExitStack, ExitStack, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -19,6 +20,7 @@ from revstore.errors import ConfigError, RevstoreError
 from revstore.interfaces.channel import ChannelOptions
 from revstore.interfaces.transport import Transport
 from revstore.library.methods import STATUS
+from revstore.plugin.external_logs import find_driver, open_external_log
 from revstore.plugin.manager import PluginManager
 from revstore.proto import rpc_pb2
 
@@ -40,12 +42,18 @@ START_TIMEOUT_S = 60.0
 )
 @click.option("--host", default="127.0.0.1", help="Address to listen on.")
 @click.option("--peer-transport", default="tcp", help="Transport between members.")
+@click.option(
+    "--consensus",
+    default="raft",
+    help="Consensus plugin. One with an external log gets a temporary service.",
+)
 def demo(
     backends: str,
     data_dir: str | None,
     port: int | None,
     host: str,
     peer_transport: str,
+    consensus: str = "raft",
 ) -> int:
     """Run a multi-member cluster on this machine until Ctrl-C.
 
@@ -60,18 +68,55 @@ def demo(
         plugins.find("backend", name)
     if not plugins.find("transport", peer_transport).capabilities.peers:
         raise ConfigError(f"transport {peer_transport!r} does not support peers")
+    capabilities = plugins.find("consensus", consensus).capabilities
+    if len(names) > 1 and not capabilities.multi_member:
+        raise ConfigError(f"consensus {consensus!r} runs one member; name one backend")
     port = port or _first_free_port(host, len(names))
-    with (
-        nullcontext(data_dir)
-        if data_dir
-        else TemporaryDirectory(prefix="revstore-demo-")
-    ) as root:
-        Path(root).mkdir(parents=True, exist_ok=True)
+    with ExitStack() as stack:
+        root = Path(
+            data_dir or stack.enter_context(TemporaryDirectory(prefix="revstore-demo-"))
+        )
+        root.mkdir(parents=True, exist_ok=True)
         members = [
-            DemoMember(Path(root, f"m{n + 1}"), backend, host, port + PORT_STEP * n)
+            DemoMember(root / f"m{n + 1}", backend, host, port + PORT_STEP * n)
             for n, backend in enumerate(names)
         ]
-        return asyncio.run(_run(members, peer_transport, plugins))
+        flags = [f"--consensus={consensus}", f"--peer-transport={peer_transport}"]
+        if capabilities.external_log:
+            directory = root / consensus if data_dir else None
+            config = _start_log_service(plugins, consensus, directory, root, stack)
+            flags.append(f"--config={config}")
+        else:
+            urls = ",".join(f"{m.name}={m.peer_url}" for m in members)
+            flags += [
+                f"--initial-cluster={urls}",
+                "--initial-cluster-token=revstore-demo",
+            ]
+        return asyncio.run(_run(members, flags, plugins))
+
+
+def _start_log_service(
+    plugins: PluginManager,
+    consensus: str,
+    directory: Path | None,
+    root: Path,
+    stack: ExitStack,
+) -> Path:
+    """Run the service for an external log; return a file that configures it."""
+    temporary = find_driver(plugins, consensus).temporary
+    if temporary is None:
+        raise ConfigError(
+            f"consensus {consensus!r} cannot start its own service; use 'revstore serve'"
+        )
+    click.echo(f"starting a temporary {consensus} service")
+    options = stack.enter_context(temporary(directory))
+    open_external_log(plugins, consensus, options).close()  # Checks for the driver.
+    # The options may contain a password, which a command line would reveal.
+    path = root / "demo.toml"
+    path.touch(0o600)
+    lines = [f"{key} = {json.dumps(value)}" for key, value in options.items()]
+    path.write_text("\n".join([f"[consensus.{consensus}]", *lines, ""]))
+    return path
 
 
 def _first_free_port(host: str, members: int) -> int:
@@ -110,6 +155,7 @@ class DemoMember:
         self._channel = transport.open_channel(self.tcp_url, ChannelOptions())
         command = [
             *(sys.executable, "-m", "revstore", "serve", *cluster_flags),
+            "--log-format=console",
             f"--name={self.name}",
             f"--data-dir={self.data_dir}",
             f"--backend={self.backend}",
@@ -145,17 +191,11 @@ class DemoMember:
 
 
 async def _run(
-    members: list[DemoMember], peer_transport: str, plugins: PluginManager
+    members: list[DemoMember], flags: list[str], plugins: PluginManager
 ) -> int:
     stop = asyncio.Event()
     for signum in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(signum, stop.set)
-    flags = [
-        f"--initial-cluster={','.join(f'{m.name}={m.peer_url}' for m in members)}",
-        "--initial-cluster-token=revstore-demo",
-        f"--peer-transport={peer_transport}",
-        "--log-format=console",
-    ]
     async with AsyncExitStack() as stack:
         stack.callback(click.echo, "all members have stopped")
         for member in members:
