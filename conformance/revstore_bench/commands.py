@@ -9,7 +9,16 @@ from typing import Any, TypeVar
 import click
 from msgspec.structs import replace
 
-from revstore_bench import growth, page, results, tables, targets, verdict, vs_etcd
+from revstore_bench import (
+    growth,
+    page,
+    postgres,
+    results,
+    tables,
+    targets,
+    verdict,
+    vs_etcd,
+)
 from revstore_bench.advise import recommend
 from revstore_bench.comparisons import WorkloadBenchmark
 from revstore_bench.guide import render as render_guide
@@ -247,3 +256,4 @@ def _add_suite(name: str, suite: Suite, goals: Sequence[Target], summary: str) -
 _add_suite("vs-etcd", vs_etcd.suite, vs_etcd.TARGETS, "Compare with the etcd on PATH.")
 _add_suite("targets", targets.suite, targets.TARGETS, "Check the performance targets.")
 _add_suite("growth", growth.suite, growth.TARGETS, "Compare stores of up to 10M keys.")
+_add_suite("postgres", postgres.suite, postgres.TARGETS, "Compare PostgreSQL and Raft.")

@@ -26,6 +26,7 @@ METRICS = {
     "p999_us": Metric("p99.9 latency", "us"),
     "max_us": Metric("max latency", "us"),
     "cpu_us": Metric("CPU time", "us"),
+    "cpu_us_database": Metric("database CPU time", "us"),
     "generator_us": Metric("load generator CPU time", "us"),
     "memory_mb": Metric("memory usage", "MB"),
     "disk_mb": Metric("disk usage", "MB"),

@@ -1,0 +1,197 @@
+"""Compares members on PostgreSQL with Raft, and varies their number and its latency.
+
+Each subject gets its own PostgreSQL server on this machine, with default settings.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from asyncio import StreamReader, StreamWriter
+from collections.abc import Mapping
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+import psutil
+
+from revstore.client.loopthread import LoopThread
+from revstore_bench.comparisons import Benchmark, WorkloadBenchmark
+from revstore_bench.measure import Sample, Task, fill
+from revstore_bench.processes import run_in_process
+from revstore_bench.results import Comparison
+from revstore_bench.runner import Entry
+from revstore_bench.servers import Cluster, free_port, wait_for
+from revstore_bench.subjects import CLUSTER, Subject
+from revstore_bench.tables import Target
+from revstore_bench.targets import FailoverBenchmark
+from revstore_bench.workload import Workload
+from revstore_conformance.transport.channel import Proxy
+from revstore_postgres.temporary import LocalServer, local_server
+
+POSTGRES, RAFT = "postgres", "raft"
+VALUE_BYTES = 4000
+CATCH_UP_TIMEOUT_S = 900.0
+
+TARGETS = (
+    Target("puts", at_least=0.8),
+    Target("failover", "seconds", at_most=3, subject=POSTGRES),
+)
+
+
+class Setup(NamedTuple):
+    """The shape of one subject's cluster."""
+
+    members: int = 3
+    latency_s: float = 0.0
+    """Added to every round trip to the database."""
+
+
+SETUPS: Mapping[str, Setup] = {
+    POSTGRES: Setup(),
+    RAFT: Setup(),
+    "+1 ms": Setup(latency_s=0.001),
+    "+5 ms": Setup(latency_s=0.005),
+    "1 member": Setup(members=1),
+    "7 members": Setup(members=7),
+}
+
+
+def suite(flags: tuple[str, ...], small: bool) -> list[Entry]:
+    subjects = [Subject(name, "lmdb", extra_flags=flags) for name in SETUPS]
+
+    def workload(name: str, title: str, kind: str, clients: int) -> Benchmark:
+        fields = Workload(
+            name=name, title=title, mix={kind: 1}, clients=clients, keys=2000
+        )
+        return PostgresWorkload(fields, CLUSTER)
+
+    failover = Comparison("failover", "writes resume after a kill", CLUSTER, "seconds")
+    return [
+        (workload("puts", "1000 puts", "put", 1000), subjects),
+        (workload("put", "one put at a time", "put", 1), subjects),
+        (workload("gets", "1000 linearizable gets", "get", 1000), subjects),
+        (PostgresFailover(failover), subjects[:2]),
+        (EmptyMember(10_000_000 if small else 1_000_000_000), [subjects[4]]),
+    ]
+
+
+class DelayingProxy(Proxy):
+    """Delays the server's replies without limiting their bandwidth."""
+
+    def __init__(self, server: LocalServer, delay_s: float) -> None:
+        super().__init__(server.url)
+        self._server_port, self._delay_s = server.port, delay_s
+
+    async def forward(self, source: StreamReader, target: StreamWriter) -> None:
+        if target.get_extra_info("peername")[1] == self._server_port:
+            await super().forward(source, target)
+            return
+        loop = asyncio.get_running_loop()
+        while data := await source.read(1 << 16):
+            loop.call_later(self._delay_s, target.write, data)
+        await asyncio.sleep(self._delay_s)
+
+
+class OnPostgres(Benchmark):
+    """Runs each subject as ``SETUPS`` describes it."""
+
+    def __init__(self, comparison: Comparison) -> None:
+        super().__init__(comparison)
+        self.databases: dict[str, LocalServer] = {}
+        self._resources: dict[str, ExitStack] = {}
+
+    def set_up(self, subject: Subject, directory: Path) -> None:
+        setup, flags = SETUPS[subject.name], list(self.flags)
+        if subject.name != RAFT:
+            url = self._start_database(subject.name, setup.latency_s)
+            flags += ["--consensus=postgres", f"--set=postgres.url={url}"]
+        cluster = Cluster(subject, directory, setup.members, flags=flags)
+        self.clusters[subject.name] = cluster
+        for member in cluster.members:
+            wait_for("all members", member.accepts_put)
+        if self.workload:
+            server = cluster.leader().port, cluster.pids
+            self.tasks[subject.name] = Task(subject, self.workload, directory, *server)
+            run_in_process(fill, self.tasks[subject.name])
+
+    def _start_database(self, name: str, latency_s: float) -> str:
+        stack = self._resources[name] = ExitStack()
+        server = self.databases[name] = stack.enter_context(local_server())
+        server.create()
+        server.start()
+        if not latency_s:
+            return server.url
+        thread = stack.enter_context(closing(LoopThread("database proxy")))
+        proxy = DelayingProxy(server, latency_s)
+        port = thread.run(proxy.open).rpartition(":")[2]
+        stack.callback(thread.run, proxy.stop)
+        return server.url.replace(f":{server.port}/", f":{port}/")
+
+    def tear_down(self, subject: Subject) -> Sample:
+        with self._resources.pop(subject.name, ExitStack()):
+            return super().tear_down(subject)
+
+
+class PostgresWorkload(WorkloadBenchmark, OnPostgres):
+    """Also reports the database's CPU time per write."""
+
+    warmups = 1
+
+    def sample(self, subject: Subject) -> Sample:
+        database, member = (
+            self.databases.get(subject.name),
+            self.clusters[subject.name].members[0],
+        )
+        if database is None or not self.workload.writes:
+            return super().sample(subject)
+        cpu_s, revision = _cpu_s(database), member.status().header.revision
+        sample = super().sample(subject)
+        writes = max(1, member.status().header.revision - revision)
+        return {**sample, "cpu_us_database": (_cpu_s(database) - cpu_s) * 1e6 / writes}
+
+
+class PostgresFailover(FailoverBenchmark, OnPostgres):
+    """See ``FailoverBenchmark``."""
+
+    weight = 0.5
+
+
+class EmptyMember(OnPostgres):
+    """Time from starting a member with an empty directory until it serves requests."""
+
+    flags = ("--quota-backend-bytes=17179869184",)
+    rounds_max, weight = 1, 0.1
+
+    def __init__(self, size_bytes: int) -> None:
+        title = f"an empty member serves {size_bytes / 1e9:g} GB of values"
+        super().__init__(Comparison("empty-member", title, CLUSTER, "seconds"))
+        keys = size_bytes // VALUE_BYTES
+        self.workload = Workload(mix={"get": 1}, keys=keys, value_bytes=VALUE_BYTES)
+
+    def sample(self, subject: Subject) -> Sample:
+        cluster = self.clusters[subject.name]
+        name, peer_url = f"empty-{free_port()}", f"http://127.0.0.1:{free_port()}"
+        start = time.perf_counter()
+        member = cluster.spawn(name, {name: peer_url}, "new")
+        try:
+            # A member listens only after it has caught up.
+            while not member.status().leader:
+                if time.perf_counter() > start + CATCH_UP_TIMEOUT_S:
+                    raise TimeoutError("the member did not catch up")
+                time.sleep(0.05)
+            cpu_s = sum(psutil.Process(member.pid).cpu_times()[:2])
+            return {"seconds": time.perf_counter() - start, "cpu_us": cpu_s * 1e6}
+        finally:
+            member.stop()
+
+
+def _cpu_s(server: LocalServer) -> float:
+    """Return the CPU time of the server's processes, including those that have exited."""
+    pid = int((server.data / "postmaster.pid").read_text().split()[0])
+    postmaster = psutil.Process(pid)
+    total = sum(postmaster.cpu_times()[:4])
+    for child in postmaster.children():
+        with suppress(psutil.NoSuchProcess):
+            total += sum(child.cpu_times()[:2])
+    return total
