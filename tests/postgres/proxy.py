@@ -6,6 +6,7 @@ import asyncio
 from asyncio import StreamReader, StreamWriter
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from urllib.parse import urlsplit
 
 from revstore.client.loopthread import LoopThread
 from revstore_conformance.transport.channel import Proxy
@@ -31,6 +32,10 @@ class DatabaseProxy(Proxy):
     def cut_all(self) -> None:
         """Break all current connections."""
         self._thread.call_soon(self.cut)
+
+    def redirect(self, server: LocalServer) -> None:
+        """Send new connections to another server."""
+        self._target, self._server_port = urlsplit(server.url), server.port
 
     async def forward(self, source: StreamReader, target: StreamWriter) -> None:
         is_request = target.get_extra_info("peername")[1] == self._server_port

@@ -126,6 +126,8 @@ def test_directories_stay_with_their_store(cluster: PostgresCluster) -> None:
     cluster.run(other, typo)
     assert "is a copy of cluster" in cluster.refusal(member, typo)
     wipe(other)
+    absent = "--set=postgres.store=absent", "--force-new-cluster"
+    assert "has no data" in cluster.refusal(other, *absent)
     revstore.open(other.data_dir, backend=other.backend).close()
     assert "has a log of its own" in cluster.refusal(other)
 

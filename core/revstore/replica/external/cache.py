@@ -60,8 +60,13 @@ def recover(
             f"{consensus} options name cluster {external.cluster_id:x}; check them, or "
             "start with an empty directory"
         )
-    can_create = settings.force_new_cluster and store.applied_index
-    if not external.cluster_id and not can_create:
+    if not external.cluster_id and settings.force_new_cluster:
+        if not store.applied_index or not store.backend.capabilities.persistent:
+            raise ConfigError(
+                f"--force-new-cluster creates the store from data directory {path}, "
+                "but its backend has no data; use another member's directory"
+            )
+    elif not external.cluster_id:
         raise ConfigError(
             f"data directory {path} is a copy of cluster {cluster_id:x}, but the "
             f"{consensus} options name a store that does not exist; check them. If the "
