@@ -67,8 +67,14 @@ class Damages(Actor):
         return [node for node in nodes if node.member_id in conf.voters]
 
     def _damage_row(self, node: Node) -> None:
-        """Flip a bit in a row, or lose the row, even while the member is running."""
-        random, versions = self.random, node.disk.tables
+        """Flip a bit in a row of a running member, or lose a row in a power failure.
+
+        If a running member lost a whole row, only the next scrub would notice.
+        """
+        random = self.random
+        if is_lost := random.random() < 0.3:
+            node.crash(power=True)
+        versions = node.disk.tables
         keyspace = random.choice((CURRENT, CURRENT, CHANGES, LEASE))
         runs = versions[-1][keyspace].runs(b"", None, False) if versions else ()
         rows = [row for run in runs for row in run if row[1]]
@@ -76,7 +82,7 @@ class Damages(Actor):
             return
         key, value = random.choice(rows)
         changes = KeyspaceBatch()
-        if random.random() < 0.3:
+        if is_lost:
             changes.deletes.append(key)
         else:
             flipped = bytearray(value)
@@ -85,7 +91,7 @@ class Damages(Actor):
         # The running backend reads the same dictionary.
         versions[-1][keyspace] = versions[-1][keyspace].with_changes(changes)
         node.has_damaged_row = True
-        self._record(node, "lost row" if changes.deletes else "damaged row")
+        self._record(node, "lost row" if is_lost else "damaged row")
 
     def _damage_log(self, node: Node) -> None:
         node.crash(power=True)

@@ -151,6 +151,19 @@ def test_rebuild_clears_the_members_alarm(cluster: VirtualCluster) -> None:
     assert [alarm.memberID for alarm in alarms] == [cluster["b"].id]
 
 
+def test_removal_does_not_restart_the_rebuild(cluster: VirtualCluster) -> None:
+    """Regression: after a restart, a removed voter withheld votes that were needed."""
+    member = cluster["c"]
+    replace_files(member)
+    cluster.until(lambda: not member.replica.rebuild.active)
+    removal = rpc_pb2.MemberRemoveRequest(ID=member.id)
+    cluster["a"].request("Cluster/MemberRemove", removal)
+    cluster.until(lambda: member.replica.removed)
+    member.close()
+    member.start()
+    assert not member.replica.rebuild.active
+
+
 def test_incomplete_member_cannot_become_a_cluster(cluster: VirtualCluster) -> None:
     """``--force-new-cluster`` is refused until the rebuild has finished."""
     member = cluster["c"]

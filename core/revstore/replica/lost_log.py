@@ -45,7 +45,9 @@ def check_log_not_lost(cluster: Cluster, member_id: int, log_id: int) -> None:
 
 def is_rebuilding(cluster: Cluster, member_id: int, log_id: int) -> bool:
     """Return whether the log replaces a damaged one and has not caught up yet."""
-    if not is_replacement(log_id):
+    # A removed member may still be needed as a voter. Its removal follows the entry
+    # that published the ID, because a leader accepts new logs only from members.
+    if not is_replacement(log_id) or cluster.is_removed(member_id):
         return False
     member = cluster.member(member_id)
     return member is None or member.member_attributes.log_id != log_id
