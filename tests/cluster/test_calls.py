@@ -12,6 +12,7 @@ import pytest
 from revstore.interfaces.backend import Durability, WriteBatch
 from revstore.plugin.manager import PluginManager
 from revstore.state.mvcc import tables
+from revstore.state.mvcc.checked import checked
 from tests.support.cluster import Cluster, MemberProcess
 from tests.support.process import wait_for
 
@@ -86,9 +87,10 @@ def test_consistent_members_pass_all_checks(tmp_path: Path) -> None:
 
 
 def corrupt_row(member: MemberProcess) -> None:
-    """Corrupt a value in a stopped member's backend."""
+    """Change a value in a stopped member's backend, as a bug would: with a checksum."""
     path = member.data_dir / "member" / member.backend
-    backend = PluginManager().make_backend(member.backend, path, tables.KEYSPACES)
+    engine = PluginManager().make_backend(member.backend, path, tables.KEYSPACES)
+    backend = checked(engine)
     with closing(backend), closing(backend.snapshot()) as snapshot:
         batch = WriteBatch()
         for rows in snapshot.scan(tables.CURRENT, b"", None):

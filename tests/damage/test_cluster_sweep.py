@@ -6,6 +6,7 @@ Set DAMAGE_SEED to repeat a sweep, and DAMAGE_TRIALS to change its length.
 from __future__ import annotations
 
 import os
+import re
 import shutil
 from collections import Counter
 from contextlib import suppress
@@ -28,6 +29,8 @@ FLAGS = (
     "--set=segment.segment_bytes=65536",
 )
 KEYS = 300
+DATA_FILE = re.compile(r".*\.(wal|sst|log)|data\.mdb|MANIFEST-\d+|CURRENT|durable")
+"""These files are damaged more often than locks and the like."""
 
 
 def report(*parts: object) -> None:
@@ -85,11 +88,8 @@ class Sweep:
     def _damage(self, victim: MemberProcess, kind: str, older: Path) -> str:
         while True:
             groups = list(files_by_kind(victim.data_dir).values())
-            # Large files hold the data, so they are hit more often.
-            with suppress(FileNotFoundError):
-                weights = [
-                    4 if group[-1].stat().st_size > 8192 else 1 for group in groups
-                ]
+            weights = [8 if DATA_FILE.fullmatch(g[0].name) else 1 for g in groups]
+            with suppress(FileNotFoundError):  # A running member may delete a file.
                 path = self.random.choice(self.random.choices(groups, weights)[0])
                 older_file = older / path.relative_to(victim.data_dir)
                 return damage(path, kind, self.random, older_file)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 
 import pytest
@@ -100,3 +101,30 @@ def test_single_member_stops_until_its_data_is_intact(tmp_path: Path) -> None:
         a.start()
         assert members.contents(a) == DATA
         assert not files.is_suspect(a.data_dir)
+
+
+def test_member_with_a_lost_write_stays_stopped(tmp_path: Path) -> None:
+    """After a stale copy's vote, the member that has the write keeps it and exits."""
+    with Cluster(tmp_path, ("lmdb",) * 3) as cluster:
+        cluster.start()
+        a, b, c = cluster.members.values()
+        assert (b.stop(), c.stop()) == (0, 0)
+        shutil.copytree(c.data_dir, tmp_path / "copy")
+        c.start()
+        members.put(a, DATA)
+        assert (a.stop(), c.stop()) == (0, 0)
+        shutil.rmtree(c.data_dir)
+        (tmp_path / "copy").rename(c.data_dir)
+        b.spawn()
+        c.start()
+        for _ in range(2):
+            a.spawn()
+            assert a.wait() == 1
+            assert "may have lost acknowledged writes" in a.run_log_text
+        assert "listening for members" not in a.run_log_text
+        b.kill()
+        c.kill()
+        a.command = cluster.command(a, "--force-new-cluster")
+        a.start()
+        assert members.contents(a) == DATA
+        assert not (a.data_dir / files.DIVERGED).exists()

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from revstore.errors import StorageError
 from revstore.replica.shared_state import ReplicaView
 
 
@@ -31,5 +30,6 @@ class BackgroundTask:
         try:
             if self.step():
                 self.schedule(self.pause_s)
-        except StorageError as exc:
+        except Exception as exc:
+            # Otherwise the task would end in silence, and its work would stay undone.
             self.replica.fail(exc)

@@ -21,12 +21,12 @@ from revstore.common.histogram import NETWORK_BOUNDS_S, Histogram
 from revstore.errors import (
     INSTALLING,
     ApiError,
-    DivergedError,
     StorageError,
     Unavailable,
 )
 from revstore.plugin.manager import PluginManager
 from revstore.replica.batching import Pump
+from revstore.replica.corruption import HashMismatchError
 from revstore.replica.damage import files
 from revstore.replica.peers.peering import Peering, PeerSettings
 from revstore.replica.replica import Replica
@@ -204,7 +204,7 @@ class AsyncNode:
                 raise Unavailable("the member stopped while starting")
             await asyncio.wait([mismatch], timeout=self.replica.settings.heartbeat_s)
         if mismatch.result():
-            raise DivergedError(mismatch.result())
+            raise HashMismatchError(mismatch.result())
 
     async def _announce(self) -> None:
         """Wait until the member list contains this member's name and client URLs.

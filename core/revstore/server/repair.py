@@ -20,6 +20,7 @@ from revstore.errors import (
     TransportError,
 )
 from revstore.plugin.manager import PluginManager
+from revstore.replica.corruption import HashMismatchError
 from revstore.replica.damage import files
 from revstore.replica.damage.health import HEALTH_REQUEST, PeerHealth, decode_health
 from revstore.replica.peers.peering import PeerSettings
@@ -76,10 +77,15 @@ class Repairs:
         if damage is None and files.is_set_aside(data_dir):
             damage = CorruptionError(f"the repair of {data_dir} was interrupted")
         if damage is None:
+            if not self._settings.force_new_cluster:
+                files.check_not_diverged(data_dir)
             try:
-                return await self._open()
+                node = await self._open()
             except (CorruptionError, OutdatedError) as exc:
                 damage = exc
+            else:
+                files.clear_diverged(data_dir)
+                return node
         while True:
             LOG.error("this member's data is damaged", error=f"{damage}")
             self._check_possible(damage)
@@ -97,6 +103,9 @@ class Repairs:
     def _check_possible(self, damage: Damage) -> None:
         """Raise an error that names the way out if no repair can be attempted."""
         if isinstance(damage, DivergedError):
+            # The hash check is optional, and is repeated at every start.
+            if not isinstance(damage, HashMismatchError):
+                files.mark_diverged(self._settings.data_dir, damage)
             raise damage
         peers = self._peers
         if peers is None or not (self._is_cache or self._peer_urls()):

@@ -4,6 +4,7 @@
 
     cluster.json    the member's IDs and its peers' URLs, for when all else is damaged
     suspect         damage was found while running; the next start verifies every row
+    diverged        the log contradicts the cluster's, so the member must not start
     damaged/        the data directory as it was before the last repair
     damaged.tmp/    the same, while the files are being moved
 
@@ -28,7 +29,7 @@ import msgspec
 from revstore.common import logs
 from revstore.common.directory_lock import DirectoryLock
 from revstore.common.platform import make_durable, sync_directory, sync_file
-from revstore.errors import StorageError
+from revstore.errors import DivergedError, StorageError
 from revstore.replica.startup import open_marker
 from revstore.replica.startup.datadir import (
     LOCK,
@@ -42,6 +43,7 @@ LOG = logs.get(__name__)
 
 CONTACTS = "cluster.json"
 SUSPECT = "suspect"
+DIVERGED = "diverged"
 DAMAGED = "damaged"
 MOVING = "damaged.tmp"
 DAMAGED_LOG = ".damaged"
@@ -83,6 +85,24 @@ def clear_suspect(data_dir: Path) -> None:
     """Record that every row has been verified."""
     with suppress(OSError):  # The next start will verify them again.
         (data_dir / SUSPECT).unlink()
+
+
+def mark_diverged(data_dir: Path, error: DivergedError) -> None:
+    """Keep the member from starting, and so from voting; a failure is only logged."""
+    _try_write(data_dir / DIVERGED, f"{error}".encode(errors="replace"))
+
+
+def check_not_diverged(data_dir: Path) -> None:
+    """Raise DivergedError if ``mark_diverged`` was called for this data."""
+    marker = data_dir / DIVERGED
+    if marker.exists() and has_data(data_dir):
+        reason = marker.read_text(errors="replace").strip()
+        raise DivergedError(f"{marker} records that {reason}")
+
+
+def clear_diverged(data_dir: Path) -> None:
+    """Record that the data is now the cluster's. Raises: OSError."""
+    (data_dir / DIVERGED).unlink(missing_ok=True)
 
 
 def is_set_aside(data_dir: Path) -> bool:
