@@ -15,6 +15,8 @@ from revstore.errors import CorruptionError
 from revstore.interfaces.backend import Backend, Durability
 from revstore.replica.snapshot_inbox import FileInbox
 from revstore.replica.snapshots import finish_install
+from revstore.state.mvcc.meta_row import decode_state
+from revstore.state.mvcc.tables import META
 from revstore.state.snapshot import install
 from revstore.state.snapshot.install import Installation
 from revstore.state.snapshot.writer import describe, write_snapshot
@@ -25,6 +27,7 @@ from tests.snapshot.support import (
     fill,
     flip_bit,
     open_backend,
+    plain_content,
     read_pending,
     take_snapshot,
 )
@@ -68,14 +71,14 @@ def test_install_across_backends(tmp_path: Path, origin: str, target: str) -> No
     """The snapshot's rows replace all old rows and survive a restart."""
     with open_backend(origin, tmp_path / "a") as backend:
         fill(backend, 400)
-        snapshot, expected = take_snapshot(backend), content(backend)
+        snapshot, expected = take_snapshot(backend), plain_content(backend)
     with open_backend(target, tmp_path / "b") as backend:
         fill(backend, 450, b"old")
         install_all(backend, snapshot)
-        assert content(backend) == expected
+        assert plain_content(backend) == expected
     if target != "memory":
         with open_backend(target, tmp_path / "b") as backend:
-            assert content(backend) == expected
+            assert plain_content(backend) == expected
 
 
 @pytest.mark.parametrize("name", BACKENDS)
@@ -85,7 +88,7 @@ def test_crash_at_any_step(
     """Wherever the install crashes, recovery restores exactly the snapshot's data."""
     monkeypatch.setattr(install, "BATCH_BYTES", 10_000)
     monkeypatch.setattr("revstore.state.snapshot.format.BATCH_BYTES", 4_000)
-    snapshot, expected = take_snapshot(source), content(source)
+    snapshot, expected = take_snapshot(source), plain_content(source)
     steps, finished = 0, False
     while not finished:
         with open_backend(name, tmp_path / f"b{steps}") as backend:
@@ -96,9 +99,10 @@ def test_crash_at_any_step(
                 install_all(crashing, snapshot)
                 finished = True
             except Crash:
-                assert content(backend) != expected
+                rows = content(backend)[META]
+                assert all(decode_state(row).applied_index < 300 for _, row in rows)
             finish_install(backend, log_at(300), inbox)
-            assert content(backend) == expected, f"after {steps} writes"
+            assert plain_content(backend) == expected, f"after {steps} writes"
             assert (read_pending(inbox) is None) is backend.capabilities.persistent
         steps += 1
     assert steps >= 12
@@ -129,19 +133,19 @@ def test_leftover_snapshot_is_discarded(
     inbox = make_inbox(tmp_path, take_snapshot(source))
     with open_backend(name, tmp_path / "target") as backend:
         fill(backend, applied, b"own")
-        before = content(backend)
+        before = plain_content(backend)
         finish_install(backend, log_at(marker), inbox)
-        assert content(backend) == before
+        assert plain_content(backend) == before
     assert read_pending(inbox) is None
 
 
 def test_corrupt_snapshot_fails_startup(tmp_path: Path, source: Backend) -> None:
     """Startup fails, because the backend may have been only partly replaced."""
     inbox = make_inbox(tmp_path, flip_bit(take_snapshot(source)))
-    before = content(source)
+    before = plain_content(source)
     with pytest.raises(CorruptionError, match="delete its data directory"):
         finish_install(source, log_at(300), inbox)
-    assert content(source) == before
+    assert plain_content(source) == before
     assert read_pending(inbox)
 
 
