@@ -8,6 +8,7 @@ import re
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
@@ -25,17 +26,19 @@ from revstore.interfaces import channel, external_log, peers
 from revstore.plugin.document import clauses
 from revstore.plugin.manager import PluginManager
 from revstore.plugin.options import OptionText, convert_options, redact_options
-from revstore_conformance.deadline import note_progress
 from revstore_conformance.failures import Unsupported, child_error, summarize
 from revstore_conformance.recorder import recordable
-from revstore_conformance.system_calls import CHILD_TIMEOUT_S, child_environment
+from revstore_conformance.system_calls import (
+    CHILD_TIMEOUT_S,
+    child_environment,
+    wait_for_child,
+)
 
 Check = Callable[..., Any]
 ChildTask = tuple[Callable[..., None], *tuple[int, ...]]
 """A function to run in a child process, and its extra arguments; see ``child_main``."""
 
 QUICK_DIVISOR = 10
-POLL_S = 0.2
 TIMEOUT_AFTER_HANG_S = 5.0
 """Call timeout once a plugin has hung, so that the rest of its run fails quickly."""
 _hung_plugins: set[tuple[str, str]] = set()
@@ -169,11 +172,7 @@ class PluginUnderTest(Closing):
         script = ["revstore_conformance.end_to_end", "run_script"]
         subject = msgspec.json.encode(self.subject).decode()
         with self._spawn([*script, subject, str(self.new_directory()), "[]"]) as child:
-            while True:
-                with suppress(subprocess.TimeoutExpired):
-                    output, _ = child.communicate(timeout=POLL_S)
-                    break
-                note_progress()
+            output, _ = wait_for_child(child, time.monotonic)
         if child.returncode != 0:
             raise child_error(output)
 
@@ -200,7 +199,7 @@ class PluginUnderTest(Closing):
     def run_child(self, task: ChildTask, directory: Path) -> None:
         """Run ``task`` to completion; a nonzero exit code fails the check."""
         with self._spawn(self.child_command(task, directory)) as child:
-            output, _ = child.communicate(timeout=CHILD_TIMEOUT_S)
+            output, _ = wait_for_child(child, partial(_disk_usage, directory))
         if child.returncode != 0:
             raise child_error(output)
 
@@ -210,7 +209,7 @@ class PluginUnderTest(Closing):
         with self._spawn(self.child_command(task, directory)) as child:
             assert child.stdout is not None
             for line in child.stdout:
-                if not line.startswith(("started ", "acked ")):
+                if not re.fullmatch(r"[a-z]+ \d+\n", line):
                     raise child_error(line + child.stdout.read())
                 output += line.encode()
                 if last_step(line.encode(), "acked") >= after:
@@ -255,6 +254,12 @@ class PluginUnderTest(Closing):
         )
         self._children.append(child)
         return child
+
+
+def _disk_usage(directory: Path) -> int:
+    with suppress(OSError):  # The child may remove a file at any time.
+        return sum(path.stat().st_size for path in directory.rglob("*"))
+    return -1
 
 
 def print_step(event: str, number: int) -> None:

@@ -12,8 +12,9 @@ from random import Random
 
 
 def ladder(random: Random, maximum: int) -> list[int]:
-    """Return 1, ``maximum``, and one random number from each factor of 8 in between."""
-    numbers, high = {1, maximum}, maximum // 2
+    """Return 1, ``maximum``, a large power of 2, and one number per factor of 8."""
+    high = 1 << max(maximum.bit_length() - 2, 0)
+    numbers = {1, high, maximum}
     while high > 1:
         numbers.add(draw(random, high, high // 8 + 1))
         high //= 8

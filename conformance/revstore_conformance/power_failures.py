@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable, Iterator
+from itertools import pairwise
 from pathlib import Path
 from random import Random
 from typing import TypeVar
@@ -28,13 +29,16 @@ from revstore_conformance.system_calls import (
     record,
     sync_boundaries,
     syncs_after_output,
+    syncs_by_event,
 )
 
 T = TypeVar("T")
 Verify = Callable[[Path, bytes], None]
 
 CUTS_MAX = 40
-FAILED_SYNCS_MAX = 2
+FAILED_SYNCS_MAX = 1
+LONG_STEPS = 3
+KILL_POINTS = (0.4, 0.8)
 CUTS_AFTER_FAILED_SYNC = 4
 
 
@@ -56,11 +60,35 @@ class PowerFailures:
         cuts = sync_boundaries(self._calls)
         self._cut({cuts[-1], *self._sample(cuts, CUTS_MAX)}, keep=None)
 
+    def cut_after_acks(self) -> None:
+        """Lose all unsynced data right after each acknowledgement."""
+        events = [(n, event) for n, c in enumerate(self._calls) if (event := c.event())]
+        # Of several acknowledgements in a row, the last one promises the most.
+        cuts = {
+            n for (n, a), (_, b) in pairwise([*events, (0, "")]) if a == "acked" != b
+        }
+        self._cut(cuts, keep=0.0)
+
+    def kill_during_long_steps(self) -> None:
+        """Keep everything that was written up to the middle of each long step."""
+        outputs = [n for n, call in enumerate(self._calls) if call.is_output()]
+        spans = sorted(pairwise(outputs), key=lambda span: span[0] - span[1])
+        points = KILL_POINTS[: 1 if self._harness.subject.quick else None]
+        cuts = {a + int((b - a) * p) for a, b in spans[:LONG_STEPS] for p in points}
+        for number, replay in enumerate(self._replay()):
+            if number in cuts:
+                files = replay.files.after_cut(EVERYTHING).contents(self._root)
+                self._check(replay, files, EVERYTHING.text)
+
     def cut_after_failed_syncs(self) -> None:
         """Inject a sync error first. As on Linux, data is lost but a retry succeeds."""
-        syncs = syncs_after_output(self._calls)
-        assert syncs, "the plugin never synced anything"
-        for name, number in self._sample(syncs, FAILED_SYNCS_MAX):
+        groups = list(syncs_by_event(self._calls).values())
+        assert groups, "the plugin never synced anything"
+        # Each method that syncs has its own error path. A quick run tries only one.
+        syncs = [group[0] for group in groups[1:]] + self._sample(
+            groups[0], FAILED_SYNCS_MAX
+        )
+        for name, number in syncs[-1:] if self._harness.subject.quick else syncs:
             self._record(fault=f"{name}:error=EIO:when={number}")
             failed = [n for n, call in enumerate(self._calls) if call.result < 0]
             cuts = [n for n in sync_boundaries(self._calls) if failed and n > failed[0]]

@@ -5,12 +5,15 @@ from __future__ import annotations
 import os
 import resource
 import signal
+import sys
 import threading
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+
+from revstore_conformance.failures import summarize
 
 RELEASE_TIMEOUT_S = 5.0
 
@@ -39,6 +42,31 @@ def file_size_limit(size_bytes: int) -> Iterator[None]:
     resource.setrlimit(resource.RLIMIT_FSIZE, (size_bytes, hard))
     yield
     resource.setrlimit(resource.RLIMIT_FSIZE, (hard, hard))
+
+
+def run_in_fork(call: Callable[[], None]) -> None:
+    """Run ``call`` in a copy of this process, which may end in a kill.
+
+    This is much faster than starting Python again. If the call fails, this process
+    exits with its message. No plugin may have been opened yet.
+    """
+    if (pid := os.fork()) == 0:
+        try:
+            call()
+        except Exception as exc:
+            os.write(2, summarize(exc).encode())
+            os._exit(1)
+        os._exit(0)
+    code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    if code not in (0, -signal.SIGKILL, -signal.SIGXFSZ):
+        sys.exit(
+            code if code > 0 else f"the process died of {signal.Signals(-code).name}"
+        )
+
+
+def kill_self() -> None:
+    """End this process without running any destructor."""
+    os.kill(os.getpid(), signal.SIGKILL)
 
 
 def is_busy(process: int | str = "self") -> bool:

@@ -7,8 +7,8 @@ The disk keeps two versions of everything: the *live* one, which callers see, an
    the written sectors may reach the disk, with or without the new length. A sector is
    never partially written.
 2. ``fsync_dir`` makes a directory's entries durable. Until then, a power failure keeps
-   some prefix of the changes; a rename counts as one change. A file whose entry is
-   lost is gone even if its contents were synced.
+   some prefix of the changes; a rename counts as one change in each directory. A file
+   whose entry is lost is gone even if its contents were synced.
 3. As on Linux, a failed ``fdatasync`` drops the dirty sectors for good, and the next
    call succeeds.
 
@@ -377,10 +377,12 @@ class SimulatedFiles:
     def rename(self, source: Path, target: Path) -> None:
         self._begin("rename", target)
         with self._mutex:
-            node = self._file(source)
-            if source.parent != target.parent:
-                raise _os_error(errno.EXDEV, target)
-            self._dir(target.parent).change({source.name: None, target.name: node})
+            node = self._find(source) or self._file(source)
+            if source.parent == target.parent:
+                self._dir(target.parent).change({source.name: None, target.name: node})
+            else:
+                self._dir(target.parent).change({target.name: node})
+                self._dir(source.parent).change({source.name: None})
 
     def link(self, source: Path, target: Path) -> None:
         self._begin("link", target)
@@ -390,7 +392,8 @@ class SimulatedFiles:
     def remove(self, path: Path) -> None:
         self._begin("remove", path)
         with self._mutex:
-            self._file(path)
+            if not self.is_dir(path):
+                self._file(path)
             self._dir(path.parent).change({path.name: None})
 
     def fsync_dir(self, directory: Path) -> None:

@@ -17,7 +17,7 @@ import re
 import subprocess
 import sys
 from collections import Counter, deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
@@ -25,6 +25,7 @@ from shutil import which
 
 import msgspec
 
+from revstore_conformance.deadline import note_progress
 from revstore_conformance.failures import NotRun, child_error
 from revstore_conformance.simulated_disk import SimulatedFiles
 
@@ -38,7 +39,9 @@ STRING_MAX = 1 << 24
 SYNCS = ("fsync", "fdatasync")
 HISTORY_MAX = 12
 CHILD_TIMEOUT_S = 240
+POLL_S = 0.2
 _WRITES = ("write", "writev", "pwrite64", "pwritev")
+_AT_CALLS = ("openat", "unlinkat", "mkdirat", "renameat", "renameat2")
 _UNFINISHED = " <unfinished ...>"
 _RESUMED = re.compile(r"<\.\.\. \w+ resumed>(.*)")
 _CALL = re.compile(r"(\w+)\((.*)\) += (-?\d+)")
@@ -54,6 +57,11 @@ class Call(msgspec.Struct, frozen=True):
 
     def is_output(self) -> bool:
         return self.name == "write" and self.args.startswith("1,")
+
+    def event(self) -> str:
+        """Return the first word of an output call, or "" for any other call."""
+        text = self.strings()[0] if self.is_output() else b""
+        return text.partition(b" ")[0].decode(errors="replace")
 
     def strings(self) -> list[bytes]:
         """Return the string arguments, in order."""
@@ -101,22 +109,52 @@ def record(arguments: list[str], trace: Path, fault: str = "") -> None:
         NotRun: calls cannot be recorded on this system.
         ClauseError: the process failed.
     """
+    options = ["-xx", "-s", str(STRING_MAX), f"--trace={TRACED}"]
+    options += [f"--inject={fault}"] if fault else []
+    run_under_strace(options, arguments, trace, may_die="signal=KILL" in fault)
+
+
+def run_under_strace(
+    options: list[str], arguments: list[str], trace: Path, may_die: bool = False
+) -> None:
+    """Run ``python -m`` under strace. Raises: same as ``record``."""
     if unavailable_reason() or STRACE is None:
         raise NotRun(unavailable_reason())
-    options = ["-f", "-xx", "-s", str(STRING_MAX), "-e", f"trace={TRACED}", "-e"]
-    command = [STRACE, *options, "signal=none", "-o", str(trace), sys.executable, "-m"]
-    if fault:
-        command[1:1] = ["-e", f"inject={fault}"]
-    process = subprocess.run(
-        [*command, *arguments],
+    command = [
+        STRACE,
+        "-f",
+        "--signal=none",
+        "-o",
+        str(trace),
+        *options,
+        sys.executable,
+    ]
+    trace.touch()
+    with subprocess.Popen(
+        [*command, "-m", *arguments],
         stdout=subprocess.DEVNULL,
         stderr=subprocess.PIPE,
         text=True,
         env=child_environment(),
-        timeout=CHILD_TIMEOUT_S,
-    )
-    if process.returncode != 0 and "signal=KILL" not in fault:
-        raise child_error(process.stderr)
+    ) as process:
+        errors = wait_for_child(process, lambda: trace.stat().st_size)[1]
+    if process.returncode != 0 and not may_die:
+        raise child_error(errors)
+
+
+def wait_for_child(
+    process: subprocess.Popen[str], progress: Callable[[], object]
+) -> tuple[str, str]:
+    """Return a child's output. It counts as hung only while ``progress`` is constant."""
+    previous = progress()
+    for _ in range(round(CHILD_TIMEOUT_S / POLL_S)):
+        with suppress(subprocess.TimeoutExpired):
+            return process.communicate(timeout=POLL_S)
+        if (current := progress()) != previous:
+            previous = current
+            note_progress()
+    process.kill()
+    raise child_error(f"the child process ran for more than {CHILD_TIMEOUT_S} s")
 
 
 def parse_trace(trace: Path) -> Iterator[Call]:
@@ -158,13 +196,18 @@ def sync_boundaries(calls: Sequence[Call]) -> list[int]:
 
 def syncs_after_output(calls: Sequence[Call]) -> list[tuple[str, int]]:
     """Return the name and ordinal of each sync after the first output."""
-    syncs, counts, has_output = list[tuple[str, int]](), Counter[str](), False
+    return [sync for syncs in syncs_by_event(calls).values() for sync in syncs]
+
+
+def syncs_by_event(calls: Sequence[Call]) -> dict[str, list[tuple[str, int]]]:
+    """Like ``syncs_after_output``, but grouped by the preceding output's event."""
+    syncs, counts, event = dict[str, list[tuple[str, int]]](), Counter[str](), ""
     for call in calls:
-        has_output = has_output or call.is_output()
+        event = call.event() or event
         if call.name in SYNCS:
             counts[call.name] += 1
-            if has_output:
-                syncs.append((call.name, counts[call.name]))
+            if event:
+                syncs.setdefault(event, []).append((call.name, counts[call.name]))
     return syncs
 
 
@@ -197,14 +240,27 @@ class Replay:
             self._open.clear()
         elif call.is_output():
             self.output += call.strings()[0][: call.result]
-        elif first.isdigit() and int(first) in self._open and call.name != "openat":
+            if call.event() == "killed":  # A forked process has ended.
+                self._open.clear()
+        elif (
+            first.isdigit() and int(first) in self._open and call.name not in _AT_CALLS
+        ):
             self._apply_to_file(call, int(first))
         elif call.name not in _WRITES:
+            paths = self._resolve(call)
             if call.name == "openat":
                 self._open.pop(call.result, None)
-            paths = call.paths()
             if any(path.is_relative_to(self._root) for path in paths):
                 self._apply_to_paths(call, paths)
+
+    def _resolve(self, call: Call) -> list[Path]:
+        """Return a call's paths, which may be relative to an open directory."""
+        paths = call.paths()
+        if call.name in _AT_CALLS:
+            for n, descriptor in enumerate(re.findall(r'(\w+), "', call.args)):
+                if descriptor.isdigit() and int(descriptor) in self._open:
+                    paths[n] = self._open[int(descriptor)].path / paths[n]
+        return paths
 
     def _apply_to_paths(self, call: Call, paths: list[Path]) -> None:
         if call.name != "openat" or "O_CREAT" in call.args or "O_TRUNC" in call.args:
@@ -214,13 +270,13 @@ class Replay:
             case "openat":
                 if "O_TMPFILE" not in call.args:  # Unnamed files never survive a crash.
                     self._open[call.result] = self._open_file(paths[0], call.args)
-            case "mkdir":
+            case "mkdir" | "mkdirat":
                 self.files.make_dir(*paths)
-            case "rename":
+            case "rename" | "renameat" | "renameat2" if "EXCHANGE" not in call.args:
                 self.files.rename(*paths)
             case "link":
                 self.files.link(*paths)
-            case "unlink":
+            case "unlink" | "unlinkat" | "rmdir":
                 self.files.remove(*paths)
             case _:
                 raise AssertionError(f"{call.name} under {self._root} is not supported")

@@ -161,7 +161,8 @@ def test_plugins_show(cli: Cli) -> None:
     (detail,) = json.loads(cli.out("plugins show lmdb --json"))
     assert detail["extra"] == "lmdb"
     assert all(
-        {"name", "type", "default"} == set(option) for option in detail["options"]
+        {"name", "type", "default", "secret", "flag"} == set(option)
+        for option in detail["options"]
     )
     assert "did you mean 'memory'?" in cli.error("plugins show memry")
 

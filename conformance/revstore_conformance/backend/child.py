@@ -80,8 +80,10 @@ def _write_and_close(backend: Backend, level: Durability, count: int) -> None:
         if level < Durability.SYNC:
             if number % BATCHES_PER_SYNC != 1:
                 continue
+            print_step("syncing", number)
             backend.sync()
         print_step("acked", number)
+    print_step("closing", count)
     backend.close()
     print_step("acked", count)
 

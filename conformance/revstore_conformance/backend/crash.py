@@ -15,7 +15,7 @@ from revstore.interfaces.backend import (
     Backend,
     Durability,
 )
-from revstore_conformance.backend import child
+from revstore_conformance.backend import child, scripts
 from revstore_conformance.backend.harness import (
     KEYSPACES,
     BackendHarness,
@@ -61,8 +61,38 @@ def check_power_cut_between_files(harness: BackendHarness) -> None:
 
     Usual cause: the engine starts a new log file before syncing the old one.
     """
-    count = 5 * BATCHES  # Enough to fill several small log files.
+    # Enough to fill several small log files.
+    count = (2 if harness.subject.quick else 5) * BATCHES
     _record(harness, child.write_batches, Durability.ORDERED, count).cut_between_files()
+
+
+def check_power_cut_across_restarts(harness: BackendHarness) -> None:
+    """B-06, B-01, B-07: a sync covers all earlier writes, even those of a killed process.
+
+    Usual cause: a "dirty" flag that starts out false, or that some writes do not set.
+    """
+    failures = _record_script(harness, is_large=False)
+    failures.cut_after_acks()
+    failures.cut_at_random()
+
+
+def check_power_cut_in_large_batches(harness: BackendHarness) -> None:
+    """B-01, B-06: large batches are as atomic and as durable as small ones.
+
+    Usual cause: a large batch is split into several transactions, or skips the log.
+    """
+    failures = _record_script(harness, is_large=True)
+    failures.kill_during_long_steps()
+    failures.cut_after_acks()
+
+
+def check_interrupted_large_batches(harness: BackendHarness) -> None:
+    """B-01, B-11: a large write that is killed or fails near its end leaves no trace.
+
+    Usual cause: a large batch is split into several transactions, or is not rolled back.
+    """
+    _require_durability(harness, Durability.ORDERED)
+    harness.run_child((scripts.interrupt_large_batches,), harness.new_directory())
 
 
 def check_failed_sync_is_fatal(harness: BackendHarness) -> None:
@@ -96,6 +126,14 @@ def _record(
     _require_durability(harness, level)
     verify = partial(_verify, harness, level)
     return PowerFailures(harness, (writer, level, count), verify)
+
+
+def _record_script(harness: BackendHarness, is_large: bool) -> PowerFailures:
+    _require_durability(harness, Durability.SYNC)
+    verify = partial(
+        scripts.verify, harness, scripts.make_script(harness, is_large).history
+    )
+    return PowerFailures(harness, (scripts.run_script, is_large), verify)
 
 
 def _require_durability(harness: BackendHarness, level: Durability) -> None:

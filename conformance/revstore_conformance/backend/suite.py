@@ -1,9 +1,20 @@
 """The backend suite."""
 
-from revstore_conformance.backend import crash, keys, model, reads, threads, writes
+from revstore_conformance.backend import (
+    crash,
+    failing_reads,
+    keys,
+    model,
+    reads,
+    sizes,
+    threads,
+    writes,
+)
 from revstore_conformance.backend.harness import BackendHarness
 from revstore_conformance.harness import collect_checks
 
 HARNESS = BackendHarness
 # The model check goes first because it finds the shortest path to a failure.
-CHECKS = collect_checks(model, reads, threads, writes, keys, crash)
+CHECKS = collect_checks(
+    model, reads, threads, writes, keys, sizes, failing_reads, crash
+)

@@ -12,16 +12,23 @@ from random import Random
 
 import msgspec
 
-from revstore.errors import PoisonedError, StorageError
+from revstore.errors import LockedError, PoisonedError, StorageError
 from revstore.interfaces.wal import Wal
 from revstore.types import ConfState, Entry, HardState, SnapshotMeta
 from revstore_conformance.failures import expect_error
 from revstore_conformance.harness import print_step
 from revstore_conformance.recorder import format_value
-from revstore_conformance.resources import file_size_limit
-from revstore_conformance.wal.harness import WalHarness
-from revstore_conformance.wal.model import LogState
+from revstore_conformance.resources import file_size_limit, kill_self, run_in_fork
+from revstore_conformance.wal.harness import WalHarness, make_entries
+from revstore_conformance.wal.model import LogState, ModeledWal
 
+ENTRIES_MAX = 50_000
+"""The most entries in one append: a full message of tiny entries from a leader."""
+TRACED_BYTES = 10 << 20
+LIVES = ((False, False), (True, False), (True, True), (False, True), (True, False))
+"""For each process that continues the log: is it threaded, and does it append here?"""
+FULL_DISK_CASES = ((False, 1000), (False, 3), (True, 3))
+"""Is the log threaded, and how many entries does the failing append have?"""
 STEPS = 60
 STEPS_PER_SYNC = 3
 STEPS_PER_MARKER = 12
@@ -104,6 +111,52 @@ def _random_step(random: Random, state: LogState, number: int) -> Step:
     return Step(hard_state, tuple(entries))
 
 
+def large_steps(harness: WalHarness) -> list[Step]:
+    """Return steps with many entries, with large ones, and that remove most of them."""
+    count, size = harness.scaled(ENTRIES_MAX), harness.scaled(TRACED_BYTES)
+    data = Random(harness.seed).randbytes(size // 8)
+    return [
+        Step(HardState(1, 1, 0), tuple(make_entries(1, count))),
+        Step(HardState(2, 1, 0), tuple(make_entries(count // 3, count // 3, term=2))),
+        Step(
+            HardState(3, 1, 0), tuple(Entry(3, count // 2 + n, data) for n in range(8))
+        ),
+        Step(marker=_marker(3, count // 2 + 6)),
+    ]
+
+
+def run_large(harness: WalHarness, path: Path) -> None:
+    _run(harness.open_at(path), large_steps(harness), steps_per_sync=1)
+
+
+def run_across_restarts(harness: WalHarness, path: Path) -> None:
+    """Run the random steps in several processes, each killed with unsynced appends."""
+    steps = random_steps(harness.seed)
+    for number, mode in enumerate(LIVES, 1):
+        end = len(steps) * number // len(LIVES) - 1
+        run_in_fork(partial(_live, harness, path, steps[:end], *mode))
+        print_step("killed", end)
+
+
+def states_after(steps: Sequence[Step]) -> list[LogState]:
+    """Return the log's state before the steps and after each of them."""
+    states = [LogState()]
+    for step in steps:
+        states.append(step.apply_to(states[-1]))
+    return states
+
+
+def _live(
+    harness: WalHarness, path: Path, steps: list[Step], threaded: bool, here: bool
+) -> None:
+    wal, states = harness.open_at(path, threaded), states_after(steps)
+    model = ModeledWal(states, purged_to=states[-1].snapshot.index)
+    done = states.index(model.check_recovered(wal))
+    print_step("acked", done)  # Whatever was recovered is durable (W-06).
+    _run_steps(wal, steps, STEPS_PER_SYNC, done, here)
+    kill_self()
+
+
 def run_script(harness: WalHarness, path: Path) -> None:
     _run(harness.open_at(path), SCRIPT)
 
@@ -113,7 +166,8 @@ def run_random(harness: WalHarness, path: Path) -> None:
 
 
 def run_until_killed(harness: WalHarness, path: Path, seed: int) -> None:
-    _run(harness.open_at(path, threaded=True), random_steps(seed), threaded=True)
+    _run_steps(harness.open_at(path, threaded=True), random_steps(seed), STEPS)
+    signal.pause()
 
 
 def run_until_error(harness: WalHarness, path: Path) -> None:
@@ -125,25 +179,38 @@ def run_until_error(harness: WalHarness, path: Path) -> None:
         expect_error(StorageError, append, "an append after a failed sync")
 
 
-def _run(wal: Wal, steps: Sequence[Step], threaded: bool = False) -> None:
+def _run(wal: Wal, steps: Sequence[Step], steps_per_sync: int = STEPS_PER_SYNC) -> None:
+    _run_steps(wal, steps, steps_per_sync)
+    print_step("closing", len(steps))
+    wal.close()
+    print_step("acked", len(steps))
+
+
+def _run_steps(
+    wal: Wal,
+    steps: Sequence[Step],
+    steps_per_sync: int,
+    done: int = 0,
+    here: bool = False,
+) -> None:
     def on_durable(number: int, error: StorageError | None) -> None:
         if error is None:
             print_step("acked", number)
 
-    for number, step in enumerate(steps, 1):
+    append = wal.append_here if here else wal.append
+    for number, step in enumerate(steps[done:], done + 1):
         print_step("started", number)
         if step.marker is not None:
+            print_step("marking", number)
             wal.save_snapshot(step.marker)
             print_step("acked", number)
             wal.purge_to(step.marker.index)
         else:
-            wal.append(step.hard_state, step.entries, partial(on_durable, number))
-        if not threaded and number % STEPS_PER_SYNC == 0:
+            append(step.hard_state, step.entries, partial(on_durable, number))
+        # The last step is left for ``close`` or a kill.
+        if number % steps_per_sync == 0 and number < len(steps):
             wal.sync()
-    if threaded:
-        signal.pause()
-    wal.close()
-    print_step("acked", len(steps))
+            print_step("acked", number)
 
 
 def append_and_exit(harness: WalHarness, path: Path) -> None:
@@ -160,21 +227,39 @@ def recover_and_exit(harness: WalHarness, path: Path) -> None:
     os._exit(0)
 
 
-def fill_disk(harness: WalHarness, path: Path) -> None:
-    wal = harness.open_at(path)
-    wal.append(HardState(1, 1, 0), [Entry(1, 1, b"kept")])
-    wal.sync()
+def open_locked(harness: WalHarness, path: Path) -> None:
+    expect_error(LockedError, lambda: harness.open_at(path), "open in a second process")
+
+
+def fill_disk(harness: WalHarness, root: Path) -> None:
+    """Fail an append that fits in buffers and one that may not, in both modes."""
+    for number, case in enumerate(FULL_DISK_CASES):
+        (root / str(number)).mkdir()
+        _fill_disk(harness.open_at(root / str(number), case[0]), case[1])
+
+
+def _fill_disk(wal: Wal, count: int) -> None:
+    wal.append(HardState(1, 1, 0), [Entry(1, 1, b"kept"), Entry(1, 2, b"kept")])
+    wal.save_snapshot(_marker(1, 1))
     errors: list[StorageError | None] = []
-    entries = [Entry(1, index, os.urandom(4096)) for index in range(2, 1000)]
+    entries = [Entry(1, index, os.urandom(4096)) for index in range(3, count + 3)]
     with file_size_limit(1024), suppress(StorageError):
         wal.append(None, entries, errors.append)
         wal.sync()
         raise AssertionError("a write past the file size limit succeeded")
-    assert len(errors) == 1, f"the callback must run exactly once: {errors}"
-    assert errors[0] is not None, "the callback did not get the error"
-    for call in (partial(wal.append, None, [Entry(1, 2)]), wal.sync):
+    for call in (
+        partial(wal.append, None, [Entry(1, 3)]),
+        partial(wal.append, None, [Entry(1, 5000)]),
+        wal.sync,
+        partial(wal.save_snapshot, _marker(1, 2)),
+        partial(wal.purge_to, 0),
+    ):
         expect_error(PoisonedError, call, "a call after a failed write")
+    assert wal.first_index() <= 2 <= wal.last_index(), "durable entries are missing"
     expect_error(StorageError, wal.close, "closing a failed log")
+    wal.close()
+    assert len(errors) == 1, f"the callback must run exactly once: {errors}"
+    assert isinstance(errors[0], StorageError), "the callback did not get the error"
 
 
 if __name__ == "__main__":

@@ -63,6 +63,28 @@ def check_w03_exhaustive_power_failures(harness: WalHarness) -> None:
     PowerFailures(harness, (child.run_script,), verify).cut_everywhere()
 
 
+def check_w03_power_failures_across_restarts(harness: WalHarness) -> None:
+    """W-03, W-06, W-13: durability holds after kills, with a thread and with ``append_here``.
+
+    Usual cause: a path that only one of these modes takes does not sync.
+    """
+    verify = partial(_verify, harness, child.random_steps(harness.seed))
+    failures = PowerFailures(harness, (child.run_across_restarts,), verify)
+    failures.cut_after_acks()
+    failures.cut_at_random()
+
+
+def check_w01_power_failures_in_large_appends(harness: WalHarness) -> None:
+    """W-01, W-03, W-06: large appends are as atomic and as durable as small ones.
+
+    Usual cause: a large append is split into several transactions or files.
+    """
+    verify = partial(_verify, harness, child.large_steps(harness))
+    failures = PowerFailures(harness, (child.run_large,), verify)
+    failures.kill_during_long_steps()
+    failures.cut_after_acks()
+
+
 def check_w06_recovered_data_is_durable(harness: WalHarness) -> None:
     """W-06: recovered data is durable, even if a killed process never synced it.
 
@@ -99,8 +121,16 @@ def check_w08_full_disk_is_fatal(harness: WalHarness) -> None:
     """W-08: once a write fails on a full disk, the log rejects further calls."""
     path = harness.new_directory()
     harness.run_child((child.fill_disk,), path)
-    with closing(harness.open_at(path)) as wal:
-        assert wal.read(1, 2) == [Entry(1, 1, b"kept")]
+    for directory in path.iterdir():
+        with closing(harness.open_at(directory)) as wal:
+            assert wal.read(2, 3) == [Entry(1, 2, b"kept")]
+
+
+def check_w11_other_processes_are_locked_out(harness: WalHarness) -> None:
+    """W-11: the lock also holds against another process."""
+    path = harness.new_directory()
+    with closing(harness.open_at(path)):
+        harness.run_child((child.open_locked,), path)
 
 
 def check_w12_memory_is_bounded(harness: WalHarness) -> None:
@@ -152,9 +182,7 @@ def _verify(
 ) -> None:
     """Check that the log recovers every acked step plus a prefix of the rest."""
     started, acked = last_step(output, "started"), last_step(output, "acked")
-    states = [LogState()]
-    for step in steps[:started]:
-        states.append(step.apply_to(states[-1]))
+    states = child.states_after(steps[:started])
     log = ModeledWal(states, durable=acked, purged_to=states[-1].snapshot.index)
     try:
         wal = harness.open_at(path)

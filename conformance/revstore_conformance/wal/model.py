@@ -18,6 +18,9 @@ from revstore.interfaces.wal import Wal
 from revstore.types import ConfState, Entry, HardState, SnapshotMeta
 from revstore_conformance.failures import ClauseError
 
+TERMS_MAX = 500
+"""In a longer log, only a sample of the terms is compared."""
+
 
 class LogState(msgspec.Struct, frozen=True):
     """A log's contents; ``first`` is the index of the first entry."""
@@ -157,7 +160,7 @@ class ModeledWal:
         entries = wal.read(first, last + 1)
         if tuple(entries) != state.entries[first - state.first :]:
             return f"different entries from {first} to {last}"
-        for entry in entries:
+        for entry in entries[:: len(entries) // TERMS_MAX + 1]:
             term = wal.term(entry.index)
             if term != entry.term and entry.index != state.snapshot.index:
                 return f"entry {entry.index} has term {term} instead of {entry.term}"

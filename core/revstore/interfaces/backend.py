@@ -33,6 +33,8 @@ B-20  A checkpoint is an atomically written point-in-time copy that opens as a b
 B-21  ``compact`` never changes the data, and ``verify`` finds no problems in a healthy
       store. Without the capability, ``verify`` raises UsageError.
 B-22  The backend works in a real member: puts, a watch, lease expiry and a restart.
+B-23  If a read from the disk fails, the call raises StorageError or still returns the
+      correct result. The failure never looks like a missing key or the end of a range.
 """
 
 from __future__ import annotations

@@ -34,6 +34,8 @@ W-14  Closing a log frees its descriptors and threads.
 W-15  Every call returns.
 W-16  ``read`` returns each entry's index, term, type and data exactly as appended.
 W-17  The log works in a real member: puts, a watch, lease expiry and a restart.
+W-18  If a read from the disk fails, the call raises StorageError or still returns the
+      correct result. The failure never looks like a torn tail or the end of the log.
 """
 
 from __future__ import annotations

@@ -238,11 +238,14 @@ class SqliteWal(Wal):
                 raise UsageError(f"range [{lo}, {hi}) is outside the log")
             query = "SELECT k, v FROM rows WHERE k >= ? AND k < ? ORDER BY k"
             entries, size = [], 0
-            for key, row in self.db.execute(query, (_key(lo), _key(hi))):
-                entries.append(_ENTRY.decode(self._verify(key, row)))
-                size += len(entries[-1].data)
-                if 0 < bytes_max <= size:
-                    break
+            try:
+                for key, row in self.db.execute(query, (_key(lo), _key(hi))):
+                    entries.append(_ENTRY.decode(self._verify(key, row)))
+                    size += len(entries[-1].data)
+                    if 0 < bytes_max <= size:
+                        break
+            except sqlite3.Error as exc:
+                raise StorageError(f"{self.path}: {exc}") from exc
             return entries
 
     def close(self) -> None:
