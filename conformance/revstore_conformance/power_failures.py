@@ -23,6 +23,7 @@ from revstore_conformance.simulated_disk import (
 )
 from revstore_conformance.system_calls import (
     END_OF_PROCESS,
+    SYNCS,
     Call,
     Replay,
     parse_trace,
@@ -37,8 +38,8 @@ Verify = Callable[[Path, bytes], None]
 
 CUTS_MAX = 40
 FAILED_SYNCS_MAX = 1
-LONG_STEPS = 3
-KILL_POINTS = (0.4, 0.8)
+LONG_STEPS = 4
+KILL_POINTS = (0.2, 0.5, 0.8)
 CUTS_AFTER_FAILED_SYNC = 4
 
 
@@ -70,11 +71,14 @@ class PowerFailures:
         self._cut(cuts, keep=0.0)
 
     def kill_during_long_steps(self) -> None:
-        """Keep everything that was written up to the middle of each long step."""
+        """Keep everything that was written up to several points in each long step."""
         outputs = [n for n, call in enumerate(self._calls) if call.is_output()]
         spans = sorted(pairwise(outputs), key=lambda span: span[0] - span[1])
-        points = KILL_POINTS[: 1 if self._harness.subject.quick else None]
+        points = () if self._harness.subject.quick else KILL_POINTS
         cuts = {a + int((b - a) * p) for a, b in spans[:LONG_STEPS] for p in points}
+        for a, b in spans[:LONG_STEPS]:
+            # A step that is split into several commits shows it at its first sync.
+            cuts.update([n for n in range(a, b) if self._calls[n].name in SYNCS][:1])
         for number, replay in enumerate(self._replay()):
             if number in cuts:
                 files = replay.files.after_cut(EVERYTHING).contents(self._root)

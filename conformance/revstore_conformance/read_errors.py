@@ -82,7 +82,7 @@ def run_trials(
     probe = os.open(root / _PROBE, os.O_RDONLY)
 
     def fail_read(position: int) -> None:
-        for read in (lambda: os.read(probe, 1), lambda: os.pread(probe, 1, 0)):
+        for read in (partial(os.read, probe, 1), partial(os.pread, probe, 1, 0)):
             with suppress(OSError):
                 for _ in range(period):
                     read()

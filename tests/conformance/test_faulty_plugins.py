@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -17,6 +18,8 @@ from revstore_conformance.runner import Runner
 from revstore_conformance.transport import server
 from revstore_conformance.verdict import Verdict
 
+COSTLY = re.compile("any_size|large_[ab]|restarts|read_errors|works_in")
+"""Checks whose quick form must be enough to find the fault."""
 CALL_TIMEOUTS_S = {"WriteHangs": 1.0, "SyncHangs": 1.0, "SharesOneWindow": 3.0}
 
 BACKENDS = {
@@ -35,6 +38,11 @@ BACKENDS = {
     "IdleConnections": ("closed_backends_release_resources", "B-18"),
     "LeaksThreads": ("closed_backends_release_resources", "B-18"),
     "WriteHangs": ("rejected_batch_has_no_effect", "B-19"),
+    "CommitsLongDeletes": ("power_cut_in_large_batches", "B-01"),
+    "CommitsLargeValues": ("interrupted_large_batches", "B-01"),
+    "SyncsOnlyPuts": ("power_cut_across_restarts", "B-06"),
+    "HidesReadErrors": ("read_errors_are_reported", "B-23"),
+    "CapsCounts": ("reads_of_any_size", "B-04"),
 }
 """The check that must fail for each plugin, and the clause that it must report."""
 
@@ -50,6 +58,10 @@ LOGS = {
     "TrustsFiles": ("w06_recovered_data_is_durable", "W-06"),
     "RejectsTornTail": ("w03_exhaustive_power_failures", "W-06"),
     "KeepsTail": ("w04_append_replaces_later_entries", "W-04"),
+    "SplitsLargeAppends": ("w01_power_failures_in_large_appends", "W-06"),
+    "AcksHereEarly": ("w03_power_failures_across_restarts", "W-03"),
+    "CapsReads": ("w04_appends_of_any_size", "W-04"),
+    "HidesReadErrors": ("w18_read_errors_are_reported", "W-18"),
 }
 
 
@@ -104,7 +116,12 @@ def test_faulty_plugin(
     """The check fails and reports the violated clause, with a cause."""
     module, faults = FAULTS[kind]
     expected, clause = faults[name]
-    subject = Subject(kind=kind, module=f"tests.conformance.faulty.{module}", name=name)
+    subject = Subject(
+        kind=kind,
+        module=f"tests.conformance.faulty.{module}",
+        name=name,
+        quick=bool(COSTLY.search(expected)),
+    )
     harness = subject.harness(tmp_path)
     # Shorten only the waits that are meant to time out. Otherwise, a slow machine could
     # make a check fail for the wrong reason.

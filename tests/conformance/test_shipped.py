@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from revstore.plugin.sources import BUILTIN
 from revstore_conformance.harness import (
@@ -39,16 +41,39 @@ EXAMPLES = {
     "single": "consensus",
 }
 
+COSTLY = re.compile(
+    "any_size|any_number|large_[ab]|outlives|restarts|read_errors|works_in"
+)
+"""Checks that run at full scale only with ``--long``."""
+OPTION_INDEPENDENT = re.compile("read_errors|works_in|restarts")
+"""Costly checks that the variants run only with ``--long``."""
+
+
+def shipped_test(subject: Subject, is_variant: bool = False) -> Any:
+    checks = subject.checks()
+
+    @pytest.mark.slow
+    @pytest.mark.parametrize("name", checks)
+    def test(name: str, tmp_path: Path, long_run: bool) -> None:
+        """The plugin satisfies its contract."""
+        if is_variant and OPTION_INDEPENDENT.search(name) and not long_run:
+            pytest.skip("needs --long")
+        quick = not long_run and bool(subject.quick or COSTLY.search(name))
+        conformance_test(replace(subject, quick=quick))(checks[name], tmp_path)
+
+    return test
+
+
 for _name, _kind in EXAMPLES.items():
     _example = Subject(
         kind=_kind, module=f"revstore_{_name}.plugin", name=_name, quick=True
     )
-    globals()[f"test_{_name}"] = pytest.mark.slow(conformance_test(_example))
+    globals()[f"test_{_name}"] = shipped_test(_example)
 for _name in sorted(BUILTIN.keys() - {"postgres"}):  # See tests/postgres for that one.
-    globals()[f"test_{_name}"] = pytest.mark.slow(conformance_test(_name))
+    globals()[f"test_{_name}"] = shipped_test(find(_name))
 for _name, _options in VARIANTS.items():
-    _test = conformance_test(_name.partition("-")[0], options=_options, quick=True)
-    globals()[f"test_{_name}"] = pytest.mark.slow(_test)
+    _variant = find(_name.partition("-")[0], options=_options, quick=True)
+    globals()[f"test_{_name}"] = shipped_test(_variant, is_variant=True)
 
 
 @pytest.mark.parametrize("check", collect_checks(clauses, simulated), ids=short_name)

@@ -71,7 +71,7 @@ def check_power_cut_across_restarts(harness: BackendHarness) -> None:
 
     Usual cause: a "dirty" flag that starts out false, or that some writes do not set.
     """
-    failures = _record_script(harness, is_large=False)
+    failures = _record_script(harness)
     failures.cut_after_acks()
     failures.cut_at_random()
 
@@ -81,9 +81,10 @@ def check_power_cut_in_large_batches(harness: BackendHarness) -> None:
 
     Usual cause: a large batch is split into several transactions, or skips the log.
     """
-    failures = _record_script(harness, is_large=True)
-    failures.kill_during_long_steps()
-    failures.cut_after_acks()
+    for level in (Durability.SYNC, Durability.ORDERED)[: harness.scaled(2)]:
+        failures = _record_script(harness, level)
+        failures.kill_during_long_steps()
+        failures.cut_after_acks()
 
 
 def check_interrupted_large_batches(harness: BackendHarness) -> None:
@@ -128,12 +129,12 @@ def _record(
     return PowerFailures(harness, (writer, level, count), verify)
 
 
-def _record_script(harness: BackendHarness, is_large: bool) -> PowerFailures:
+def _record_script(harness: BackendHarness, large_level: int = 0) -> PowerFailures:
     _require_durability(harness, Durability.SYNC)
     verify = partial(
-        scripts.verify, harness, scripts.make_script(harness, is_large).history
+        scripts.verify, harness, scripts.make_script(harness, large_level).history
     )
-    return PowerFailures(harness, (scripts.run_script, is_large), verify)
+    return PowerFailures(harness, (scripts.run_script, large_level), verify)
 
 
 def _require_durability(harness: BackendHarness, level: Durability) -> None:

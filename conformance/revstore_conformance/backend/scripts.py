@@ -59,16 +59,17 @@ class Script(msgspec.Struct):
     lives: list[list[str]]
 
 
-def make_script(harness: BackendHarness, is_large: int) -> Script:
+def make_script(harness: BackendHarness, large_level: int) -> Script:
+    """Return the script of restarts, or one of large batches at ``large_level``."""
     history = History(harness.seed)
-    if is_large:
+    if large_level:
         rows, size = harness.scaled(ROWS_MAX), harness.scaled(TRACED_BYTES)
         history.add("gamma", puts=size // 20_000, value_bytes=20_000)
         history.add("gamma", ranges=1, range_rows=size)
         history.add("alpha", puts=rows * 3 // 4)
         history.add("alpha", deletes=rows * 3 // 5, ranges=rows // 200, range_rows=5)
-        actions = history.random.choice(("ORDERED sync SYNC", "SYNC ORDERED sync"))
-        return Script(history, [f"{actions} SYNC ORDERED sync".split()])
+        life = ["SYNC"] if large_level == Durability.SYNC else ["ORDERED", "sync"]
+        return Script(history, [life * len(history.batches)])
     lives = [life.split() for life in RESTARTS]
     count = 0 if harness.subject.quick else RANDOM_LIVES
     lives += [history.random.choices(RANDOM_ACTIONS, k=10) for _ in range(count)]
@@ -90,8 +91,8 @@ def verify(
             _position(backend, history, acked, started)
 
 
-def run_script(harness: BackendHarness, path: Path, is_large: int) -> None:
-    script, written = make_script(harness, is_large), 0
+def run_script(harness: BackendHarness, path: Path, large_level: int) -> None:
+    script, written = make_script(harness, large_level), 0
     for life in script.lives:
         run_in_fork(partial(_live, harness, path, script.history, life, written))
         print_step("killed", written)

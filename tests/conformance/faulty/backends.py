@@ -64,6 +64,75 @@ class RangesLast(SqliteBackend):
         super()._apply(ranges)
 
 
+class CommitsLongDeletes(SqliteBackend):
+    """Commits early when a batch has many deletes, to keep its journal small."""
+
+    def _apply(self, batch: WriteBatch) -> None:
+        for name, changes in batch.keyspaces.items():
+            if len(changes.deletes) > 4096:
+                early = WriteBatch()
+                early.keyspace(name).deletes = changes.deletes[:4096]
+                super()._apply(early)
+                self._writer.execute("COMMIT")
+                self._writer.execute("BEGIN IMMEDIATE")
+        super()._apply(batch)
+
+
+class CommitsLargeValues(SqliteBackend):
+    """Writes a batch with megabytes of values one row at a time."""
+
+    def _apply(self, batch: WriteBatch) -> None:
+        for name, changes in batch.keyspaces.items():
+            if sum(len(value) for _, value in changes.puts) > 4 << 20:
+                for key, value in changes.puts:
+                    row = WriteBatch()
+                    row.put(name, key, value)
+                    super()._apply(row)
+                    self._writer.execute("COMMIT")
+                    self._writer.execute("BEGIN IMMEDIATE")
+        super()._apply(batch)
+
+
+class SyncsOnlyPuts(SqliteBackend):
+    """Skips ``sync`` unless it has seen a put, so earlier deletes can be lost."""
+
+    _has_puts = True
+
+    def write(self, batch: WriteBatch, durability: Durability) -> None:
+        self._has_puts |= any(changes.puts for changes in batch.keyspaces.values())
+        super().write(batch, durability)
+
+    def sync(self) -> None:
+        if self._has_puts:
+            super().sync()
+        self._has_puts = False
+
+
+class ForgivingSnapshot(SqliteSnapshot):
+    def get_many(self, keyspace: str, keys: Sequence[bytes]) -> list[bytes | None]:
+        try:
+            return super().get_many(keyspace, keys)
+        except StorageError:
+            return [None] * len(keys)
+
+
+class HidesReadErrors(SqliteBackend):
+    """Reports the keys of a failed ``get_many`` as missing."""
+
+    snapshot_type = ForgivingSnapshot
+
+
+class CappedSnapshot(SqliteSnapshot):
+    def count(self, keyspace: str, lo: bytes, hi: bytes | None) -> int:
+        return self.count_some(keyspace, lo, hi, 10_000)[0]
+
+
+class CapsCounts(SqliteBackend):
+    """Stops counting after one large step."""
+
+    snapshot_type = CappedSnapshot
+
+
 class UnisolatedSnapshot(SqliteSnapshot):
     def __init__(self, owner: SqliteBackend) -> None:
         super().__init__(owner)

@@ -66,6 +66,55 @@ class VoteInMemory(SqliteWal):
     _unwritten: HardState | None = None
 
 
+class SplitsLargeAppends(SqliteWal):
+    """Commits a long append in parts."""
+
+    def append(
+        self,
+        hard_state: HardState | None,
+        entries: Sequence[Entry],
+        on_durable: OnDurable | None = None,
+    ) -> None:
+        while len(entries) > 1024:
+            super().append(None, entries[:1024])
+            self.sync()
+            entries = entries[1024:]
+        super().append(hard_state, entries, on_durable)
+
+
+class AcksHereEarly(SqliteWal):
+    """Runs the callback of ``append_here`` without syncing."""
+
+    def append_here(
+        self,
+        hard_state: HardState | None,
+        entries: Sequence[Entry],
+        on_durable: OnDurable | None = None,
+    ) -> None:
+        with self._mutex:
+            self.append(hard_state, entries, on_durable)
+            self._run_callbacks(None)
+
+
+class CapsReads(SqliteWal):
+    """Returns at most one page of entries."""
+
+    def read(self, lo: int, hi: int, bytes_max: int = 0) -> list[Entry]:
+        return super().read(lo, hi, bytes_max)[:2000]
+
+
+class HidesReadErrors(FileWal):
+    """Starts an empty log if it cannot read its files."""
+
+    def __init__(self, directory: Path, metadata: bytes, threaded: bool) -> None:
+        for path in [path for path in directory.iterdir() if path.is_file()]:
+            try:
+                path.read_bytes()
+            except OSError:
+                path.unlink()
+        super().__init__(directory, metadata, threaded)
+
+
 class KeepsTail(SqliteWal):
     """Fails to truncate the stale tail when an append overwrites entries."""
 
