@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import threading
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +18,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.etcd]
 
 def statuses(ctl: Cli) -> list[dict[str, Any]]:
     """Return the status of all members that respond."""
-    _, out, _ = ctl.run("endpoint status --cluster -w json")
+    _, out, _ = ctl.run("endpoint status --cluster --output=json")
     return [status for status in json.loads(out or "[]") if "error" not in status]
 
 
@@ -59,7 +60,9 @@ def test_cluster_administration(tmp_path: Path, cli: Cli) -> None:
         code, out, _ = survivor.run("endpoint health --cluster")
         assert code == 1
         assert out.count("unhealthy") == 1
-        assert "removed; 3 remain" in survivor.out(f"member remove {old_leader}")
+        assert "removed; 3 remain" in _when_healthy(
+            survivor, f"member remove {old_leader}"
+        )
         wait_for(lambda: survivor.run("endpoint health --cluster")[0] == 0, "recovery")
         hashes = {row["hash"] for row in survivor.json("endpoint hashkv --cluster")}
         assert len(hashes) == 1
@@ -69,7 +72,9 @@ def test_cluster_administration(tmp_path: Path, cli: Cli) -> None:
 def _join(cluster: Cluster, ctl: Cli) -> MemberProcess:
     member = MemberProcess("d", cluster.path, "memory", cluster.hosts())
     url = f"--peer-urls={member.peer_url}"
-    response = ctl.json(f"member add d --learner {url}")
+    response = json.loads(
+        _when_healthy(ctl, f"member add d --learner {url} --output=json")
+    )
     assert response["member"]["is_learner"]
     cluster.members["d"] = member
     assert set(response["initial_cluster"].split(",")) == {
@@ -78,6 +83,18 @@ def _join(cluster: Cluster, ctl: Cli) -> MemberProcess:
     member.command = cluster.command(member, "--initial-cluster-state=existing")
     member.start()
     return member
+
+
+def _when_healthy(ctl: Cli, command: str) -> str:
+    """Run a change as soon as the members have been connected for long enough."""
+
+    def attempt() -> str:
+        code, out, err = ctl.run(command)
+        assert code == 0 or "unhealthy cluster" in err, err
+        threading.Event().wait(0.5 if code else 0)
+        return out
+
+    return wait_for(attempt, command)
 
 
 def _try_promote(ctl: Cli, member: MemberProcess) -> bool:

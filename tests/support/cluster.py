@@ -9,6 +9,7 @@ from __future__ import annotations
 import itertools
 import os
 import subprocess
+import threading
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Self
@@ -19,6 +20,7 @@ from tests.support.server import SEGMENT_BYTES, ServerProcess, ready_line
 
 HEARTBEAT_MS = 50
 ELECTION_MS = 500
+UNHEALTHY_ATTEMPTS = 30
 _hosts = itertools.count(1)
 
 
@@ -161,9 +163,14 @@ class Cluster:
             targets = [targets]
         endpoints = ",".join(member.client_url for member in targets)
         command = [ETCDCTL, f"--endpoints={endpoints}", "--command-timeout=15s", *args]
-        result = subprocess.run(
-            command, env=ENV, capture_output=True, text=True, timeout=60, check=False
-        )
+        for _ in range(UNHEALTHY_ATTEMPTS):
+            result = subprocess.run(
+                command, env=ENV, capture_output=True, text=True, timeout=60
+            )
+            # Membership can only change once the members have been connected a while.
+            if fails or args[0] != "member" or "unhealthy cluster" not in result.stderr:
+                break
+            threading.Event().wait(1)
         text = result.stdout + result.stderr
         assert (result.returncode != 0) == fails, f"{args}: {text}"
         return text if fails else result.stdout

@@ -34,7 +34,7 @@ from revstore.replica.replica import Replica
 from revstore.requests import Tag
 from revstore.state.auth import passwords
 from revstore.state.auth.checks import AUTH_STATUS
-from revstore.state.auth.hash_queue import HashQueue, hashing_error
+from revstore.state.auth.hash_queue import HashQueue, RunHash, hashing_error
 from revstore.state.auth.info import AuthInfo
 from revstore.state.auth.store import AUTH_APPLY, PasswordCheck
 from revstore.state.auth.tokens import get_token, looks_simple
@@ -54,8 +54,8 @@ PASSWORD_TOO_LONG = ApiError(
 PasswordRequest = rpc_pb2.AuthUserAddRequest | rpc_pb2.AuthUserChangePasswordRequest
 
 
-def methods(replica: Replica) -> list[Method]:
-    hashes = HashQueue(replica.run_in_thread)
+def methods(replica: Replica, run_hash: RunHash | None = None) -> list[Method]:
+    hashes = HashQueue(run_hash or replica.run_in_thread)
     return unary_methods(
         replica,
         SERVICE.strip("/"),

@@ -19,8 +19,9 @@ from revstore.api.gate import LeaderStream, guard
 from revstore.errors import PluginError
 from revstore.interfaces.transport import Method
 from revstore.replica.replica import Replica
+from revstore.state.auth.hash_queue import RunHash
 
-SERVICES = (kv, watch, lease, cluster, maintenance, auth, grpc_health)
+SERVICES = (kv, watch, lease, cluster, maintenance, grpc_health)
 
 
 class Services(dict[str, Method]):
@@ -41,15 +42,22 @@ class Services(dict[str, Method]):
 
 
 def build_table(
-    replica: Replica, extra: Iterable[Method] = (), *, reflect: bool = False
+    replica: Replica,
+    extra: Iterable[Method] = (),
+    *,
+    reflect: bool = False,
+    run_hash: RunHash | None = None,
 ) -> Services:
     """Build a member's service table, optionally with gRPC server reflection.
+
+    ``run_hash`` runs password hashing; the default is the replica's worker thread.
 
     Raises:
         PluginError: a path is registered twice.
         ConfigError: reflection needs a package that is not installed.
     """
     methods = [method for service in SERVICES for method in service.methods(replica)]
+    methods += auth.methods(replica, run_hash)
     # Lock and election calls have already passed the gate, so nested calls skip it.
     methods += concurrency.methods({method.path: method for method in methods})
     methods += extra

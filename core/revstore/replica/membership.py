@@ -26,6 +26,7 @@ from revstore.interfaces.consensus import (
 )
 from revstore.proto import membership_pb2
 from revstore.replica import ids
+from revstore.replica.link_ages import LinkAges
 from revstore.replica.removal import Removal
 from revstore.replica.shared_state import ReplicaView
 from revstore.requests import MemberChange, MemberChangeKind, OnFinished
@@ -82,6 +83,7 @@ class Membership:
         self._sync_soon = sync_soon
         self._on_changed = on_changed
         self.removal = Removal(replica)
+        self._link_ages = LinkAges(replica)
         self._pending: list[_PendingRequest] = []
 
     # ----- proposing
@@ -163,7 +165,9 @@ class Membership:
             return None
         started = {member.ID for member in voters if member.member_attributes.name}
         voter_ids = {member.ID for member in voters}
-        return quorum_error(request, voter_ids, started, active & voter_ids)
+        connected = active & voter_ids
+        steady = self._link_ages.steady(connected)
+        return quorum_error(request, voter_ids, started, connected, steady)
 
     # ----- applying
 
@@ -244,6 +248,7 @@ class Membership:
     def expire(self, now: float) -> None:
         """Fail requests that have timed out."""
         self.removal.tick(now)
+        self._link_ages.sample(now)
         while self._pending and self._pending[0].deadline <= now:
             request = self._pending.pop(0)
             request.done(request.timeout_error)
@@ -255,12 +260,18 @@ class Membership:
 
 
 def quorum_error(
-    request: MemberChange, voters: set[int], started: set[int], connected: set[int]
+    request: MemberChange,
+    voters: set[int],
+    started: set[int],
+    connected: set[int],
+    steady: set[int] | None = None,
 ) -> ApiError | None:
     """Return an error if a change could leave the cluster without a quorum.
 
-    This mirrors mayAddMember and mayRemoveMember in etcd 3.7.
+    This mirrors mayAddMember and mayRemoveMember in etcd 3.7. ``steady`` are the members
+    that have been connected for a while; by default, all that are connected.
     """
+    steady = connected if steady is None else steady
     member = request.member_id
     if request.kind == MemberChangeKind.ADD:
         if len(voters) == 1:
@@ -271,12 +282,12 @@ def quorum_error(
         quorum = (len(voters) + 1) // 2 + 1
         if not request.is_learner and len(started) < quorum:
             return errors.MEMBER_NOT_ENOUGH_STARTED
-        return errors.UNHEALTHY if len(connected) < quorum else None
+        return errors.UNHEALTHY if len(steady) < quorum else None
     if request.kind == MemberChangeKind.REMOVE and member in voters:
         quorum = (len(voters) - 1) // 2 + 1
         if len(started - {member}) < quorum:
             return errors.MEMBER_NOT_ENOUGH_STARTED
-        if member in connected and len(connected) - 1 < quorum:
+        if member in connected and len(steady - {member}) < quorum:
             return errors.UNHEALTHY
     if request.kind == MemberChangeKind.PROMOTE:
         quorum = (len(voters) + 1) // 2 + 1

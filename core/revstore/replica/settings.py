@@ -55,6 +55,8 @@ class MemberSettings(msgspec.Struct, frozen=True, kw_only=True):
     quota_bytes: int = 2 * 1024**3
     """Backend size limit; 0 or less disables it."""
     strict_reconfig_check: bool = True
+    health_interval_s: float = 0.0
+    """How long a member must have been connected to count in that check."""
     max_learners: Count = 1
     heartbeat_s: Interval = 0.1
     election_timeout_s: Interval = 1.0

@@ -18,6 +18,7 @@ from prometheus_client.metrics_core import Metric
 
 from revstore.api.http import HttpCall
 from revstore.api.service import Services
+from revstore.common import logs
 from revstore.common.histogram import Histogram
 from revstore.errors import ApiError, Code
 from revstore.interfaces.peers import PeerStats
@@ -92,6 +93,8 @@ class MetricsPage:
             for code, count in ((0, counts.succeeded), *counts.failed.items()):
                 name = CODE_NAMES.get(code, f"Code({code})")
                 handled.append(({**labels, "grpc_code": name}, count))
+        dropped = logs.dropped_lines()
+        yield counter("revstore_log_lines_dropped_total", "Log lines lost.", dropped)
         yield counter("grpc_server_started_total", "RPCs started.", started)
         yield counter("grpc_server_handled_total", "RPCs completed.", handled)
         used = [(labels, data) for labels, data in self._latencies if any(data.counts)]

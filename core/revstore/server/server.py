@@ -34,9 +34,11 @@ from revstore.interfaces.peers import peer_transport
 from revstore.interfaces.transport import Call, ClientServer, Traffic
 from revstore.plugin.manager import PluginManager
 from revstore.replica.busy_wait import BusyWait
+from revstore.replica.link_ages import HEALTH_INTERVAL_S
 from revstore.replica.peers.peering import PeerSettings
 from revstore.replica.settings import FLUSH_INTERVAL_S, MemberSettings
 from revstore.server.asyncio_shell import AsyncNode
+from revstore.server.hash_thread import run_hash
 from revstore.server.listeners import Listener, groups_calls, listen, make_listeners
 from revstore.server.plugin_choices import plugin_choice
 from revstore.server.repair import Repairs
@@ -78,6 +80,7 @@ def member_settings(loaded: LoadedConfig) -> MemberSettings:
         max_request_bytes=config.max_request_bytes,
         quota_bytes=config.quota_backend_bytes or DEFAULT_QUOTA_BYTES,
         strict_reconfig_check=config.strict_reconfig_check,
+        health_interval_s=HEALTH_INTERVAL_S,
         max_learners=config.max_learners,
         heartbeat_s=config.heartbeat_interval / 1000,
         election_timeout_s=config.election_timeout / 1000,
@@ -243,7 +246,7 @@ async def _serve(
     config: ServerConfig,
     stop: asyncio.Event,
 ) -> None:
-    table = build_table(node.replica, reflect=config.grpc_reflection)
+    table = build_table(node.replica, reflect=config.grpc_reflection, run_hash=run_hash)
     node.replica.on_leader_lost = table.leader_lost
     if groups_calls(listeners):
         _stay_awake_between_reads(node, table)

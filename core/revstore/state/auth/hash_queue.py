@@ -1,7 +1,6 @@
-"""A bounded queue that feeds hashing jobs to the worker thread one at a time.
+"""A bounded queue that feeds hashing jobs to a thread one at a time.
 
-Storage jobs share that thread. This way they wait for at most one hash, no matter how
-many clients are logging in.
+Hashing thus takes at most one core, no matter how many clients are logging in.
 """
 
 from __future__ import annotations
@@ -19,12 +18,13 @@ HASHES_WAITING_MAX = 128
 Work = Callable[[], Any]
 OnResult = Callable[[Any], None]
 """Called on the loop with the result or the exception."""
+RunHash = Callable[[Work, OnResult], None]
 
 
 class HashQueue:
     """Runs hashing jobs in FIFO order."""
 
-    def __init__(self, run_in_thread: Callable[[Work, OnResult], None]) -> None:
+    def __init__(self, run_in_thread: RunHash) -> None:
         self._run_in_thread = run_in_thread
         self._jobs: deque[tuple[Work, OnResult]] = deque()
         """The running job, followed by the queued jobs."""
