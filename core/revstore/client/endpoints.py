@@ -9,11 +9,19 @@ import msgspec
 
 from revstore.client.values import Member
 from revstore.common.paths import absolute_path
+from revstore.common.urls import socket_path
 from revstore.errors import UsageError
 from revstore.interfaces.channel import Channel, ChannelOptions, ChannelTls
 from revstore.plugin.manager import PluginManager
 
-SCHEMES = {"http": "grpc", "https": "grpc", "unix": "grpc", "tcp": "tcp", "tcps": "tcp"}
+SCHEMES = {
+    "http": "grpc",
+    "https": "grpc",
+    "unix": "grpc",
+    "unixs": "grpc",
+    "tcp": "tcp",
+    "tcps": "tcp",
+}
 """Default transport for each URL scheme."""
 
 
@@ -26,13 +34,14 @@ def parse_endpoints(
         url = text.strip().rstrip("/")
         if not url:
             continue
+        # "unix:2379" is a host and port.
+        if (path := socket_path(url)) and not url.partition(":")[2].isdecimal():
+            urls.append(f"{url.partition(':')[0]}://{absolute_path(path)}")
+            continue
         if "://" not in url:
             url = f"{'https' if secure else 'http'}://{url}"
-        scheme, _, address = url.partition("://")
-        host, _, port = address.rpartition(":")
-        if scheme == "unix" and address:
-            url = f"unix://{absolute_path(address)}"
-        elif not (host and port.isdecimal()):
+        host, _, port = url.partition("://")[2].rpartition(":")
+        if not (host and port.isdecimal()):
             raise UsageError(
                 f"endpoint {text!r} is not of the form SCHEME://HOST:PORT, "
                 "such as http://127.0.0.1:2379 or tcp://127.0.0.1:2379"

@@ -6,10 +6,13 @@ We reject and warn about the same combinations as etcd.
 from __future__ import annotations
 
 import re
+from contextlib import suppress
+from pathlib import Path
 
 from revstore.common.ciphers import OPENSSL_NAMES
 from revstore.common.logs import parse_rotation
 from revstore.common.suggest import did_you_mean
+from revstore.common.urls import same_urls
 from revstore.config import unsupported
 from revstore.config.builder import ConfigBuilder
 from revstore.config.flags import SETTINGS
@@ -144,10 +147,12 @@ def _check_cluster(config: ConfigBuilder) -> None:
     name, members, urls = config["name"], config["initial-cluster"], config[_PEER_URLS]
     if "," in name or "=" in name:
         config.reject("name", "must not contain ',' or '='")
-    if name not in members:
+    if _has_data(config):
+        pass  # As in etcd, the stored member list replaces initial-cluster.
+    elif name not in members:
         reason = f"lists {', '.join(members)} but not this member ({name!r})"
         config.reject("initial-cluster", f"{reason}; set name or add {name}=URL")
-    elif sorted(members[name]) != sorted(urls):
+    elif not same_urls(members[name], urls):
         config.reject(
             "initial-cluster",
             f"lists {name} at {', '.join(members[name])}, but {_PEER_URLS} is "
@@ -163,6 +168,14 @@ def _check_cluster(config: ConfigBuilder) -> None:
             f"heartbeat-interval ({heartbeat} ms)"
         )
         config.reject("election-timeout", reason, "heartbeat-interval")
+
+
+def _has_data(config: ConfigBuilder) -> bool:
+    from revstore.replica.startup.manifest import has_data
+
+    with suppress(OSError, ValueError):  # Startup reports an unusable directory.
+        return has_data(Path(config["data-dir"]))
+    return False
 
 
 def _check_tls(config: ConfigBuilder, side: str, listeners: tuple[str, ...]) -> None:

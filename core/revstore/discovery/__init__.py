@@ -7,13 +7,13 @@ from pathlib import Path
 import msgspec
 
 from revstore.config import LoadedConfig
-from revstore.replica.startup.datadir import manifest_backend
+from revstore.replica.startup.manifest import has_data
 
 
 def with_discovered_members(loaded: LoadedConfig) -> LoadedConfig:
     """Fill in ``initial-cluster`` on first startup, if discovery is configured."""
     config = loaded.config
-    if manifest_backend(Path(config.data_dir)) is not None:
+    if has_data(Path(config.data_dir)):
         return loaded
     if config.discovery_srv:
         from revstore.discovery import dns

@@ -13,10 +13,16 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Mapping
+from functools import partial
+from itertools import product
 
 from google.protobuf.message import DecodeError
 
 from revstore.common import logs
+from revstore.common.detached import run_detached
+from revstore.common.resolver import resolve_all
+from revstore.common.urls import same_urls, url_host
 from revstore.errors import ConfigError, TransportError
 from revstore.proto import rpc_pb2
 from revstore.replica.ids import cluster_id
@@ -33,6 +39,9 @@ LOG = logs.get(__name__)
 TIMEOUT_S = 3.0
 JOIN_TIMEOUT_S = 10.0
 """Same as etcd's timeout. A joining member cannot start without a response."""
+
+Addresses = Mapping[str, tuple[str, ...]]
+"""IP addresses by host."""
 
 
 async def request_membership(
@@ -52,7 +61,7 @@ async def request_membership(
     ]
     responses = [r for r in await asyncio.gather(*requests) if r is not None]
     if is_joining:
-        return _find_self(settings, responses)
+        return _find_self(settings, responses, await _resolve(settings, responses))
     members = initial_members(settings)
     local_ids = cluster_id(m.ID for m in members), initial_member_id(settings, members)
     for response in responses:
@@ -75,8 +84,21 @@ async def _request_members(
         return None
 
 
-def _find_self(
+async def _resolve(
     settings: MemberSettings, responses: list[rpc_pb2.MemberListResponse]
+) -> Addresses:
+    """Look up the hosts that the flags and the member lists do not have in common."""
+    actual = {url_host(url) for r in responses for m in r.members for url in m.peerURLs}
+    listed = {url_host(u) for urls in settings.initial_cluster.values() for u in urls}
+    hosts = (actual ^ listed) | (set(map(url_host, settings.peer_urls)) - actual)
+    lookups = partial(resolve_all, hosts - {""} if responses else ())
+    return await asyncio.wrap_future(run_detached(lookups, "resolver"))
+
+
+def _find_self(
+    settings: MemberSettings,
+    responses: list[rpc_pb2.MemberListResponse],
+    addresses: Addresses,
 ) -> JoinInfo:
     """Return this member's IDs (invariant 1)."""
     if not responses:
@@ -85,11 +107,14 @@ def _find_self(
             "--initial-cluster (or use --initial-cluster-state new to form a cluster)"
         )
     local_urls = set(settings.peer_urls)
+
+    def is_local(member: rpc_pb2.Member) -> bool:
+        pairs = product(local_urls, member.peerURLs)
+        return any(same_urls([ours], [theirs], addresses) for ours, theirs in pairs)
+
     problem = ""
     for response in responses:
-        member = next(
-            (m for m in response.members if local_urls & set(m.peerURLs)), None
-        )
+        member = next(filter(is_local, response.members), None)
         if member is None:
             urls = ",".join(sorted(local_urls))
             problem = problem or (
@@ -98,25 +123,26 @@ def _find_self(
             )
             continue
         _check_never_started(member)
-        problem = _mismatch(settings, response)
+        problem = _mismatch(settings, response, addresses)
         if not problem:
             return JoinInfo(member.ID, response.header.cluster_id)
     raise ConfigError(problem)
 
 
-def _mismatch(settings: MemberSettings, response: rpc_pb2.MemberListResponse) -> str:
+def _mismatch(
+    settings: MemberSettings, response: rpc_pb2.MemberListResponse, addresses: Addresses
+) -> str:
     """Describe how --initial-cluster differs from the actual members, if at all."""
     actual = {frozenset(member.peerURLs) for member in response.members}
-    configured = {
-        frozenset(urls): name for name, urls in settings.initial_cluster.items()
-    }
-    for urls, name in configured.items():
-        if urls not in actual:
+    missing = set(actual)
+    for name, urls in settings.initial_cluster.items():
+        matches = {other for other in actual if same_urls(urls, other, addresses)}
+        missing -= matches
+        if not matches:
             return (
                 f"--initial-cluster lists {name}={','.join(sorted(urls))}, which is "
                 "not a member of the cluster; see 'etcdctl member list'"
             )
-    missing = actual - configured.keys()
     if missing:
         text = "; ".join(sorted(",".join(sorted(urls)) for urls in missing))
         return f"--initial-cluster is missing {text}; see 'etcdctl member list'"

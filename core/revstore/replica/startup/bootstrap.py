@@ -24,6 +24,7 @@ from typing import Any, NamedTuple, Protocol
 
 from revstore.common import logs
 from revstore.common.damage import damaged
+from revstore.common.urls import same_urls
 from revstore.errors import ConfigError, CorruptionError, OutdatedError, StorageError
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.consensus import (
@@ -204,7 +205,7 @@ def open_replica(
     With ``has_log``, a missing log is an error instead of the sign of a new member.
     """
     with ExitStack() as on_error:
-        initial, metadata = _initial_identity(settings, joining, unix_time)
+        initial, metadata = _initial_identity(settings, joining, unix_time, has_log)
         backend, wal = _open_storage(
             settings,
             plugins,
@@ -269,14 +270,15 @@ def _open_storage(
 
 
 def _initial_identity(
-    settings: MemberSettings, joining: JoinInfo | None, unix_time: float
+    settings: MemberSettings, joining: JoinInfo | None, unix_time: float, has_log: bool
 ) -> tuple[Members, bytes]:
     """Return the initial members and the metadata to use if the log is new."""
     initial: Members = []
     local_id, cluster_id = joining or IDS_FROM_LOG
     if joining is None and settings.initial_cluster_state != "existing":
-        initial = initial_members(settings)
-        local_id = initial_member_id(settings, initial)
+        # As in etcd, the flags need not fit each other once the member has a log.
+        initial = _listed_members(settings) if has_log else initial_members(settings)
+        local_id = 0 if has_log else initial_member_id(settings, initial)
         cluster_id = ids.cluster_id(member.ID for member in initial)
     log_id = ids.log_id(
         local_id, unix_time, replacement=isinstance(joining, RejoinInfo)
@@ -369,12 +371,17 @@ def initial_members(settings: MemberSettings) -> list[membership_pb2.Member]:
             f"--initial-cluster does not contain this member {settings.name!r}; it "
             f"lists {', '.join(sorted(cluster))}"
         )
-    if sorted(local_urls) != sorted(settings.peer_urls):
+    if not same_urls(local_urls, settings.peer_urls):
         raise ConfigError(
             f"--initial-cluster has {settings.name}={','.join(local_urls)} but "
             f"--initial-advertise-peer-urls is {','.join(settings.peer_urls)}; "
             "they must match"
         )
+    return _listed_members(settings)
+
+
+def _listed_members(settings: MemberSettings) -> list[membership_pb2.Member]:
+    cluster = dict(settings.initial_cluster) or {settings.name: settings.peer_urls}
     members = [
         membership_pb2.Member(
             ID=ids.member_id(urls, settings.cluster_token),
