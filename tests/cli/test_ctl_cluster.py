@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.etcd]
 
 def statuses(ctl: Cli) -> list[dict[str, Any]]:
     """Return the status of all members that respond."""
-    _, out, _ = ctl.run("endpoint status --cluster --output=json")
+    _, out, _ = ctl.run("endpoint status --cluster -w json")
     return [status for status in json.loads(out or "[]") if "error" not in status]
 
 

@@ -342,6 +342,7 @@ def _notify_supervisor(state: str) -> None:
         address = "\0" + address[1:]
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notifier:
+            notifier.setblocking(False)
             notifier.sendto(state.encode(), address)
     except OSError as exc:
         LOG.warn("failed to notify the supervisor", error=str(exc))

@@ -1,0 +1,1 @@
+"""TLS, addresses, HTTP and tokens, compared with etcd 3.7 in one table."""
