@@ -101,7 +101,8 @@ class LogSink(logging.Handler):
         self._queued_bytes = 0
         self._is_slow = False
         self._is_closing = False
-        self._changed = threading.Condition()
+        # One lock only: a finalizer can log on any thread, including the writer.
+        self._changed = threading.Condition(self.lock)
         threading.Thread(target=self._run, name="revstore-log", daemon=True).start()
 
     def emit(self, record: logging.LogRecord) -> None:
