@@ -25,7 +25,6 @@ from revstore.interfaces.channel import (
     ChannelTls,
     NotSent,
 )
-from revstore_grpcio.tls import trust_anchors
 from revstore_net import deadlines
 from revstore_net.addresses import parse_http_url
 from revstore_net.channels import CHANNEL_CLOSED
@@ -238,7 +237,7 @@ def _credentials(tls: ChannelTls) -> grpc.ChannelCredentials:
     if bool(tls.cert_file) != bool(tls.key_file):
         raise ConfigError("a client certificate and its key must be set together")
     return grpc.ssl_channel_credentials(
-        root_certificates=trust_anchors(tls.trusted_ca_file),
+        root_certificates=_read("trusted CA file", tls.trusted_ca_file),
         private_key=_read("key file", tls.key_file),
         certificate_chain=_read("certificate file", tls.cert_file),
     )

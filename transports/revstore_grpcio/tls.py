@@ -6,7 +6,6 @@ If they are invalid, the server keeps using the old certificate.
 
 from __future__ import annotations
 
-import base64
 import ssl
 from functools import lru_cache
 from typing import Any
@@ -17,25 +16,8 @@ from revstore.common.extras import import_x509
 from revstore.errors import ConfigError
 from revstore.interfaces.transport import TlsOptions
 from revstore_net.name_and_crl_checks import Certificate, CertificateRules
-from revstore_net.tls import load_pair, read_pem, read_trusted, server_context
+from revstore_net.tls import load_pair, read_pem, server_context
 from revstore_net.watched_files import WatchedFiles
-
-_TRUST_FOR_TLS = bytes.fromhex("3016 3014 06082b06010505070301 06082b06010505070302")
-"""OpenSSL's trust settings for a certificate, in DER: serverAuth and clientAuth."""
-
-
-def trust_anchors(path: str) -> bytes | None:
-    """Read a CA file, if there is one. Raises: ConfigError.
-
-    grpcio only accepts a chain that ends in a root CA or in a certificate with explicit
-    trust settings. Adding those lets an intermediate CA end a chain, as in Go.
-    """
-    blocks = [
-        b"-----BEGIN TRUSTED CERTIFICATE-----\n%b-----END TRUSTED CERTIFICATE-----\n"
-        % base64.encodebytes(certificate + _TRUST_FOR_TLS)
-        for certificate in read_trusted(path)
-    ]
-    return b"".join(blocks) or None
 
 
 def server_credentials(
@@ -58,9 +40,10 @@ def server_credentials(
         )
     # Validate the files first, because grpcio's own error messages are unhelpful.
     context = server_context(options)
-    ca = trust_anchors(options.trusted_ca_file)
-    if ca is not None:
+    ca = None
+    if options.trusted_ca_file:
         import_x509("a client certificate with the grpcio transport")
+        ca = read_pem("trusted CA file", options.trusted_ca_file)
 
     def load() -> grpc.ServerCertificateConfiguration:
         certificate = read_pem("certificate file", options.cert_file)

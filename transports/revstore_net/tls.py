@@ -99,7 +99,7 @@ def client_context(
     tls: ChannelTls, alpn: Sequence[str] = (), limits: TlsLimits | None = None
 ) -> FileContext:
     """Create a client context, which trusts the system CAs by default."""
-    trusted = read_trusted(tls.trusted_ca_file)
+    trusted = _read_trusted(tls.trusted_ca_file)
 
     def make() -> ssl.SSLContext:
         context = _context(
@@ -131,7 +131,7 @@ def peer_contexts(
     return server, client
 
 
-def read_trusted(path: str) -> list[bytes]:
+def _read_trusted(path: str) -> list[bytes]:
     """Return a CA file's certificates as DER, or none for "". Raises: ConfigError."""
     if not path:
         return []
@@ -167,7 +167,7 @@ def _server_context(
             "certificates cannot be verified without a trusted CA file; specify the CA "
             "that issued them"
         )
-    trusted = read_trusted(options.trusted_ca_file)
+    trusted = _read_trusted(options.trusted_ca_file)
     make = partial(_context, ssl.PROTOCOL_TLS_SERVER, alpn, options.limits, trusted)
     context = _watch(ssl.PROTOCOL_TLS_SERVER, make, options.cert_file, options.key_file)
     context.rules = CertificateRules(options) if has_rules else None
