@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import time
 from asyncio import StreamReader, StreamWriter
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -16,7 +16,7 @@ from typing import NamedTuple
 import psutil
 
 from revstore.client.loopthread import LoopThread
-from revstore_bench.comparisons import Benchmark, WorkloadBenchmark
+from revstore_bench.comparisons import MANY_CLIENTS, Benchmark, WorkloadBenchmark
 from revstore_bench.measure import Sample, Task, fill
 from revstore_bench.processes import run_in_process
 from revstore_bench.results import Comparison
@@ -31,6 +31,7 @@ from revstore_postgres.temporary import LocalServer, local_server
 
 POSTGRES, RAFT = "postgres", "raft"
 VALUE_BYTES = 4000
+CROWDED_SAMPLE_S = 4.0
 CATCH_UP_TIMEOUT_S = 900.0
 
 TARGETS = (
@@ -137,6 +138,11 @@ class PostgresWorkload(WorkloadBenchmark, OnPostgres):
     """Also reports the database's CPU time per write."""
 
     warmups = 1
+
+    def start_round(self, subjects: Sequence[Subject], seconds: float) -> None:
+        # A shorter sample would end before all clients have had a turn.
+        is_crowded = self.workload.clients >= MANY_CLIENTS
+        super().start_round(subjects, max(seconds, CROWDED_SAMPLE_S * is_crowded))
 
     def sample(self, subject: Subject) -> Sample:
         database, member = (
