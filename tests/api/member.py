@@ -249,6 +249,11 @@ class FakeMember(Closing):
             result = error
         self.schedule(lambda: done(result))
 
+    stall = ""
+
+    def is_changing_leader(self) -> bool:
+        return False
+
     # Test helpers.
 
     def turn(self) -> bool:

@@ -44,7 +44,7 @@ def test_healthy_cluster_is_healthy_at_every_tick(cluster: VirtualCluster) -> No
         cluster.advance(2 * leader.settings.heartbeat_s)
         leader.consensus.tick()
         assert all(row.recent_active for row in leader.consensus.status().progress)
-        assert leader.membership.transfer_target()
+        assert leader.leadership.successors()
 
 
 def test_single_member_can_grow(make_cluster: MakeCluster) -> None:

@@ -89,6 +89,7 @@ class ClientLink(Link, ChannelLink):
         self.unary: dict[int, _PendingCall] = {}
         self.streams: dict[int, StreamObserver] = {}
         self._slot_freed = asyncio.Event()
+        self._has_received = False
 
     @property
     def usable(self) -> bool:
@@ -161,13 +162,15 @@ class ClientLink(Link, ChannelLink):
 
     def shutdown(self) -> None:
         """Fail all calls, send GOAWAY and close the connection."""
-        error = ApiError(Code.CANCELLED, CHANNEL_CLOSED)
+        self._fail_calls(ApiError(Code.CANCELLED, CHANNEL_CLOSED))
+        self.connection.close()
+        self.close()
+
+    def _fail_calls(self, error: ApiError) -> None:
         while self.unary:
             fail_future(self.unary.popitem()[1].future, error.fresh())
         while self.streams:
             self.streams.popitem()[1].on_end(error)
-        self.connection.close()
-        self.close()
 
     def schedule_flush(self) -> None:
         if not self.flush_scheduled:
@@ -193,6 +196,11 @@ class ClientLink(Link, ChannelLink):
     def data_received(self, data: bytes) -> None:
         if self.closing:
             return
+        if not self._has_received:
+            self._has_received = True
+            if data.startswith(b"HTTP/1."):
+                # Nothing was executed. A member responds like this while it starts.
+                self._fail_calls(NotSent(f"{self.url} does not accept gRPC calls"))
         unary = self.unary
         try:
             self.flush_scheduled = True

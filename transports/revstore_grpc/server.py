@@ -85,6 +85,7 @@ class GrpcServer(LinkServer["ServerLink"]):
         super().__init__(table)
         self.limits = limits
         self.http = http
+        self.http1_only = False
         self.traffic = traffic or Traffic()
         self._routes = {path: _route(method) for path, method in table.items()}
         self._pending_acks: list[ServerLink] = []
@@ -206,6 +207,8 @@ class ServerLink(Link):
         self.client_name = common_name(self.certificate())
         self.server.links.add(self)
         super().on_connect()
+        if self.server.http1_only:
+            self._http1 = Http1(self)
 
     def data_received(self, data: bytes) -> None:
         if self.closing:

@@ -26,7 +26,9 @@ class GrpcTransport(PeerTransport):
     ) -> GrpcServer:
         limits = connection_limits(options)
         server = GrpcServer(table, limits, options.http, options.traffic)
-        return await server.listen(options, parse_listen_url, ("h2", "http/1.1"))
+        server.http1_only = options.http1_only
+        alpn = ("http/1.1",) if options.http1_only else ("h2", "http/1.1")
+        return await server.listen(options, parse_listen_url, alpn)
 
     def open_channel(self, url: str, options: ChannelOptions) -> Channel:
         from revstore_grpc.client import GrpcChannel

@@ -278,7 +278,8 @@ def _rejection(
     # Transports decode invalid UTF-8 as surrogate escapes.
     if _SURROGATE.search(metadata.get("client-api-version", "")):
         return errors.INVALID_CLIENT_API_VERSION
-    if not replica.leader and metadata.get("hasleader") == "true":
+    needs_leader = metadata.get("hasleader") == "true"
+    if needs_leader and not replica.leader and not replica.is_changing_leader():
         return errors.NO_LEADER
     if replica.stopped:
         return errors.STOPPED

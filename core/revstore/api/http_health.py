@@ -44,6 +44,34 @@ def add_damage_probes(routes: HttpRoutes, damage: Exception) -> None:
         routes.register(path, lambda call: call.respond(503, NO_SNIFF, not_ready))
 
 
+def add_startup_probes(
+    routes: HttpRoutes, opened: Callable[[], Replica | None]
+) -> None:
+    """Register the probes of a starting member; ``opened`` returns it once it exists."""
+
+    def reason() -> str:
+        replica = opened()
+        if replica is None:
+            return "opening the data directory"
+        return replica.stall or ("catching up" if replica.leader else "no leader")
+
+    def health(call: HttpCall) -> None:
+        replica = opened()
+        if replica is not None and (_is_serializable(call) or not replica.leader):
+            _health(replica, call)
+        elif call.require_get():
+            _report_health(call, f"STARTING: {reason()}")
+
+    def not_ready(call: HttpCall) -> None:
+        call.respond(503, NO_SNIFF, f"[-]startup failed: {reason()}\n\n".encode())
+
+    routes.register("/health", health)
+    for path in ("/livez", "/livez/"):
+        routes.register(path, lambda call: call.respond(200, NO_SNIFF, b"ok\n"))
+    for path in ("/readyz", "/readyz/"):
+        routes.register(path, not_ready)
+
+
 def add_version(routes: HttpRoutes, replica: Replica) -> None:
     """Register /version (member, cluster and storage versions) and /debug/vars."""
 
@@ -75,16 +103,22 @@ def add_version(routes: HttpRoutes, replica: Replica) -> None:
 def _health(replica: Replica, call: HttpCall) -> None:
     if not call.require_get():
         return
-    serializable = call.query.get("serializable", [""])[0] == "true"
+    serializable = _is_serializable(call)
     respond = partial(_report_health, call)
     alarms = [rpc_pb2.AlarmType.Name(m.alarm) for m in replica.alarms.members()]
     if active := [name for name in alarms if name not in call.query.get("exclude", [])]:
         respond(f"ALARM {active[0]}")
     elif not serializable and not replica.leader:
         respond("RAFT NO LEADER")
+    elif not serializable and replica.stall:
+        respond(f"STALLED: {replica.stall}")
     else:
         check = _local_read if serializable else _linearizable_read
         check(replica, lambda error: respond(error and f"RANGE ERROR:{error}"))
+
+
+def _is_serializable(call: HttpCall) -> bool:
+    return call.query.get("serializable", [""])[0] == "true"
 
 
 def _report_health(call: HttpCall, reason: str) -> None:
@@ -101,7 +135,10 @@ def _local_read(replica: Replica, on_result: OnResult) -> None:
 
 
 def _linearizable_read(replica: Replica, on_result: OnResult) -> None:
-    replica.read(lambda error: on_result("" if error is None else error.message))
+    if replica.stall:
+        on_result(f"stalled: {replica.stall}")
+    else:
+        replica.read(lambda error: on_result("" if error is None else error.message))
 
 
 def _data_corruption(replica: Replica, on_result: OnResult) -> None:

@@ -313,6 +313,8 @@ class ServeOptions(msgspec.Struct, frozen=True):
     """Byte counters for the transport to update, if it can."""
     http: HttpHandler | None = None
     """Handles plain HTTP on the same addresses, if the transport supports it."""
+    http1_only: bool = False
+    """Refuse HTTP/2, so that gRPC clients cannot connect. Only "grpc" is given this."""
 
 
 class ClientServer(ABC):

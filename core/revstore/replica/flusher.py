@@ -51,6 +51,8 @@ class Flusher:
         self._sync_soon = False
         self.commits = Histogram(DISK_BOUNDS_S)
         """Backend commit latency."""
+        self.started = 0
+        """The number of flushes so far."""
         self._flushed_puts = self._counted_puts = 0
 
     @property
@@ -74,6 +76,7 @@ class Flusher:
             self._complete_waiting()
             return
         self._sync_soon = False
+        self.started += 1
         self._job_bytes = self._log_appender.bytes
         self._job, self._covered = job, len(self._waiting)
         replica.shell.run_in_thread(job.run, self._on_flushed)
@@ -87,7 +90,11 @@ class Flusher:
             self._store.end_flush(job)
             self.commits.observe(job.write_s)
             self._flushed_puts += job.puts
-            if self._store.durable_index > self._purged_to and self._is_marker_due():
+            is_due = (
+                self._store.durable_index > self._purged_to and self._is_marker_due()
+            )
+            # The loop waits for the marker's sync, so leave it to a later flush.
+            if is_due and not self._log_appender.is_late:
                 self._save_marker()
         except Exception as exc:
             self._replica.fail(exc)

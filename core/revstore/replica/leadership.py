@@ -1,4 +1,4 @@
-"""Tracks leader changes, detects leader loss, and classifies timeouts."""
+"""Tracks leader changes, hands over, detects leader loss, and classifies timeouts."""
 
 from __future__ import annotations
 
@@ -23,16 +23,44 @@ class Leadership:
         self._elected_at = -inf
         self._leaderless_since: float | None = None
         self._leader = 0
+        self._term = replica.term
         self.changes = 0
         """Number of leader changes."""
 
     def on_leader_changed(self) -> None:
         """Record that the leader has changed."""
-        leader = self._replica.leader
+        replica = self._replica
+        leader, now = replica.leader, replica.clock.now()
         if leader:
-            self._elected_at = self._replica.clock.now()
+            self._elected_at = now
             self.changes += leader != self._leader
-        self._leader = leader
+        if self._leader and replica.term > self._term:
+            # The leader was not just lost: its successor is being elected.
+            self._expect_new_leader()
+        self._leader, self._term = leader, replica.term
+
+    def _expect_new_leader(self) -> None:
+        replica = self._replica
+        timeout_s = replica.settings.election_timeout_s
+        replica.leader_changes_until = replica.clock.now() + timeout_s
+
+    def successors(self, index: int = 0) -> list[int]:
+        """Return the active voters that have stored ``index``, most current first."""
+        replica = self._replica
+        status, is_reachable = replica.consensus.status(), replica.is_reachable
+        voters = set(status.conf_state.voters) - {replica.member_id}
+        return [
+            row.id
+            for row in sorted(status.progress, key=lambda row: -row.match)
+            if row.id in voters and row.recent_active and row.match >= index
+            if is_reachable is None or is_reachable(row.id)
+        ]
+
+    def hand_over(self, successor: int) -> None:
+        """Start a transfer to one of the ``successors``; needs ``transfer_leader``."""
+        self._expect_new_leader()
+        self._replica.consensus.transfer_leader(successor)
+        self._replica.shell.request_pump()
 
     def tick(self, now: float) -> None:
         """Campaign if this is the only voter, and report leader loss."""

@@ -6,7 +6,8 @@ Invariants:
    number and wakes the loop.
 2. A batch is synced on the loop itself only if it contains a single request, no other
    request or member is waiting, and recent syncs were fast. This saves two context
-   switches, which dominate the latency of a lone put.
+   switches, which dominate the latency of a lone put. If the disk stalls during such
+   a sync, so does the loop; see docs/design/stalls.md for when that is acceptable.
 """
 
 from __future__ import annotations
@@ -45,6 +46,8 @@ class LogAppender:
         """True if the result of ``durable`` has changed since it was last called."""
         self.synced_on_loop = False
         """True if the last batch was synced on the loop."""
+        self.is_late = False
+        """True while a sync is taking unusually long; set by ``Stalls``."""
         self._appended = 0
         self._durable = 0
         self._error: StorageError | None = None
@@ -57,6 +60,11 @@ class LogAppender:
     def idle(self) -> bool:
         """True if everything appended is durable."""
         return self._appended == self._durable
+
+    @property
+    def synced(self) -> int:
+        """The sequence number of the last durable batch, without side effects."""
+        return self._durable
 
     def durable(self) -> int:
         """Return the sequence number of the last durable batch.

@@ -220,16 +220,6 @@ class Membership:
         else:
             self._wait_for(target, done, errors.TIMEOUT_LEADER_TRANSFER)
 
-    def transfer_target(self) -> int:
-        """Return the most up-to-date active voter, or 0 if there is none."""
-        replica = self._replica
-        status = replica.consensus.status()
-        voters = set(status.conf_state.voters) - {replica.member_id}
-        rows = [
-            row for row in status.progress if row.id in voters and row.recent_active
-        ]
-        return max(rows, key=lambda row: row.match).id if rows else 0
-
     def on_leader_changed(self, leader: int) -> None:
         """Complete any transfers to the new leader."""
         for request in [item for item in self._pending if item.goal == leader]:

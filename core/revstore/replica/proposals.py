@@ -1,7 +1,7 @@
 """Queues a member's requests and passes them to consensus; see also ``pending``.
 
 While the log syncs, new proposals are queued and become the next batch. Consensus drops
-proposals when there are too many unapplied entries, and during a leadership transfer.
+proposals when there are too many unapplied entries, and while the leader changes.
 Both conditions are short-lived, so ``Backlog`` keeps these proposals and retries them.
 
 Invariant: a proposal that never reached consensus fails with a retryable error.
@@ -175,6 +175,7 @@ class Proposer:
         return (
             log_appender.idle
             or not log_appender.wakes_shell
+            or log_appender.is_late  # Queued proposals have no deadline yet.
             or len(self.queued_data) >= FULL_BATCH
         )
 
@@ -189,9 +190,8 @@ class Proposer:
         try:
             position = replica.consensus.propose(data)
         except ProposalDropped:
-            error = self.backlog.handle_dropped(
-                data, replica.leader, now, self._timeout_s
-            )
+            has_leader = bool(replica.leader) or replica.is_changing_leader()
+            error = self.backlog.handle_dropped(data, has_leader, now, self._timeout_s)
             if error is None:
                 # The next ``pump`` retries the batch.
                 self.queue, self.queued_data = batch, data
@@ -207,6 +207,12 @@ class Proposer:
             self.pending.add_forwarded(split_all(batch), deadline)
         else:
             self.pending.add(position[0], position[1], batch, deadline)
+
+    def postpone(self, message: Message) -> bool:
+        """Keep a forwarded proposal that consensus dropped, or return False."""
+        replica = self._replica
+        has_leader = bool(replica.leader) or replica.is_changing_leader()
+        return has_leader and self.backlog.maybe_postpone(message)
 
     def fail_queue(self, error: ApiError) -> None:
         """Fail the proposals that were not passed to consensus."""
@@ -226,16 +232,16 @@ class Backlog:
         self._forwarded_bytes = 0
 
     def handle_dropped(
-        self, batch: Iterable[bytes], leader: int, now: float, timeout_s: float
+        self, batch: Iterable[bytes], has_leader: bool, now: float, timeout_s: float
     ) -> ApiError | None:
         """Return the error for a dropped batch, or None to retry it later."""
         if self.since is None:
             self.since = now
             self._bytes = sum(map(len, batch))
-        if leader and now - self.since <= timeout_s:
+        if has_leader and now - self.since <= timeout_s:
             return None
         self.since = None
-        return errors.TOO_MANY_REQUESTS if leader else errors.NO_LEADER
+        return errors.TOO_MANY_REQUESTS if has_leader else errors.NO_LEADER
 
     def maybe_add(self, size: int) -> bool:
         """Account for another proposal; return False if the backlog is full."""

@@ -16,6 +16,8 @@ from revstore.replica.shared_state import ReplicaView
 from revstore.requests import OnFinished
 
 SEQUENCE_MAX = (1 << 64) - 1
+RETRIES_MAX = 1024
+"""With this many batches pending, a drop may mean overload and is not retried."""
 
 
 class Reads:
@@ -28,7 +30,8 @@ class Reads:
         self.queue: list[OnFinished] = []
         """Reads waiting for the next ``confirm``."""
         self._unconfirmed: dict[bytes, tuple[list[OnFinished], float]] = {}
-        self._unapplied: deque[tuple[int, OnFinished]] = deque()
+        self._unapplied: deque[tuple[int, OnFinished, float]] = deque()
+        """Confirmed reads: index, callback and deadline."""
         self._index_waits: list[tuple[int, float, OnFinished]] = []
         self._sequence = seed & SEQUENCE_MAX
         self.failed = 0
@@ -70,10 +73,10 @@ class Reads:
 
     def wait_applied(self, index: int, done: OnFinished) -> None:
         """Call ``done(None)`` once ``index`` has been applied."""
-        self._unapplied.append((index, done))
+        self._unapplied.append((index, done, self._replica.request_deadline()))
 
     def wait_until(self, index: int, deadline: float, done: OnFinished) -> None:
-        """Like ``wait_applied``, but with a deadline in case we never catch up."""
+        """Like ``wait_applied``, but for any index and deadline."""
         self._index_waits.append((index, deadline, done))
         self._replica.shell.request_pump()
 
@@ -87,20 +90,32 @@ class Reads:
         try:
             self._replica.consensus.read_index(context)
         except ProposalDropped:
+            if self._is_between_leaders():
+                self.queue = batch  # The next ``pump`` tries again.
+                return
             for done in batch:
                 done(errors.NO_LEADER)
             return
         self._unconfirmed[context] = (batch, deadline)
 
+    def _is_between_leaders(self) -> bool:
+        replica = self._replica
+        # ``replica.leader`` is still set if the change has not been handled yet.
+        may_be_brief = bool(replica.leader) or replica.is_changing_leader()
+        return may_be_brief and not replica.consensus.status().leader
+
     def on_confirmed(self, state: ReadState) -> None:
         """Handle a confirmation: its reads now wait for the read index."""
-        batch, _ = self._unconfirmed.pop(state.context, ((), 0.0))
+        batch, deadline = self._unconfirmed.pop(state.context, ((), 0.0))
         for done in batch:
-            self._unapplied.append((state.index, done))
+            self._unapplied.append((state.index, done, deadline))
 
     def on_dropped(self, context: bytes) -> None:
-        """Fail a batch because the leader has changed."""
+        """Handle a batch that was dropped because the leader has changed."""
         batch, _ = self._unconfirmed.pop(context, ((), 0.0))
+        if self._replica.is_changing_leader() and len(self._unconfirmed) < RETRIES_MAX:
+            self.queue += batch
+            return
         for done in batch:
             done(errors.LEADER_CHANGED)
 
@@ -127,6 +142,8 @@ class Reads:
         for _, deadline, done in waits:
             if deadline <= now:
                 done(errors.TIMEOUT_WAIT_APPLIED_INDEX)
+        while self._unapplied and self._unapplied[0][2] <= now:
+            self._unapplied.popleft()[1](errors.TIMEOUT)
         expired = [key for key, (_, at) in self._unconfirmed.items() if at <= now]
         self.failed += len(expired)
         for key in expired:
@@ -135,7 +152,7 @@ class Reads:
 
     def fail_all(self, error: ApiError) -> None:
         """Fail all reads."""
-        waiting = [*self.queue, *(done for _, done in self._unapplied)]
+        waiting = [*self.queue, *(done for _, done, _ in self._unapplied)]
         waiting += [done for _, _, done in self._index_waits]
         for batch, _ in self._unconfirmed.values():
             waiting += batch

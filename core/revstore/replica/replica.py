@@ -55,6 +55,7 @@ from revstore.replica.shared_state import Parts, ReplicaView
 from revstore.replica.shell_interface import Shell
 from revstore.replica.slow_requests import SlowRequestLogger
 from revstore.replica.snapshots import Snapshots
+from revstore.replica.stalls import Stalls
 from revstore.requests import MemberChange, OnFinished, OnSnapshot
 from revstore.state.apply.dispatch import StateMachine
 
@@ -118,6 +119,9 @@ class Replica(ReplicaView):
             self.membership,
             self.read_scheduler,
         )
+        self.stalls = Stalls(
+            self, self.log_appender, self.flusher, self.applier, self.leadership
+        )
         # Entry points for the API layer, bound directly to avoid wrapper overhead.
         self.propose = self.proposer.propose
         self.propose_puts = self.proposer.propose_puts
@@ -159,12 +163,14 @@ class Replica(ReplicaView):
                 continue
             if self.rebuild.active and not self.rebuild.admits(message):
                 continue
+            if self.stall and not self.stalls.admits(message):
+                continue
             try:
                 if message.type in VOTE_TYPES and has_lost_log(self.cluster, message):
                     continue
                 self.consensus.step(message)
             except ProposalDropped:
-                if not self.leader or not self.proposer.backlog.maybe_postpone(message):
+                if not self.proposer.postpone(message):
                     LOG.debug("dropped a forwarded proposal", sender=message.sender)
             except (StorageError, InvariantViolation) as exc:
                 self.fail(exc)
@@ -289,11 +295,16 @@ class Replica(ReplicaView):
             self.commit = ready.committed[-1].index
 
     def _send(self, messages: Sequence[Message]) -> None:
+        if self.stalls.is_muted:
+            messages = self.stalls.unmuted(messages)
         if self.send is not None:
             self.send(messages)
 
     def _append(self, persist: Persist) -> None:
-        is_sole_request = self.is_only_member and not self.proposer.queue
+        # A lease's next renewal is a request too, and must not wait for the disk.
+        is_sole_request = (
+            self.is_only_member and not self.proposer.queue and not len(self.lessor)
+        )
         self.log_appender.add(persist, is_sole_request=is_sole_request)
 
     def _persist(self, persist: Persist) -> None:
@@ -357,6 +368,7 @@ class Replica(ReplicaView):
         self.leadership.on_leader_changed()
         self.membership.on_leader_changed(self.leader)
         self.forwarding.on_leader_changed()
+        self.proposer.backlog.retry(self.consensus.step)
         LOG.info(
             "role changed",
             role=str(self.role),
@@ -378,12 +390,15 @@ class Replica(ReplicaView):
         self.pump()
 
     def _tick(self, now: float) -> None:
+        self.stalls.tick(now)
         if self.rebuild.active:
             # Without ticks, consensus never campaigns.
             self.rebuild.tick()
         else:
-            self.consensus.tick()
+            if not self.stalls.skips_tick():
+                self.consensus.tick()
             self.leadership.tick(now)
+        self.proposer.backlog.retry(self.consensus.step)
         self.proposer.pending.expire(now, self._timeout_error)
         self.reads.expire(now)
         self.membership.expire(now)

@@ -108,6 +108,10 @@ class ReplicaView(ABC):
         """True if a snapshot is being installed."""
         self.removed = False
         """True if this member was removed from its cluster."""
+        self.stall = ""
+        """Describes the storage work that makes no progress, if any; see ``stalls``."""
+        self.leader_changes_until = 0.0
+        """See ``is_changing_leader``."""
         self._headers = Headers(self.cluster_id, self.member_id)
         self._headers.set_term(self.term)
 
@@ -137,6 +141,10 @@ class ReplicaView(ABC):
         """The damage that has stopped this member, if any."""
         failure = self.failure
         return failure if isinstance(failure, CorruptionError | OutdatedError) else None
+
+    def is_changing_leader(self) -> bool:
+        """Return whether an election has just begun, so that requests should wait."""
+        return self.clock.now() < self.leader_changes_until
 
     def is_standalone(self) -> bool:
         """Return whether this member has no peers, either configured or stored."""
@@ -184,6 +192,7 @@ class ReplicaView(ABC):
     def status(self) -> ReplicaStatus:
         """Return the state that ``Maintenance.Status`` reports."""
         problems = [] if self.leader else [errors.NO_LEADER.message]
+        problems += [f"revstore: {self.stall}"] if self.stall else []
         problems += [
             f"memberID:{alarm.memberID} alarm:{rpc_pb2.AlarmType.Name(alarm.alarm)} "
             for alarm in self.alarms.members()

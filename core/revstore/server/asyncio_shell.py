@@ -11,6 +11,7 @@ import gc
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
 from random import Random, SystemRandom
 from typing import TypeVar
@@ -21,6 +22,7 @@ from revstore.common.histogram import NETWORK_BOUNDS_S, Histogram
 from revstore.errors import (
     INSTALLING,
     ApiError,
+    RevstoreError,
     StorageError,
     Unavailable,
 )
@@ -51,6 +53,10 @@ T = TypeVar("T")
 DRAIN_TIMEOUTS = 1
 """How many election timeouts a cluster member waits for pending requests at shutdown.
 Some requests never complete, for example if the leader was killed."""
+HANDOVER_ATTEMPTS = 2
+LINGER_HEARTBEATS = 2
+"""How long a former leader stays to pass on requests that were already sent to it."""
+POLL_S = 0.005
 
 
 class AsyncNode:
@@ -74,6 +80,7 @@ class AsyncNode:
         self.repairs = 0
         """The number of repairs that this process has made; set by the server."""
         self._has_started = self._closed = False
+        self._failed_successors: list[int] = []
         self.replica: Replica
         """The member's replica; set by ``open``."""
         self.peering: Peering | None = None
@@ -88,11 +95,13 @@ class AsyncNode:
         random: Random | None = None,
         peers: PeerSettings | None = None,
         joining: JoinInfo | None = None,
+        on_opened: Callable[[AsyncNode], None] | None = None,
     ) -> AsyncNode:
         """Open a member and wait until it is ready to serve requests.
 
         ``peers`` configures the links to other members; omit it for a single member.
         ``joining`` identifies a member without data; by default, the peers are asked.
+        ``on_opened`` is called once the data is open, before the wait for a leader.
 
         Raises:
             ConfigError, PluginError, StorageError: see ``open_member``.
@@ -110,7 +119,8 @@ class AsyncNode:
                 node._external, joining = external, external.joining
             if joining is None and peers is not None and _is_first_start(settings):
                 joining = await request_membership(settings, peers)
-            node._member = open_member(
+            opening = partial(
+                open_member,
                 settings,
                 plugins,
                 node,
@@ -120,6 +130,7 @@ class AsyncNode:
                 joining=joining,
                 external=None if external is None else external.start,
             )
+            node._member = await _open_in_thread(opening)
             node.replica = node.pump.replica = node._member.replica
             node.replica.log_appender.wakes_shell = True
             node.replica.applier.use_steps()
@@ -127,6 +138,8 @@ class AsyncNode:
             node._worker.shutdown()
             raise
         try:
+            if on_opened is not None:
+                on_opened(node)
             await node._start(peers, random_source)
         except BaseException as exc:
             await node.close()
@@ -301,8 +314,8 @@ class AsyncNode:
             files.mark_suspect(replica.settings.data_dir, replica.damage)
         if replica.leader:
             # Heartbeats continue, so Raft can resend lost messages.
+            await self.hand_over()
             await self._wait_for_requests()
-            await self._transfer_leadership()
         if self._ticker is not None:
             self._ticker.cancel()
         replica.stop()
@@ -330,19 +343,42 @@ class AsyncNode:
         except TimeoutError:
             LOG.warn("stopping with pending requests")
 
-    async def _transfer_leadership(self) -> None:
-        """Hand off leadership, so the cluster need not wait for an election timeout."""
-        replica = self.replica
-        target = replica.membership.transfer_target()
-        if replica.stopped or not replica.is_leader or not target:
-            return
-        done = asyncio.Event()
-        replica.transfer_leader(target, lambda error: done.set())
-        try:
-            async with asyncio.timeout(2 * replica.settings.election_timeout_s):
-                await done.wait()
-        except TimeoutError:
-            LOG.warn("leadership was not transferred", to=f"{target:x}")
+    async def hand_over(self) -> None:
+        """Pass on leadership, so the cluster need not wait for an election timeout.
+
+        The member goes on serving; requests wait until there is a new leader.
+        """
+        replica, settings = self.replica, self.replica.settings
+        can_transfer = replica.consensus.capabilities.transfer_leader
+        while can_transfer and len(self._failed_successors) < HANDOVER_ATTEMPTS:
+            if replica.stopped or not replica.is_leader:
+                return
+            successors = replica.leadership.successors()
+            untried = [s for s in successors if s not in self._failed_successors]
+            if not untried:
+                return
+            replica.leadership.hand_over(untried[0])
+            deadline = self.clock.now() + settings.election_timeout_s
+            while replica.leader in (0, replica.member_id) and not replica.stopped:
+                if self.clock.now() >= deadline:
+                    LOG.warn("leadership was not transferred", to=f"{untried[0]:x}")
+                    self._failed_successors.append(untried[0])
+                    break
+                await asyncio.sleep(POLL_S)
+            if not replica.is_leader:
+                await asyncio.sleep(LINGER_HEARTBEATS * settings.heartbeat_s)
+
+
+async def _open_in_thread(opening: Callable[[], Member]) -> Member:
+    """Open a member while the loop goes on answering probes."""
+    opened = asyncio.get_running_loop().run_in_executor(None, opening)
+    try:
+        return await asyncio.shield(opened)
+    except asyncio.CancelledError:
+        # The thread cannot be interrupted, so close what it opens.
+        with suppress(RevstoreError):
+            await asyncio.to_thread(close_member, await opened)
+        raise
 
 
 def _without_gc(work: Callable[[], T]) -> T:

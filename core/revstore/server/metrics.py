@@ -25,6 +25,7 @@ from revstore.interfaces.peers import PeerStats
 from revstore.interfaces.transport import Call, Method, Traffic, UnaryFunction
 from revstore.proto import rpc_pb2
 from revstore.replica.replica import Replica
+from revstore.replica.stalls import Part
 from revstore.server.asyncio_shell import AsyncNode
 from revstore.version import ETCD_API_VERSION, revstore_version
 
@@ -72,6 +73,7 @@ class MetricsPage:
             *_disk(replica),
             *_identity(replica),
             *_damage(node),
+            *_stalls(replica),
         ]
         families += self._rpcs()
         if node.peering is not None:
@@ -235,6 +237,18 @@ def _damage(node: AsyncNode) -> Iterator[Metric]:
             "End of the last scrub, or 0.",
             scrubber.completed_at,
         )
+
+
+def _stalls(replica: Replica) -> Iterator[Metric]:
+    stalls, clock = replica.stalls, replica.lessor.clock
+    parts = [({"part": f"{part}"}, stalls.is_stalled(part)) for part in Part]
+    yield gauge("revstore_storage_stalled", "1 while storage makes no progress.", parts)
+    yield counter("revstore_storage_stalls_total", "Storage stalls.", stalls.count)
+    yield counter(
+        "revstore_lease_clock_stopped_seconds_total",
+        "Time that did not count against leases.",
+        clock.uncounted_s,
+    )
 
 
 def _identity(replica: Replica) -> Iterator[Metric]:

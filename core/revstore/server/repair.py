@@ -30,6 +30,7 @@ from revstore.server.asyncio_shell import AsyncNode
 from revstore.server.damage_report import report_damage
 from revstore.server.external.session import find_rebuild_obstacle
 from revstore.server.listeners import Listener
+from revstore.server.startup_probes import serve_startup_probes
 
 LOG = logs.get(__name__)
 
@@ -62,6 +63,7 @@ class Repairs:
         self._is_cache = consensus.capabilities.external_log
         self._open = partial(AsyncNode.open, settings, plugins, peers=peers)
         self._report = partial(report_damage, listeners, config)
+        self._probes = partial(serve_startup_probes, listeners, config, plugins)
         self._enabled = config.self_repair
         self._times: list[float] = []
         """The start of each repair."""
@@ -80,7 +82,8 @@ class Repairs:
             if not self._settings.force_new_cluster:
                 files.check_not_diverged(data_dir)
             try:
-                node = await self._open()
+                async with self._probes() as probes:
+                    node = await self._open(on_opened=probes.on_opened)
             except (CorruptionError, OutdatedError) as exc:
                 damage = exc
             else:

@@ -1,9 +1,9 @@
 """Runs a member and its client listeners until a signal arrives.
 
 Clients are served only after the log has been replayed. On SIGTERM or SIGINT the server
-rejects new calls, drains pending ones, syncs its data and exits with status 0; a second
-signal makes it exit immediately. A storage failure results in status 1, so that a
-supervisor will restart it. Damaged data is repaired if possible (``repair``).
+hands over leadership, rejects new calls, drains pending ones, syncs its data and exits
+with status 0; see ``signals`` for the deadline. A storage failure results in status 1,
+so that a supervisor will restart it. Damaged data is repaired if possible (``repair``).
 """
 
 from __future__ import annotations
@@ -11,18 +11,17 @@ from __future__ import annotations
 import asyncio
 import gc
 import os
-import signal
 import socket
 import sys
 from collections.abc import Coroutine, Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
 from revstore.api.gate import RANGE
-from revstore.api.http import HttpFunction
 from revstore.api.service import Services, build_table
 from revstore.common import logs, open_file_limit
 from revstore.config.builder import DEFAULT_ORIGIN
@@ -31,7 +30,7 @@ from revstore.config.formats import TLS_SCHEMES
 from revstore.config.load import LoadedConfig
 from revstore.errors import ConfigError
 from revstore.interfaces.peers import peer_transport
-from revstore.interfaces.transport import Call, ClientServer, Traffic
+from revstore.interfaces.transport import Call, ClientServer
 from revstore.plugin.manager import PluginManager
 from revstore.replica.busy_wait import BusyWait
 from revstore.replica.link_ages import HEALTH_INTERVAL_S
@@ -43,12 +42,17 @@ from revstore.server.listeners import Listener, groups_calls, listen, make_liste
 from revstore.server.plugin_choices import plugin_choice
 from revstore.server.repair import Repairs
 from revstore.server.security_warnings import security_warnings
+from revstore.server.signals import handle_signals
+from revstore.server.startup_probes import metrics_page
 from revstore.server.tls_settings import peer_tls
 from revstore.version import revstore_version
 
 LOG = logs.get(__name__)
 
 DRAIN_TIMEOUT_S = 5.0
+SHUTDOWN_S = 10.0
+SHUTDOWN_TIMEOUTS = 5
+"""A shutdown may take ``SHUTDOWN_S`` plus this many election timeouts."""
 SWITCH_INTERVAL_S = 0.0005
 GC_THRESHOLD = 50_000
 DEFAULT_QUOTA_BYTES = 2 * 1024**3
@@ -178,9 +182,15 @@ def explicit_settings(loaded: LoadedConfig) -> dict[str, object]:
 
 async def serve(loaded: LoadedConfig) -> int:
     """Open a member and serve until a signal arrives or the member fails."""
-    config = loaded.config
     stop = asyncio.Event()
-    _install_signal_handlers(stop)
+    on_signal = partial(asyncio.get_running_loop().call_soon_threadsafe, stop.set)
+    timeout_s = SHUTDOWN_S + SHUTDOWN_TIMEOUTS * loaded.config.election_timeout / 1000
+    with handle_signals(on_signal, timeout_s):
+        return await _serve_until(loaded, stop)
+
+
+async def _serve_until(loaded: LoadedConfig, stop: asyncio.Event) -> int:
+    config = loaded.config
     settings = member_settings(loaded)
     LOG.info(
         "starting revstore",
@@ -206,7 +216,10 @@ async def serve(loaded: LoadedConfig) -> int:
             for text in security_warnings(config, peers, node.replica.auth.enabled):
                 LOG.warn(text)
             calls_grouped = groups_calls(listeners)
-            node.replica.log_appender.may_sync_on_loop = calls_grouped
+            # A stalled sync on the loop would silence the probes.
+            node.replica.log_appender.may_sync_on_loop = (
+                calls_grouped and not config.listen_metrics_urls
+            )
             node.pump.delay.calls_arrive_singly = not calls_grouped
             await _serve(node, listeners, config, stop)
         finally:
@@ -250,7 +263,8 @@ async def _serve(
     node.replica.on_leader_lost = table.leader_lost
     if groups_calls(listeners):
         _stay_awake_between_reads(node, table)
-    metrics = _metrics_page(node, table, listeners[0].options.traffic, config)
+    traffic, extensive = listeners[0].options.traffic, config.metrics == "extensive"
+    metrics = metrics_page(node, table, traffic, extensive=extensive)
     servers: list[ClientServer] = []
     try:
         rpc_urls: list[str] = []
@@ -268,6 +282,8 @@ async def _serve(
                 await asyncio.wait_for(stop.wait(), 0.2)
     finally:
         LOG.info("stopping")
+        # First, so that a slow client cannot keep the cluster waiting for a new leader.
+        await node.hand_over()
         await asyncio.gather(*(server.drain(DRAIN_TIMEOUT_S) for server in servers))
 
 
@@ -284,31 +300,6 @@ def _stay_awake_between_reads(node: AsyncNode, table: Services) -> None:
             busy_wait.on_response()
 
     table[RANGE] = msgspec.structs.replace(table[RANGE], unary=serve_and_wait)
-
-
-def _metrics_page(
-    node: AsyncNode, table: Services, traffic: Traffic, config: ServerConfig
-) -> HttpFunction:
-    try:
-        from revstore.server.metrics import MetricsPage
-    except ModuleNotFoundError:
-        text = "Metrics require prometheus-client; install revstore[metrics].\n"
-        return lambda call: call.text(501, text)
-    return MetricsPage(node, table, traffic, extensive=config.metrics == "extensive")
-
-
-def _install_signal_handlers(stop: asyncio.Event) -> None:
-    loop = asyncio.get_running_loop()
-
-    def on_signal(signum: signal.Signals) -> None:
-        if stop.is_set():
-            LOG.warn("second signal, exiting immediately", signal=signum.name)
-            os._exit(128 + signum)
-        LOG.info("received signal; shutting down", signal=signum.name)
-        stop.set()
-
-    for signum in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(signum, on_signal, signum)
 
 
 def _log_ready(node: AsyncNode, urls: list[str]) -> None:

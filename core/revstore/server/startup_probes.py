@@ -1,0 +1,109 @@
+"""Answers probes and scrapes while a member opens its data and waits for a quorum.
+
+``/livez`` succeeds, because a restart would not bring the quorum any closer. The client
+addresses speak only HTTP/1 meanwhile. A gRPC client therefore fails to connect and uses
+another member, instead of sending requests that could only fail.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+
+import msgspec
+
+from revstore.api.http import ANY_HOST, HttpCall, HttpFunction, HttpRoutes
+from revstore.api.http_health import add_startup_probes
+from revstore.api.service import Services
+from revstore.config.flags import ServerConfig
+from revstore.errors import Code
+from revstore.interfaces.transport import ClientServer, Traffic
+from revstore.plugin.manager import PluginManager
+from revstore.replica.replica import Replica
+from revstore.server.asyncio_shell import AsyncNode
+from revstore.server.listeners import HTTP_TRANSPORT, Listener
+
+CLIENT_DELAY_S = 3.0
+"""How long a startup may take before the client addresses open for probes. Scripts take
+an open port as a sign of readiness, which it remains after an ordinary startup."""
+
+
+class StartupProbes:
+    """The state of a starting member, as far as its probes need it."""
+
+    def __init__(self) -> None:
+        self._replica: Replica | None = None
+        self._metrics: HttpFunction = _first_metrics
+
+    def on_opened(self, node: AsyncNode) -> None:
+        """Report on a member that has opened its data."""
+        self._replica = node.replica
+        no_methods = Services(node.replica, ())
+        self._metrics = metrics_page(node, no_methods, Traffic(), extensive=False)
+
+    def add_to(self, routes: HttpRoutes) -> None:
+        add_startup_probes(routes, lambda: self._replica)
+        routes.register("/metrics", lambda call: self._metrics(call))
+
+
+@asynccontextmanager
+async def serve_startup_probes(
+    listeners: Sequence[Listener], config: ServerConfig, plugins: PluginManager
+) -> AsyncIterator[StartupProbes]:
+    """Serve the probes inside the block. Raises: ConfigError, like ``listen``."""
+    probes, is_over = StartupProbes(), asyncio.Event()
+    servers: list[ClientServer] = []
+
+    async def listen(listener: Listener) -> None:
+        routes = HttpRoutes()
+        if listener.serves_http_api:
+            routes = HttpRoutes(config.host_whitelist, config.cors or ANY_HOST)
+            routes.register("/v3/", _reject)
+        probes.add_to(routes)
+        options = msgspec.structs.replace(
+            listener.options, http=routes, http1_only=listener.serves_rpc
+        )
+        transport = plugins.make_transport(HTTP_TRANSPORT, {})
+        servers.append(await transport.serve_clients({}, options))
+
+    async def listen_for_clients() -> None:
+        try:
+            await asyncio.wait_for(is_over.wait(), CLIENT_DELAY_S)
+        except TimeoutError:
+            for listener in listeners:
+                if listener.serves_http_api and listener.transport.capabilities.http:
+                    await listen(listener)
+
+    delayed = asyncio.ensure_future(listen_for_clients())
+    try:
+        for listener in listeners:
+            if not listener.serves_http_api and not listener.serves_rpc:
+                await listen(listener)
+        yield probes
+    finally:
+        is_over.set()
+        # The server reports an unusable client address when it tries it again.
+        await asyncio.gather(delayed, return_exceptions=True)
+        await asyncio.gather(*(server.drain(0.0) for server in servers))
+
+
+def metrics_page(
+    node: AsyncNode, table: Services, traffic: Traffic, *, extensive: bool
+) -> HttpFunction:
+    """Return the handler for ``/metrics``, or one that says what to install."""
+    try:
+        from revstore.server.metrics import MetricsPage
+    except ModuleNotFoundError:
+        text = "Metrics require prometheus-client; install revstore[metrics].\n"
+        return lambda call: call.text(501, text)
+    return MetricsPage(node, table, traffic, extensive=extensive)
+
+
+def _first_metrics(call: HttpCall) -> None:
+    call.text(200, "# TYPE etcd_server_has_leader gauge\netcd_server_has_leader 0\n")
+
+
+def _reject(call: HttpCall) -> None:
+    message = "revstore: this member is starting; see its /readyz"
+    call.json(503, {"code": Code.UNAVAILABLE, "message": message})
