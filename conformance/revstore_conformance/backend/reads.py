@@ -84,6 +84,7 @@ def check_scan_chunks(backend: Backend) -> None:
             other = snapshot.scan_values("alpha", b"002", None, limit=3)
             assert list(other) == [(b"002002", [b"2000", b"2001", b"2002"])]
             assert list(values) == expected[-1:]
+        assert max(map(len, snapshot.scan("alpha", b"", None))) <= 1000, "the default"
         forward = snapshot.scan("alpha", b"", None, chunk=10)
         backward = snapshot.scan("alpha", b"", None, chunk=7, reverse=True)
         merged: tuple[list[Pair], list[Pair]] = ([], [])

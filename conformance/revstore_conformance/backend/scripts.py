@@ -49,6 +49,7 @@ A durability level stands for a write, optionally with only one kind of change.
 RANDOM_LIVES = 3
 RANDOM_ACTIONS = ("ORDERED", "ORDERED", "SYNC", "sync", "reopen", "snapshot", "compact")
 SMALL_ROWS_MAX = 300
+UNSYNCED_BATCHES = 1100
 TRACED_BYTES = 10 * MIB
 """More than a default flush. Tracing is too slow for the largest batches."""
 INTERRUPTED_BYTES = 80 * MIB
@@ -63,13 +64,7 @@ def make_script(harness: BackendHarness, large_level: int) -> Script:
     """Return the script of restarts, or one of large batches at ``large_level``."""
     history = History(harness.seed)
     if large_level:
-        rows, size = harness.scaled(ROWS_MAX), harness.scaled(TRACED_BYTES)
-        history.add("gamma", puts=size // 20_000, value_bytes=20_000)
-        history.add("gamma", ranges=1, range_rows=size)
-        history.add("alpha", puts=rows * 3 // 4)
-        history.add("alpha", deletes=rows * 3 // 5, ranges=rows // 200, range_rows=5)
-        life = ["SYNC"] if large_level == Durability.SYNC else ["ORDERED", "sync"]
-        return Script(history, [life * len(history.batches)])
+        return Script(history, [_large_life(harness, history, Durability(large_level))])
     lives = [life.split() for life in RESTARTS]
     count = 0 if harness.subject.quick else RANDOM_LIVES
     lives += [history.random.choices(RANDOM_ACTIONS, k=10) for _ in range(count)]
@@ -116,6 +111,25 @@ def interrupt_large_batches(harness: BackendHarness, root: Path) -> None:
     for number, (history, _) in enumerate(trials):
         with closing(harness.open(root / str(number))) as backend:
             _position(backend, history, 1, 2)
+
+
+def _large_life(
+    harness: BackendHarness, history: History, level: Durability
+) -> list[str]:
+    life, write = [], [level.name] if level is Durability.SYNC else [level.name, "sync"]
+    if level is Durability.ORDERED:  # A sync must also cover many small batches.
+        for _ in range(UNSYNCED_BATCHES):
+            history.add("beta", puts=1, deletes=1, others=False)
+        life = [*[level.name] * UNSYNCED_BATCHES, "sync"]
+    rows, size = harness.scaled(ROWS_MAX), harness.scaled(TRACED_BYTES)
+    if level is Durability.ORDERED:
+        history.add("gamma", puts=size // 20_000, value_bytes=20_000)
+        life += ["VOLATILE", "sync"]
+    history.add("gamma", puts=size // 20_000, value_bytes=20_000)
+    history.add("gamma", ranges=1, range_rows=size)
+    history.add("alpha", puts=rows * 3 // 4)
+    history.add("alpha", deletes=rows * 3 // 5, ranges=rows // 200, range_rows=5)
+    return life + 4 * write
 
 
 def _interrupt(

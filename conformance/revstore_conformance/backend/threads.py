@@ -121,7 +121,9 @@ def check_closed_snapshots_release_resources(harness: BackendHarness) -> None:
         write(backend, numbered_rows(50))
         _use_snapshots(backend, SNAPSHOTS)
         with no_leaks(f"{SNAPSHOTS} snapshots", SNAPSHOTS // 2, directory):
-            _use_snapshots(backend, SNAPSHOTS)
+            # Keep the objects, so that the garbage collector cannot do the work.
+            closed = _use_snapshots(backend, SNAPSHOTS)
+        del closed
 
 
 def check_closed_backends_release_resources(harness: BackendHarness) -> None:
@@ -139,11 +141,14 @@ def _use_and_close(backend: Backend) -> None:
     backend.close()
 
 
-def _use_snapshots(backend: Backend, count: int) -> None:
+def _use_snapshots(backend: Backend, count: int) -> list[Snapshot]:
+    snapshots = []
     for _ in range(count):
         with backend.snapshot() as snapshot:
+            snapshots.append(snapshot)
             snapshot.get("alpha", b"0001")
             next(snapshot.scan("alpha", b"", None, chunk=2))  # Left unfinished.
+    return snapshots
 
 
 def _on_new_thread(call: Callable[[], T]) -> T:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from functools import partial
 
 import pytest
 
@@ -99,6 +100,31 @@ def check_closed_backend(backend: Backend) -> None:
         expect_errors(StorageError, **write_calls(backend), stats=backend.stats)
         expect_errors(StorageError, compact=lambda: list(backend.compact()))
         expect_errors(StorageError, **read_calls(snapshot), next=scan.__next__)
+
+
+def check_first_call_after_close(harness: BackendHarness) -> None:
+    """B-09: each call notices by itself that the backend is closed."""
+    for name in (
+        "write",
+        "sync",
+        "snapshot",
+        "stats",
+        "compact",
+        "verify",
+        "checkpoint",
+    ):
+        backend = harness.open(harness.new_directory())
+        backend.close()
+        calls = write_calls(backend) | {"stats": backend.stats}
+        calls["compact"] = partial(_compact, backend)
+        if harness.capabilities.verify:
+            calls["verify"] = backend.verify
+        if harness.capabilities.checkpoint:
+            calls["checkpoint"] = partial(
+                backend.checkpoint, harness.new_directory() / "copy"
+            )
+        if name in calls:
+            expect_errors(StorageError, **{name: calls[name]})
 
 
 def check_closed_snapshot(backend: Backend) -> None:
@@ -253,3 +279,7 @@ def check_verify_and_compact(backend: Backend, harness: BackendHarness) -> None:
     else:
         with pytest.raises(UsageError):
             backend.verify()
+
+
+def _compact(backend: Backend) -> None:
+    list(backend.compact())

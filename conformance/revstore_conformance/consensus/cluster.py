@@ -311,6 +311,9 @@ class Member:
             raise Violation(f"member {self.id} regressed from {previous} to {state}")
         if state.term == previous.term and previous.vote not in (0, state.vote):
             raise Violation(f"member {self.id} voted twice in term {state.term}")
+        has_voted = (state.term, state.vote) != (previous.term, previous.vote)
+        if (has_voted or persist.entries) and not persist.must_sync:
+            raise Violation(f"member {self.id} did not ask to sync a vote or an entry")
         self.disk.write(persist)
         if persist.snapshot is not None:
             # The state machine is replaced along with the log, and is synced first.
