@@ -161,6 +161,8 @@ def check_w10_metadata_is_returned_unchanged(harness: LogDirectory) -> None:
         harness.reset()
         with closing(harness.open(metadata)) as wal:
             assert wal.recovery().metadata == metadata
+        with closing(harness.open(b"before the first append")) as wal:
+            assert wal.recovery().metadata == metadata
             wal.append(None, make_entries(1, 200, size=100))
         with closing(harness.open(b"something else")) as wal:
             assert wal.recovery().metadata == metadata

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from bisect import bisect_right
 from contextlib import closing, suppress
 from functools import partial
 from itertools import accumulate
@@ -168,6 +169,55 @@ def check_w03_other_threads_read_and_sync(harness: WalHarness) -> None:
     assert done == list(range(2, index + 1, 20))
 
 
+def check_w09_terms_are_read_during_purges(harness: WalHarness) -> None:
+    """W-09: another thread gets a term or None for an entry that is being purged."""
+    finished = threading.Event()
+
+    def read(wal: Wal) -> None:
+        while not finished.wait(0.0001):
+            assert wal.term(wal.first_index()) in (1, None)
+
+    with closing(harness.open()) as wal:
+        reader = CallThread(partial(read, wal))
+        try:
+            for first in range(1, 6000, 200):
+                wal.append(None, make_entries(first, 200))
+                wal.save_snapshot(SnapshotMeta(first + 150, 1))
+                wal.purge_to(first + 150)
+        finally:
+            finished.set()
+            reader.result()
+
+
+def check_w09_purging_frees_space(harness: WalHarness) -> None:
+    """W-09: a log that is purged as fast as it grows stops taking more disk space."""
+    path, data, sizes = harness.new_directory(), Random(0).randbytes(100_000), []
+    with closing(harness.open_at(path)) as wal:
+        for first in range(1, 200, 5):
+            wal.append(None, [Entry(1, first + n, data) for n in range(5)])
+            wal.save_snapshot(SnapshotMeta(first + 3, 1))
+            wal.purge_to(first + 3)
+            with suppress(FileNotFoundError):  # A thread may be removing files.
+                sizes.append(sum(file.stat().st_size for file in path.rglob("*")))
+    growth = min(sizes[-5:]) - max(sizes[: len(sizes) // 2])
+    assert growth < 4_000_000, f"10 MB of purged entries left {growth} bytes behind"
+
+
+def check_w02_unthreaded_log_uses_no_thread(harness: WalHarness) -> None:
+    """W-02: without ``threaded``, callbacks run on the thread that calls the log."""
+    threads, has_run = list[int](), threading.Event()
+
+    def on_durable(error: StorageError | None) -> None:
+        threads.append(threading.get_ident())
+        has_run.set()
+
+    with closing(harness.open()) as wal:
+        wal.append(None, make_entries(1, 1), on_durable)
+        has_run.wait(0.05)  # Give a thread the chance to get there first.
+        wal.sync()
+    assert threads == [threading.get_ident()]
+
+
 def check_w07_damage_is_never_returned(harness: WalHarness) -> None:
     """W-07: damaged metadata, or an entry damaged after opening, is never returned."""
     entries = make_entries(1, 100, size=100)
@@ -199,9 +249,9 @@ def _compare(wal: Wal, entries: list[Entry], count: int, random: Random) -> None
     for entry in (expected[0], random.choice(expected), expected[-1]):
         assert wal.term(entry.index) == entry.term
     totals = list(accumulate(len(entry.data) for entry in expected))
-    limit = draw(random, totals[-1] + 1)
-    fitting = sum(total < limit for total in totals)
-    part = wal.read(lo, end, limit)
-    is_equal = part == expected[: len(part)]
-    assert is_equal, f"a read of {limit} bytes returned other entries"
-    assert 1 <= len(part) <= fitting + 2, f"a read of {limit} bytes"
+    for limit in ladder(random, totals[-1] // 2 + 1):
+        part = wal.read(lo, end, limit)
+        is_equal = part == expected[: len(part)]
+        assert is_equal, f"a read of {limit} bytes returned other entries"
+        # Only the last entry may exceed the limit.
+        assert 1 <= len(part) <= bisect_right(totals, limit) + 1, f"{limit} bytes"
