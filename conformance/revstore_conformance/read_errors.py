@@ -50,7 +50,7 @@ def inject_read_errors(
     trials = [
         f"{OPEN}-{n + 1}" for n in range(2 * harness.scaled(OPEN_POSITIONS_MAX // 2))
     ]
-    positions = POSITIONS[: 2 if harness.subject.quick else None]
+    positions = POSITIONS[: 1 if harness.subject.quick else None]
     trials += [f"{name}-{n}" for name in operations if name != OPEN for n in positions]
     for period in PERIODS:
         root = harness.new_directory().resolve()

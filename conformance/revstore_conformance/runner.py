@@ -46,7 +46,8 @@ class Runner:
         self.on_outcome: Callable[[Outcome], None] = lambda outcome: None
         self._subject = subject
         self._checks = {name: subject.checks()[name] for name in names}
-        self._pending = deque(self._checks)
+        self._pending = deque(sorted(self._checks, key=lambda n: "works_in" not in n))
+        """Real members mostly wait, so they start first and overlap with the rest."""
         self._outcomes: dict[str, Outcome] = {}
         self._call_timeout_s = 4.0 if subject.quick else 30.0
         self._failing_timeout_s = timeout_s or (12.0 if subject.quick else 285.0)

@@ -129,6 +129,8 @@ def run_under_strace(
         *options,
         sys.executable,
     ]
+    if not may_die:  # Faster, because other calls do not stop the process.
+        command.insert(1, "--seccomp-bpf")
     trace.touch()
     with subprocess.Popen(
         [*command, "-m", *arguments],
