@@ -31,9 +31,11 @@ from revstore.replica.peers.peering import Peering
 from revstore.replica.pending import Proposal, Proposals
 from revstore.replica.reads import Reads
 from revstore.replica.replica import Replica
+from revstore.replica.stalls import Stalls
 from revstore.replica.startup import bootstrap
 from revstore.requests import OnFinished, OnResponse, Tag
 from revstore.state.apply.cluster import CONF, Cluster
+from revstore.state.lease.clock import LeaseClock
 from revstore.state.lease.lessor import Lessor
 from revstore.state.mvcc.flush import FlushJob
 from revstore.state.mvcc.meta_row import STATE_KEY, decode_state, encode_state
@@ -419,6 +421,27 @@ def snapshot_state_first() -> Sequence[Patch]:
             batch = WriteBatch()
 
     return [(Installation, "_run", run)]
+
+
+# ----- stalls
+
+
+@mutant("stalls", seeds=(1,))
+def stalled_leader_stays() -> Sequence[Patch]:
+    """A leader whose storage has stalled does not hand over."""
+    return [(Stalls, "_hand_over", lambda self, now: None)]
+
+
+@mutant("stalls", seeds=(1,))
+def stalled_follower_takes_over() -> Sequence[Patch]:
+    """A follower whose storage has stalled accepts the leadership."""
+    return [(Stalls, "admits", lambda self, message: True)]
+
+
+@mutant("stalls", seeds=(1,))
+def outages_count_against_leases() -> Sequence[Patch]:
+    """Leases go on aging while renewals cannot be served."""
+    return [(LeaseClock, "_time_at", lambda self, now: now)]
 
 
 # ----- leases and watches

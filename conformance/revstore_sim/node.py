@@ -113,6 +113,8 @@ class Node:
         self.retired = False
         """True if the machine was shut down permanently."""
         self.slow_disk = False
+        self.log_stalled_until = self.worker_stalled_until = 0.0
+        """The times until which the log's thread and the worker thread hang."""
         self.lost_disk = False
         """True if the disk has been replaced by an empty one."""
         self.damaged = False
@@ -354,7 +356,8 @@ class Node:
     ) -> None:
         """Run jobs one at a time. Results arrive later, so a crash can intervene."""
         loop, rate = self.world.loop, self.clock.rate
-        finish_s = max(self._thread_free_at, loop.now) + self._disk_time()
+        start_s = max(self._thread_free_at, self.worker_stalled_until, loop.now)
+        finish_s = start_s + self._disk_time()
         self._thread_free_at = finish_s
         generation = self.generation
 
@@ -383,6 +386,9 @@ class Node:
             self.schedule(self._drain, self._disk_time())
 
     def _drain(self) -> None:
+        if (stalled_s := self.log_stalled_until - self.world.loop.now) > 0:
+            self.schedule(self._drain, stalled_s + self._disk_time())
+            return
         self._drain_requested = False
         self.wal.drain()
 

@@ -75,6 +75,8 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     slow_disk_every_s: float = 10.0
     slow_disk_s: float = 2.0
     slow_disk_sync_s: float = 0.15
+    stall_s: float = 0.0
+    """How long a leader's disk hangs; enables ``stalls.py``, which needs calm."""
     failing_sync_every_s: float = 25.0
     failing_write_every_s: float = 40.0
     """Mean time between backend write failures."""
@@ -177,6 +179,22 @@ LOSSES = Profile(name="losses", lost_disk_every_s=3.0, membership_every_s=1.5)
 DAMAGE = Profile(name="damage", damage_every_s=1.0, scrub_interval_s=3.0)
 """The standard faults plus damaged rows and logs, which members must repair."""
 
+STALLS = msgspec.structs.replace(
+    CALM,
+    name="stalls",
+    sizes=(1, 3, 3, 5),
+    batching=True,
+    clock_skew=0.05,
+    stall_s=60.0,
+    fault_phase_s=120.0,
+    recovery_timeout_s=100.0,
+    kv_clients=3,
+    watch_clients=1,
+    operations_min=0,
+)
+"""Disks that hang or crawl, and pauses, while a client keeps renewing its lease."""
+
 PROFILES = {
-    p.name: p for p in (STANDARD, HARSH, CALM, SOLO, FRAMED, LOSSES, DAMAGE, BATCHED)
+    p.name: p
+    for p in (STANDARD, HARSH, CALM, SOLO, FRAMED, LOSSES, DAMAGE, BATCHED, STALLS)
 }

@@ -17,6 +17,7 @@ from revstore_sim.faults import DiskLosses, Faults
 from revstore_sim.lease_client import LeaseClient
 from revstore_sim.operators import Operators
 from revstore_sim.profile import STANDARD, Profile
+from revstore_sim.stalls import LeaseHolder, Stalls
 from revstore_sim.watch_client import WatchClient
 from revstore_sim.world import Violation, World
 
@@ -81,11 +82,13 @@ class Run:
         self.cluster.start()
         for client in self.clients + self.lease_clients + self.watchers:
             client.start()
+        LeaseHolder(self.cluster).start()
         world.run_for(WARM_UP_S)
         self.faults.start()
         Operators(self.cluster).start()
         DiskLosses(self.cluster, "losses").start()
         Damages(self.cluster, "damage").start()
+        Stalls(self.cluster).start()
         world.run_for(profile.fault_phase_s - WARM_UP_S)
         while (
             world.loop.now < profile.fault_phase_max_s

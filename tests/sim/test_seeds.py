@@ -25,6 +25,11 @@ RUNS: dict[str, tuple[range, dict[str, float], str]] = {
     "batched": (range(1), {"operations_min": 300}, "checked: operations"),
     "losses": (range(1, 3), {"lost_disk_every_s": 0.5}, "fault: lost disk"),
     "damage": (range(2), {}, "members rebuilt"),
+    "stalls": (
+        range(1, 2),
+        {"fault_phase_s": 60.0, "stall_s": 5.0},
+        "checked: handovers",
+    ),
     "solo": (range(3), {"fault_phase_s": 15.0}, "checked: operations"),
 }
 SHORT = {"fault_phase_s": 20.0, "operations_min": 200, "fault_phase_max_s": 30.0}

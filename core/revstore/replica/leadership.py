@@ -45,16 +45,19 @@ class Leadership:
         replica.leader_changes_until = replica.clock.now() + timeout_s
 
     def successors(self, index: int = 0) -> list[int]:
-        """Return the active voters that have stored ``index``, most current first."""
+        """Return the active voters that have stored ``index``, the best one first."""
         replica = self._replica
-        status, is_reachable = replica.consensus.status(), replica.is_reachable
+        status = replica.consensus.status()
+        is_reachable = replica.is_reachable or (lambda member: True)
         voters = set(status.conf_state.voters) - {replica.member_id}
-        return [
-            row.id
-            for row in sorted(status.progress, key=lambda row: -row.match)
+        rows = [
+            row
+            for row in status.progress
             if row.id in voters and row.recent_active and row.match >= index
-            if is_reachable is None or is_reachable(row.id)
         ]
+        # A member that has just stopped still counts as active.
+        rows.sort(key=lambda row: (not is_reachable(row.id), -row.match))
+        return [row.id for row in rows]
 
     def hand_over(self, successor: int) -> None:
         """Start a transfer to one of the ``successors``; needs ``transfer_leader``."""
