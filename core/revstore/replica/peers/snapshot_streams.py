@@ -6,6 +6,8 @@ Invariants:
 2. A snapshot is released only when no thread is using it.
 3. Only a few chunks are in memory at a time: ``OutgoingStream.write`` waits for the
    receiver, which reads no faster than it can write to disk.
+4. A receiver that stalls is given up on, because a transfer keeps the sender from
+   purging its log and from reusing space in its backend.
 """
 
 from __future__ import annotations
@@ -34,6 +36,9 @@ T = TypeVar("T")
 THREADS = 2
 STREAM_WRITE_BYTES = 256 * 1024
 DISK_WRITE_BYTES = 1 << 20
+WRITE_TIMEOUT_S = 30.0
+FINISH_TIMEOUT_S = 300.0
+"""Before it responds, the receiver syncs the whole snapshot."""
 STOPPING = "the member is stopping"
 
 
@@ -115,9 +120,13 @@ class SnapshotStreams:
                     raise TransportError("the transfer was canceled")
                 next_chunk = thread.start(outgoing.read)  # Read ahead while we send.
                 for start in range(0, len(chunk), STREAM_WRITE_BYTES):
-                    await stream.write(chunk[start : start + STREAM_WRITE_BYTES])
-            await stream.finish()
+                    async with asyncio.timeout(WRITE_TIMEOUT_S):
+                        await stream.write(chunk[start : start + STREAM_WRITE_BYTES])
+            async with asyncio.timeout(FINISH_TIMEOUT_S):
+                await stream.finish()
             failure = ""
+        except TimeoutError:
+            failure = "the receiver has stalled"
         except RevstoreError as exc:
             failure = f"{exc}"
         except Exception as exc:
