@@ -21,3 +21,16 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has not verified its data for a day; see --scrub-rate-bytes."
+      - alert: RevstoreStorageStalled
+        expr: revstore_storage_stalled == 1
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} cannot write to its disk ({{ $labels.part }})."
+      - alert: RevstoreStorageStallsOften
+        expr: increase(revstore_storage_stalls_total[1h]) > 3
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has a disk that keeps stalling."
