@@ -122,7 +122,14 @@ class Replica(ReplicaView):
         self.stalls = Stalls(
             self, self.log_appender, self.flusher, self.applier, self.leadership
         )
-        # Entry points for the API layer, bound directly to avoid wrapper overhead.
+        self._slow_requests = SlowRequestLogger(
+            settings, self.proposer.pending, self.reads
+        )
+        self._bind_entry_points()
+        self.update_membership()
+
+    def _bind_entry_points(self) -> None:
+        """Bind the API layer's entry points directly, to avoid wrapper overhead."""
         self.propose = self.proposer.propose
         self.propose_puts = self.proposer.propose_puts
         self.can_read_now = self.reads.can_serve_now
@@ -132,12 +139,8 @@ class Replica(ReplicaView):
         self.defragment = self.space.defragment
         self.forward_to_leader = self.forwarding.forward
         self.transfer_leader = self.membership.transfer
-        self.schedule = shell.schedule
-        self.run_in_thread = shell.run_in_thread
-        self._slow_requests = SlowRequestLogger(
-            settings, self.proposer.pending, self.reads
-        )
-        self.update_membership()
+        self.schedule = self.shell.schedule
+        self.run_in_thread = self.shell.run_in_thread
 
     # ----- requests
 
