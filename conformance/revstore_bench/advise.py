@@ -2,26 +2,32 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
 from pathlib import Path
 
+from revstore.errors import RevstoreError
 from revstore.plugin.manager import PluginManager
 from revstore_bench import tables
 from revstore_bench.comparisons import WorkloadBenchmark
-from revstore_bench.results import Result, format_metric, get_metric
+from revstore_bench.results import Result, Run, format_metric, get_metric
 from revstore_bench.runner import run_all
 from revstore_bench.subjects import parse_subject, parse_subjects
-from revstore_bench.verdict import Verdict, find_winner
+from revstore_bench.verdict import COSTS, Verdict, find_winner
 from revstore_bench.workload import Workload
 
 LARGER_BATCHES = "backend-batch-limit=200000,backend-batch-interval=5s"
 """Fewer, larger backend writes. The WAL is still synced."""
-TIE_BREAKERS = ("disk_mb", "memory_mb")
+TIE_BREAKERS = tuple(COSTS)
 """Metrics that break a throughput tie, in order."""
 TIE_BREAK_RATIO_MIN = 1.25
 DEFAULT_QUOTA_BYTES = 2 << 30
 SPACE_AMPLIFICATION = 4
 """Bytes of quota needed per byte of user data."""
+
+
+class NoEvidenceError(RevstoreError):
+    """The measurements do not support a recommendation; the message says why."""
 
 
 def recommend(
@@ -31,30 +37,35 @@ def recommend(
     minutes: float,
     directory: Path | None,
 ) -> str:
-    """Benchmark the backends; return a recommendation and a matching configuration."""
+    """Benchmark the backends; return a recommendation and a matching configuration.
 
-    def choose(names: Sequence[str]) -> tuple[str, str]:
-        bench, subjects = (
-            WorkloadBenchmark(workload, level),
-            parse_subjects(names, level),
-        )
-        results = run_all([(bench, subjects)], minutes / 2, directory).results
-        verdict = find_winner(results)
-        if verdict is None:
-            problems = "; ".join(f"{r.subject}: {r.problem}" for r in results)
-            raise RuntimeError(f"no backend could be measured: {problems}")
-        winner, reason = decide(verdict, results)
-        table = tables.plain(tables.details(bench.comparison, results))
+    Raises:
+        NoEvidenceError: the measurements do not support a choice of backend.
+    """
+    end = time.monotonic() + 60 * minutes
+
+    def choose(names: Sequence[str], left: float, share: float = 1) -> tuple[str, str]:
+        bench = WorkloadBenchmark(workload, level)
+        subjects = parse_subjects(names, level)
+        if left <= 0:
+            raise NoEvidenceError("no time was left; increase --minutes")
+        run = run_all([(bench, subjects)], left * share, directory, limit_minutes=left)
+        winner, evidence = weigh(run)
         # Results carry names without secrets; the next round needs the full text.
-        winner = names[[subject.name for subject in subjects].index(winner)]
-        return winner, f"    {reason}\n\n{table}"
+        return names[[subject.name for subject in subjects].index(winner)], evidence
 
-    winner, evidence = choose(backends or _usable_backends())
+    # The backend matters most, so it may take the settings' time too.
+    winner, evidence = choose(
+        backends or _usable_backends(), minutes, 0.5 if workload.writes else 1
+    )
     lines = [f"Backend: {parse_subject(winner).name}", evidence]
     if workload.writes:
-        separator = "," if ":" in winner else ":"
-        winner, evidence = choose([winner, f"{winner}{separator}{LARGER_BATCHES}"])
-        lines += ["Settings:", evidence]
+        larger = f"{winner}{',' if ':' in winner else ':'}{LARGER_BATCHES}"
+        try:
+            winner, evidence = choose([winner, larger], (end - time.monotonic()) / 60)
+            lines += ["Settings:", evidence]
+        except NoEvidenceError as exc:
+            lines += [f"Settings: unchanged, because {exc}", ""]
     config = parse_subject(winner).to_toml()
     size = workload.keys * (workload.key_bytes + workload.value_bytes)
     if (quota := size * SPACE_AMPLIFICATION) > DEFAULT_QUOTA_BYTES:
@@ -71,6 +82,31 @@ def _usable_backends() -> list[str]:
         and plugin.status == "ok"
         and plugins.find("backend", plugin.name).capabilities.persistent
     ]
+
+
+def weigh(run: Run) -> tuple[str, str]:
+    """Return the best subject of one comparison, and the evidence for it.
+
+    Raises:
+        NoEvidenceError: a subject failed, or there is neither a lead nor a tie.
+    """
+    results = run.results
+    if problems := [f"{r.subject}: {r.problem}" for r in results if r.problem]:
+        raise NoEvidenceError(f"a candidate failed ({'; '.join(problems)})")
+    verdict = find_winner(results)
+    if verdict is None or not all(result.samples for result in results):
+        raise NoEvidenceError("no round was completed")
+    if not verdict.has_enough_rounds:
+        rounds = min(len(result.samples) for result in results)
+        warning = run.machine.get("warning")
+        raise NoEvidenceError(
+            f"{rounds} rounds showed neither a lead nor a tie; increase --minutes"
+            + (f", or use a quieter machine: {warning}" if warning else "")
+        )
+    winner, reason = decide(verdict, results)
+    reasons = "".join(f"    {line}\n" for line in [reason, *verdict.trade_offs])
+    table = tables.plain(tables.details(verdict.comparison, results))
+    return winner, f"{reasons}\n{table}"
 
 
 def decide(verdict: Verdict, results: Sequence[Result]) -> tuple[str, str]:

@@ -19,7 +19,7 @@ from revstore_bench import (
     verdict,
     vs_etcd,
 )
-from revstore_bench.advise import recommend
+from revstore_bench.advise import NoEvidenceError, recommend
 from revstore_bench.comparisons import WorkloadBenchmark
 from revstore_bench.guide import render as render_guide
 from revstore_bench.record import record
@@ -36,6 +36,8 @@ from revstore_bench.workload import (
 FunctionT = TypeVar("FunctionT", bound=Callable[..., Any])
 
 CALIBRATION_SLOWDOWN = 0.1
+MEASURED_FIRST = ("ycsb-a", "ycsb-c", "kubernetes", "bulk-load", "range-100")
+"""The workloads that say the most, for when there is no time for all."""
 NEW_FILE = click.Path(path_type=Path)
 EXISTING_FILE = click.Path(exists=True, path_type=Path)
 
@@ -97,13 +99,16 @@ def compare(
     BACKEND is any installed backend, optionally with settings
     (rocksdb:compression=none); raw-lmdb, raw-rocksdb, raw-sqlite and raw-file are
     engines without revstore; etcd needs --as server. Ctrl-C shows the results so far.
+    Workloads that do not fit into --minutes are left out.
     """
     subjects = parse_subjects(names, level)
     selected = find_workloads(workloads)
     if level != EMBEDDED and not workloads:
         selected = [workload for workload in selected if not workload.is_embedded_only]
+    if not workloads:
+        selected.sort(key=lambda workload: workload.name not in MEASURED_FIRST)
     entries = [(WorkloadBenchmark(workload, level), subjects) for workload in selected]
-    run = run_all(entries, minutes, directory, print_comparison)
+    run = run_all(entries, minutes, directory, print_comparison, limit_minutes=minutes)
     click.echo("\n" + "\n".join(verdict.summary(run)))
     if "warning" in run.machine:
         click.echo(f"warning: {run.machine['warning']}", err=True)
@@ -206,7 +211,7 @@ def advise(
     """Recommend a backend and settings for a workload, and print the configuration.
 
     --record reads sizes and rates from an endpoint's metrics (http://127.0.0.1:2379).
-    It never reads keys or values.
+    It never reads keys or values. Exits with 1 if the measurements decide nothing.
     """
     if (name is None) == (endpoint is None):
         raise click.UsageError("specify either --workload or --record")
@@ -215,7 +220,10 @@ def advise(
         click.echo(f"# recorded from {endpoint}\n{to_toml(workload)}")
     else:
         workload = find_workload(name or "")
-    click.echo(recommend(workload, backends, level, minutes, directory), nl=False)
+    try:
+        click.echo(recommend(workload, backends, level, minutes, directory), nl=False)
+    except NoEvidenceError as exc:
+        raise click.ClickException(f"no recommendation: {exc}") from exc
 
 
 def _add_suite(name: str, suite: Suite, goals: Sequence[Target], summary: str) -> None:

@@ -8,9 +8,8 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from math import inf
 from pathlib import Path
-
-import click
 
 from revstore.errors import UsageError
 from revstore.redaction import redact
@@ -27,6 +26,7 @@ from revstore_bench.results import Comparison, Result, Run
 from revstore_bench.servers import Cluster, disk_mb
 from revstore_bench.steal import StealMonitor
 from revstore_bench.subjects import EMBEDDED, ETCD, LEVELS, Subject
+from revstore_bench.time_limit import TimeLimit
 from revstore_bench.verdict import IN_MEMORY
 from revstore_bench.workload import Workload, to_toml
 
@@ -97,17 +97,22 @@ def run_comparison(
     seconds: float,
     run: Run,
     steal: StealMonitor,
+    limit: TimeLimit | None = None,
 ) -> None:
     """Run for about ``seconds``, updating ``run`` as we go in case of Ctrl-C.
 
-    Rounds that ``steal`` rejects are repeated, and their time is added.
+    Rounds that ``steal`` rejects are repeated, and their time is added. The planned
+    rounds may overrun until ``limit`` ends, or by half if it never does.
     """
+    limit = limit or TimeLimit()
     results = {s.name: Result(bench.comparison, s.name, s.durability) for s in subjects}
     run.results += results.values()
     deadline, overhead_s = time.monotonic() + seconds, 0.0
+    overrun_s = seconds / 2 if limit.end == inf else limit.end - deadline
     try:
+        limit.interruptible = True
         for subject in subjects:
-            show_progress(f"{bench.comparison.name}: loading data for {subject.name}")
+            limit.show(f"{bench.comparison.name}: loading data for {subject.name}")
             with _record_failure(results[subject.name]):
                 bench.set_up(subject, root / re.sub(r"\W", "-", subject.name))
         number = -bench.warmups
@@ -115,7 +120,7 @@ def run_comparison(
             start, rounds_left = time.monotonic(), max(1, ROUNDS - number)
             left_s = deadline + steal.repeated_s - start
             # Let the planned rounds run over budget; too few cannot show a winner.
-            grace_s = seconds / 2 if rounds_left > 1 else 0
+            grace_s = overrun_s if rounds_left > 1 else 0
             active = [s for s in subjects if not results[s.name].problem]
             if not active or (number >= ROUNDS_MIN and left_s < -grace_s):
                 break
@@ -123,7 +128,7 @@ def run_comparison(
             # A short sample would flatter a store that defers work, such as a flush.
             if number >= ROUNDS and available_s < bench.sample_max_s:
                 break
-            show_progress(f"{bench.comparison.name}: round {max(0, number) + 1}")
+            limit.show(f"{bench.comparison.name}: round {max(0, number) + 1}")
             sample_s = min(bench.sample_max_s, max(SAMPLE_MIN_S, available_s))
             active = active if number % 2 else active[::-1]  # Cancel out order effects.
             steal.start_round()
@@ -138,11 +143,12 @@ def run_comparison(
                     continue
             number += 1
     finally:
+        limit.interruptible = False
         for subject in subjects:
             with _record_failure(result := results[subject.name]):
                 if (final := bench.tear_down(subject)) and result.samples:
                     result.samples[-1].update(final)
-        show_progress("")
+        limit.show("")
 
 
 def _run_round(
@@ -165,11 +171,6 @@ def wait_for_flush(subject: Subject) -> None:
     """Keep a server's deferred flush out of the next subject's sample."""
     if subject.backend != ETCD:
         time.sleep(FLUSH_WAIT_S)
-
-
-def show_progress(text: str) -> None:
-    if sys.stderr.isatty():
-        click.echo(f"\r\033[K{text[:78]}", err=True, nl=False)
 
 
 @contextmanager

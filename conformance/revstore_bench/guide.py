@@ -27,6 +27,7 @@ The fastest backend for each workload when the store is embedded in your program
 """
 USAGE_NOTES = """\
 The lead is measured in throughput, or in time for single puts and crash recovery.
+A lead under 10% counts as a tie. Workloads with neither a lead nor a tie are left out.
 To [benchmark](benchmarks.md) your own workload, run
 `revstore bench advise --workload mine.toml`.
 Select a backend with `--backend rocksdb` or `revstore.open(path, backend="rocksdb")`.
@@ -102,11 +103,12 @@ def render(run: Run) -> str:
 
 def _choices(comparisons: Comparisons) -> Sequence[tables.Row]:
     """Return the best backend for each workload, grouped by backend."""
-    rows: list[tables.Row] = [["your workload", "backend", "lead"]]
+    rows: list[tables.Row] = [["your workload", "backend", "lead", "trade-off"]]
     for name, verdicts in recommendations(comparisons).items():
         label = name if name == ANY_BACKEND else f"**`{name}`**"
         rows += [
-            [verdict.comparison.title, label, verdict.lead] for verdict in verdicts
+            [v.comparison.title, label, v.lead, "; ".join(v.trade_offs)]
+            for v in verdicts
         ]
     return rows
 

@@ -19,11 +19,13 @@ from revstore.common.platform import sync_file
 
 LIBRARIES = ("revstore", "lmdb", "rocksdict")
 NOISE_MAX = 0.15
-"""Results from a noisier machine carry a warning."""
+BUSY_MAX = 0.3
+"""Results from a noisier or busier machine carry a warning."""
 
 
 def describe(directory: Path) -> dict[str, str]:
     """Return the machine details needed to interpret the results."""
+    busy = psutil.cpu_percent(interval=0.3) / 100
     # Noise: how much slower the 75th percentile of a fixed task is than its best time.
     times = sorted(timeit.repeat("sum(range(100_000))", number=1, repeat=60))
     noise = times[len(times) * 3 // 4] / times[0] - 1
@@ -36,11 +38,14 @@ def describe(directory: Path) -> dict[str, str]:
         "python": platform.python_version(),
         **{name: _version(name) for name in LIBRARIES},
         "noise": f"{noise:.0%}",
+        "busy with other work": f"{busy:.0%}",
     }
     if shutil.which("etcd"):
         output = subprocess.check_output(["etcd", "--version"], text=True)
         details["etcd"] = output.splitlines()[0].rpartition(" ")[2]
-    if noise > NOISE_MAX:
+    if busy > BUSY_MAX:
+        details["warning"] = f"other work uses {busy:.0%} of this machine's processors"
+    elif noise > NOISE_MAX:
         details["warning"] = (
             f"the speed of this machine varies by {noise:.0%}, so trust the ratios "
             "more than the rates"

@@ -44,6 +44,8 @@ TURN_CALLS_MIN = 4
 SPIN_S = 0.0002
 """How much sleep() typically overshoots."""
 QUANTILES = {"p50_us": 0.5, "p99_us": 0.99, "p999_us": 0.999, "max_us": 1.0}
+TAIL_MIN = 5
+"""A high percentile needs this many latencies above it; otherwise it is an outlier."""
 
 Sample = dict[str, float]
 
@@ -203,7 +205,9 @@ def measure(task: Task) -> Sample:
     if paced:
         latencies = sorted(driver.pace(paced, task.rate))
         for name, quantile in QUANTILES.items():
-            sample[name] = latencies[min(int(quantile * len(paced)), len(paced) - 1)]
+            if is_supported(quantile, len(paced)):
+                position = min(int(quantile * len(paced)), len(paced) - 1)
+                sample[name] = latencies[position]
 
     def total(count: Callable[[Operation], int]) -> int:
         unpaced = sum(map(count, task.operations)) * task.repeat
@@ -221,6 +225,11 @@ def measure(task: Task) -> Sample:
     if stored and (written := usage.written_bytes()):
         sample["written"] = written / stored
     return sample
+
+
+def is_supported(quantile: float, count: int) -> bool:
+    """Return True if ``count`` latencies are enough to estimate a quantile."""
+    return quantile in (0.5, 1.0) or round(count * (1 - quantile), 6) >= TAIL_MIN
 
 
 def _time_calls(task: Task, driver: Any, calls: Sequence[Any]) -> float:

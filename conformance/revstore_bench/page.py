@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from html import escape
 from importlib import resources
+from math import inf
+from statistics import median
 from string import Template
 
 from revstore_bench.results import (
@@ -15,10 +17,12 @@ from revstore_bench.results import (
     get_metric,
     subject_names,
 )
+from revstore_bench.statistics import paired_ratio
 from revstore_bench.subjects import CLUSTER, EMBEDDED, SERVER
 from revstore_bench.tables import Row, changes_table, details
 from revstore_bench.verdict import (
     ANY_BACKEND,
+    NOT_MEASURED,
     candidates,
     find_winner,
     is_reference,
@@ -28,6 +32,7 @@ from revstore_bench.verdict import (
 COLORS = ("#1668b8", "#c2491d", "#2c8a4b", "#8a3fa0", "#a07a00", "#5b6770")
 GRAY = "#9aa0a6"
 """Color for subjects shown only for reference."""
+MACHINE_FACTS = ("synced write of 4 KB", "noise", "busy with other work", "measured")
 LEVELS = {
     EMBEDDED: "Embedded in your program (revstore.open)",
     SERVER: "As a gRPC server",
@@ -45,7 +50,7 @@ def render(run: Run, old: Run | None = None) -> str:
         name: COLORS[number % len(COLORS)] if name in candidate_names else GRAY
         for number, name in enumerate(names)
     }
-    parts = []
+    parts = [_machine(run)]
     if old is not None:
         parts += [
             "<h2>Changes since the baseline</h2>",
@@ -59,7 +64,8 @@ def render(run: Run, old: Run | None = None) -> str:
     parts.append(_table([["", "machine"], *run.machine.items()]))
     parts.append(
         "<p class=dim>All backends ran the same operations, in alternating rounds. A "
-        "winner is named only if the difference is significant (98%). Acknowledged "
+        "winner is named only if the difference is significant (98%) and at least 10%. "
+        "Percentiles are left out where there were too few calls. Acknowledged "
         "writes survive a power failure, unless stated otherwise. The raw-* backends "
         "are engines without revstore, shown as an upper bound.</p>"
     )
@@ -67,26 +73,42 @@ def render(run: Run, old: Run | None = None) -> str:
     return Template(text).substitute(body="\n".join(parts))
 
 
+def _machine(run: Run) -> str:
+    """Render the machine, and anything that limits what the run can show."""
+    machine = run.machine
+    facts = [
+        machine[key] for key in ("processor", "memory", "system") if key in machine
+    ]
+    facts += [f"{key}: {machine[key]}" for key in MACHINE_FACTS if key in machine]
+    notes = [f"Note that {machine['warning']}."] if "warning" in machine else []
+    if NOT_MEASURED in machine:
+        notes.append(f"Not finished in time: {machine[NOT_MEASURED]}.")
+    return f"<p class=dim>{escape('; '.join(facts))}</p>" + "".join(
+        f"<p class=note>{escape(note)}</p>" for note in notes
+    )
+
+
 def _overview(run: Run, level: str, colors: dict[str, str]) -> str:
     """Render one card per backend, listing the workloads it wins."""
     cards = []
     for name, verdicts in recommendations(run.comparisons(level)).items():
-        heading = "No clear winner" if name == ANY_BACKEND else f"Use {name}"
+        heading = "Equally fast" if name == ANY_BACKEND else f"Fastest: {name}"
         items = "".join(
-            f"<li><span>{_bold_prefix(v.comparison.title)}</span>{v.lead}</li>"
+            f"<li><span>{_bold_prefix(v.comparison.title)}"
+            + "".join(f"<small>{escape(cost)}</small>" for cost in v.trade_offs)
+            + f"</span>{v.lead}</li>"
             for v in sorted(verdicts, key=lambda v: v.comparison.title)
         )
         cards.append(
             f"<section><h3 class=win style='background:{colors.get(name, '#777')}'>"
             f"{escape(heading)}</h3><ul>{items}</ul></section>"
         )
-    warning = run.machine.get("warning")
-    note = f" Note that {escape(warning)}." if warning else ""
     return (
         f"<div class=cards>{''.join(cards)}</div><p class=dim>Longer bars are better; "
-        f"gray bars are for comparison only; raw-* engines run without revstore. "
+        "the lines on them are 98% confidence intervals; "
+        "gray bars are for comparison only; raw-* engines run without revstore. "
         "YCSB is the Yahoo! Cloud Serving Benchmark. "
-        f"Click a row to see all metrics.{note}</p>"
+        "Click a row to see all metrics.</p>"
     )
 
 
@@ -101,16 +123,7 @@ def _comparison_details(
     metric = comparison.decided_by
     properties = get_metric(metric)
     measured = [result for result in results if result.median(metric)]
-    medians = {result.subject: result.median(metric) or 0.0 for result in measured}
-    best = (max if properties.higher_is_better else min)(medians.values(), default=1.0)
-    bars = []
-    for name, value in medians.items():
-        width = 100 * (value / best if properties.higher_is_better else best / value)
-        bars.append(
-            f"<div class=bar>{escape(name)}<span><i style='width:{width:.0f}%;"
-            f"background:{colors[name]}'></i></span>"
-            f"<b>{format_metric(metric, value)}</b></div>"
-        )
+    bars = _bars(measured, metric, colors)
     problems = "".join(
         f"<p class=dim>{escape(result.subject)}: {escape(result.problem)}</p>"
         for result in results
@@ -123,9 +136,36 @@ def _comparison_details(
         "<details class=comparison><summary>"
         f"<span class=title>{escape(comparison.title)}"
         f"</span>{_badge(results, colors)}<div class=bars>"
-        f"<small>{properties.title}:</small>{''.join(bars)}</div></summary>"
+        f"<small>{properties.title}:</small>{bars}</div></summary>"
         f"{_table(details(comparison, measured))}{problems}{workload}</details>"
     )
+
+
+def _bars(results: Sequence[Result], metric: str, colors: dict[str, str]) -> str:
+    """Render a bar for each median, and its interval if there are enough rounds."""
+    power = 1 if get_metric(metric).higher_is_better else -1
+    lengths = {}
+    for result in results:
+        values = [value**power for value in result.values(metric) if value > 0]
+        interval = paired_ratio(values, [1.0] * len(values))
+        ends = [interval.low, interval.high] if interval and interval.high < inf else []
+        lengths[result.subject] = [median(values), *ends]
+    longest = max(map(max, lengths.values()), default=1.0)
+    bars = []
+    for result in results:
+        name = result.subject
+        width, *ends = (100 * length / longest for length in lengths[name])
+        line = (
+            f"<u style='left:{ends[0]:.1f}%;right:{100 - ends[1]:.1f}%'></u>"
+            if ends
+            else ""
+        )
+        bars.append(
+            f"<div class=bar>{escape(name)}<span><i style='width:{width:.1f}%;"
+            f"background:{colors[name]}'></i>{line}</span>"
+            f"<b>{format_metric(metric, result.median(metric))}</b></div>"
+        )
+    return "".join(bars)
 
 
 def _badge(results: Sequence[Result], colors: dict[str, str]) -> str:
@@ -135,7 +175,7 @@ def _badge(results: Sequence[Result], colors: dict[str, str]) -> str:
     if not verdict.has_enough_rounds and len(verdict.winners) > 1:
         return "<span class='win even'>?<small>too few rounds</small></span>"
     if len(verdict.winners) > 1:
-        names, note = escape(" or ".join(verdict.winners)), "no significant difference"
+        names, note = escape(" or ".join(verdict.winners)), "tied"
         return f"<span class='win even'>{names}<small>{note}</small></span>"
     (name,) = verdict.winners
     lead = f"{verdict.lead} better" if verdict.ratio else "only result"

@@ -7,16 +7,21 @@ import signal
 import tempfile
 import time
 from collections.abc import Callable, Sequence
+from math import inf
 from pathlib import Path
 
 import click
 
 from revstore_bench import host
-from revstore_bench.comparisons import Benchmark, run_comparison
+from revstore_bench.comparisons import ROUNDS_MIN, Benchmark, run_comparison
 from revstore_bench.results import Comparison, Result, Run, format_metric
 from revstore_bench.steal import STEAL_MAX, StealMonitor
 from revstore_bench.subjects import Subject
-from revstore_bench.verdict import find_winner
+from revstore_bench.time_limit import OutOfTime, TimeLimit
+from revstore_bench.verdict import NOT_MEASURED, find_winner
+
+SUBJECT_MIN_S = 5.0
+"""Under a time limit, the least time in which a subject is measured well."""
 
 Entry = tuple[Benchmark, Sequence[Subject]]
 Suite = Callable[[tuple[str, ...], bool], list[Entry]]
@@ -30,36 +35,57 @@ def run_all(
     directory: Path | None = None,
     on_result: OnResult = lambda comparison, results: None,
     patience: float = 0.0,
+    limit_minutes: float = inf,
 ) -> Run:
     """Run all comparisons; Ctrl-C stops the run but keeps the results so far.
 
     Temporary data is stored in ``directory`` and removed at the end. Disturbed rounds
     of a throughput comparison are repeated for up to ``patience`` times its own time.
+    With ``limit_minutes``, each comparison takes the time that a verdict needs, and
+    those that do not fit are left out.
     """
     # Leave some time for the last round and the report.
     end = time.monotonic() + 60 * minutes * 0.96
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    with tempfile.TemporaryDirectory(dir=directory, prefix="revstore-bench-") as path:
-        run = Run(host.describe(Path(path)))
+    limit, run = TimeLimit(60 * minutes, 60 * limit_minutes * 0.97), Run({})
+    started, completed = time.monotonic(), 0
+    with (
+        tempfile.TemporaryDirectory(dir=directory, prefix="revstore-bench-") as path,
+        limit.enforce(lambda: any(len(r.samples) >= ROUNDS_MIN for r in run.results)),
+    ):
+        run.machine = host.describe(Path(path))
         disturbed: list[str] = []
         try:
             for done, (bench, subjects) in enumerate(entries):
                 first, root = len(run.results), Path(path, bench.comparison.name)
                 share = bench.weight / sum(later.weight for later, _ in entries[done:])
                 seconds = (end - time.monotonic()) * share
+                if limit_minutes < inf:
+                    now = time.monotonic()
+                    if done and now + (now - started) / done * 0.8 > limit.end:
+                        break
+                    seconds = max(
+                        seconds, min(SUBJECT_MIN_S * len(subjects), end - now)
+                    )
+                limit.announce(bench.comparison.name)
                 is_throughput = bench.comparison.decided_by == "rate"
                 steal = StealMonitor(patience * seconds if is_throughput else 0)
                 try:
-                    run_comparison(bench, subjects, root, seconds, run, steal)
+                    run_comparison(bench, subjects, root, seconds, run, steal, limit)
                 finally:
                     on_result(bench.comparison, run.results[first:])
+                completed += 1
                 end += steal.repeated_s
                 if steal.share > STEAL_MAX:
                     disturbed.append(f"{bench.comparison.name} {steal.share:.0%}")
                     run.machine["disturbed by CPU steal time"] = ", ".join(disturbed)
                 shutil.rmtree(root, ignore_errors=True)
+        except OutOfTime:
+            pass
         except KeyboardInterrupt:
             click.echo("\ninterrupted; showing partial results", err=True)
+    if skipped := [bench.comparison.name for bench, _ in entries[completed:]]:
+        run.machine[NOT_MEASURED] = ", ".join(skipped)
     return run
 
 
@@ -77,5 +103,7 @@ def print_comparison(comparison: Comparison, results: Sequence[Result]) -> None:
     verdict = find_winner(results)
     if verdict and len(results) > 1:
         click.echo(f"    {verdict.text}")
+        for trade_off in verdict.trade_offs:
+            click.echo(f"    {trade_off}")
     if repeated := max((len(result.disturbed) for result in results), default=0):
         click.echo(f"    rounds repeated because of CPU steal time: {repeated}")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
-from math import inf
 
 import msgspec
 
@@ -23,6 +22,15 @@ IN_MEMORY = "memory"
 ANY_BACKEND = "any"
 TIED = "Tied for first place"
 UNDECIDED = "Too few rounds to tell (increase --minutes)"
+NOT_MEASURED = "not finished in time"
+"""The key in ``Run.machine`` for the comparisons that a run left out."""
+LEAD_MIN = 1.10
+"""A smaller lead is a tie, however certain it is."""
+TIE_HIGH_MAX = 1.5
+"""If the interval allows a larger lead, a tie has not been shown either."""
+TRADE_OFF_MIN = 1.5
+COSTS = {"disk_mb": "disk space", "written": "disk wear", "memory_mb": "memory"}
+"""The metrics that may outweigh speed, in the order in which they break a tie."""
 BETTER = {
     "rate": "faster",
     "disk_mb": "smaller on disk",
@@ -41,11 +49,14 @@ class Verdict(msgspec.Struct, frozen=True):
 
     comparison: Comparison
     winners: list[str]
-    """More than one if their differences are not significant."""
+    """More than one if their differences are small or not significant."""
     ratio: Ratio | None
     """Ratio of the winner to the best subject that is significantly worse."""
     text: str
     has_enough_rounds: bool
+    """False if the samples show neither a lead nor a tie."""
+    trade_offs: list[str] = []
+    """The costs in which another subject is much better than the fastest."""
 
     @property
     def lead(self) -> str:
@@ -75,16 +86,16 @@ def find_winner(results: Sequence[Result]) -> Verdict | None:
         return None
     best, metric = measured[0], measured[0].comparison.decided_by
     ratios = {r.subject: lead_over(best, r) for r in measured[1:]}
-    losers = {name: ratio for name, ratio in ratios.items() if ratio and ratio.differs}
+    losers = {name: ratio for name, ratio in ratios.items() if _is_lead(ratio)}
     winners = [result.subject for result in measured if result.subject not in losers]
     lead = next(iter(losers.values()), None)
-    has_enough_rounds = all(ratio.high < inf for ratio in ratios.values() if ratio)
+    has_enough_rounds = all(_is_lead(r) or _is_tie(r) for r in ratios.values())
     if len(measured) == 1:
         text = f"{best.subject}: {format_metric(metric, best.median(metric))}"
     elif not has_enough_rounds:
         text = "too few rounds to tell them apart; increase --minutes"
     elif lead is None:
-        text = f"no significant difference between {_join(winners)}"
+        text = f"{_join(winners)} are tied: no lead of {LEAD_MIN - 1:.0%} or more"
     elif len(winners) > 1:
         text = f"{_join(winners)} are tied for first place"
     else:
@@ -92,7 +103,36 @@ def find_winner(results: Sequence[Result]) -> Verdict | None:
             f"{best.subject} is {lead.value:.2f} times {BETTER.get(metric, 'better')}"
         )
         text += f" (98% confidence: {lead.low:.2f} to {lead.high:.2f})"
-    return Verdict(best.comparison, winners, lead, text, has_enough_rounds)
+    trade_offs = _trade_offs(measured, winners) if has_enough_rounds else []
+    return Verdict(best.comparison, winners, lead, text, has_enough_rounds, trade_offs)
+
+
+def _is_lead(ratio: Ratio | None) -> bool:
+    return ratio is not None and ratio.low > 1 and ratio.value >= LEAD_MIN
+
+
+def _is_tie(ratio: Ratio | None) -> bool:
+    return ratio is not None and ratio.value < LEAD_MIN and ratio.high <= TIE_HIGH_MAX
+
+
+def _trade_offs(ranked: Sequence[Result], winners: Sequence[str]) -> list[str]:
+    """Describe each cost in which a winner is much worse than another backend."""
+    backends = candidates(ranked)
+    sentences = []
+    for winner in (result for result in backends if result.subject in winners):
+        for other in backends:
+            factors = [
+                f"{ours / theirs:.1f} times the {title}"
+                for metric, title in COSTS.items()
+                if (ours := winner.median(metric))
+                and (theirs := other.median(metric))
+                and ours >= TRADE_OFF_MIN * theirs
+            ]
+            if factors:
+                sentences.append(
+                    f"{winner.subject} needs {_join(factors)} of {other.subject}"
+                )
+    return sentences
 
 
 def candidates(results: Sequence[Result]) -> list[Result]:
@@ -132,7 +172,10 @@ def summary(run: Run) -> list[str]:
             elif verdict and verdict.ratio:
                 wins[verdict.winners[0]].append(f"{comparison.name} ({verdict.lead})")
     lines = [f"{name} wins {', '.join(leads)}." for name, leads in wins.items()]
-    return lines + [f"{label}: {', '.join(names)}." for label, names in ties.items()]
+    lines += [f"{label}: {', '.join(names)}." for label, names in ties.items()]
+    if skipped := run.machine.get(NOT_MEASURED):
+        lines.append(f"Not finished in time (see --minutes, --workload): {skipped}.")
+    return lines
 
 
 def lead_over(best: Result, other: Result) -> Ratio | None:

@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+import threading
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -19,10 +20,12 @@ from revstore_bench.connection import Connection, LoadError
 from revstore_bench.interference import InterferenceBenchmark
 from revstore_bench.record import read_metrics
 from revstore_bench.remote import RANGE, Clients
-from revstore_bench.results import Result, Run, load
+from revstore_bench.results import Comparison, Result, Run, load
+from revstore_bench.runner import run_all
 from revstore_bench.servers import Cluster
 from revstore_bench.steal import StealMonitor
 from revstore_bench.subjects import CLUSTER, EMBEDDED, SERVER, Subject, parse_subject
+from revstore_bench.verdict import summary
 from revstore_bench.workload import Workload, builtin_workloads
 from tests.support.etcd import needs_etcd
 
@@ -68,6 +71,48 @@ def test_every_kind_of_operation_works(level: str, name: str, tmp_path: Path) ->
     (result,) = run(WorkloadBenchmark(builtin_workloads()[name], level), tmp_path, LMDB)
     assert not result.problem
     assert min(result.values("rate")) > 0
+
+
+class Stub(Benchmark):
+    """Reports a fixed rate, or waits forever in its setup."""
+
+    def __init__(self, name, hangs=False):
+        super().__init__(Comparison(name, name))
+        self.hangs, self.is_torn_down = hangs, False
+
+    def set_up(self, subject, directory):
+        if self.hangs:
+            threading.Event().wait()
+
+    def sample(self, subject):
+        return {"rate": 1.0}
+
+    def tear_down(self, subject):
+        self.is_torn_down = True
+        return {}
+
+
+@pytest.mark.slow
+def test_time_limit_ends_a_run(tmp_path, monkeypatch):
+    """A comparison that outlasts the limit is stopped, and the rest are listed."""
+    monkeypatch.setattr("revstore_bench.host.describe", lambda directory: {})
+    benches = [Stub("quick"), Stub("stuck", hangs=True), Stub("later")]
+    entries = [(bench, [LMDB]) for bench in benches]
+    outcome = run_all(entries, 0.04, tmp_path, limit_minutes=0.04)
+    assert len(outcome.results[0].samples) == 8
+    assert [bench.is_torn_down for bench in benches] == [True, True, False]
+    assert summary(outcome)[-1].endswith(": stuck, later.")
+
+
+@pytest.mark.slow
+def test_advise_without_time_recommends_nothing(tmp_path, capsys):
+    """Three rounds are no evidence: no backend is printed, and the status is 1."""
+    (tmp_path / "mine.toml").write_text("keys = 100\n[mix]\nget = 50\nput = 50\n")
+    command = ["bench", "advise", f"--workload={tmp_path}/mine.toml", "--minutes=0.001"]
+    assert main(command) == 1
+    output, errors = capsys.readouterr()
+    assert not output
+    assert "no recommendation: 3 rounds showed neither" in errors
 
 
 def test_unsupported_operations_are_reported(tmp_path: Path) -> None:

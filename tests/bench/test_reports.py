@@ -8,8 +8,10 @@ from pathlib import Path
 import pytest
 
 from revstore.config.profiles import PROFILES
-from revstore_bench.advise import decide
+from revstore_bench.advise import NoEvidenceError, decide, weigh
 from revstore_bench.guide import render
+from revstore_bench.measure import is_supported
+from revstore_bench.page import render as render_html
 from revstore_bench.results import Comparison, Result, Run, load, save
 from revstore_bench.subjects import parse_subject
 from revstore_bench.tables import calibration_report, changes_table
@@ -42,6 +44,62 @@ def test_summary() -> None:
     assert summary(run) == ["Too few rounds to tell (increase --minutes): queue."]
     (line,) = summary(queue_run(lmdb=1000, rocksdb=1000))
     assert line == "Tied for first place: queue."
+
+
+@pytest.mark.parametrize("lead", [1.0, 1.05, 1.09, 1.11, 3.4])
+@pytest.mark.parametrize("rounds", range(1, 9))
+def test_advice_needs_evidence(lead, rounds):
+    """Nothing is recommended on few rounds, and a lead under 10% is a tie."""
+    run = queue_run(lmdb=1000, rocksdb=1000 * lead)
+    for result in run.results:
+        del result.samples[rounds:]
+    if rounds < 7:
+        with pytest.raises(NoEvidenceError, match=f"{rounds} rounds"):
+            weigh(run)
+    else:
+        assert weigh(run)[0] == ("rocksdb" if lead > 1.1 else "lmdb")
+
+
+@pytest.mark.parametrize("factor", [1.0, 3.4])
+def test_noise_is_not_a_tie(factor):
+    """A wide interval decides nothing, and the message names the busy machine."""
+    run = queue_run(lmdb=1000, rocksdb=1000 * factor)
+    run.machine["warning"] = "it is busy"
+    for number, sample in enumerate(run.results[1].samples):
+        sample["rate"] *= 5 if number % 2 else 0.2
+    with pytest.raises(NoEvidenceError, match="it is busy"):
+        weigh(run)
+
+
+def test_failed_candidate_is_not_a_loser():
+    """The remaining backend is not recommended by default."""
+    run = queue_run(lmdb=1000, rocksdb=1)
+    run.results[1].samples, run.results[1].problem = [], "disk full"
+    with pytest.raises(NoEvidenceError, match="rocksdb: disk full"):
+        weigh(run)
+
+
+def test_report_shows_the_trade_off():
+    """A small lead at six times the wear is a tie, which the wear breaks."""
+    run = queue_run(lmdb=1050, rocksdb=1000)
+    run.machine.update(processor="<one>", noise="7%")
+    run.results[0].samples[-1]["written"] = 60
+    run.results[1].samples[-1]["written"] = 10
+    html = render_html(run)
+    assert "Fastest" not in html
+    assert "lmdb needs 6.0 times the disk wear of rocksdb" in html
+    assert html.index("&lt;one&gt;; noise: 7%") < html.index("<h2>")
+    assert html.count("<u style") == 2
+    assert weigh(run)[0] == "rocksdb"
+
+
+def test_percentiles_need_a_tail():
+    """p99 needs 500 calls and p99.9 needs 5,000; the median and maximum need one."""
+    for quantile, least in {0.99: 500, 0.999: 5000}.items():
+        assert is_supported(quantile, least)
+        assert not is_supported(quantile, least - 1)
+    assert is_supported(0.5, 1)
+    assert is_supported(1.0, 1)
 
 
 def test_durability_classes_are_ranked_separately() -> None:

@@ -1,0 +1,83 @@
+"""Enforces a run's time limit, and shows its progress."""
+
+from __future__ import annotations
+
+import signal
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from math import inf
+
+import click
+
+BAR_WIDTH = 20
+LINE_WIDTH = 78
+TICK_S = 0.5
+
+
+class OutOfTime(KeyboardInterrupt):
+    """Ends a run at its limit. Like Ctrl-C, it keeps the results so far."""
+
+
+class TimeLimit:
+    """The clock of one run. By default it has no limit and shows nothing."""
+
+    def __init__(self, planned_s: float = inf, limit_s: float = inf) -> None:
+        self._start = time.monotonic()
+        self._planned_s = planned_s
+        self.end = self._start + limit_s
+        self.interruptible = False
+        """True while the run is in a step that cleans up after an exception."""
+        self._activity = ""
+        self._lock = threading.Lock()
+
+    @contextmanager
+    def enforce(self, has_results: Callable[[], bool]) -> Iterator[None]:
+        """Raise OutOfTime in the main thread after the limit, once there are results."""
+
+        def on_signal(*_: object) -> None:
+            if self.interruptible and has_results():
+                self.interruptible = False
+                raise OutOfTime
+
+        def tick() -> None:
+            while not stopped.wait(TICK_S):
+                self._draw()
+                if time.monotonic() > self.end:
+                    signal.pthread_kill(main_thread, signal.SIGUSR1)
+
+        stopped, main_thread = threading.Event(), threading.get_ident()
+        previous = signal.signal(signal.SIGUSR1, on_signal)
+        ticker = threading.Thread(target=tick, daemon=True)
+        ticker.start()
+        try:
+            yield
+        finally:
+            stopped.set()
+            ticker.join()
+            signal.signal(signal.SIGUSR1, previous)
+
+    def show(self, activity: str) -> None:
+        """Show what the run is doing; an empty text clears the line."""
+        with self._lock:
+            self._activity = activity
+            if sys.stderr.isatty():
+                click.echo("\r\033[K", err=True, nl=False)
+        self._draw()
+
+    def announce(self, name: str) -> None:
+        """Print one line of progress if there is no terminal to redraw."""
+        if not sys.stderr.isatty():
+            click.echo(f"{self._bar()} {name}", err=True)
+
+    def _draw(self) -> None:
+        with self._lock:
+            if self._activity and sys.stderr.isatty():
+                line = f"{self._bar()} {self._activity}"[:LINE_WIDTH]
+                click.echo(f"\r\033[K{line}", err=True, nl=False)
+
+    def _bar(self) -> str:
+        done = min(1.0, (time.monotonic() - self._start) / self._planned_s)
+        return f"[{'#' * int(done * BAR_WIDTH):-<{BAR_WIDTH}}] {done:4.0%}"
