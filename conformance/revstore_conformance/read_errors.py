@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
@@ -40,16 +40,15 @@ def inject_read_errors(
     harness: PluginUnderTest,
     child: Callable[..., None],
     template: Path,
-    operations: Operations,
+    operations: Collection[str],
 ) -> Iterator[tuple[str, Path, bool]]:
     """Run each operation on copies of ``template``, failing another read each time.
 
     ``child`` must call ``run_trials``. Yields each trial's operation, its directory,
     and whether the operation succeeded.
     """
-    trials = [
-        f"{OPEN}-{n + 1}" for n in range(2 * harness.scaled(OPEN_POSITIONS_MAX // 2))
-    ]
+    opens = 2 * harness.scaled(OPEN_POSITIONS_MAX // 2) if OPEN in operations else 0
+    trials = [f"{OPEN}-{n + 1}" for n in range(opens)]
     positions = POSITIONS[: 1 if harness.subject.quick else None]
     trials += [f"{name}-{n}" for name in operations if name != OPEN for n in positions]
     for period in PERIODS:

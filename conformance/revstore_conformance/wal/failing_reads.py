@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 from revstore.interfaces.wal import Wal
-from revstore.types import HardState, SnapshotMeta
+from revstore.types import Entry, HardState, SnapshotMeta
 from revstore_conformance.read_errors import OPEN, Arm, inject_read_errors, run_trials
 from revstore_conformance.wal.harness import (
     METADATA,
@@ -18,6 +19,7 @@ from revstore_conformance.wal.harness import (
 ENTRIES = make_entries(1, 60, size=500)
 HARD_STATE = HardState(2, 3, 0)
 REPLACEMENT = make_entries(21, 2, term=2)
+LARGE_LOG_BYTES = 5 << 20
 MARKER = SnapshotMeta(20, 1)
 
 
@@ -44,16 +46,36 @@ def check_w18_read_errors_are_reported(harness: WalHarness) -> None:
         )
 
 
+def check_w18_read_errors_beyond_the_cache(harness: WalHarness) -> None:
+    """W-18: a failed read is also reported by a log that is larger than its cache."""
+    template = harness.new_directory()
+    with closing(harness.open_at(template)) as wal:
+        wal.append(HARD_STATE, _large_entries(harness))
+    trials = inject_read_errors(harness, read_large_log, template, ["read"])
+    assert list(trials)
+
+
+def read_large_log(harness: WalHarness, root: Path, period: int) -> None:
+    read = partial(_read, expected=_large_entries(harness))
+    run_trials(root, period, harness.open_at, {"read": read})
+
+
 def read_with_errors(harness: WalHarness, root: Path, period: int) -> None:
     run_trials(root, period, harness.open_at, OPERATIONS)
 
 
-def _read(wal: Wal, arm: Arm) -> None:
+def _large_entries(harness: WalHarness) -> list[Entry]:
+    return make_entries(1, 60, size=harness.scaled(LARGE_LOG_BYTES) // 60)
+
+
+def _read(wal: Wal, arm: Arm, expected: list[Entry] = ENTRIES) -> None:
     arm()
     recovery = wal.recovery()
     assert (recovery.metadata, recovery.hard_state) == (METADATA, HARD_STATE), recovery
     entries = all_entries(wal)
-    assert entries == ENTRIES, f"{len(entries)} of {len(ENTRIES)} entries were returned"
+    assert entries == expected, (
+        f"{len(entries)} of {len(expected)} entries were returned"
+    )
 
 
 def _terms(wal: Wal, arm: Arm) -> None:
