@@ -88,7 +88,7 @@ choose: $(STAMP) ## generate docs/choosing-a-backend.md from the results in docs
 	  --guide docs/choosing-a-backend.md
 
 soak: $(STAMP) ## run the long crash, fault, fuzz and differential tests
-	$(PYTEST) tests/crash tests/differential tests/faults tests/fuzz --long $(ARGS)
+	$(PYTEST) tests/crash tests/damage tests/differential tests/faults tests/fuzz --long $(ARGS)
 
 proto: ## regenerate the protobuf code with the pinned compiler version
 	$(PYTHON) -m venv .proto-venv

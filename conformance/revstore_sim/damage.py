@@ -14,6 +14,8 @@ from revstore_sim.node import Node
 
 LAG_S = 4.0
 """How long a minority is cut off before the damage; long enough for an election."""
+SPANS = (1, 4, 16)
+"""Possible numbers of adjacent rows that are damaged together."""
 TRAP_S = 5.0
 """How long the damaged member can then reach only that minority."""
 
@@ -40,6 +42,11 @@ class Damages(Actor):
     def start(self) -> None:
         self.every(self.profile.damage_every_s, self._maybe_damage)
 
+    def leave_dormant_damage(self) -> None:
+        """Damage the history, which few requests read once the faults have ended."""
+        if self.profile.damage_every_s and (members := self._healthy_voters()):
+            self._damage_row(self.random.choice(members), CHANGES)
+
     def _maybe_damage(self) -> None:
         for node in self.cluster.nodes:
             # A write or a snapshot may have replaced the damaged row.
@@ -52,7 +59,8 @@ class Damages(Actor):
         if self.random.random() < 0.5:
             self._set_trap(victim, [node for node in members if node is not victim])
         elif self.random.random() < 0.7:
-            self._damage_row(victim)
+            keyspace = self.random.choice((CURRENT, CURRENT, CHANGES, LEASE))
+            self._damage_row(victim, keyspace)
         else:
             self._damage_log(victim)
 
@@ -66,8 +74,8 @@ class Damages(Actor):
             return []
         return [node for node in nodes if node.member_id in conf.voters]
 
-    def _damage_row(self, node: Node) -> None:
-        """Flip a bit in a row of a running member, or lose a row in a power failure.
+    def _damage_row(self, node: Node, keyspace: str) -> None:
+        """Flip bits in rows of a running member, or lose rows in a power failure.
 
         If a running member lost a whole row, only the next scrub would notice.
         """
@@ -75,16 +83,15 @@ class Damages(Actor):
         if is_lost := random.random() < 0.3:
             node.crash(power=True)
         versions = node.disk.tables
-        keyspace = random.choice((CURRENT, CURRENT, CHANGES, LEASE))
         runs = versions[-1][keyspace].runs(b"", None, False) if versions else ()
         rows = [row for run in runs for row in run if row[1]]
         if not rows:
             return
-        key, value = random.choice(rows)
         changes = KeyspaceBatch()
-        if is_lost:
-            changes.deletes.append(key)
-        else:
+        for key, value in rows[random.randrange(len(rows)) :][: random.choice(SPANS)]:
+            if is_lost:
+                changes.deletes.append(key)
+                continue
             flipped = bytearray(value)
             flipped[random.randrange(len(value))] ^= 1 << random.randrange(8)
             changes.puts.append((key, bytes(flipped)))

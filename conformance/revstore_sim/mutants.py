@@ -37,6 +37,7 @@ from revstore.requests import OnFinished, OnResponse, Tag
 from revstore.state.apply.cluster import CONF, Cluster
 from revstore.state.lease.clock import LeaseClock
 from revstore.state.lease.lessor import Lessor
+from revstore.state.mvcc import checked_view
 from revstore.state.mvcc.flush import FlushJob
 from revstore.state.mvcc.meta_row import STATE_KEY, decode_state, encode_state
 from revstore.state.mvcc.store import Store
@@ -567,6 +568,12 @@ def damaged_member_carries_on() -> Sequence[Patch]:
             original(self, error)
 
     return [(Replica, "fail", fail)]
+
+
+@mutant("damage")
+def reads_skip_checksums() -> Sequence[Patch]:
+    """Reads do not verify rows; only the scrub does."""
+    return [(checked_view, "extend", lambda seed, data: seed)]
 
 
 @mutant("damage")

@@ -176,7 +176,7 @@ BATCHED = Profile(name="batched", batching=True)
 LOSSES = Profile(name="losses", lost_disk_every_s=3.0, membership_every_s=1.5)
 """The standard faults plus permanent disk loss."""
 
-DAMAGE = Profile(name="damage", damage_every_s=1.0, scrub_interval_s=3.0)
+DAMAGE = Profile(name="damage", damage_every_s=1.0, scrub_interval_s=8.0)
 """The standard faults plus damaged rows and logs, which members must repair."""
 
 STALLS = msgspec.structs.replace(

@@ -48,6 +48,7 @@ class Run:
         self.world = World(seed, profile, write_line)
         self.cluster = cluster = SimCluster(self.world)
         self.faults = Faults(cluster, "faults")
+        self.damages = Damages(cluster, "damage")
         self.clients = [KvClient(cluster, n + 1) for n in range(profile.kv_clients)]
         self.lease_clients = [
             LeaseClient(cluster, n + 1) for n in range(profile.lease_clients)
@@ -87,7 +88,7 @@ class Run:
         self.faults.start()
         Operators(self.cluster).start()
         DiskLosses(self.cluster, "losses").start()
-        Damages(self.cluster, "damage").start()
+        self.damages.start()
         Stalls(self.cluster).start()
         world.run_for(profile.fault_phase_s - WARM_UP_S)
         while (
@@ -107,6 +108,7 @@ class Run:
         for client in self.clients:
             client.final_write()
         world.run_for(deadline - loop.now, until=lambda: not self._blocked_clients())
+        self.damages.leave_dormant_damage()
         while loop.now < deadline:
             world.run_for(0.5)
             if not self._recovery_problem():

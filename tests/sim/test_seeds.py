@@ -24,7 +24,7 @@ RUNS: dict[str, tuple[range, dict[str, float], str]] = {
     "framed": (range(3), {"operations_min": 200}, "links with framing grpc"),
     "batched": (range(1), {"operations_min": 300}, "checked: operations"),
     "losses": (range(1, 3), {"lost_disk_every_s": 0.5}, "fault: lost disk"),
-    "damage": (range(2), {}, "members rebuilt"),
+    "damage": (range(2), {"damage_every_s": 0.2}, "members that detected damage"),
     "stalls": (
         range(1, 2),
         {"fault_phase_s": 60.0, "stall_s": 5.0},
