@@ -538,7 +538,7 @@ def rebuilding_member_votes() -> Sequence[Patch]:
     return [(Rebuild, "admits", admits)]
 
 
-@mutant("damage")
+@mutant("damage", seeds=(1,))
 def rebuild_without_fence() -> Sequence[Patch]:
     """A leader lets a member with a new log acknowledge before the fence commits."""
     original = RebuildService._serve

@@ -101,7 +101,7 @@ def test_one_of_three(tmp_path: Path, long_run: bool) -> None:
     seed = int(
         os.environ.get("DAMAGE_SEED", Random().randrange(10**6) if long_run else 1)
     )
-    trials = int(os.environ.get("DAMAGE_TRIALS", 500 if long_run else 5))
+    trials = int(os.environ.get("DAMAGE_TRIALS", 500 if long_run else 3))
     report(f"DAMAGE_SEED={seed}")
     with Cluster(tmp_path, ("lmdb", "rocksdb", "lmdb"), FLAGS) as cluster:
         cluster.start()

@@ -22,16 +22,19 @@ def flip_value(member: MemberProcess) -> None:
     flip_pattern(member.data_dir / "member" / "lmdb" / "data.mdb", DATA[b"balance"])
 
 
+@pytest.mark.etcd
 def test_repair_waits_for_a_quorum(tmp_path: Path) -> None:
     """A read finds the damage; the member says so, and rebuilds when peers return."""
     with Cluster(tmp_path, ("lmdb",) * 3, FLAGS) as cluster:
-        cluster.start()
         a, b, c = cluster.members.values()
+        wal_dir = f"--wal-dir={tmp_path / 'log'}"
+        a.command.append(wal_dir)
+        cluster.start()
         members.put(a, DATA)
         assert a.stop() == 0
         # Without peers in its flags, the member relies on the saved addresses.
         alone = f"--initial-cluster=a={a.peer_url}"
-        a.command = cluster.command(a, alone, "--election-timeout=2500")
+        a.command = cluster.command(a, wal_dir, alone, "--election-timeout=2500")
         a.start()
         b.kill()
         c.kill()
@@ -46,6 +49,7 @@ def test_repair_waits_for_a_quorum(tmp_path: Path) -> None:
             assert (status, "balance" in text) == (503, True), text
         assert members.request(a, "/livez")[0] == 200
         assert members.request(a, "/v3/kv/range", {"key": "AA=="})[0] == 503
+        assert "is repairing its data" in cluster.ctl("put", "k", "v", on=a, fails=True)
         assert not (a.data_dir / files.DAMAGED).exists()
         b.spawn()
         c.spawn()

@@ -164,17 +164,24 @@ def test_removal_does_not_restart_the_rebuild(cluster: VirtualCluster) -> None:
     assert not member.replica.rebuild.active
 
 
-def test_incomplete_member_cannot_become_a_cluster(cluster: VirtualCluster) -> None:
-    """``--force-new-cluster`` is refused until the rebuild has finished."""
-    member = cluster["c"]
+@pytest.mark.parametrize("name", ["b", "c"])
+def test_incomplete_member_cannot_become_a_cluster(
+    cluster: VirtualCluster, name: str
+) -> None:
+    """``--force-new-cluster`` is refused until the log has caught up, on any backend."""
+    cluster["a"].write(b"x", b"1")
+    member = cluster[name]
     replace_files(member)
     member.close()
     with pytest.raises(ConfigError, match="has not finished its repair"):
         member.start(force_new_cluster=True)
     member.start()
     cluster.until(lambda: not member.replica.rebuild.active)
-    member.close()
+    for other in cluster.up:
+        other.close()
     member.start(force_new_cluster=True)
+    cluster.until(cluster.leaders)
+    assert value(member, b"x") == b"1"
 
 
 def test_only_a_leader_with_a_spare_quorum_is_healthy(cluster: VirtualCluster) -> None:

@@ -21,6 +21,7 @@ QUICK = (
     "snapshot-without-members",
     "exact-deadlines",
     "lost-logs-campaign",
+    "new-log-counts-at-once",
 )
 
 

@@ -14,11 +14,17 @@ from __future__ import annotations
 from revstore.common import logs
 from revstore.errors import OutdatedError
 from revstore.interfaces.consensus import Message, MessageType
+from revstore.interfaces.wal import Wal
+from revstore.proto.membership_pb2 import ClusterMemberAttrSetRequest
 from revstore.replica.ids import is_replacement
+from revstore.requests import Tag
 from revstore.state.apply.cluster import Cluster
+from revstore.state.apply.entries import FIELD_TAGS, decode
+from revstore.types import EntryType
 
 LOG = logs.get(__name__)
 
+READ_BYTES = 4 << 20
 VOTE_TYPES = frozenset(
     {
         MessageType.VOTE,
@@ -51,6 +57,26 @@ def is_rebuilding(cluster: Cluster, member_id: int, log_id: int) -> bool:
         return False
     member = cluster.member(member_id)
     return member is None or member.member_attributes.log_id != log_id
+
+
+def has_published(wal: Wal, applied: int, log_id: int) -> bool:
+    """Return whether an entry after ``applied`` publishes the ID. Raises: StorageError.
+
+    The log has then caught up, even though the backend has not.
+    """
+    tag, index = Tag.CLUSTER_MEMBER_ATTR_SET, max(applied + 1, wal.first_index())
+    while index <= wal.last_index():
+        for entry in wal.read(index, wal.last_index() + 1, READ_BYTES):
+            index = entry.index + 1
+            if entry.type is EntryType.NORMAL and entry.data.startswith(
+                FIELD_TAGS[tag]
+            ):
+                request = ClusterMemberAttrSetRequest.FromString(
+                    decode(entry.data).request
+                )
+                if request.member_attributes.log_id == log_id:
+                    return True
+    return False
 
 
 def _matches_published(cluster: Cluster, member_id: int, log_id: int) -> bool:

@@ -37,7 +37,7 @@ from revstore.plugin.manager import PluginManager
 from revstore.proto import membership_pb2
 from revstore.replica import ids
 from revstore.replica.external import cache
-from revstore.replica.lost_log import check_log_not_lost, is_rebuilding
+from revstore.replica.lost_log import check_log_not_lost, has_published, is_rebuilding
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings
 from revstore.replica.shared_state import Parts
@@ -301,7 +301,8 @@ def _recover(
     hard_state = recovery.hard_state
     log_id = entries.decode_log_id(recovery.metadata)
     if is_rebuilding(Cluster(store), local_id, log_id):
-        if settings.force_new_cluster:
+        applied = store.applied_index
+        if settings.force_new_cluster and not has_published(wal, applied, log_id):
             raise ConfigError(
                 f"the member in {settings.data_dir} has not finished its repair, so "
                 "its data is incomplete; use --force-new-cluster on another member"
