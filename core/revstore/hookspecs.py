@@ -33,6 +33,7 @@ from revstore.interfaces.consensus import (
 )
 from revstore.interfaces.external_log import ExternalLogDriver
 from revstore.interfaces.inspection import BackendInspection, LogInspection
+from revstore.interfaces.listener import History, Listener
 from revstore.interfaces.transport import Transport, TransportCapabilities
 from revstore.interfaces.wal import Wal, WalCapabilities
 
@@ -41,6 +42,9 @@ GROUP = "revstore"
 
 COMMANDS_GROUP = "revstore.commands"
 """Entry point group for modules that add commands to the command line."""
+
+LISTENERS_GROUP = "revstore.listeners"
+"""Entry point group for modules that follow committed entries."""
 
 API_VERSION = 2
 """The current plugin API version; see ``docs/plugins/versions.md``."""
@@ -127,6 +131,38 @@ class CommandPlugin(msgspec.Struct, frozen=True, kw_only=True):
     """The package extra that installs the command's dependencies."""
 
 
+class PluginFlag(msgspec.Struct, frozen=True):
+    """A flag that a listener adds. The plugin parses and validates its value."""
+
+    metavar: str
+    """The value's name in the help text; empty for a switch."""
+    description: str
+
+
+class Restorer(msgspec.Struct, frozen=True, kw_only=True):
+    """Lets ``revstore restore URL`` read what a listener has recorded."""
+
+    schemes: Sequence[str]
+    open: Callable[[str, Mapping[str, Any]], History]
+    """``open(url, values)``, with the values of these flags and the listener's."""
+    flags: Mapping[str, PluginFlag] = {}
+    wants_initial: Callable[[Mapping[str, Any]], bool] = lambda values: False
+    """``wants_initial(values)`` is true if a server should restore an empty directory."""
+    initial: Callable[[Mapping[str, Any]], History | None] = lambda values: None
+    """``initial(values)`` returns the state for that directory, if there is one."""
+
+
+class ListenerPlugin(msgspec.Struct, frozen=True, kw_only=True):
+    """Describes a listener, which follows a member's committed entries."""
+
+    name: str
+    flags: Mapping[str, PluginFlag]
+    """Server flags and ``open`` arguments. The one called ``name`` enables the plugin."""
+    factory: Callable[[Mapping[str, Any]], Listener]
+    """``factory(values)`` validates the values, by flag name, and starts nothing."""
+    restorer: Restorer | None = None
+
+
 Plugin = BackendPlugin | WalPlugin | ConsensusPlugin | TransportPlugin
 
 
@@ -153,3 +189,8 @@ def revstore_register_transport(register: Callable[[TransportPlugin], None]) -> 
 @hookspec
 def revstore_register_command(register: Callable[[CommandPlugin], None]) -> None:
     """Register commands by calling ``register`` once for each."""
+
+
+@hookspec
+def revstore_register_listener(register: Callable[[ListenerPlugin], None]) -> None:
+    """Register listeners by calling ``register`` once for each."""

@@ -34,7 +34,7 @@ def test_registration_example() -> None:
     exec(example, {})
 
 
-ALL_HOOKS = {*HOOKS.values(), "revstore_register_command"}
+ALL_HOOKS = {*HOOKS.values(), "revstore_register_command", "revstore_register_listener"}
 
 
 @pytest.mark.parametrize("hook", sorted(ALL_HOOKS))

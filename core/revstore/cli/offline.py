@@ -14,9 +14,11 @@ from pathlib import Path
 import click
 
 from revstore.cli import output
+from revstore.cli.restore_url import backup_file, url_flags
 from revstore.cli.serve import RAW_ARGUMENTS
 from revstore.cli.source import Flags, source_options, source_settings
 from revstore.common.paths import absolute_path
+from revstore.common.url_secrets import split_url
 from revstore.config import load_config, parse_flags
 from revstore.config.parser import is_switch
 from revstore.errors import UsageError
@@ -25,18 +27,20 @@ from revstore.offline.migrate import migrate as migrate_directory
 from revstore.offline.restore import restore_snapshot
 from revstore.offline.restore_external import restore_to_external_log
 from revstore.offline.source import NO_OPTIONS, SourceOptions
+from revstore.plugin.listeners import flags_help, restore_flags
 from revstore.plugin.manager import PluginManager
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.manifest import has_data, read_manifest
 from revstore.server.server import member_settings
 
 _RESTORE_HELP = """\
-Usage: revstore restore FILE --data-dir DIRECTORY [SERVE FLAGS]
+Usage: revstore restore FILE|URL --data-dir DIRECTORY [SERVE FLAGS]
 
   Create a data directory from a revstore or etcd snapshot. The member starts a new
   cluster. To restore a multi-member cluster, run this on every member with the same
   FILE and --initial-cluster, but a unique --name and --initial-advertise-peer-urls.
   If --consensus has an external log, run this once: it also creates the store there.
+  A URL names a history that a listener plugin has recorded.
 
   Accepts all 'revstore serve' flags. Start the member with the same flags.
 
@@ -67,11 +71,13 @@ Options:
 def restore(arguments: tuple[str, ...]) -> None:
     """Create a data directory from a snapshot."""
     command_flags = ("skip-hash-check", "bump-revision=", "mark-compacted")
+    help_text = _RESTORE_HELP + flags_help(restore_flags())
     path, options, flags = parse_arguments(
-        arguments, command_flags, "FILE", _RESTORE_HELP
+        arguments, (*command_flags, *url_flags()), "FILE", help_text
     )
     settings = _load_settings(flags)
     bump = _parse_bump_revision(options)
+    path = backup_file(path, options, settings)
     passes = 1 if "skip-hash-check" in options else 2
     plugins = PluginManager()
     consensus = plugins.find("consensus", settings.consensus.name)
@@ -169,6 +175,8 @@ def parse_arguments(
     if "help" in flags:
         click.echo(help_text)
         click.get_current_context().exit()
+    if urls := [path for path in paths if split_url(path)]:
+        options["url"] = urls[0]
     if len(paths) != 1:
         raise UsageError(f"expected one {metavar}, got {', '.join(paths) or 'none'}")
     return absolute_path(paths[0]), options, flags

@@ -25,8 +25,9 @@ from revstore.config.flags import SECRETS, SETTINGS
 from revstore.config.formats import Format, format_value
 from revstore.config.plugins import plugin_problems
 from revstore.config.profiles import PROFILES
+from revstore.plugin.listeners import flags_help, listener_plugins
 from revstore.plugin.manager import PluginManager
-from revstore.redaction import REDACTED
+from revstore.redaction import REDACTED, redact
 
 RAW_ARGUMENTS = {"ignore_unknown_options": True, "help_option_names": []}
 """Leaves the flags to ``parse_flags``, because click does not support Go's syntax."""
@@ -79,7 +80,7 @@ def serve(arguments: tuple[str, ...]) -> int:
 
 def _run_server(loaded: LoadedConfig) -> int:
     from revstore.discovery import with_discovered_members
-    from revstore.server.server import run
+    from revstore.server.server import member_settings, run
 
     if problems := plugin_problems(loaded, PluginManager()):
         raise ConfigProblems(problems)
@@ -91,7 +92,12 @@ def _run_server(loaded: LoadedConfig) -> int:
     with logs.setup(config.log_level, config.log_format, config.log_outputs, rotation):
         for warning in loaded.warnings:
             logs.get(__name__).warn("configuration", warning=warning)
-        return run(with_discovered_members(loaded))
+        loaded = with_discovered_members(loaded)
+        if loaded.listener_flags:
+            from revstore.cli.restore_url import restore_if_empty
+
+            restore_if_empty(member_settings(loaded))
+        return run(loaded)
 
 
 def _serve_help() -> Iterator[str]:
@@ -105,6 +111,8 @@ def _serve_help() -> Iterator[str]:
             text = setting.default_text()
             default = f"={text}" if setting.syntax is Format.BOOLEAN else f" '{text}'"
             yield f"  --{name}{default}\n{wrap(setting.help_text(), 6)}"
+    for plugin in listener_plugins():
+        yield f"\n{plugin.name.capitalize()}:{flags_help(plugin.flags)}"
     yield "\nProfiles:"
     yield from (f"  {name:13}{profile.summary}" for name, profile in PROFILES.items())
     yield f"\nIgnored or rejected etcd flags:\n{wrap(', '.join(unsupported.FLAGS), 2)}"
@@ -163,6 +171,8 @@ def _effective_values(
         if value and name in SECRETS:
             value = "<redacted>"
         yield name, value, format_value(fmt, value)
+    for name, value in loaded.listener_flags.items():
+        yield name, redact(str(value)), redact(str(value))
     for _, kind, plugin, options in loaded.selected_plugins():
         converted = manager.convert_options(kind, plugin, options)
         for option, value in manager.redact_options(kind, plugin, options).items():

@@ -16,6 +16,7 @@ from revstore.config.formats import Format, format_value, parse_value
 from revstore.config.parser import suggest_flag
 from revstore.config.profiles import PROFILES
 from revstore.plugin.kinds import KINDS, Kind
+from revstore.plugin.listeners import is_listener_flag
 from revstore.plugin.options import OptionText
 
 DEFAULT_ORIGIN = "default"
@@ -40,6 +41,7 @@ class ConfigBuilder:
         self.origins = dict.fromkeys(SETTINGS, DEFAULT_ORIGIN)
         self.options: list[PluginOption] = []
         self.peer_transport_options: dict[str, Any] = {}
+        self.listener_flags: dict[str, Any] = {}
         self.warnings: list[str] = []
         self.unsafe: list[str] = []
         self.problems: list[str] = []
@@ -101,6 +103,8 @@ class ConfigBuilder:
                 self._add_unsupported(name, str(raw), origin)
             elif reason := unsupported.REMOVED.get(name):
                 self.problems.append(f"{origin}: {name} does not exist: {reason}")
+            elif is_listener_flag(name):
+                self.listener_flags[name], self.origins[name] = raw, origin
             else:
                 hint = suggest_flag(name)
                 self.problems.append(f"{origin}: unknown setting {name}{hint}")

@@ -14,6 +14,7 @@ from revstore.config.formats import Format
 from revstore.config.parser import COMMAND_FLAGS, KNOWN_FLAGS
 from revstore.config.yaml_tree import Entry, Node, parse_yaml
 from revstore.errors import ConfigError
+from revstore.plugin.listeners import is_listener_flag
 
 _TLS_KEYS = (
     "cert-file",
@@ -106,6 +107,8 @@ def _add_section(
             elif value is not None:
                 reason = "must contain indented NAME: VALUE lines"
                 config.problems.append(f"{origin}: {path} {reason}")
+        elif not section and key not in names and is_listener_flag(key):
+            _add_setting(key, entry.node, origin, config)
         elif key not in names:
             _report_unknown(section, key, entry.node, origin, config)
         elif names[key] and value not in (None, []):

@@ -21,6 +21,7 @@ from revstore.config.flags import PLUGIN_GROUP, SETTINGS, ServerConfig
 from revstore.config.parser import COMMAND_FLAGS, KNOWN_FLAGS
 from revstore.errors import ConfigError
 from revstore.plugin.kinds import KINDS, Kind
+from revstore.plugin.listeners import is_listener_flag
 from revstore.plugin.options import OptionText
 
 PREFIXES = ("ETCD_", "REVSTORE_")
@@ -52,6 +53,8 @@ class LoadedConfig(msgspec.Struct, frozen=True):
     peer_transport_options: dict[str, Any] = {}
     unsafe: list[str] = []
     """The warnings about security settings that are ignored."""
+    listener_flags: dict[str, Any] = {}
+    """The values of the flags that listener plugins add."""
 
     def selected_plugins(self) -> list[tuple[str, Kind, str, dict[str, Any]]]:
         """Return the selecting flag, kind, name and options of each plugin in use."""
@@ -107,6 +110,7 @@ def load_config(
         config.warnings,
         config.peer_transport_options,
         config.unsafe,
+        config.listener_flags,
     )
 
 
@@ -126,7 +130,7 @@ def _add_overrides(
         # etcd ignores flags and environment variables when it is given a configuration
         # file, and existing manifests may rely on that.
         revstore_only = name in SETTINGS and SETTINGS[name].group == PLUGIN_GROUP
-        if has_etcd_file and not revstore_only:
+        if has_etcd_file and not revstore_only and not is_listener_flag(name):
             ignored.append(spelling)
             return False
         return True
@@ -136,7 +140,8 @@ def _add_overrides(
             continue
         name = variable.partition("_")[2].lower().replace("_", "-")
         if text.strip() and variable.startswith(PREFIXES) and applies(name, variable):
-            if name in KNOWN_FLAGS and name not in unsupported.REMOVED:
+            is_known = name in KNOWN_FLAGS or is_listener_flag(name)
+            if is_known and name not in unsupported.REMOVED:
                 config.add(name, text, f"environment {variable}")
             else:
                 # Not an error: obsolete variables linger, and Kubernetes injects

@@ -14,6 +14,7 @@ from revstore.config import unsupported
 from revstore.config.flags import SETTINGS
 from revstore.config.formats import Format
 from revstore.errors import UsageError
+from revstore.plugin.listeners import is_listener_flag, listener_flags
 
 _LONG_DASHES = ("\u2013", "\u2014", "\u2212")
 COMMAND_SWITCHES = ("debug", "version", "help")
@@ -49,7 +50,7 @@ def parse_flags(arguments: Iterable[str]) -> dict[str, str | list[str]]:
             )
         arg = "--help" if arg == "-h" else arg
         name, equals, value = arg.removeprefix("-").removeprefix("-").partition("=")
-        if name not in KNOWN_FLAGS:
+        if name not in KNOWN_FLAGS and not is_listener_flag(name):
             raise UsageError(
                 f"unknown flag --{name}{suggest_flag(name, '--')} "
                 "(see 'revstore serve --help')"
@@ -71,12 +72,15 @@ def is_switch(name: str) -> bool:
         return SETTINGS[name].syntax is Format.BOOLEAN
     if name in unsupported.FLAGS:
         return unsupported.FLAGS[name].switch
+    if name not in KNOWN_FLAGS and is_listener_flag(name):
+        return not listener_flags()[name].metavar
     return name in COMMAND_SWITCHES or name in unsupported.GATED
 
 
 def suggest_flag(name: str, prefix: str = "") -> str:
     """Return "; did you mean ...?" with up to two similar flags, if there are any."""
     name = name.lower().replace("_", "-")
-    matches = get_close_matches(name, [*SETTINGS, *COMMAND_FLAGS], n=2, cutoff=0.7)
+    known = [*SETTINGS, *COMMAND_FLAGS, *listener_flags()]
+    matches = get_close_matches(name, known, n=2, cutoff=0.7)
     names = " or ".join(prefix + match for match in matches)
     return f"; did you mean {names}?" if names else ""

@@ -8,6 +8,7 @@ from revstore.config.flags import ServerConfig
 from revstore.config.formats import SCHEMES
 from revstore.config.load import LoadedConfig
 from revstore.errors import ConfigError, PluginError
+from revstore.plugin.listeners import make_listeners
 from revstore.plugin.manager import PluginManager
 
 
@@ -25,6 +26,10 @@ def plugin_problems(loaded: LoadedConfig, manager: PluginManager) -> list[str]:
             problems.append(f"{loaded.origins[flag]}: {exc}")
         except ConfigError as exc:
             problems.append(f"{_option_origin(loaded, kind, str(exc))}: {exc}")
+    try:
+        make_listeners(loaded.listener_flags)
+    except (ConfigError, PluginError) as exc:
+        problems.append(str(exc))
     return problems or [
         f"{loaded.origins[name]}: {reason}"
         for name, reason in _capability_problems(config, manager)

@@ -17,6 +17,7 @@ from revstore.embedded.store_thread import EmbeddedShell
 from revstore.errors import UsageError
 from revstore.library.arguments import deadline_after
 from revstore.plugin.kinds import Kind
+from revstore.plugin.listeners import check_embedded, take_listener_flags
 from revstore.plugin.manager import PluginManager
 from revstore.replica.settings import MemberSettings, PluginChoice
 from revstore.replica.startup.datadir import has_data, read_manifest
@@ -32,6 +33,7 @@ TUNABLE = {
     for field in msgspec.structs.fields(MemberSettings)
     if field.name
     not in ("data_dir", "backend", "wal", "consensus", "certificate_users")
+    and field.name != "listener_flags"
 }
 """The settings that a program may change, with their types."""
 
@@ -52,6 +54,7 @@ def make_shell(
         )
     temporary = path == MEMORY
     settings = make_settings(path, **options)
+    check_embedded(settings.listener_flags)
     if temporary:
         directory = tempfile.mkdtemp(prefix="revstore-")
         settings = msgspec.structs.replace(settings, data_dir=directory)
@@ -81,6 +84,7 @@ def make_settings(
         UsageError, ConfigError: a setting is unknown, or its value is invalid.
         FormatError: the directory was written by a newer version.
     """
+    flags = take_listener_flags(settings, TUNABLE)
     _check(settings)
     source = _configuration(profile, config)
     if path is None:
@@ -112,6 +116,7 @@ def make_settings(
         fields[kind] = PluginChoice(name, options)
     # Calls run as "root"; see ``services``.
     fields |= {**settings, "data_dir": directory, "certificate_users": True}
+    fields["listener_flags"] = {**fields.get("listener_flags", {}), **flags}
     if fields.get("wal_dir") is not None:
         fields["wal_dir"] = absolute_path(fields["wal_dir"])
     return MemberSettings(**fields)

@@ -302,6 +302,10 @@ class EmbeddedShell:
                     raise open_stores.add_open_location(exc, self) from exc
                 time.sleep(LOCK_POLL_S)
         self._member = member
+        if self.settings.listener_flags:  # Most programs never need these modules.
+            from revstore.backup.feed import start_listeners
+
+            start_listeners(member.replica)
         self._head = HeadReader(member.replica)
         log_appender = member.replica.log_appender
         log_appender.wakes_shell = log_appender.may_sync_on_loop = True

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from time import time
+from typing import Any
 
 from revstore.backup.file import Progress, no_progress, open_snapshot
 from revstore.backup.load import add_member, load_store
-from revstore.common.paths import AnyPath, absolute_path
+from revstore.common.paths import AnyPath
 from revstore.embedded.settings import make_settings
 from revstore.interfaces.backend import Backend
 from revstore.offline.datadir import (
@@ -18,6 +19,7 @@ from revstore.offline.datadir import (
     check_is_new,
     new_directory,
 )
+from revstore.offline.replay import as_backup_file
 from revstore.plugin.manager import PluginManager
 from revstore.replica import ids
 from revstore.replica.settings import MemberSettings
@@ -105,11 +107,13 @@ def restore(
     backend: str | None = None,
     skip_hash_check: bool = False,
     plugins: PluginManager | None = None,
+    **flags: Any,
 ) -> None:
     """Restore a revstore or etcd backup to a new directory for ``revstore.open``.
 
     ``backend`` defaults to "lmdb". With ``skip_hash_check``, the file may also be a
-    stopped etcd's database.
+    stopped etcd's database. If ``file`` is a URL, ``flags`` are the flags that plugins
+    add to ``revstore restore``, with underscores.
 
     Raises:
         ConfigError: the directory already has data.
@@ -117,9 +121,11 @@ def restore(
         PluginError: the backend or its driver is missing.
         StorageError: the file cannot be read, or the directory cannot be written.
     """
-    restore_snapshot(
-        absolute_path(file),
-        make_settings(path, backend=backend),
-        plugins or PluginManager(),
-        skip_hash_check=skip_hash_check,
-    )
+    settings = make_settings(path, backend=backend)
+    with as_backup_file(file, settings.data_dir, flags) as backup:
+        restore_snapshot(
+            backup,
+            settings,
+            plugins or PluginManager(),
+            skip_hash_check=skip_hash_check,
+        )

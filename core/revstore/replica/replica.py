@@ -43,6 +43,7 @@ from revstore.replica.flusher import Flusher
 from revstore.replica.forwarding import Forwarding
 from revstore.replica.leadership import Leadership
 from revstore.replica.leases import Leases, outage_min_s
+from revstore.replica.listeners import Listeners
 from revstore.replica.log_appender import LogAppender
 from revstore.replica.lost_log import VOTE_TYPES, has_lost_log
 from revstore.replica.membership import Membership
@@ -92,8 +93,9 @@ class Replica(ReplicaView):
         self.proposer = Proposer(self, self.log_appender, request_id_seed)
         self.leadership = Leadership(self)
         self.snapshots = Snapshots(self, parts.inbox, self.receive, self.open_snapshot)
+        self.listeners = Listeners(self, self.snapshots.purgeable)
         self.flusher = Flusher(
-            self, self.log_appender, self.snapshots.purgeable, self._on_flushed
+            self, self.log_appender, self.listeners.purgeable, self._on_flushed
         )
         self.space = Space(self, self.proposer, self.flusher)
         self.compaction = Compaction(self, self.proposer, self.flusher)
@@ -230,6 +232,7 @@ class Replica(ReplicaView):
 
     def _after_apply(self) -> None:
         self.has_background_work = False
+        self.listeners.deliver()
         self.consensus.applied(self.applied)
         self.proposer.backlog.retry(self.consensus.step)
         if self.proposer.backlog.since is not None:
@@ -295,6 +298,7 @@ class Replica(ReplicaView):
             self.reads.on_dropped(context)
         if ready.committed:
             self.applier.entries.extend(ready.committed)
+            self.listeners.on_committed(ready.committed)
             self.commit = ready.committed[-1].index
 
     def _send(self, messages: Sequence[Message]) -> None:
@@ -417,6 +421,7 @@ class Replica(ReplicaView):
             self.hub.tick()
         self._slow_requests.tick(now)
         self.scrubber.tick(now)
+        self.listeners.tick()
 
     def _timeout_error(self, deadline: float) -> ApiError:
         return self.leadership.timeout_error(deadline - self.settings.request_timeout_s)

@@ -96,6 +96,8 @@ class MemberSettings(msgspec.Struct, frozen=True, kw_only=True):
     auth_token_ttl_s: Positive = 300
     certificate_users: bool = False
     """Take the user name from the client certificate if there is no token."""
+    listener_flags: Mapping[str, Any] = {}
+    """The values of the flags that listener plugins add, by flag name."""
 
     @property
     def request_timeout_s(self) -> float:

@@ -73,6 +73,7 @@ class MetricsPage:
             *_disk(replica),
             *_identity(replica),
             *_damage(node),
+            *_listeners(replica),
             *_stalls(replica),
         ]
         families += self._rpcs()
@@ -249,6 +250,13 @@ def _stalls(replica: Replica) -> Iterator[Metric]:
         "Time that did not count against leases.",
         clock.uncounted_s,
     )
+
+
+def _listeners(replica: Replica) -> Iterator[Metric]:
+    for listener in replica.listeners.attached:
+        for each in listener.metrics():
+            family = counter if each.name.endswith("_total") else gauge
+            yield family(each.name, each.description, each.value)
 
 
 def _identity(replica: Replica) -> Iterator[Metric]:

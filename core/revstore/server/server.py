@@ -25,7 +25,7 @@ from revstore.api.gate import RANGE
 from revstore.api.service import Services, build_table
 from revstore.common import logs, open_file_limit
 from revstore.config.builder import DEFAULT_ORIGIN
-from revstore.config.flags import SECRETS, ServerConfig
+from revstore.config.flags import SECRETS, SETTINGS, ServerConfig
 from revstore.config.formats import TLS_SCHEMES
 from revstore.config.load import LoadedConfig
 from revstore.errors import ConfigError
@@ -113,6 +113,7 @@ def member_settings(loaded: LoadedConfig) -> MemberSettings:
         auth_token=config.auth_token,
         auth_token_ttl_s=config.auth_token_ttl,
         certificate_users=config.client_cert_auth,
+        listener_flags=loaded.listener_flags,
     )
 
 
@@ -176,7 +177,7 @@ def explicit_settings(loaded: LoadedConfig) -> dict[str, object]:
     return {
         name: loaded.config.get(name)
         for name, origin in loaded.origins.items()
-        if origin != DEFAULT_ORIGIN and "." not in name and name not in SECRETS
+        if origin != DEFAULT_ORIGIN and name in SETTINGS and name not in SECRETS
     }
 
 

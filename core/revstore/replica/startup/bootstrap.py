@@ -508,6 +508,7 @@ def close_member(member: Member) -> None:
         closing.callback(directory.close)
         for close in (replica.backend.close, replica.wal.close, replica.store.close):
             closing.callback(partial(_close_quietly, close) if failed else close)
+        closing.callback(replica.listeners.close)
         if not failed:
             replica.flusher.flush_at_close()
 

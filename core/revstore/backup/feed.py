@@ -1,0 +1,217 @@
+"""Starts a member's listeners, and gives them access to its log and to backups.
+
+Invariants:
+
+1. Read views are opened and closed on the member's thread. Only their rows are read on
+   a listener's thread.
+2. No view is in use once the member closes its backend.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, wait
+from functools import partial
+from threading import Lock
+from typing import Any
+
+from revstore.backup.hashes import hash_state
+from revstore.backup.save import Backup
+from revstore.common.gil import pause_if_due
+from revstore.errors import ApiError, StorageError, Unavailable
+from revstore.interfaces.backend import Snapshot
+from revstore.interfaces.listener import BackupStream, Feed, LogPosition
+from revstore.plugin.listeners import make_listeners
+from revstore.proto import rpc_pb2
+from revstore.replica import ids
+from revstore.replica.replica import Replica
+from revstore.state.mvcc.export_import import StoreView
+from revstore.types import Entry
+
+PAGE_ENTRIES = 32
+ENTRY_OVERHEAD_BYTES = 200
+POLL_S = 0.02
+CLOSED = "the member has stopped"
+
+Done = Callable[[Any], None]
+
+
+def start_listeners(replica: Replica) -> None:
+    """Start the configured listeners. Call it before the replica is first pumped.
+
+    Raises:
+        ConfigError, PluginError: a listener cannot be created.
+        StorageError: the member's data cannot be read.
+    """
+    for listener in make_listeners(replica.settings.listener_flags):
+        feed = MemberFeed(replica)
+        listener.start(feed)
+        feed.is_starting = False
+        replica.listeners.attached.append(listener)
+
+
+class MemberFeed(Feed):
+    """See ``Feed``."""
+
+    def __init__(self, replica: Replica) -> None:
+        store = replica.store
+        self.start = LogPosition(
+            store.applied_index, store.applied_term, store.revision
+        )
+        self.has_local_log = not replica.has_external_log
+        self.is_starting = True
+        self._replica = replica
+        self._backups: set[_Backup] = set()
+        self._closed = False
+        self._ids: frozenset[int] = frozenset()
+        self._has_alarm = False
+        self._refresh()
+        replica.listeners.on_tick.append(self._refresh)
+        replica.listeners.on_close.append(self._close)
+
+    def _refresh(self) -> None:
+        """Copy the state that other threads cannot read safely."""
+        replica = self._replica
+        if replica.failure is not None:
+            return
+        alarms = replica.alarms.members(rpc_pb2.CORRUPT)
+        self._has_alarm = any(a.memberID in (0, replica.member_id) for a in alarms)
+        if replica.has_external_log:
+            self._ids = frozenset({replica.cluster_id})  # Such a store's ID is random.
+            return
+        logs = {m.member_attributes.log_id for m in replica.cluster.members()}
+        # A log from the first release has no ID.
+        path = ascii(os.fspath(replica.settings.data_dir))
+        own = replica.log_id or ids.member_id([path], f"{replica.cluster_id}")
+        self._ids = frozenset({own, *logs} - {0})
+
+    def is_leader(self) -> bool:
+        return self._replica.is_leader
+
+    def is_damaged(self) -> bool:
+        replica = self._replica
+        has_failed = replica.failure is not None or replica.backend.damage is not None
+        return has_failed or self._has_alarm
+
+    def store_ids(self) -> frozenset[int]:
+        return self._ids
+
+    def recent(self, bytes_max: int) -> list[Entry]:
+        wal, end = self._replica.wal, self.start.index + 1
+        first = wal.first_index() if self.has_local_log else end
+        newest_first: list[Entry] = []
+        while end > first and bytes_max > 0:
+            page = wal.read(max(first, end - PAGE_ENTRIES), end)
+            bytes_max -= sum(len(e.data) + ENTRY_OVERHEAD_BYTES for e in page)
+            newest_first += reversed(page)
+            end -= PAGE_ENTRIES
+        return newest_first[::-1]
+
+    def open_backup(self) -> BackupStream:
+        if self.is_starting:
+            return self._open_view()
+        backup: BackupStream = self._call(self._flush_and_open)
+        return backup
+
+    def _flush_and_open(self, done: Done) -> None:
+        def on_flushed(error: ApiError | None) -> None:
+            try:
+                done(error or self._open_view())
+            except StorageError as exc:
+                done(exc)
+
+        if self._replica.stopped:
+            on_flushed(None)  # Closing has flushed everything.
+        else:
+            self._replica.flusher.when_flushed(on_flushed)
+
+    def _open_view(self) -> _Backup:
+        if self._replica.installing:
+            raise StorageError("a snapshot is being installed")
+        snapshot = self._replica.backend.snapshot()
+        snapshot.allow_cutoff()
+        try:
+            backup = _Backup(snapshot, self._release)
+        except BaseException:
+            snapshot.close()
+            raise
+        self._backups.add(backup)
+        return backup
+
+    def _release(self, backup: _Backup) -> None:
+        def close() -> None:
+            self._backups.discard(backup)
+            backup.close_view()
+
+        self._replica.listeners.requests.put(close)
+
+    def catch_up(self) -> None:
+        replica = self._replica
+
+        def read(done: Done) -> None:
+            def on_read(error: ApiError | None) -> None:
+                replica.listeners.requests.put(lambda: done(error))  # After a delivery.
+
+            if replica.stopped and replica.is_only_member:
+                done(None)
+            else:
+                replica.read(on_read)
+
+        self._call(read)
+
+    def _call(self, begin: Callable[[Done], None]) -> Any:
+        """Run ``begin`` on the member's thread, and wait for its result."""
+        replica = self._replica
+        while not self._closed and replica.failure is None:
+            future: Future[Any] = Future()
+            had_stopped = replica.stopped
+            replica.listeners.requests.put(partial(begin, future.set_result))
+            # A replica that stops abandons its requests, so these are made again.
+            while not self._closed and replica.stopped == had_stopped:
+                if wait([future], POLL_S).done:
+                    if isinstance(result := future.result(), Exception):
+                        raise Unavailable(f"{result}")
+                    return result
+        raise Unavailable(CLOSED)
+
+    def _close(self) -> None:
+        self._closed = True
+        for backup in self._backups:
+            backup.close_view()
+
+
+class _Backup(BackupStream):
+    def __init__(self, snapshot: Snapshot, release: Callable[[_Backup], None]) -> None:
+        state = StoreView(snapshot).state
+        self.position = LogPosition(
+            state.applied_index, state.applied_term, state.revision
+        )
+        self._snapshot = snapshot
+        self._release = release
+        self._steps = self._run()
+        self._lock = Lock()
+        self._closed = False
+
+    def _run(self) -> Iterator[bytes | None]:
+        yield from Backup(self._snapshot).steps()
+        self.hashes = yield from hash_state(self._snapshot)
+
+    def read(self) -> bytes | None:
+        pause_if_due()
+        with self._lock:
+            if self._closed:
+                raise Unavailable(CLOSED)
+            for chunk in self._steps:
+                return chunk or b""
+            return None
+
+    def close(self) -> None:
+        self._release(self)
+
+    def close_view(self) -> None:
+        """Close the view, after the step that may be running."""
+        self._closed = True
+        with self._lock:
+            self._steps = iter(())
+            self._snapshot.close()

@@ -1,0 +1,32 @@
+"""Checksums of a read view that do not depend on the backend or the data format."""
+
+from __future__ import annotations
+
+import google_crc32c
+
+from revstore.backup import schema
+from revstore.common.steps import Steps
+from revstore.interfaces.backend import Snapshot
+from revstore.interfaces.listener import StateHashes
+from revstore.state.mvcc.checked_view import checked_view
+from revstore.state.mvcc.export_import import StoreView
+from revstore.state.mvcc.hash_steps import hash_kv
+from revstore.state.mvcc.hashing import HashJob
+from revstore.state.mvcc.layers import Layers
+
+SYSTEM_BUCKETS = (schema.LEASES, schema.USERS, schema.ROLES)
+
+
+def hash_state(snapshot: Snapshot) -> Steps[StateHashes]:
+    """Hash the keys, leases, users and roles. Raises: StorageError."""
+    rows = checked_view(snapshot)
+    view = StoreView(rows)
+    revision, compacted = view.state.revision, view.state.compact_revision
+    job = HashJob(Layers(rows, revision), compacted, revision, lambda: None)
+    result = yield from hash_kv(job)
+    buckets, crc = schema.export_buckets(view), 0
+    for name in SYSTEM_BUCKETS:
+        for batch in buckets[name]():
+            for _, row in batch:
+                crc = google_crc32c.extend(crc, row)
+    return StateHashes(revision, result.hash, crc)

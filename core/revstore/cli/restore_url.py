@@ -1,0 +1,75 @@
+"""Restoring from a plugin's URL, for ``revstore restore`` and ``revstore serve``."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+
+import click
+
+from revstore.common import logs
+from revstore.errors import ConfigError, UsageError
+from revstore.offline.datadir import check_is_new
+from revstore.offline.replay import replayed
+from revstore.offline.restore import restore_snapshot
+from revstore.plugin.listeners import enabled_plugins, find_restorer, restore_flags
+from revstore.plugin.manager import PluginManager
+from revstore.replica.settings import MemberSettings
+from revstore.replica.startup.bootstrap import initial_members
+from revstore.replica.startup.manifest import has_data
+
+LOG = logs.get(__name__)
+
+
+def url_flags() -> list[str]:
+    """Return the plugins' ``restore`` flags, in the form of ``parse_arguments``."""
+    return [name + "=" * bool(flag.metavar) for name, flag in restore_flags().items()]
+
+
+def backup_file(
+    file: Path, options: Mapping[str, str], settings: MemberSettings
+) -> Path:
+    """Return ``file``, or a backup of the URL that lasts until the command ends."""
+    values = {name: options[name] for name in options.keys() & restore_flags()}
+    if "url" not in options:
+        if values:
+            raise UsageError(f"--{min(values)} needs a URL, but {file} is a path")
+        return file
+    initial_members(settings)
+    check_is_new(settings.data_dir)
+    url, context = options["url"], click.get_current_context()
+    history = find_restorer(url).open(url, {**settings.listener_flags, **values})
+    size, hidden = history.size_bytes, not sys.stderr.isatty()
+    with click.progressbar(
+        length=size, label="Replaying", file=sys.stderr, hidden=hidden
+    ) as bar:
+        result = context.with_resource(replayed(history, settings.data_dir, bar.update))
+        bar.update(max(size - bar.pos, 0))
+    click.echo(result.description)
+    return result.file
+
+
+def restore_if_empty(settings: MemberSettings) -> None:
+    """Fill an empty data directory from a listener's history, if it offers one."""
+    values, plugins = settings.listener_flags, PluginManager()
+    for plugin in enabled_plugins(values):
+        restorer = plugin.restorer
+        if restorer is None or not restorer.wants_initial(values):
+            continue
+        consensus = plugins.find("consensus", settings.consensus.name)
+        if (
+            len(settings.initial_cluster) > 1
+            or settings.initial_cluster_state == "existing"
+            or consensus.capabilities.external_log
+        ):
+            raise ConfigError(
+                "only a single member with a log of its own can be restored at startup; "
+                "in a cluster, an empty member gets its data from the others"
+            )
+        if has_data(settings.data_dir) or not (history := restorer.initial(values)):
+            continue
+        LOG.warn("the data directory is empty; restoring it", source=plugin.name)
+        with replayed(history, settings.data_dir) as result:
+            restore_snapshot(result.file, settings, plugins)
+        LOG.warn("restored the data directory", state=result.description)

@@ -1,0 +1,194 @@
+"""The contract between a member and a listener, which follows its committed entries.
+
+An entry's data is etcd's ``InternalRaftRequest``. Entries are requests, not outcomes:
+a transaction whose comparison failed is in the log too.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+import msgspec
+
+from revstore.types import Entry
+
+
+class LogPosition(msgspec.Struct, frozen=True):
+    """An applied entry, and the store's revision after it."""
+
+    index: int
+    term: int
+    revision: int
+
+
+class CommittedBatch(msgspec.Struct, frozen=True):
+    """Consecutive entries that the member has applied."""
+
+    entries: Sequence[Entry]
+    """They follow the previous batch, unless a snapshot has replaced some entries."""
+    times_us: Sequence[int]
+    """The Unix time at which this member learned that each entry was committed."""
+    end: LogPosition
+
+
+class StateHashes(msgspec.Struct, frozen=True):
+    """Checksums that are equal for equal states, on any backend."""
+
+    revision: int
+    kv: int
+    """etcd's HashKV."""
+    system: int
+    """A checksum of the leases, users and roles."""
+
+
+class BackupStream(ABC):
+    """A backup in etcd's snapshot format. Use it from one thread at a time."""
+
+    position: LogPosition
+    hashes: StateHashes | None = None
+    """Set before ``read`` returns None."""
+
+    @abstractmethod
+    def read(self) -> bytes | None:
+        """Return the next chunk, which may be empty, or None at the end.
+
+        Raises:
+            StorageError: the data is damaged, or the view was held for too long.
+            Unavailable: the member has closed.
+        """
+
+    @abstractmethod
+    def close(self) -> None:
+        """Release the read view. Idempotent. Raises: nothing."""
+
+
+class Feed(ABC):
+    """A listener's access to its member. Thread-safe."""
+
+    start: LogPosition
+    """The state at startup. Later entries are delivered again after a crash."""
+    has_local_log: bool
+    """False if ``recent`` never has entries, because the log is external."""
+
+    @abstractmethod
+    def is_leader(self) -> bool:
+        """Return whether this member leads, or led when it stopped. Raises: nothing."""
+
+    @abstractmethod
+    def is_damaged(self) -> bool:
+        """Return whether this member's data cannot be trusted. Raises: nothing."""
+
+    @abstractmethod
+    def store_ids(self) -> frozenset[int]:
+        """Return random IDs, of which the members of one cluster share at least one.
+
+        Unlike the cluster ID, they differ after a restore, and between clusters with
+        the same flags. Raises: nothing.
+        """
+
+    @abstractmethod
+    def recent(self, bytes_max: int) -> Sequence[Entry]:
+        """Return the retained entries up to ``start``; only in ``Listener.start``.
+
+        Raises:
+            StorageError: the log cannot be read.
+        """
+
+    @abstractmethod
+    def open_backup(self) -> BackupStream:
+        """Open a backup; call it in ``Listener.start`` or on the listener's thread.
+
+        Raises:
+            Unavailable: the member has failed or closed.
+        """
+
+    @abstractmethod
+    def catch_up(self) -> None:
+        """Wait until all committed entries are delivered; only on the listener's thread.
+
+        Raises:
+            Unavailable: there is no quorum, or the member has failed or closed.
+        """
+
+
+class Measurement(msgspec.Struct, frozen=True):
+    """A Prometheus gauge, or a counter if the name ends in ``_total``."""
+
+    name: str
+    description: str
+    value: float
+
+
+class Listener(ABC):
+    """Follows one member. Its methods run on the member's thread and must not block."""
+
+    drain_timeout_s = 5.0
+
+    def start(self, feed: Feed) -> None:  # noqa: B027 - optional
+        """Called once, before the first batch."""
+
+    @abstractmethod
+    def on_committed(self, batch: CommittedBatch) -> None:
+        """Receive applied entries, on leaders and followers alike.
+
+        Raises: nothing; an exception is logged, and the next batch is still delivered.
+        """
+
+    def needed_index(self) -> int | None:
+        """Return the oldest entry that the log should retain for ``Feed.recent``.
+
+        The listener must advance it, or the log fills the disk.
+        """
+        return None
+
+    def metrics(self) -> Sequence[Measurement]:
+        """Return the values for the ``/metrics`` page."""
+        return ()
+
+    def drain(self) -> bool:
+        """Polled at shutdown until it returns True, for ``drain_timeout_s`` at most."""
+        return True
+
+    def close(self) -> None:  # noqa: B027 - optional
+        """Called once, last. The feed and its backups no longer work."""
+
+
+class Replayer(ABC):
+    """A temporary store to which recorded entries are applied."""
+
+    @abstractmethod
+    def load(self, backup: Path) -> None:
+        """Replace the state with a backup file's.
+
+        Raises:
+            StorageError: the file is corrupt, or the disk failed.
+        """
+
+    @abstractmethod
+    def apply(self, data: bytes) -> int:
+        """Apply a normal entry's data; return the revision. Raises: StorageError."""
+
+    @abstractmethod
+    def hashes(self) -> StateHashes:
+        """Return the checksums of the current state. Raises: StorageError."""
+
+
+class History(ABC):
+    """A past state of a store, given as a backup and the entries after it."""
+
+    size_bytes = 0
+    """An estimate of the sum that ``replay`` reports to ``progress``."""
+
+    @abstractmethod
+    def replay(
+        self, replayer: Replayer, scratch: Path, progress: Callable[[int], None]
+    ) -> str:
+        """Rebuild the state in ``replayer``, and return a description for the user.
+
+        ``scratch`` is a private directory for temporary files.
+
+        Raises:
+            RevstoreError: the state cannot be rebuilt.
+        """
