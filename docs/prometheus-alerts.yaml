@@ -34,3 +34,16 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has a disk that keeps stalling."
+      - alert: RevstoreArchiveLagging
+        expr: revstore_archive_lag_seconds > 60
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has changes that are not in its archive; its log has the reason."
+      - alert: RevstoreArchiveGap
+        expr: increase(revstore_archive_gaps_total[1h]) > 0 or (revstore_archive_gaps_total > 0 unless revstore_archive_gaps_total offset 1h > 0)
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has left a gap in its archive; see 'revstore archive list'."

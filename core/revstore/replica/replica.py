@@ -94,9 +94,8 @@ class Replica(ReplicaView):
         self.leadership = Leadership(self)
         self.snapshots = Snapshots(self, parts.inbox, self.receive, self.open_snapshot)
         self.listeners = Listeners(self, self.snapshots.purgeable)
-        self.flusher = Flusher(
-            self, self.log_appender, self.listeners.purgeable, self._on_flushed
-        )
+        purgeable = self.listeners.purgeable
+        self.flusher = Flusher(self, self.log_appender, purgeable, self._on_flushed)
         self.space = Space(self, self.proposer, self.flusher)
         self.compaction = Compaction(self, self.proposer, self.flusher)
         self.leases = Leases(self, self.proposer, self.reads, self.read_scheduler)

@@ -1,0 +1,99 @@
+"""The recent entries that a member keeps in memory until they are archived."""
+
+from __future__ import annotations
+
+from collections import deque
+from threading import Lock
+
+from revstore.interfaces.listener import CommittedBatch, LogPosition
+from revstore.types import Entry, EntryType
+from revstore_archive.objects import SegmentBody, SegmentHeader, requests
+from revstore_archive.times import now_us
+
+BYTES_MAX = 64 << 20
+ENTRY_OVERHEAD_BYTES = 150
+BATCH_OVERHEAD_BYTES = 400
+
+
+class Backlog:
+    """Consecutive entries; the oldest are dropped above ``BYTES_MAX``. Thread-safe."""
+
+    def __init__(self, start: LogPosition) -> None:
+        self._lock = Lock()
+        self._batches: deque[tuple[CommittedBatch, int]] = deque()
+        self._start: LogPosition | None = start
+        """The position before the first entry, if it is known."""
+        self.start_index = start.index
+        self.end = start
+        self.size_bytes = 0
+        self.waiting_since_us: int | None = None
+        """The time of the oldest request that is not known to be archived."""
+
+    def add(self, batch: CommittedBatch) -> None:
+        entries = batch.entries
+        size = sum([len(entry.data) for entry in entries])
+        size += ENTRY_OVERHEAD_BYTES * len(entries) + BATCH_OVERHEAD_BYTES
+        with self._lock:
+            if (before := batch.end.index - len(entries)) != self.end.index:
+                self._batches.clear()
+                self._start, self.start_index, self.size_bytes = None, before, 0
+                self.waiting_since_us = self.waiting_since_us or now_us()
+            self._batches.append((batch, size))
+            self.size_bytes += size
+            self.end = batch.end
+            if self.waiting_since_us is None:
+                self.waiting_since_us = _first_request_time(batch, 0)
+            while self.size_bytes > BYTES_MAX and len(self._batches) > 1:
+                self._drop_oldest()
+
+    def _drop_oldest(self) -> None:
+        batch, size = self._batches.popleft()
+        self._start, self.start_index = batch.end, batch.end.index
+        self.size_bytes -= size
+
+    def set_archived(self, index: int) -> None:
+        """Drop archived entries, except for the last batch, which ``continues`` needs."""
+        with self._lock:
+            if index < self.start_index:
+                return
+            while self._batches and self._batches[0][0].end.index < index:
+                self._drop_oldest()
+            times = (_first_request_time(batch, index) for batch, _ in self._batches)
+            self.waiting_since_us = next(filter(None, times), None)
+
+    def after(self, index: int, bytes_max: int) -> CommittedBatch | None:
+        """Return the entries after ``index``, or None if some have been dropped."""
+        with self._lock:
+            if index < self.start_index:
+                return None
+            batches, end = list(self._batches), self.end
+        entries: list[Entry] = []
+        times_us: list[int] = []
+        for batch, size in batches:
+            if (count := batch.end.index - index) > 0 and bytes_max > 0:
+                entries += batch.entries[-count:]
+                times_us += batch.times_us[-count:]
+                end, bytes_max = batch.end, bytes_max - size
+        return CommittedBatch(entries, times_us, end)
+
+    def continues(self, header: SegmentHeader, body: SegmentBody) -> bool:
+        """Return whether a segment is part of this history, and leaves no gap."""
+        end = header.end
+        with self._lock:
+            if not self.start_index < end.index <= self.end.index:
+                return end == self._start
+            batches = [batch for batch, _ in self._batches]
+        if any(batch.end.index == end.index and batch.end != end for batch in batches):
+            return False
+        first = min(header.first_index, end.index)
+        own = [e for b in batches for e in b.entries if first <= e.index <= end.index]
+        # Requests carry unique IDs, so copies of a store that have diverged differ here.
+        pairs = zip(reversed(requests(own)), reversed(body.requests), strict=False)
+        return own[-1].term == end.term and all(a == b for a, b in pairs)
+
+
+def _first_request_time(batch: CommittedBatch, after: int) -> int | None:
+    for entry, time_us in zip(batch.entries, batch.times_us, strict=True):
+        if entry.index > after and entry.data and entry.type is EntryType.NORMAL:
+            return time_us
+    return None

@@ -1,0 +1,110 @@
+"""The object store interface, and its implementation for a directory."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from abc import ABC, abstractmethod
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from revstore.common.platform import make_durable, sync_directory, sync_file
+from revstore.errors import StorageError
+
+_PARTIAL = ".partial-"
+
+
+class Bucket(ABC):
+    """Objects named by paths. Thread-safe. Every method raises StorageError."""
+
+    url: str
+    """The location without credentials, for messages."""
+
+    @abstractmethod
+    def get(self, name: str) -> bytes | None:
+        """Return an object, or None if it does not exist."""
+
+    @abstractmethod
+    def put(self, name: str, data: bytes, *, replace: bool = False) -> bool:
+        """Write an object atomically; return False if it exists and must stay."""
+
+    @abstractmethod
+    def folders(self, folder: str) -> list[str]:
+        """Return the sorted names of a folder's subfolders."""
+
+    @abstractmethod
+    def objects(self, folder: str, after: str = "") -> list[str]:
+        """Return the sorted names, above ``after``, in a folder without subfolders."""
+
+    @abstractmethod
+    def delete(self, folder: str, names: Sequence[str]) -> None:
+        """Delete objects of one folder, if they exist."""
+
+
+class DirectoryBucket(Bucket):
+    """Files that only their owner can read. Each is synced before it gets its name."""
+
+    def __init__(self, root: Path) -> None:
+        self._root = root
+        self.url = f"file://{root}"
+
+    def get(self, name: str) -> bytes | None:
+        with self._errors("read"), suppress(FileNotFoundError):
+            return (self._root / name).read_bytes()
+        return None
+
+    def put(self, name: str, data: bytes, *, replace: bool = False) -> bool:
+        path = self._root / name
+        with self._errors("write to"):
+            make_durable(path.parent)
+            handle, partial = tempfile.mkstemp(prefix=_PARTIAL, dir=path.parent)
+            try:
+                with open(handle, "wb") as file:
+                    file.write(data)
+                    file.flush()
+                    sync_file(handle)
+                # Unlike a rename, a link fails if the name is taken.
+                (os.replace if replace else os.link)(partial, path)
+            except FileExistsError:
+                return False
+            finally:
+                Path(partial).unlink(missing_ok=True)
+            sync_directory(path.parent)
+        return True
+
+    def folders(self, folder: str) -> list[str]:
+        return self._list(folder, directories=True)
+
+    def objects(self, folder: str, after: str = "") -> list[str]:
+        names = self._list(folder, directories=False)
+        return [name for name in names if name > after and name[0] != "."]
+
+    def _list(self, folder: str, *, directories: bool) -> list[str]:
+        with (
+            self._errors("list"),
+            suppress(FileNotFoundError),
+            os.scandir(self._root / folder) as items,
+        ):
+            return sorted(item.name for item in items if item.is_dir() == directories)
+        return []
+
+    def delete(self, folder: str, names: Sequence[str]) -> None:
+        path = self._root / folder
+        with self._errors("delete from"):
+            for name in names:
+                (path / name).unlink(missing_ok=True)
+            if not self.objects(folder):
+                for partial in path.glob(f"{_PARTIAL}*"):
+                    partial.unlink(missing_ok=True)
+        with suppress(OSError):  # Stop at the first folder that is not empty.
+            while path != self._root:
+                path.rmdir()
+                path = path.parent
+
+    @contextmanager
+    def _errors(self, action: str) -> Iterator[None]:
+        try:
+            yield
+        except OSError as exc:
+            raise StorageError(f"cannot {action} {self.url}: {exc}") from exc

@@ -1,0 +1,117 @@
+"""``revstore archive``."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from itertools import pairwise
+from pathlib import Path
+
+import click
+
+from revstore.cli import output
+from revstore.common.platform import sync_file
+from revstore.errors import UsageError
+from revstore.offline.replay import ScratchStore, scratch_directory
+from revstore_archive.catalog import Moment
+from revstore_archive.inspection import Range, list_ranges, verify_span
+from revstore_archive.keys import new_key
+from revstore_archive.options import open_archive
+from revstore_archive.selection import read_spans
+from revstore_archive.times import format_time
+
+_COLUMNS = ("TIMELINE", "FROM REVISION", "FROM TIME", "TO REVISION", "TO TIME", "BASES")
+_url = click.argument("url", envvar="REVSTORE_ARCHIVE")
+_timeline = click.option("--timeline", metavar="ID", default="", help="Only this one.")
+
+
+@click.group()
+def archive() -> None:
+    """List and verify the continuous backups of 'revstore serve --archive URL'."""
+
+
+@archive.command("list")
+@_url
+@_timeline
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+def list_command(url: str, timeline: str, as_json: bool) -> None:
+    """Show the spans that can be restored.
+
+    Between two rows of one timeline there is a gap. No key is needed.
+    """
+    source = open_archive(url, {})
+    ranges: list[Range] = []
+    problems: list[str] = []
+    for span in read_spans(source, timeline):
+        problems += span.problems
+        ranges += list_ranges(source, span, problems)
+    rows = [(r.timeline, *_cells(r.first), *_cells(r.last), r.bases) for r in ranges]
+    keys = [column.lower().replace(" ", "_") for column in _COLUMNS]
+    document = [dict(zip(keys, row, strict=True)) for row in rows]
+    lines = [*output.table(_COLUMNS, rows), *_gaps(ranges)]
+    output.result(as_json, document, lines)
+    output.warn(*dict.fromkeys(problems))
+
+
+def _cells(moment: Moment) -> tuple[int, str]:
+    return moment.position.revision, format_time(moment.time_us)
+
+
+def _gaps(ranges: list[Range]) -> Iterator[str]:
+    for before, after in pairwise(ranges):
+        if before.timeline == after.timeline:
+            yield f"gap in {after.timeline}: between {before.last} and {after.first}"
+
+
+@archive.command()
+@_url
+@_timeline
+@click.option(
+    "--archive-key-file",
+    metavar="FILE",
+    envvar="REVSTORE_ARCHIVE_KEY_FILE",
+    help="Decrypt with this age identity file.",
+)
+def verify(url: str, timeline: str, archive_key_file: str | None) -> int:
+    """Restore every span into a temporary directory, and compare hashes.
+
+    The exit code is 1 if there is a problem. TMPDIR sets the directory.
+    """
+    source = open_archive(url, {"archive-key-file": archive_key_file})
+    spans = read_spans(source, timeline)
+    problems = [problem for span in spans for problem in span.problems]
+    newest = "no moment can be restored"
+    with scratch_directory() as scratch, ScratchStore(scratch) as store:
+        for span in spans:
+            if not span.bases:
+                text = f"{source.url}/{span.name} has no complete base backup"
+                # An abandoned span is only a part of a gap.
+                is_last = [s for s in spans if s.timeline == span.timeline][-1] is span
+                (problems.append if is_last else output.warn)(text)
+            for reached, hashes, problem in verify_span(source, span, store, scratch):
+                problems += [problem] if problem else []
+                if reached is not None:
+                    newest = f"the newest moment that can be restored is {reached}"
+                if hashes is not None:
+                    click.echo(f"{span.name}: ok up to {reached}, HashKV {hashes.kv}")
+    if problems:
+        output.error("\n".join([*dict.fromkeys(problems), newest]))
+        return output.FAILURE
+    click.echo(f"{source.url} is intact; {newest}")
+    return output.OK
+
+
+@archive.command()
+@click.argument("file", type=click.Path(path_type=Path))
+def keygen(file: Path) -> None:
+    """Create a key file for --archive-key-file."""
+    text = new_key()
+    try:
+        handle = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    except FileExistsError:
+        raise UsageError(f"{file} exists; an archive may need the key in it") from None
+    with open(handle, "w") as key_file:
+        key_file.write(text)
+        key_file.flush()
+        sync_file(handle)
+    click.echo(f"wrote {file}; keep a copy elsewhere, since a restore needs it")

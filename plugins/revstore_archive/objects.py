@@ -1,0 +1,174 @@
+"""The archive's objects: their names, headers and envelope.
+
+::
+
+    TIMELINE/SPAN/log/NUMBER        a segment; number 0 has no entries
+    TIMELINE/SPAN/head              the number of a recent segment
+    TIMELINE/SPAN/bases/ID          a base backup's header, written after its parts
+    TIMELINE/SPAN/parts/ID/NUMBER   a piece of a file in etcd's snapshot format
+
+An object is a format line, a line of JSON, a body, and the SHA-256 of its name and all
+of that. The body is gzip, inside age if there is a key. Every later format must keep
+the first line and the checksum. Only ``head`` is ever overwritten.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import zlib
+from collections.abc import Sequence
+from typing import TypeVar
+
+import msgspec
+
+from revstore.errors import ConfigError, CorruptionError, FormatError
+from revstore.interfaces.listener import LogPosition, StateHashes
+from revstore.types import Entry, EntryType
+from revstore_archive.buckets import Bucket
+from revstore_archive.keys import AGE_MAGIC, KeyFile
+
+FORMAT = 1
+"""Raise it if an older release would misread the objects, or replay them differently."""
+DIGEST_BYTES = 32
+GZIP = 31
+SAMPLE_BYTES = 16 << 10
+COMPRESSIBLE_RATIO = 0.8
+
+Header = TypeVar("Header")
+
+
+class DamagedObjectError(CorruptionError):
+    """An object is missing, truncated or altered."""
+
+
+class SegmentHeader(msgspec.Struct, frozen=True):
+    first_index: int
+    end: LogPosition
+    time_us: int
+    """The time of the last entry."""
+    logged_bytes: int
+    """The uncompressed size of the span's segments up to this one."""
+    store_ids: frozenset[int]
+
+
+class SegmentBody(msgspec.Struct, frozen=True):
+    """One item per entry, in MessagePack."""
+
+    terms: list[int]
+    times_us: list[int]
+    requests: list[bytes]
+    """Empty for elections and membership changes, which a restore leaves out."""
+
+
+class Head(msgspec.Struct, frozen=True):
+    """Speeds up the search for the last segment, and reveals its loss."""
+
+    number: int
+
+
+class BaseHeader(msgspec.Struct, frozen=True):
+    id: str
+    position: LogPosition
+    time_us: int
+    first_segment: int
+    """No earlier segment has entries after ``position``."""
+    logged_bytes: int
+    size_bytes: int
+    parts: int
+    hashes: StateHashes
+    """Computed by the member, from its own data."""
+
+
+class PartHeader(msgspec.Struct, frozen=True):
+    """Parts need no fields."""
+
+
+def requests(entries: Sequence[Entry]) -> list[bytes]:
+    """Return ``SegmentBody.requests``."""
+    normal = EntryType.NORMAL
+    return [entry.data if entry.type is normal else b"" for entry in entries]
+
+
+def numbered(number: int) -> str:
+    return f"{number:012}"
+
+
+class Archive:
+    """Reads and writes objects. Every method raises StorageError."""
+
+    def __init__(self, bucket: Bucket, keys: KeyFile | None) -> None:
+        self.bucket = bucket
+        self.url = bucket.url
+        self._keys = keys
+
+    def write(
+        self, name: str, header: object, body: bytes = b"", *, replace: bool = False
+    ) -> bool:
+        """Write an object; return False if it exists."""
+        if body:
+            body = _compress(body)
+            body = body if self._keys is None else self._keys.encrypt(body)
+        start = b"revstore-archive %d\n%b\n" % (FORMAT, msgspec.json.encode(header))
+        digest = hashlib.sha256(name.encode() + start)
+        digest.update(body)
+        data = b"".join((start, body, digest.digest()))
+        return self.bucket.put(name, data, replace=replace)
+
+    def header(self, name: str, kind: type[Header]) -> Header:
+        """Verify an object and return its header, which needs no key."""
+        return self._open(name, kind)[0]
+
+    def read(self, name: str, kind: type[Header]) -> tuple[Header, bytes]:
+        """Return an object's header and body. Raises ConfigError for a wrong key."""
+        header, body = self._open(name, kind)
+        if body.startswith(AGE_MAGIC):
+            if self._keys is None:
+                raise ConfigError(f"{self.url} is encrypted; pass --archive-key-file")
+            body = self._keys.decrypt(body)
+        try:
+            return header, zlib.decompress(body, GZIP) if body else b""
+        except zlib.error as exc:
+            raise self.damaged(name, f"is malformed ({exc})") from exc
+
+    def segment(self, span: str, number: int) -> tuple[SegmentHeader, SegmentBody]:
+        """Like ``read``, for a segment."""
+        name = f"{span}/log/{numbered(number)}"
+        header, body = self.read(name, SegmentHeader)
+        if not body:
+            return header, SegmentBody([], [], [])
+        try:
+            return header, msgspec.msgpack.decode(body, type=SegmentBody)
+        except msgspec.DecodeError as exc:
+            raise self.damaged(name, f"is malformed ({exc})") from exc
+
+    def damaged(self, name: str, problem: str) -> DamagedObjectError:
+        return DamagedObjectError(f"{self.url}/{name} {problem}")
+
+    def _open(self, name: str, kind: type[Header]) -> tuple[Header, bytes]:
+        data = self.bucket.get(name)
+        if data is None:
+            raise self.damaged(name, "is missing")
+        digest = hashlib.sha256(name.encode())
+        digest.update(memoryview(data)[:-DIGEST_BYTES])
+        if digest.digest() != data[-DIGEST_BYTES:]:
+            raise self.damaged(name, "is truncated or altered: its checksum is wrong")
+        first_line, _, rest = data[:-DIGEST_BYTES].partition(b"\n")
+        if first_line != b"revstore-archive %d" % FORMAT:
+            raise FormatError(
+                f"{self.url}/{name} is in the format {first_line[:40]!r}, but this "
+                f"release reads format {FORMAT}; upgrade revstore"
+            )
+        header, _, body = rest.partition(b"\n")
+        try:
+            return msgspec.json.decode(header, type=kind), body
+        except msgspec.DecodeError as exc:
+            raise self.damaged(name, f"is malformed ({exc})") from exc
+
+
+def _compress(data: bytes) -> bytes:
+    """Compress, unless samples show that the data is random, on which zlib is slow."""
+    step = max(len(data) // 4, SAMPLE_BYTES)
+    starts = range(0, len(data), step)
+    sample = b"".join(data[start : start + SAMPLE_BYTES] for start in starts)
+    is_random = len(zlib.compress(sample, 1)) > COMPRESSIBLE_RATIO * len(sample)
+    return zlib.compress(data, 0 if is_random else 1, GZIP)

@@ -1,0 +1,147 @@
+"""Parses the archive's flags, which are text or a program's own values."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable, Mapping
+from datetime import datetime, timedelta
+from typing import Any, NamedTuple, TypeVar
+from urllib.parse import unquote
+
+from revstore.common.durations import parse_seconds
+from revstore.common.extras import install_hint
+from revstore.common.paths import absolute_path
+from revstore.common.quantities import parse_boolean
+from revstore.common.url_secrets import SplitUrl, split_url
+from revstore.errors import ConfigError, PluginError, UsageError
+from revstore_archive.buckets import Bucket, DirectoryBucket
+from revstore_archive.keys import KeyFile
+from revstore_archive.objects import Archive
+from revstore_archive.times import format_time, now_us, parse_time
+
+T = TypeVar("T")
+Values = Mapping[str, Any]
+
+URL_FORMS = "file:///PATH, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH"
+
+
+class Options(NamedTuple):
+    """The settings of a member that archives."""
+
+    archive: Archive
+    retention_s: float
+    """0 keeps everything."""
+    interval_s: float
+    base_interval_s: float
+    close_timeout_s: float
+
+
+class Target(NamedTuple):
+    """The moment to restore; by default, the newest."""
+
+    revision: int | None = None
+    time_us: int | None = None
+    timeline: str = ""
+
+
+def parse_options(values: Values) -> Options:
+    """Raises: ConfigError, PluginError."""
+    parse_switch(values, "restore-if-empty")
+    return Options(
+        open_archive(values["archive"], values),
+        _parse(values, "archive-retention", _seconds, 0.0),
+        _parse(values, "archive-interval", _interval, 1.0),
+        _parse(values, "archive-base-interval", _interval, 24 * 3600.0),
+        _parse(values, "archive-close-timeout", _seconds, 5.0),
+    )
+
+
+def parse_target(values: Values) -> Target:
+    """Raises: ConfigError, UsageError."""
+    revision = _parse(values, "to-revision", _revision, None)
+    time_us = _parse(values, "to-time", _past_time, None)
+    if revision is not None and time_us is not None:
+        raise UsageError("use either --to-revision or --to-time, not both")
+    return Target(revision, time_us, _parse(values, "timeline", str, "").strip())
+
+
+def parse_switch(values: Values, name: str) -> bool:
+    """Raises: ConfigError."""
+    return _parse(values, name, lambda value: parse_boolean(str(value)), False)
+
+
+def open_archive(url: object, values: Values) -> Archive:
+    """Return the archive at a URL, without any request to it.
+
+    Raises:
+        ConfigError: the URL or the key file is invalid.
+        PluginError: an optional package is missing.
+    """
+    parts = split_url(url)
+    if parts is None:
+        shown = os.fspath(url) if isinstance(url, os.PathLike) else url
+        raise ConfigError(f"archive: {shown!r} is not a URL; write {URL_FORMS}")
+    file = values.get("archive-key-file")
+    return Archive(_open_bucket(parts), KeyFile(absolute_path(file)) if file else None)
+
+
+def _open_bucket(url: SplitUrl) -> Bucket:
+    if url.scheme == "file":
+        path = re.sub("^localhost/", "/", unquote(url.location))
+        if not path.startswith("/") or url.query or url.password:
+            raise ConfigError(
+                "archive: a file URL is an absolute path after 'file://', as in "
+                "file:///var/backups/revstore; escape ? as %3F"
+            )
+        return DirectoryBucket(absolute_path(path))
+    if url.scheme not in ("s3", "gs", "az") or not url.location.partition("/")[0]:
+        hint = "; for another S3 server, add ?endpoint=URL" * ("http" in url.scheme)
+        raise ConfigError(f"archive: cannot use {url.public}; write {URL_FORMS}{hint}")
+    try:
+        from revstore_archive.cloud import CloudBucket
+    except ImportError as exc:
+        text = f"{url.scheme}:// needs obstore; install it with"
+        raise PluginError(f"{text}: {install_hint('archive')}") from exc
+    return CloudBucket(url)
+
+
+def _parse(values: Values, name: str, parse: Callable[[Any], T], default: T) -> T:
+    value = values.get(name)
+    try:
+        return default if value is None else parse(value)
+    except ValueError as exc:
+        raise ConfigError(f"{name}: {exc}") from None
+
+
+def _seconds(value: object) -> float:
+    """Parse a duration. A bare number is refused: a retention of 7 may mean days."""
+    if isinstance(value, timedelta):
+        value = f"{value.total_seconds():f}s"
+    seconds = parse_seconds(str(value))
+    if seconds < 0:
+        raise ValueError("must not be negative")
+    return seconds
+
+
+def _interval(value: object) -> float:
+    if not (seconds := _seconds(value)):
+        raise ValueError("must be more than 0")
+    return seconds
+
+
+def _revision(value: object) -> int:
+    text = str(value).strip()
+    if not text.isdecimal() or not int(text):
+        raise ValueError(f"{value!r} is not a revision; write a whole number above 0")
+    return int(text)
+
+
+def _past_time(value: object) -> int:
+    time_us = parse_time(value if isinstance(value, datetime) else str(value))
+    if time_us > (now := now_us()):
+        raise ValueError(
+            f"{value!r} is in the future (it is now {format_time(now)}); check its time "
+            "zone, or omit it to restore the newest state"
+        )
+    return time_us

@@ -1,0 +1,105 @@
+"""Registers the archive's flags, its restore source and ``revstore archive``."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from revstore.hookspecs import (
+    CommandPlugin,
+    ListenerPlugin,
+    PluginFlag,
+    Restorer,
+    hookimpl,
+)
+from revstore.interfaces.listener import History, Listener
+
+SCHEMES = ("file", "s3", "gs", "az")
+
+SERVER_FLAGS = {
+    "archive": PluginFlag(
+        "URL", "Back up continuously to a file://, s3://, gs:// or az:// URL."
+    ),
+    "archive-key-file": PluginFlag(
+        "FILE", "Encrypt the archive with this age identity file."
+    ),
+    "archive-retention": PluginFlag(
+        "DURATION", "Keep this much of the past restorable; by default, all of it."
+    ),
+    "archive-interval": PluginFlag(
+        "DURATION", "Minimum time between uploads of changes; 1s by default."
+    ),
+    "archive-base-interval": PluginFlag(
+        "DURATION", "Time between base backups of a changing store; 24h by default."
+    ),
+    "archive-close-timeout": PluginFlag(
+        "DURATION", "Time allowed for the last uploads at shutdown; 5s by default."
+    ),
+    "restore-if-empty": PluginFlag(
+        "", "Restore a single member's empty data directory from the archive."
+    ),
+}
+RESTORE_FLAGS = {
+    "to-revision": PluginFlag("N", "Restore an archive to just after revision N."),
+    "to-time": PluginFlag(
+        "TIME", "Restore an archive to a time, such as '2026-12-24 09:30Z' or '5m ago'."
+    ),
+    "timeline": PluginFlag("ID", "Use this timeline; see 'revstore archive list'."),
+    "archive-key-file": PluginFlag("FILE", "Decrypt with this age identity file."),
+}
+
+
+def make_archiver(values: Mapping[str, Any]) -> Listener:
+    from revstore_archive.archiver import Archiver
+    from revstore_archive.options import parse_options
+
+    return Archiver(parse_options(values))
+
+
+def open_history(url: str, values: Mapping[str, Any]) -> History:
+    from revstore_archive.history import ArchivedHistory
+    from revstore_archive.options import open_archive, parse_target
+
+    target = parse_target(values)
+    return ArchivedHistory(open_archive(url, values), target)
+
+
+def wants_initial(values: Mapping[str, Any]) -> bool:
+    from revstore_archive.options import parse_switch
+
+    return parse_switch(values, "restore-if-empty")
+
+
+def initial_history(values: Mapping[str, Any]) -> History | None:
+    from revstore_archive.catalog import timeline_names
+    from revstore_archive.options import open_archive
+
+    is_empty = not timeline_names(open_archive(values["archive"], values))
+    return None if is_empty else open_history(values["archive"], values)
+
+
+@hookimpl
+def revstore_register_listener(register: Callable[[ListenerPlugin], None]) -> None:
+    restorer = Restorer(
+        schemes=SCHEMES,
+        open=open_history,
+        flags=RESTORE_FLAGS,
+        wants_initial=wants_initial,
+        initial=initial_history,
+    )
+    register(
+        ListenerPlugin(
+            name="archive", flags=SERVER_FLAGS, factory=make_archiver, restorer=restorer
+        )
+    )
+
+
+@hookimpl
+def revstore_register_command(register: Callable[[CommandPlugin], None]) -> None:
+    register(
+        CommandPlugin(
+            name="archive",
+            summary="List and verify continuous backups.",
+            target="revstore_archive.commands:archive",
+        )
+    )

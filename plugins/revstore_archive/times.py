@@ -1,0 +1,122 @@
+"""Parses the times that people type, and formats Unix microseconds."""
+
+from __future__ import annotations
+
+import re
+import time
+import unicodedata
+from datetime import UTC, datetime, timedelta, timezone, tzinfo
+from decimal import Decimal
+from zoneinfo import ZoneInfo
+
+from revstore.common.durations import parse_duration
+
+EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+MICROSECOND = timedelta(microseconds=1)
+EXAMPLES = "'2026-12-24 09:30Z', '2026-12-24 10:30:15+01:00' or '10m ago'"
+
+_MONTHS = "jan feb mar apr may jun jul aug sep oct nov dec"
+_CLOCK = (
+    r"(?P<hour>\d\d?)(?::(?P<minute>\d\d)(?::(?P<second>\d\d)"
+    r"(?:[.,](?P<fraction>\d+))?)?)(?: ?(?P<half>[ap]m)\b)?"
+)
+_WEEKDAY = r"(?:[a-z]{3,9},? )?"
+_MONTH = rf"(?P<month>{_MONTHS.replace(' ', '|')})[a-z]*"
+_FORMS = (
+    rf"(?P<year>\d{{4}})[-/.](?P<month>\d\d?)[-/.](?P<day>\d\d?)(?:,? |[t_]){_CLOCK}"
+    r" ?(?P<zone>.*)",
+    r"(?P<year>\d{4})(?P<month>\d\d)(?P<day>\d\d)t(?P<hour>\d\d)(?P<minute>\d\d)"
+    r"(?:(?P<second>\d\d)(?:\.(?P<fraction>\d+))?)? ?(?P<zone>.*)",
+    # Mail and HTTP headers, then American dates, then the output of date(1) and git.
+    rf"{_WEEKDAY}(?P<day>\d\d?) {_MONTH} (?P<year>\d{{4}}),? {_CLOCK} ?(?P<zone>.*)",
+    rf"{_WEEKDAY}{_MONTH} (?P<day>\d\d?),? (?P<year>\d{{4}}),? {_CLOCK} ?(?P<zone>.*)",
+    rf"{_WEEKDAY}{_MONTH} (?P<day>\d\d?) {_CLOCK} (?P<zone>\S+) (?P<year>\d{{4}})",
+    rf"{_WEEKDAY}{_MONTH} (?P<day>\d\d?) {_CLOCK} (?P<year>\d{{4}}) ?(?P<zone>.*)",
+)
+# Go appends the zone's abbreviation to the offset.
+_OFFSET = r"(?:utc|gmt)? ?([+-])(\d\d?)(?::?([0-5]\d))?(?: \(?[a-z]{3,5}\)?)?"
+
+
+def now_us() -> int:
+    return time.time_ns() // 1000
+
+
+def format_time(time_us: int) -> str:
+    """Return text that ``parse_time`` reads back exactly."""
+    return f"{EPOCH + time_us * MICROSECOND:%Y-%m-%dT%H:%M:%S.%f}Z"
+
+
+def parse_time(value: str | datetime) -> int:
+    """Return Unix microseconds. Raises: ValueError."""
+    if isinstance(value, datetime):
+        if value.utcoffset() is None:
+            raise ValueError(
+                f"{value} has no time zone, so it is ambiguous; set tzinfo"
+            )
+        return (value - EPOCH) // MICROSECOND
+    text = unicodedata.normalize("NFKC", value).replace("\u2212", "-")
+    text = " ".join(text.split()).strip("\"'\u2018\u2019\u201c\u201d")
+    if text.lower() == "now":
+        return now_us()
+    if match := re.fullmatch(r"(?i)([^-].*) ago|-(\d.*)", text):
+        return now_us() - parse_duration(match[1] or match[2]) // 1000
+    if re.fullmatch(r"@?\d{10}(\.\d+)?", text):
+        return int(Decimal(text.lstrip("@")) * 1_000_000)
+    for form in _FORMS:
+        if match := re.fullmatch(form, text, re.IGNORECASE):
+            return parse_time(_to_datetime(value, match.groupdict("")))
+    if re.fullmatch(r"\d{4}-\d\d-\d\d", text):
+        raise ValueError(
+            f"{value!r} has no time of day and no time zone, so it is ambiguous; "
+            f"write, for example, '{text} 00:00Z'"
+        )
+    raise ValueError(f"{value!r} is not a date and time with a zone; write {EXAMPLES}")
+
+
+def _to_datetime(text: str, fields: dict[str, str]) -> datetime:
+    month, hour = fields["month"].lower(), int(fields["hour"])
+    if (half := fields.get("half", "").lower()) and hour <= 12:
+        hour = hour % 12 + 12 * (half == "pm")
+    zone = _zone(text, fields["zone"])
+    try:
+        moment = datetime(
+            int(fields["year"]),
+            int(month) if month.isdigit() else _MONTHS.split().index(month) + 1,
+            int(fields["day"]),
+            hour,
+            int(fields["minute"]),
+            int(fields["second"] or 0),
+            int(fields["fraction"][:6].ljust(6, "0")),
+            zone,
+        )
+    except ValueError as exc:
+        raise ValueError(f"{text!r} is not a valid time: {exc}") from None
+    if moment.utcoffset() != moment.replace(fold=1).utcoffset():
+        raise ValueError(
+            f"{text!r} is ambiguous, because the clocks change then; write an offset "
+            "such as +01:00 instead of the zone's name"
+        )
+    return moment
+
+
+def _zone(text: str, name: str) -> tzinfo:
+    if not name:
+        local = f"{datetime.now().astimezone():%z}"
+        raise ValueError(
+            f"{text!r} has no time zone, so it is ambiguous; add Z for UTC, an offset "
+            f"(this machine's is now {local}), or a name such as Europe/Berlin"
+        )
+    if name.lower() in ("z", "utc", "gmt"):
+        return UTC
+    if (match := re.fullmatch(_OFFSET, name.lower())) and int(match[2]) < 24:
+        offset = timedelta(hours=int(match[2]), minutes=int(match[3] or 0))
+        return timezone(-offset if match[1] == "-" else offset)
+    try:
+        if "/" in name:  # Abbreviations such as CST and IST name several zones.
+            return ZoneInfo(name.strip("[]"))
+    except (LookupError, ValueError, OSError):
+        pass
+    raise ValueError(
+        f"the time zone {name!r} is unknown or ambiguous; write Z for UTC, an offset "
+        "such as +01:00, or a name such as Europe/Berlin"
+    )

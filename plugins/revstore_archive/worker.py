@@ -1,0 +1,73 @@
+"""A background thread that repeats one step, and backs off while it fails."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from threading import Event, Thread
+
+from revstore.common import gil, logs
+from revstore.errors import RevstoreError
+
+LOG = logs.get(__name__)
+
+POLL_S = 0.05
+BACKOFF_MAX_S = 5.0
+WARNING_INTERVAL_S = 60.0
+
+
+class Worker:
+    """Calls ``step(is_draining)``, which returns True if it has more to do at once."""
+
+    def __init__(self, name: str, step: Callable[[bool], bool]) -> None:
+        self._name = name
+        self._step = step
+        self._wake = Event()
+        self._is_draining = False
+        self._warned_at: float | None = None
+        self.is_drained = False
+        self.is_closed = False
+        self.failures = 0
+
+    def start(self) -> None:
+        # A request to the bucket cannot be interrupted, and must not delay the exit.
+        Thread(target=self._run, name=f"revstore-{self._name}", daemon=True).start()
+
+    def wake(self) -> None:
+        self._wake.set()
+
+    def drain(self) -> bool:
+        """Return whether the remaining work has been done, or has failed."""
+        if not self._is_draining:
+            self._is_draining = True
+            self.wake()
+        return self.is_drained
+
+    def close(self) -> None:
+        self.is_closed = True
+        self.wake()
+
+    def _run(self) -> None:
+        gil.use_long_pauses()
+        delay_s = POLL_S
+        while not self.is_closed and not self.is_drained:
+            self._wake.clear()
+            is_draining = self._is_draining
+            try:
+                if self._step(is_draining):
+                    continue
+                delay_s = POLL_S
+            except Exception as exc:
+                self._report(exc)
+                delay_s = min(2 * delay_s, BACKOFF_MAX_S)
+            self.is_drained = is_draining
+            if not is_draining:
+                self._wake.wait(delay_s)
+
+    def _report(self, exc: Exception) -> None:
+        self.failures += 1
+        now, last = time.monotonic(), self._warned_at
+        if not self.is_closed and (last is None or now - last >= WARNING_INTERVAL_S):
+            self._warned_at = now
+            log = LOG.warn if isinstance(exc, RevstoreError) else LOG.exception
+            log(f"archiving has failed, and will be retried: {exc}", task=self._name)

@@ -1,0 +1,1 @@
+"""Tests for continuous backup, and for the listener hook."""
