@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from revstore.common import logs
+from revstore.common.damage import ADVICE
 from revstore.config.flags import ServerConfig
 from revstore.errors import (
     CorruptionError,
@@ -215,7 +216,8 @@ class Repairs:
                     ". If other members have the data, start them and then this one, "
                     "or start one of them with --force-new-cluster"
                 )
-        text = f"{damage}. The member cannot repair itself: {reason}. {advice}"
+        problem = str(damage).removesuffix(f"; {ADVICE}")
+        text = f"{problem}. The member cannot repair itself: {reason}. {advice}"
         error = CorruptionError(text)
         error.__cause__ = damage
         return error
