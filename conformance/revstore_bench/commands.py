@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from revstore_bench import (
     growth,
+    large,
     page,
     postgres,
     results,
@@ -264,4 +265,5 @@ def _add_suite(name: str, suite: Suite, goals: Sequence[Target], summary: str) -
 _add_suite("vs-etcd", vs_etcd.suite, vs_etcd.TARGETS, "Compare with the etcd on PATH.")
 _add_suite("targets", targets.suite, targets.TARGETS, "Check the performance targets.")
 _add_suite("growth", growth.suite, growth.TARGETS, "Compare stores of up to 10M keys.")
+_add_suite("large", large.suite, large.TARGETS, "Operate stores of 1 GB and 10 GB.")
 _add_suite("postgres", postgres.suite, postgres.TARGETS, "Compare PostgreSQL and Raft.")

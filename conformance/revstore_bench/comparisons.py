@@ -23,7 +23,7 @@ from revstore_bench.processes import (
     run_in_turns,
 )
 from revstore_bench.results import Comparison, Result, Run
-from revstore_bench.servers import Cluster, disk_mb
+from revstore_bench.servers import SERVE, Cluster, disk_mb
 from revstore_bench.steal import StealMonitor
 from revstore_bench.subjects import EMBEDDED, ETCD, LEVELS, Subject
 from revstore_bench.time_limit import TimeLimit
@@ -68,12 +68,17 @@ class Benchmark(ABC):
         """Start the subject's servers, if any, and load the initial data."""
         server: tuple[int, tuple[int, ...], str] = (0, (), "")
         if members := LEVELS[self.comparison.level]:
-            cluster = Cluster(subject, directory, members, self.tls, self.flags)
+            serve = self.server(subject)
+            cluster = Cluster(subject, directory, members, self.tls, self.flags, serve)
             self.clusters[subject.name] = cluster
             server = cluster.leader().port, cluster.pids, cluster.ca_file
         if self.workload:
             self.tasks[subject.name] = Task(subject, self.workload, directory, *server)
             run_in_process(fill, self.tasks[subject.name])
+
+    def server(self, subject: Subject) -> Sequence[str]:
+        """Return the command that runs a revstore server."""
+        return SERVE
 
     def start_round(self, subjects: Sequence[Subject], seconds: float) -> None:
         """Prepare a round that measures each subject for about ``seconds``."""

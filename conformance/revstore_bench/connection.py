@@ -43,7 +43,7 @@ def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
 class Connection:
     """A connection to localhost, over TLS if ``ca_file`` is given."""
 
-    def __init__(self, port: int, ca_file: str = "") -> None:
+    def __init__(self, port: int, ca_file: str = "", token: str = "") -> None:
         self._socket = socket.create_connection(("127.0.0.1", port), TIMEOUT_S)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if ca_file:
@@ -54,6 +54,7 @@ class Connection:
         self.close = self._socket.close
         self._scheme = b"https" if ca_file else b"http"
         self._authority = b"127.0.0.1:%d" % port
+        self._token = token.encode()
         self._blocks: dict[str, bytes] = {}
         self._next_stream = 1
         self._queued_bodies: list[tuple[int, bytes, int]] = []
@@ -113,6 +114,7 @@ class Connection:
             fields = [(b":method", b"POST"), (b":scheme", self._scheme)]
             fields += [(b":path", path.encode()), (b":authority", self._authority)]
             fields += [(b"content-type", b"application/grpc"), (b"te", b"trailers")]
+            fields += [(b"token", self._token)] if self._token else []
             block = self._blocks[path] = encode_plain(fields)
         stream = self._next_stream
         self._next_stream = stream + 2

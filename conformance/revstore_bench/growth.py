@@ -29,21 +29,25 @@ LOADS = {
     "puts x1000, 10,000 watchers": ("put", 1000, 10_000),
 }
 """Maps each load's name to (operation, client count, idle watcher count)."""
+SIZES = (10_000_000, 10_000, 1_000_000)
+SMALL_SIZES = (200_000, 10_000)
 
-TARGETS = (
-    *(
-        Target(b, f"cpu_us during {load}", at_most=1.25)
-        for b in BACKENDS
-        for load in LOADS
-    ),
-    *(Target(backend, "memory_mb", at_most=1) for backend in BACKENDS),
+
+def _by_name(sizes: Sequence[int]) -> dict[str, int]:
+    return {f"{size:,} keys": size for size in sizes}
+
+
+TARGETS = tuple(
+    Target(backend, metric, at_most=1, subject=size, baseline=ETCD)
+    for backend in BACKENDS
+    for metric in (f"cpu_us during {load}" for load in LOADS)
+    for size in _by_name(sorted({*SIZES, *SMALL_SIZES}))
 )
 
 
 def suite(flags: tuple[str, ...], small: bool) -> list[Entry]:
     """Return one comparison per backend. The ratio is largest store to smallest."""
-    sizes = (200_000, 10_000) if small else (10_000_000, 10_000, 1_000_000)
-    keys = {f"{size:,} keys": size for size in sizes}
+    keys = _by_name(SMALL_SIZES if small else SIZES)
     return [
         (GrowthBenchmark(b, keys), [Subject(n, b, extra_flags=flags) for n in keys])
         for b in (*BACKENDS, ETCD)

@@ -11,14 +11,17 @@ import multiprocessing
 import os
 import signal
 import time
-from collections.abc import Callable, Sequence
-from contextlib import ExitStack, closing, suppress
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager, suppress
 from multiprocessing.connection import Connection as Pipe
-from typing import Any
+from threading import Event
+from typing import Any, Self
 
 import psutil
 
 MEMORY_POLL_S = 0.05
+PEAK_POLL_S = 0.02
 
 _parent: Pipe | None = None
 """The pipe to the parent; only set in a child."""
@@ -116,6 +119,56 @@ class Child:
         self._process.kill()
         self._process.join()
         self._pipe.close()
+
+
+class PeakMemory:
+    """Tracks the peak of ``anonymous_mb`` while a ``with`` block runs.
+
+    The peak is that of the largest process. ``pids`` may change meanwhile.
+    """
+
+    def __init__(self, pids: Sequence[int]) -> None:
+        self._pids = pids
+        self._polling = repeating(self._poll, PEAK_POLL_S)
+        self.peak_mb = 0.0
+
+    def __enter__(self) -> Self:
+        self._polling.__enter__()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._polling.__exit__(None, None, None)
+        self._poll()
+
+    def _poll(self) -> None:
+        for pid in tuple(self._pids):
+            with suppress(psutil.Error):
+                self.peak_mb = max(self.peak_mb, anonymous_mb(pid))
+
+
+@contextmanager
+def repeating(action: Callable[[], object], interval_s: float) -> Iterator[None]:
+    """Call ``action`` on a thread, at least once, until the block ends."""
+    stop = Event()
+
+    def repeat() -> None:
+        action()
+        while not stop.wait(interval_s):
+            action()
+
+    with ThreadPoolExecutor(1) as pool:
+        thread = pool.submit(repeat)
+        try:
+            yield
+        finally:
+            stop.set()
+    thread.result()
+
+
+def cpu_s(pid: int) -> float:
+    """Return the CPU time that a process has used since it started."""
+    times = psutil.Process(pid).cpu_times()
+    return float(times.user + times.system)
 
 
 def anonymous_mb(pid: int) -> float:

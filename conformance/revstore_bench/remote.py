@@ -72,8 +72,8 @@ def get_revision(connection: Connection) -> int:
 class Caller(Connection):
     """A connection that records when each call was scheduled."""
 
-    def __init__(self, port: int, ca_file: str = "") -> None:
-        super().__init__(port, ca_file)
+    def __init__(self, port: int, ca_file: str = "", token: str = "") -> None:
+        super().__init__(port, ca_file, token)
         self._due: dict[int, float] = {}
         self._keep_alive_stream = 0
         self._renewals_due: list[float] = []
@@ -109,12 +109,19 @@ class Caller(Connection):
 class Clients:
     """Concurrent clients multiplexed on one thread."""
 
-    def __init__(self, port: int, clients: int, ca_file: str = "") -> None:
+    def __init__(
+        self,
+        port: int,
+        clients: int,
+        ca_file: str = "",
+        connections_max: int = CONNECTIONS_MAX,
+        token: str = "",
+    ) -> None:
         self._clients = clients
         # epoll rounds timeouts up to milliseconds, which would count as latency.
         self._poll = selectors.SelectSelector()
-        count = min(clients, CONNECTIONS_MAX)
-        self.callers = [Caller(port, ca_file) for _ in range(count)]
+        count = min(clients, connections_max)
+        self.callers = [Caller(port, ca_file, token) for _ in range(count)]
         for caller in self.callers:
             self._poll.register(caller.fileno(), selectors.EVENT_READ, caller)
 

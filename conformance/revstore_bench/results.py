@@ -26,6 +26,7 @@ METRICS = {
     "p999_us": Metric("p99.9 latency", "us"),
     "max_us": Metric("max latency", "us"),
     "cpu_us": Metric("CPU time", "us"),
+    "cpu_s": Metric("total CPU time", "s"),
     "cpu_us_database": Metric("database CPU time", "us"),
     "generator_us": Metric("load generator CPU time", "us"),
     "memory_mb": Metric("memory usage", "MB"),
@@ -34,6 +35,7 @@ METRICS = {
     "written": Metric("write amplification", "x"),
     "open_ms": Metric("time to open", "ms"),
     "seconds": Metric("duration", "s"),
+    "elections": Metric("leader changes", "terms"),
 }
 
 

@@ -22,6 +22,8 @@ from revstore_bench.remote import PUT
 from revstore_bench.subjects import ETCD, Subject
 
 STATUS = "/etcdserverpb.Maintenance/Status"
+MEMBER_ADD = "/etcdserverpb.Cluster/MemberAdd"
+SERVE = (sys.executable, "-m", "revstore", "serve")
 STOP_TIMEOUT_S = 30.0
 
 T = TypeVar("T")
@@ -29,9 +31,14 @@ T = TypeVar("T")
 _recent_ports: deque[int] = deque(maxlen=100)
 
 
-def wait_for(what: str, poll: Callable[[], T | None], interval_s: float = 0.02) -> T:
+def wait_for(
+    what: str,
+    poll: Callable[[], T | None],
+    interval_s: float = 0.02,
+    timeout_s: float = TIMEOUT_S,
+) -> T:
     """Poll until the result is truthy, and return it."""
-    deadline = time.monotonic() + TIMEOUT_S
+    deadline = time.monotonic() + timeout_s
     while not (result := poll()):
         if time.monotonic() > deadline:
             raise MeasurementError(f"timed out waiting for {what}")
@@ -119,7 +126,7 @@ class Cluster:
         members: int = 1,
         tls: bool = False,
         flags: Sequence[str] = (),
-        server: Sequence[str] = (sys.executable, "-m", "revstore", "serve"),
+        server: Sequence[str] = SERVE,
     ) -> None:
         directory.mkdir(parents=True, exist_ok=True)
         self.directory, self.ca_file = directory, ""
@@ -155,6 +162,16 @@ class Cluster:
             f"--initial-cluster-state={state}",
         ]
         return Member(command, port, self.ca_file, self.directory / f"{name}.log")
+
+    def spawn_learner(self) -> tuple[int, Member]:
+        """Add a learner and start it, without tracking it; also return its ID."""
+        peer = f"http://127.0.0.1:{free_port()}"
+        add = rpc_pb2.MemberAddRequest(peerURLs=[peer], isLearner=True)
+        response = self.leader().request(MEMBER_ADD, add)
+        added = rpc_pb2.MemberAddResponse.FromString(response)
+        name = f"learner{added.member.ID}"
+        peers = {member.name or name: member.peerURLs[0] for member in added.members}
+        return added.member.ID, self.spawn(name, peers, "existing")
 
     def leader(self) -> Member:
         """Wait until a leader accepts writes, and return it."""

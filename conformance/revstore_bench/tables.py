@@ -20,7 +20,15 @@ from revstore_bench.results import (
 from revstore_bench.statistics import Ratio, paired_ratio, unpaired_ratio
 from revstore_bench.verdict import find_winner
 
-KEY_METRICS = ("rate", "p99_us", "cpu_us", "generator_us", "seconds", "max_us during")
+KEY_METRICS = (
+    "rate",
+    "p99_us",
+    "cpu_us",
+    "generator_us",
+    "seconds",
+    "max_us during",
+    "memory_mb during",
+)
 """Prefixes of the metrics that the target table shows even without a target."""
 
 Row = Sequence[str]
@@ -126,30 +134,44 @@ class Target(msgspec.Struct, frozen=True):
     at_most: float = float("inf")
     subject: str = ""
     """Subject to check; if empty, the ratio of the first subject to the second."""
+    baseline: str = ""
+    """Another comparison; if set, the bound is on the ratio to its ``subject``."""
 
     def text(self) -> str:
         sign, bound = (">=", self.at_least) if self.at_least else ("<=", self.at_most)
+        if self.baseline:
+            return f"{self.subject} {sign} {bound:g} x {self.baseline}"
         if self.subject:
             return f"{self.subject} {sign} {format_metric(self.metric, bound)}"
         return f"{sign} {bound:g} x"
 
-    def status(self, results: Sequence[Result]) -> str:
+    def status(self, results: Sequence[Result], comparisons: Comparisons = ()) -> str:
         ratio = subject_ratio(results, self.metric)
         medians = {result.subject: result.median(self.metric) for result in results}
         value = ratio.value if ratio and not self.subject else medians.get(self.subject)
-        if value is None:
+        unit = self._baseline_median(comparisons) if self.baseline else 1.0
+        if value is None or not unit:
             return "NO RESULT"
-        return "yes" if self.at_least <= value <= self.at_most else "NO"
+        return "yes" if self.at_least <= value / unit <= self.at_most else "NO"
+
+    def _baseline_median(self, comparisons: Comparisons) -> float | None:
+        for comparison, results in comparisons:
+            for result in results:
+                if (comparison.name, result.subject) == (self.baseline, self.subject):
+                    return result.median(self.metric)
+        return None
 
 
 def target_table(comparisons: Comparisons, targets: Sequence[Target]) -> list[Row]:
     """Return one row per metric, with the ratio of the first two subjects."""
     names = subject_names([result for _, results in comparisons for result in results])
     rows: list[Row] = [["workload", *names, "ratio", "target", "met"]]
+    # A target for a size that was not run would only add noise.
+    applicable = [t for t in targets if not t.baseline or t.subject in names]
     for comparison, results in comparisons:
         for metric in metric_names(results):
             key, title = (comparison.name, metric), comparison.title
-            matching = [t for t in targets if (t.comparison, t.metric) == key]
+            matching = [t for t in applicable if (t.comparison, t.metric) == key]
             if metric != comparison.decided_by:
                 if not matching and not metric.startswith(KEY_METRICS):
                     continue
@@ -157,7 +179,9 @@ def target_table(comparisons: Comparisons, targets: Sequence[Target]) -> list[Ro
             ratio = subject_ratio(results, metric)
             ratio_text = f"{ratio.value:.2f} x" if ratio else ""
             cells = [title, *_medians(results, metric, names), ratio_text]
-            checks = [[t.text(), t.status(results)] for t in matching] or [["", ""]]
+            checks = [[t.text(), t.status(results, comparisons)] for t in matching] or [
+                ["", ""]
+            ]
             rows += [cells + check for check in checks]
         for result in results:
             if result.problem:

@@ -10,12 +10,11 @@ from revstore_bench.comparisons import Benchmark, WorkloadBenchmark
 from revstore_bench.measure import Sample
 from revstore_bench.results import Comparison
 from revstore_bench.runner import Entry
-from revstore_bench.servers import free_port, wait_for
+from revstore_bench.servers import wait_for
 from revstore_bench.subjects import CLUSTER, EMBEDDED, SERVER, Subject
 from revstore_bench.tables import Target
 from revstore_bench.workload import Workload
 
-MEMBER_ADD = "/etcdserverpb.Cluster/MemberAdd"
 MEMBER_REMOVE = "/etcdserverpb.Cluster/MemberRemove"
 PUTS_PER_S = 80_000.0
 
@@ -114,17 +113,17 @@ class CatchUpBenchmark(Benchmark):
     def sample(self, subject: Subject) -> Sample:
         cluster = self.clusters[subject.name]
         (leader,) = cluster.members
-        peer = f"http://127.0.0.1:{free_port()}"
-        add = rpc_pb2.MemberAddRequest(peerURLs=[peer], isLearner=True)
-        added = rpc_pb2.MemberAddResponse.FromString(leader.request(MEMBER_ADD, add))
-        name, index = f"learner{added.member.ID}", leader.status().raftAppliedIndex
-        peers = {member.name or name: member.peerURLs[0] for member in added.members}
+        index = leader.status().raftAppliedIndex
+        member_id, learner = cluster.spawn_learner()
         start = time.perf_counter()
-        learner = cluster.spawn(name, peers, "existing")
         try:
-            wait_for(name, lambda: learner.status().raftAppliedIndex >= index > 0, 0.01)
+            wait_for(
+                "the learner",
+                lambda: learner.status().raftAppliedIndex >= index > 0,
+                0.01,
+            )
             return {"rate": self.workload.keys / (time.perf_counter() - start)}
         finally:
             learner.stop()
-            remove = rpc_pb2.MemberRemoveRequest(ID=added.member.ID)
+            remove = rpc_pb2.MemberRemoveRequest(ID=member_id)
             leader.request(MEMBER_REMOVE, remove)

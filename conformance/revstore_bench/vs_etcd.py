@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import re
 import shutil
-import subprocess
 import time
 from collections.abc import Sequence
 from contextlib import ExitStack
@@ -17,7 +16,7 @@ from revstore_bench.comparisons import Benchmark, WorkloadBenchmark, wait_for_fl
 from revstore_bench.connection import Connection
 from revstore_bench.interference import InterferenceBenchmark
 from revstore_bench.measure import Sample, Usage
-from revstore_bench.processes import MeasurementError, anonymous_mb
+from revstore_bench.processes import MeasurementError, anonymous_mb, cpu_s
 from revstore_bench.remote import (
     KEEP_ALIVE,
     PUT,
@@ -30,11 +29,12 @@ from revstore_bench.remote import (
 from revstore_bench.results import Comparison
 from revstore_bench.runner import Entry
 from revstore_bench.servers import Cluster, disk_mb
+from revstore_bench.shapes import KV_SHAPES, LOADS, BaselineBenchmark, ShapesBenchmark
 from revstore_bench.subjects import CLUSTER, ETCD, SERVER, Subject
 from revstore_bench.tables import Target
-from revstore_bench.workload import Workload
+from revstore_bench.tools import parse_summary, require_tool, run_tool
+from revstore_bench.workload import Workload, builtin_workloads
 
-TIMEOUT_S = 300
 INITIAL_CALLS = 1000
 PUT_RATE = 1000
 MANY_CLIENTS = "--clients 1000 --conns 100"
@@ -43,6 +43,8 @@ PUT_REQUEST = rpc_pb2.PutRequest(key=b"bench", value=bytes(256))
 GET_REQUEST = rpc_pb2.RangeRequest(key=b"bench")
 RENEW_S = 10.0
 STREAMS_PER_CLIENT = 100
+BASELINE_VARIABLE = "REVSTORE_BENCH_BASELINE"
+"""Names an earlier release's ``revstore`` program, and enables its benchmark."""
 
 TARGETS = (
     Target("tool-puts", at_least=1.8),
@@ -58,6 +60,11 @@ TARGETS = (
     Target("size", "memory_mb", at_most=0.3),
     Target("interference", "max_us", at_most=50_000, subject="revstore"),
     Target("idle", "memory_mb", at_most=1),
+    Target("kubernetes", at_least=1.2),
+    Target("start", "cpu_s", at_most=0.5, subject="revstore"),
+    *(Target("shapes", f"rate during {load}", at_least=1.2) for load in LOADS),
+    Target("shapes", "memory_mb during load", at_most=1),
+    Target("baseline", f"cpu_us during {BaselineBenchmark.LOAD}", at_most=1.4),
 )
 
 
@@ -125,7 +132,18 @@ def suite(flags: tuple[str, ...], small: bool) -> list[Entry]:
     benchmarks.append(SizeBenchmark(50_000 if small else 1_000_000))
     benchmarks.append(IdleBenchmark(1000 if small else 10_000))
     subjects = [Subject("revstore", "lmdb", extra_flags=flags), Subject(ETCD, ETCD)]
-    return [(bench, subjects) for bench in benchmarks]
+    scale = 0.1 if small else 1.0
+    benchmarks += [
+        WorkloadBenchmark(builtin_workloads()["kubernetes"], SERVER),
+        StartBenchmark(),
+        ShapesBenchmark("shapes", "request shapes", LOADS, scale),
+        ShapesBenchmark("auth", "TLS and auth", KV_SHAPES, scale, secure=True),
+    ]
+    entries: list[Entry] = [(bench, subjects) for bench in benchmarks]
+    if program := os.environ.get(BASELINE_VARIABLE):
+        baseline = Subject(BaselineBenchmark.BASELINE, "lmdb")
+        entries.append((BaselineBenchmark(program, scale), [subjects[0], baseline]))
+    return entries
 
 
 class ToolBenchmark(Benchmark):
@@ -147,10 +165,7 @@ class ToolBenchmark(Benchmark):
         self.weight, self.sample_max_s, self.rounds_max = weight, sample_s, 100
 
     def set_up(self, subject: Subject, directory: Path) -> None:
-        if shutil.which(self.program) is None:
-            raise MeasurementError(
-                "run this with 'make vs-etcd', which builds the tool"
-            )
+        require_tool(self.program)
         super().set_up(subject, directory)
         self.clusters[subject.name].members[0].request(PUT, PUT_REQUEST)
 
@@ -163,15 +178,7 @@ class ToolBenchmark(Benchmark):
         cluster = self.clusters[subject.name]
         command = [self.program, *self._arguments(cluster)]
         usage, before = Usage(cluster.pids), os.times()
-        process = subprocess.run(
-            command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False
-        )
-        failed_calls = process.stdout.partition("Error distribution:")[2].strip()
-        if process.returncode or failed_calls:
-            reason = failed_calls[:300] or (process.stdout + process.stderr)[-300:]
-            raise MeasurementError(f"{reason} ({' '.join(command)})")
-        cluster.members[0].check_connections()
-        sample = self._parse(process.stdout)
+        sample = self._parse(run_tool(command, cluster.members[0]))
         after = os.times()
         if self._writes:
             wait_for_flush(subject)  # Its CPU time belongs to this sample.
@@ -187,12 +194,7 @@ class ToolBenchmark(Benchmark):
         return f"--endpoints {endpoint} {self._load} {total} {self._total}".split()
 
     def _parse(self, output: str) -> Sample:
-        # Use the last summary: for watches, it reports event latency.
-        rate, p50, p99 = (
-            float(re.findall(rf"{label}\s+([\d.]+)", output)[-1])
-            for label in ("Requests/sec:", " 50% in", " 99% in")
-        )
-        return {"rate": rate, "p50_us": p50 * 1e6, "p99_us": p99 * 1e6}
+        return parse_summary(output)
 
 
 class H2loadBenchmark(ToolBenchmark):
@@ -247,6 +249,23 @@ class SizeBenchmark(Benchmark):
         cluster.leader()
         sample["open_ms"] = (time.perf_counter() - start) * 1e3
         return {**sample, "memory_mb": anonymous_mb(cluster.members[0].pid)}
+
+
+class StartBenchmark(Benchmark):
+    """CPU time from starting the process until it accepts a write."""
+
+    rounds_max, weight = 5, 0.5
+
+    def __init__(self, keys: int = 9000) -> None:
+        title = f"CPU time to start with {keys:,} keys of 1 KB"
+        super().__init__(Comparison("start", title, SERVER, "cpu_s"))
+        self.workload = Workload(mix={"get": 1}, keys=keys, value_bytes=1000)
+
+    def sample(self, subject: Subject) -> Sample:
+        cluster = self.clusters[subject.name]
+        cluster.members[0].stop()
+        cluster.members[0].start()
+        return {"cpu_s": cpu_s(cluster.leader().pid)}
 
 
 class IdleBenchmark(Benchmark):

@@ -1,0 +1,233 @@
+"""Measures the operations whose cost depends on the size of a store, up to 10 GB."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+from random import Random
+
+from revstore.proto import rpc_pb2
+from revstore_bench.comparisons import Benchmark, show_progress
+from revstore_bench.connection import LoadError
+from revstore_bench.measure import Sample
+from revstore_bench.processes import MeasurementError, PeakMemory, cpu_s, repeating
+from revstore_bench.remote import COMPACT, PUT, RANGE, Clients
+from revstore_bench.results import Comparison
+from revstore_bench.runner import Entry
+from revstore_bench.servers import Cluster, Member, disk_mb, wait_for
+from revstore_bench.subjects import SERVER, Subject
+from revstore_bench.tables import Target
+
+MEMBER_PROMOTE = "/etcdserverpb.Cluster/MemberPromote"
+BACKENDS = ("lmdb", "rocksdb")
+STEPS = ("load", "open", "catch-up", "backup", "compaction", "restore")
+VALUE_BYTES = 16_000
+LIVE_FRACTION = 0.8
+"""The other puts overwrite a key, and leave history for the compaction."""
+CLIENTS, CALLS_PER_RUN = 64, 1000
+COPIES = 3.5
+"""Disk space needed: two members, a snapshot or a backup, and the logs."""
+PROBE_INTERVAL_S = 0.05
+STEP_TIMEOUT_S = 3600.0
+REVSTORE = (sys.executable, "-m", "revstore")
+
+TARGETS = tuple(
+    target
+    for backend in BACKENDS
+    for target in (
+        # The stores differ by a factor of ten.
+        *(Target(backend, f"cpu_s during {step}", at_most=15) for step in STEPS),
+        *(Target(backend, f"memory_mb during {step}", at_most=1.5) for step in STEPS),
+        Target(backend, "elections", at_most=0, subject="10 GB"),
+    )
+)
+
+
+def suite(flags: tuple[str, ...], small: bool) -> list[Entry]:
+    """Return one comparison per backend. The ratio is larger store to smaller."""
+    sizes = {f"{gb:g} GB": int(gb * 1e9) for gb in ((1, 0.1) if small else (10, 1))}
+    return [
+        (LargeBenchmark(b, sizes), [Subject(n, b, extra_flags=flags) for n in sizes])
+        for b in BACKENDS
+    ]
+
+
+class LargeBenchmark(Benchmark):
+    """Takes one store at a time through ``STEPS``, and then deletes it."""
+
+    rounds_max = 1
+    flags = ("--quota-backend-bytes=-1",)
+
+    def __init__(self, backend: str, sizes: dict[str, int]) -> None:
+        super().__init__(Comparison(backend, backend, SERVER, "disk_mb"))
+        self._sizes = sizes
+        self._directories: dict[str, Path] = {}
+
+    def set_up(self, subject: Subject, directory: Path) -> None:
+        directory.mkdir(parents=True)
+        self._directories[subject.name] = directory
+        needed = COPIES * self._sizes[subject.name]
+        if shutil.disk_usage(directory).free < needed:
+            raise MeasurementError(
+                f"needs {needed / 1e9:.0f} GB of disk; use --directory or --small"
+            )
+
+    def sample(self, subject: Subject) -> Sample:
+        directory = self._directories[subject.name]
+        try:
+            cluster = Cluster(subject, directory / "cluster", flags=self.flags)
+            with closing(cluster):
+                store = _Store(subject, cluster, self._sizes[subject.name])
+                store.load()
+                store.reopen()
+                store.add_member()
+                store.back_up(directory / "backup.db")
+                store.compact()
+            shutil.rmtree(cluster.directory)
+            store.restore(directory / "backup.db", directory / "restored")
+            return store.sample
+        finally:
+            shutil.rmtree(directory)
+
+
+class _Store:
+    """A store under test; each step adds its metrics to ``sample``."""
+
+    def __init__(self, subject: Subject, cluster: Cluster, size: int) -> None:
+        self._subject, self._cluster = subject, cluster
+        self._leader = cluster.leader()
+        self._puts = size // VALUE_BYTES
+        self._keys = int(self._puts * LIVE_FRACTION)
+        self.sample: Sample = {"elections": 0}
+
+    def load(self) -> None:
+        random = Random(self._puts)
+        values = [random.randbytes(VALUE_BYTES) for _ in range(CLIENTS)]
+        numbers = random.sample(range(self._keys), self._keys)
+
+        def request(call: int) -> tuple[str, bytes]:
+            key = b"large/%010d" % numbers[call % self._keys]
+            put = rpc_pb2.PutRequest(key=key, value=random.choice(values))
+            return PUT, put.SerializeToString()
+
+        clients = Clients(self._leader.port, CLIENTS)
+        with closing(clients), self._step("load"), self._probing("load"):
+            for first in range(0, self._puts, CALLS_PER_RUN):
+                calls = range(first, min(first + CALLS_PER_RUN, self._puts))
+                clients.run([request(call) for call in calls])
+
+    def reopen(self) -> None:
+        """Restart after a crash, which adds the log's replay to the work."""
+        self._leader.kill()
+        self.sample["disk_mb"] = disk_mb(self._cluster.directory)
+        with self._step("open", []) as pids:
+            self._leader.start()
+            pids.append(self._leader.pid)
+            self._cluster.leader()
+        self._check_keys(self._leader)
+
+    def add_member(self) -> None:
+        """Add a voter, so that a stalled leader would lose its role from now on."""
+        index = self._leader.status().raftAppliedIndex
+        with self._step("catch-up") as pids, self._probing("catch-up"):
+            member_id, member = self._cluster.spawn_learner()
+            self._cluster.members.append(member)
+            pids.append(member.pid)
+            wait_for(
+                "the new member",
+                lambda: member.status().raftAppliedIndex >= index,
+                interval_s=0.2,
+                timeout_s=STEP_TIMEOUT_S,
+            )
+
+        def promote() -> bool:
+            with suppress(LoadError):  # The learner may still be a little behind.
+                request = rpc_pb2.MemberPromoteRequest(ID=member_id)
+                return bool(self._leader.request(MEMBER_PROMOTE, request))
+            return False
+
+        wait_for("the promotion", promote, 0.2)
+        self._check_keys(member)
+
+    def back_up(self, file: Path) -> None:
+        endpoint = f"--endpoints=127.0.0.1:{self._leader.port}"
+        with self._step("backup") as pids, self._probing("backup"):
+            _run(["ctl", endpoint, "snapshot", "save", str(file)], pids)
+
+    def compact(self) -> None:
+        revision = self._leader.status().header.revision
+        request = rpc_pb2.CompactionRequest(revision=revision, physical=True)
+        with self._step("compaction"), self._probing("compaction"):
+            self._leader.request(COMPACT, request)
+
+    def restore(self, file: Path, directory: Path) -> None:
+        flags = [f"--data-dir={directory}", *self._subject.flags()]
+        with self._step("restore", []) as pids:
+            _run(["restore", str(file), *flags], pids)
+
+    def _check_keys(self, member: Member) -> None:
+        count = rpc_pb2.RangeRequest(
+            key=b"large/", range_end=b"large0", count_only=True
+        )
+        found = rpc_pb2.RangeResponse.FromString(member.request(RANGE, count)).count
+        if found != self._keys:
+            raise MeasurementError(f"a member has {found} of {self._keys} keys")
+
+    @contextmanager
+    def _step(
+        self, name: str, running: Sequence[int] | None = None
+    ) -> Iterator[list[int]]:
+        """Measure the running servers, and the processes added to the yielded list."""
+        show_progress(f"{self._subject.backend}, {self._subject.name}: {name}")
+        pids = list(self._cluster.pids if running is None else running)
+        earlier_s = _cpu_s(pids)
+        start = time.perf_counter()
+        with PeakMemory(pids) as memory:
+            yield pids
+        self.sample[f"seconds during {name}"] = time.perf_counter() - start
+        self.sample[f"cpu_s during {name}"] = _cpu_s(pids) - earlier_s
+        self.sample[f"memory_mb during {name}"] = memory.peak_mb
+
+    @contextmanager
+    def _probing(self, name: str) -> Iterator[None]:
+        """Record the latency of a trickle of puts, and count the elections."""
+        latencies = [0.0]
+
+        def put() -> None:
+            start = time.perf_counter()
+            self._leader.accepts_put()  # A failure shows as latency or an election.
+            latencies.append(time.perf_counter() - start)
+
+        term = self._leader.status().raftTerm
+        with repeating(put, PROBE_INTERVAL_S):
+            yield
+        self.sample[f"max_us during {name}"] = max(latencies) * 1e6
+        self.sample["elections"] += self._cluster.leader().status().raftTerm - term
+
+
+def _cpu_s(pids: Sequence[int]) -> float:
+    """Return the CPU time of these processes and of all children that have exited."""
+    times = os.times()
+    running_s = sum(map(cpu_s, pids))
+    return times.children_user + times.children_system + running_s
+
+
+def _run(arguments: list[str], pids: list[int]) -> None:
+    """Run a revstore command, listing it in ``pids`` while it runs."""
+    with subprocess.Popen(
+        [*REVSTORE, *arguments],
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+    ) as process:
+        pids.append(process.pid)
+        output = process.communicate()[0]
+        pids.remove(process.pid)
+    if process.returncode:
+        raise MeasurementError(f"revstore {arguments[0]} failed: {output[-300:]}")
