@@ -12,8 +12,10 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from random import Random
 
+import click
+
 from revstore.proto import rpc_pb2
-from revstore_bench.comparisons import Benchmark, show_progress
+from revstore_bench.comparisons import Benchmark
 from revstore_bench.connection import LoadError
 from revstore_bench.measure import Sample
 from revstore_bench.processes import MeasurementError, PeakMemory, cpu_s, repeating
@@ -27,13 +29,13 @@ from revstore_bench.tables import Target
 MEMBER_PROMOTE = "/etcdserverpb.Cluster/MemberPromote"
 BACKENDS = ("lmdb", "rocksdb")
 STEPS = ("load", "open", "catch-up", "backup", "compaction", "restore")
-VALUE_BYTES = 16_000
+VALUE_BYTES = 100_000
 LIVE_FRACTION = 0.8
 """The other puts overwrite a key, and leave history for the compaction."""
-CLIENTS, CALLS_PER_RUN = 64, 1000
+CLIENTS, CALLS_PER_RUN = 16, 200
 COPIES = 3.5
 """Disk space needed: two members, a snapshot or a backup, and the logs."""
-PROBE_INTERVAL_S = 0.05
+PROBE_INTERVAL_S = 0.2
 STEP_TIMEOUT_S = 3600.0
 REVSTORE = (sys.executable, "-m", "revstore")
 
@@ -184,15 +186,20 @@ class _Store:
         self, name: str, running: Sequence[int] | None = None
     ) -> Iterator[list[int]]:
         """Measure the running servers, and the processes added to the yielded list."""
-        show_progress(f"{self._subject.backend}, {self._subject.name}: {name}")
         pids = list(self._cluster.pids if running is None else running)
         earlier_s = _cpu_s(pids)
         start = time.perf_counter()
         with PeakMemory(pids) as memory:
             yield pids
-        self.sample[f"seconds during {name}"] = time.perf_counter() - start
-        self.sample[f"cpu_s during {name}"] = _cpu_s(pids) - earlier_s
+        seconds, used_s = time.perf_counter() - start, _cpu_s(pids) - earlier_s
+        self.sample[f"seconds during {name}"] = seconds
+        self.sample[f"cpu_s during {name}"] = used_s
         self.sample[f"memory_mb during {name}"] = memory.peak_mb
+        click.echo(
+            f"{self._subject.backend}, {self._subject.name}, {name}: {seconds:.1f} s, "
+            f"{used_s:.1f} s of CPU time, {memory.peak_mb:.0f} MB",
+            err=True,
+        )
 
     @contextmanager
     def _probing(self, name: str) -> Iterator[None]:

@@ -21,7 +21,6 @@ from typing import Any, Self
 import psutil
 
 MEMORY_POLL_S = 0.05
-PEAK_POLL_S = 0.02
 
 _parent: Pipe | None = None
 """The pipe to the parent; only set in a child."""
@@ -129,7 +128,7 @@ class PeakMemory:
 
     def __init__(self, pids: Sequence[int]) -> None:
         self._pids = pids
-        self._polling = repeating(self._poll, PEAK_POLL_S)
+        self._polling = repeating(self._poll, MEMORY_POLL_S)
         self.peak_mb = 0.0
 
     def __enter__(self) -> Self:

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from importlib.metadata import PackageNotFoundError, version
-
-__version__: str
+__version__ = "0.1.0"
+"""The build reads the version from here. Package metadata is slow to look up."""
 ETCD_API_VERSION = "3.7.1"
 """The etcd release that revstore is tested against.
 
@@ -20,15 +19,5 @@ DATA_FORMAT = 1
 
 
 def revstore_version() -> str:
-    """Version of the installed distribution."""
-    try:
-        return version("revstore")
-    except PackageNotFoundError:
-        return "unknown"
-
-
-def __getattr__(name: str) -> str:
-    """Look up ``__version__`` lazily, because the lookup is slow."""
-    if name != "__version__":
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return revstore_version()
+    """Return the version of this release."""
+    return __version__

@@ -37,7 +37,9 @@ _ZERO_COPY_MIN = 2048
 _TABLE_SIZE_MAX = 4096
 _WORD = struct.Struct("<Q")
 _FIVE_BYTE_CRC_MIN = 1 << 28
-_PAIR_WORDS = array("H", [n & 0x7F | n >> 7 << 8 | 0x8080 for n in range(1 << 14)])
+_PAIR_WORDS = array(
+    "H", [n for row in range(0x8080, 1 << 16, 256) for n in range(row, row + 128)]
+)
 """Two varint bytes for every 14 bits. Checksums are random, so the table is compact."""
 _pack_crc = struct.Struct("<HHB").pack
 

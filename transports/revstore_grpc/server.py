@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 from math import inf
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from revstore.common import logs
 from revstore.errors import STOPPED
@@ -30,7 +30,6 @@ from revstore.interfaces.transport import (
 )
 from revstore.interfaces.transport_tools import INTERNAL_ERROR, unimplemented
 from revstore_grpc.calls import GrpcStream, UnaryBatch, UnaryCall
-from revstore_grpc.http1 import Http1
 from revstore_grpc.limits import (
     DEADLINE_RESOLUTION_S,
     HEADER_BLOCK_BYTES_MAX,
@@ -68,6 +67,9 @@ from revstore_net.link import CLOSE_S, log_violation, wait_all
 from revstore_net.name_and_crl_checks import common_name
 from revstore_net.server import CLIENT_NAME_KEY, LinkServer
 from revstore_net.unread_responses import SMALL_MESSAGE_BYTES, STREAM_QUEUE_BYTES_FLOOR
+
+if TYPE_CHECKING:
+    from revstore_grpc.http1 import Http1
 
 _log = logs.get(__name__)
 
@@ -208,7 +210,7 @@ class ServerLink(Link):
         self.server.links.add(self)
         super().on_connect()
         if self.server.http1_only:
-            self._http1 = Http1(self)
+            self._http1 = self._make_http1()
 
     def data_received(self, data: bytes) -> None:
         if self.closing:
@@ -402,7 +404,7 @@ class ServerLink(Link):
                 request = event.method, event.path, event.headers, event.body
                 Http2Response(self, event.stream_id).serve(request)
             case OtherProtocol() if self.server.http is not None:
-                self._http1 = Http1(self)
+                self._http1 = self._make_http1()
                 self._receive_http1(self._http1, event.data)
             case OtherProtocol():
                 log_violation(self.peer_name, "the client does not speak HTTP/2")
@@ -432,6 +434,11 @@ class ServerLink(Link):
 
     def _final_output(self) -> bytes:
         return b"" if self._preface_bytes_left > 0 else super()._final_output()
+
+    def _make_http1(self) -> Http1:
+        from revstore_grpc.http1 import Http1  # Slow, and gRPC does not need it.
+
+        return Http1(self)
 
     def _receive_http1(self, http1: Http1, data: bytes) -> None:
         http1.receive(data)

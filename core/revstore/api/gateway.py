@@ -27,7 +27,7 @@ from revstore.api.gateway_requests import (
     parse_timeout,
 )
 from revstore.api.gateway_rules import RULES, Rule
-from revstore.api.http import JSON, HttpCall, HttpRoutes
+from revstore.api.http import JSON, HttpCall, HttpFunction, HttpRoutes
 from revstore.api.inprocess import DirectCall, DirectStream, invoke, open_stream
 from revstore.api.json_messages import to_json, write_value
 from revstore.common.steps import Steps, finish
@@ -67,13 +67,14 @@ def add_gateway(
     table: ServiceTable,
     request_bytes_max: int,
     txn_ops_max: int,
-) -> None:
-    """Mount the gateway at ``/v3/`` and its legacy alias."""
+) -> HttpFunction:
+    """Mount the gateway at ``/v3/`` and its legacy alias, and return its handler."""
     reader = RequestReader(replica, request_bytes_max, txn_ops_max)
     gateway = Gateway(replica, table, reader)
     routes.register("/v3/", gateway.serve)
     routes.register("/v3beta/", gateway.serve)
     routes.on_drain = gateway.drain
+    return gateway.serve
 
 
 @dataclass

@@ -15,7 +15,6 @@ from collections.abc import Iterator
 from revstore import errors
 from revstore.api.messages import RequestContext
 from revstore.api.read_views import ReadViews
-from revstore.backup.save import Backup
 from revstore.errors import ApiError
 from revstore.interfaces.backend import Snapshot
 from revstore.interfaces.transport import Stream, StreamHandler
@@ -69,6 +68,8 @@ class SnapshotStreamer(StreamHandler):
             self._close()
             return
         self._version = self._replica.status().storage_version
+        from revstore.backup.save import Backup  # Not needed at startup.
+
         self._backup = Backup(snapshot)
         self._steps = self._backup.steps()
         self._next_step()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 from collections.abc import Sequence
@@ -14,6 +15,10 @@ from revstore.cli.lazy import LazyGroup
 
 if TYPE_CHECKING:
     from revstore.plugin.commands import Command
+
+GC_THRESHOLD = 50_000
+"""Imports create many objects and little garbage. With Python's default threshold of
+700, collections take a tenth of a server's startup."""
 
 _COMMANDS: dict[str, tuple[str, str]] = {
     "serve": ("serve:serve", "Run a server."),
@@ -69,6 +74,8 @@ def cli(debug: bool) -> None:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command line and return the exit code."""
+    if arguments is None:  # The process is ours.
+        gc.set_threshold(GC_THRESHOLD)
     arguments = list(sys.argv[1:] if arguments is None else arguments)
     try:
         if instruction := os.environ.get("_REVSTORE_COMPLETE"):

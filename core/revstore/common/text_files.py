@@ -5,7 +5,6 @@ from __future__ import annotations
 import codecs
 import os
 import re
-import tomllib
 import unicodedata
 from pathlib import Path
 from typing import Any
@@ -70,6 +69,8 @@ def decode_text(
 
 def parse_toml(text: str, source: str) -> dict[str, Any]:
     """Parse TOML. Raises: ConfigError, which names the likely cause."""
+    import tomllib
+
     try:
         return tomllib.loads(text)
     except (ValueError, RecursionError) as exc:

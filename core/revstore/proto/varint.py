@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from functools import lru_cache
 
-_SMALL = [bytes([number]) for number in range(128)] + [
-    bytes([0x80 | number & 0x7F, number >> 7]) for number in range(128, 16384)
-]
+_LAST_BYTES = [bytes([number]) for number in range(128)]
 _FIRST_BYTES = [bytes([0x80 | low]) for low in range(128)]
-_PAIRS = [bytes([0x80 | low & 0x7F, 0x80 | low >> 7]) for low in range(16384)]
+_SMALL = _LAST_BYTES + [low + high for high in _LAST_BYTES[1:] for low in _FIRST_BYTES]
+_PAIRS = [low + high for high in _FIRST_BYTES for low in _FIRST_BYTES]
 """The first two bytes of a varint of three or more bytes, by its low 14 bits."""
 
 

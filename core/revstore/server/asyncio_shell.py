@@ -43,7 +43,7 @@ from revstore.replica.startup.bootstrap import (
     open_member,
 )
 from revstore.replica.startup.datadir import has_data
-from revstore.server.etcd.peering import peering_class
+from revstore.server.etcd import peering_class
 from revstore.server.external.session import ExternalSession
 from revstore.server.join import request_membership
 

@@ -7,8 +7,7 @@ from contextlib import suppress
 
 import msgspec
 
-from revstore.api.gateway import add_gateway
-from revstore.api.http import ANY_HOST, HttpFunction, HttpRoutes
+from revstore.api.http import ANY_HOST, HttpCall, HttpFunction, HttpRoutes
 from revstore.api.http_health import add_probes, add_version
 from revstore.common import logs
 from revstore.config.flags import MAX_UINT32, ServerConfig
@@ -16,6 +15,7 @@ from revstore.config.load import LoadedConfig
 from revstore.errors import ConfigError, PluginError
 from revstore.interfaces.transport import (
     ClientServer,
+    GiveUp,
     ServeOptions,
     ServiceTable,
     Transport,
@@ -140,10 +140,24 @@ async def listen(
             add_version(routes, replica)
             if config.enable_grpc_gateway:
                 limits = options.request_bytes_max, config.max_txn_ops
-                add_gateway(routes, replica, table, *limits)
+                _add_gateway_on_first_use(routes, replica, table, *limits)
         add_probes(routes, replica)
         routes.register("/metrics", metrics)
         options = msgspec.structs.replace(options, http=routes)
     return await listener.transport.serve_clients(
         table if listener.serves_rpc else {}, options
     )
+
+
+def _add_gateway_on_first_use(
+    routes: HttpRoutes, replica: Replica, table: ServiceTable, *limits: int
+) -> None:
+    """Mount the JSON gateway without loading it: most servers never need it."""
+
+    def load_and_serve(call: HttpCall) -> GiveUp | None:
+        from revstore.api.gateway import add_gateway
+
+        return add_gateway(routes, replica, table, *limits)(call)
+
+    routes.register("/v3/", load_and_serve)
+    routes.register("/v3beta/", load_and_serve)

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
+from functools import cache
 
 import msgspec
 
@@ -92,12 +93,18 @@ def metrics_page(
     node: AsyncNode, table: Services, traffic: Traffic, *, extensive: bool
 ) -> HttpFunction:
     """Return the handler for ``/metrics``, or one that says what to install."""
-    try:
-        from revstore.server.metrics import MetricsPage
-    except ModuleNotFoundError:
-        text = "Metrics require prometheus-client; install revstore[metrics].\n"
-        return lambda call: call.text(501, text)
-    return MetricsPage(node, table, traffic, extensive=extensive)
+
+    @cache
+    def page() -> HttpFunction:
+        try:
+            from revstore.server.metrics import MetricsPage
+        except ModuleNotFoundError:
+            text = "Metrics require prometheus-client; install revstore[metrics].\n"
+            return lambda call: call.text(501, text)
+        return MetricsPage(node, table, traffic, extensive=extensive)
+
+    # The import is slow, so it waits for the first scrape, unless calls must be timed.
+    return page() if extensive else lambda call: page()(call)
 
 
 def _first_metrics(call: HttpCall) -> None:

@@ -10,18 +10,13 @@ from __future__ import annotations
 from math import inf
 
 from revstore.interfaces.etcd_peers import EtcdPeers
-from revstore.interfaces.peers import Peers, PeerTransport
+from revstore.interfaces.peers import Peers
 from revstore.replica.peers.peering import Peering
 from revstore.replica.replica import Replica
 from revstore.server.etcd.calls import EtcdCalls
 from revstore.server.etcd.routes import peer_routes
 from revstore.server.etcd.snapshots import EtcdSnapshotCodec
 from revstore.server.etcd.versions import monitor_version
-
-
-def peering_class(transport: PeerTransport) -> type[Peering]:
-    """Return the ``Peering`` class for a transport."""
-    return EtcdPeering if transport.capabilities.etcd_peers else Peering
 
 
 class EtcdPeering(Peering):
