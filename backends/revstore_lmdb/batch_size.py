@@ -7,10 +7,12 @@ row, but the copies stay in memory until the commit, and the old pages stay in t
 from __future__ import annotations
 
 from math import log
+from mmap import PAGESIZE
 
-COPIED_PAGES_MAX = 20_000
-"""About 80 MB of memory during a batch, and of spare pages in the file."""
-ROWS_MAX = 40_000
+COPIED_BYTES_MAX = 16 << 20
+"""Memory for a batch's copies, which LMDB keeps for reuse and never frees."""
+COPIED_PAGES_MAX = COPIED_BYTES_MAX // PAGESIZE
+ROWS_MAX = 10_000
 """Beyond this, the caller needs more memory for the rows than the gain is worth."""
 
 

@@ -19,8 +19,6 @@ CAPABILITIES = BackendCapabilities(
     persistent=True,
     checkpoint=True,
     verify=True,
-    # Large flushes are cheaper: random keys in the same page are written together.
-    flush_bytes=24 << 20,
     compact=True,
     reuses_space=True,
 )

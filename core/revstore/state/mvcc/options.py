@@ -4,6 +4,12 @@ from __future__ import annotations
 
 import msgspec
 
+ROW_BYTES = 640
+RAISED_FLUSH_BYTES_MAX = 24 << 20
+"""A high ``flush_events`` raises the flush size by ``ROW_BYTES`` per change, to this."""
+OVERLAY_FLUSHES = 3
+"""Flush sizes that fit in memory: one being written, one filling, and their overhead."""
+
 
 class StoreOptions(msgspec.Struct, frozen=True):
     """Store limits. They trade memory for cheaper flushes."""
@@ -19,9 +25,10 @@ class StoreOptions(msgspec.Struct, frozen=True):
     many small ones: each flush writes every changed page once, and changes to random
     keys land on different pages. After a crash, unflushed changes are replayed from the
     log."""
-    overlay_bytes_max: int = 64 << 20
-    """Writes wait once unflushed data, including overhead, reaches this size."""
-    overlay_events_max: int = 20_000
+    overlay_bytes_max: int = 0
+    """Writes wait once unflushed data, including overhead, reaches this size; 0 derives
+    it from the flush size."""
+    overlay_events_max: int = 8000
     """Writes wait once this many changes (at least ``flush_events``) are queued for the
     next flush."""
     compaction_batch_limit: int = 250
@@ -29,3 +36,9 @@ class StoreOptions(msgspec.Struct, frozen=True):
     compaction_hashes: bool = True
     """True if each compaction computes and keeps its HashKV result, as in etcd. That
     costs one read of the remaining log per compaction."""
+
+    def byte_limits(self, backend_flush_bytes: int) -> tuple[int, int]:
+        """Return the sizes at which a flush is due and at which writes wait."""
+        raised = min(self.flush_events * ROW_BYTES, RAISED_FLUSH_BYTES_MAX)
+        flush_bytes = self.flush_bytes or max(backend_flush_bytes, raised)
+        return flush_bytes, self.overlay_bytes_max or OVERLAY_FLUSHES * flush_bytes

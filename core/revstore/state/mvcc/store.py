@@ -70,7 +70,9 @@ class Store:
         self.backend = checked(backend)
         """The backend with checksums. All rows must be read and written through it."""
         self._options = options = options or StoreOptions()
-        self._flush_bytes = options.flush_bytes or backend.capabilities.flush_bytes
+        self._flush_bytes, self._bytes_max = options.byte_limits(
+            backend.capabilities.flush_bytes
+        )
         self._durability = min(Durability.SYNC, backend.capabilities.durability_max)
         self._closed = False
         self.uses_range_tombstones = False
@@ -512,7 +514,7 @@ class Store:
         if flushing is not None:
             size += flushing.size + flushing.moved
             events += len(flushing.events)
-        return size + events * _EVENT_BYTES >= self._options.overlay_bytes_max
+        return size + events * _EVENT_BYTES >= self._bytes_max
 
     def begin_flush(self, sync: bool = False) -> FlushJob | None:
         """Freeze the overlay and return the job that flushes it.
