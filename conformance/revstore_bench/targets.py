@@ -22,7 +22,7 @@ LMDB, ROCKSDB = Subject("lmdb", "lmdb"), Subject("rocksdb", "rocksdb")
 FILE = Subject("raw-file", "raw-file")
 
 
-def _both_backends(comparison: str, metric: str, **bound: float) -> list[Target]:
+def _both_backends(comparison: str, metric: str, **bound: Any) -> list[Target]:
     names = (LMDB.name, ROCKSDB.name)
     return [Target(comparison, metric, subject=name, **bound) for name in names]
 
