@@ -6,6 +6,10 @@ DATA ?= data
 ARGS ?=
 STAMP := $(VENV)/.installed
 
+# Many containers set this. Every server that a test or benchmark starts would then
+# spend most of its startup compiling the editable install.
+unexport PYTHONDONTWRITEBYTECODE
+
 .PHONY: help setup tools serve test test-slow test-install check fix bench targets vs-etcd growth large bench-docs choose soak proto lock build clean
 
 help: ## list the available targets
@@ -18,10 +22,7 @@ $(STAMP): pyproject.toml constraints.txt
 	$(BIN)/python -m pip install -q -e '.[all]' --group dev -c constraints.txt
 	touch $@
 
-# pip does not compile an editable install. With PYTHONDONTWRITEBYTECODE set, as in
-# many containers, every process would then spend most of its startup compiling.
 setup: $(STAMP) ## create the virtual environment
-	$(BIN)/python -m compileall -q core plugins backends transports conformance
 
 TOOLS := $(CURDIR)/.tools/bin
 
@@ -63,7 +64,7 @@ bench: $(STAMP) ## compare LMDB and RocksDB in 5 minutes (ARGS="--workload queue
 targets: $(STAMP) ## check the project's performance targets (ARGS="--only get")
 	$(BIN)/revstore bench targets --out targets.parquet $(ARGS)
 
-vs-etcd: setup ## run the same benchmarks on revstore and etcd 3.7 (ARGS="--minutes 5 --small")
+vs-etcd: $(STAMP) ## run the same benchmarks on revstore and etcd 3.7 (ARGS="--minutes 5 --small")
 	@test -x $(TOOLS)/etcd || ! command -v go >/dev/null || $(MAKE) tools
 	@test -x $(TOOLS)/etcd || echo "Go is not installed; using etcd from PATH instead of building 3.7"
 	PATH="$(TOOLS):$$PATH" $(BIN)/revstore bench vs-etcd --out vs-etcd.parquet $(ARGS)
