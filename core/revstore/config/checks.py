@@ -27,6 +27,7 @@ from revstore.errors import ConfigError
 
 HEARTBEATS_PER_ELECTION_MIN = 5
 _DERIVED = "derived from"
+_ETCD_SCHEMES = ("http:", "https:", "unix:", "unixs:")
 _PEER_URLS = "initial-advertise-peer-urls"
 _CLIENT_LISTENERS = (
     "listen-client-urls",
@@ -57,8 +58,8 @@ def derive_defaults(config: ConfigBuilder) -> None:
         config.set("data-dir", path, f"{_DERIVED} name")
     listen, advertise = "listen-client-urls", "advertise-client-urls"
     if config.is_set(listen) and not config.is_set(advertise):
-        # etcd clients read the member list, and do not understand tcp:// URLs.
-        urls = tuple(url for url in config[listen] if not url.startswith("tcp"))
+        # etcd clients read the member list, and do not understand plugins' schemes.
+        urls = tuple(url for url in config[listen] if url.startswith(_ETCD_SCHEMES))
         config.set(advertise, urls or config[listen], f"{_DERIVED} {listen}")
     if not config["initial-cluster"]:
         members = {config["name"]: config[_PEER_URLS]}
