@@ -48,6 +48,8 @@ class Connection:
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if ca_file:
             tls = ssl.create_default_context(cafile=ca_file)
+            # Python 3.13 demands extensions that a self-signed certificate may lack.
+            tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
             tls.set_alpn_protocols(["h2"])
             self._socket = tls.wrap_socket(self._socket, server_hostname="127.0.0.1")
         self.fileno = self._socket.fileno

@@ -139,7 +139,7 @@ def test_lock_is_released_after_a_failed_open(tmp_path: Path) -> None:
     (tmp_path / "data.mdb").unlink()
     open_lmdb(tmp_path).close()
     (tmp_path / "format").unlink()
-    with pytest.raises(CorruptionError, match="no 'format' file"):
+    with pytest.raises(CorruptionError, match="format is missing"):
         open_lmdb(tmp_path)
 
 

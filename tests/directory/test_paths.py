@@ -89,7 +89,7 @@ def test_server_settings(tmp_path: Path, name: str) -> None:
         config.add(name, "", "here", parse)
         assert config[name] == ""
     config.add(name, "a\0b", "here")
-    assert "is not a path" in config.problems[0]
+    assert "contains a NUL character" in config.problems[0]
 
 
 def test_default_data_directory(tmp_path: Path) -> None:

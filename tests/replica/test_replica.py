@@ -188,7 +188,7 @@ def test_rejects_truncated_log(shell: VirtualShell) -> None:
     shell.close()
     for file in (shell.path / "member" / "wal").glob("*.wal"):
         file.unlink()
-    with pytest.raises(CorruptionError, match="write-ahead log ends at"):
+    with pytest.raises(CorruptionError, match=r"\.wal is missing"):
         VirtualShell().open(shell.path, backend="lmdb")
 
 

@@ -55,6 +55,8 @@ class Authority:
     def ssl_context(self, *alpn: str) -> ssl.SSLContext:
         """Return a standard library client context that trusts this CA."""
         context = ssl.create_default_context(cafile=self.path("ca.crt"))
+        # Python 3.13 demands extensions that Go and revstore do not.
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         if alpn:
             context.set_alpn_protocols(alpn)
         return context
