@@ -80,6 +80,8 @@ class ChangeReader:
         """The sub revision after its last put."""
         self._index_from: bytes | None = None
         """The row key at which indexing continues, or None once it is complete."""
+        self.fetch_rows = 4
+        """Number of changes whose rows to fetch at once; it adapts to their size."""
 
     def read(
         self, snapshot: Snapshot, start: Position, end: int, rows: int

@@ -29,8 +29,8 @@ FIRST_CHANGE = 2
 """A new store is at revision 1, so the first change has revision 2."""
 
 _READ_BATCH_ROWS = 256
-"""Kept small because values may be large."""
-_PAGE_BYTES_MAX = 4 << 20
+_PAGE_BYTES_MAX = 2 << 20
+_FETCH_GROWTH = 8
 
 
 class LogPage(msgspec.Struct, frozen=True):
@@ -86,7 +86,7 @@ def _page(
         return _overlay_page(layers, start, upto, rows)
     end = min(upto, layers.base) + 1
     page = _snapshot_page(
-        layers.snapshot, *reader.read(layers.snapshot, start, end, rows)
+        layers.snapshot, reader, *reader.read(layers.snapshot, start, end, rows)
     )
     if page.resume is None and end <= upto:
         return LogPage(page.events, page.ends, (end, 0))
@@ -94,13 +94,15 @@ def _page(
 
 
 def _snapshot_page(
-    snapshot: Snapshot, changes: list[Change], resume: Position | None
+    snapshot: Snapshot,
+    reader: ChangeReader,
+    changes: list[Change],
+    resume: Position | None,
 ) -> LogPage:
     events: list[Event] = []
     ends: list[int] = []
     size = 0
-    for first in range(0, len(changes), _READ_BATCH_ROWS):
-        part = changes[first : first + _READ_BATCH_ROWS]
+    while part := changes[len(events) : len(events) + reader.fetch_rows]:
         if size >= _PAGE_BYTES_MAX:
             return LogPage(events, ends, (part[0].main, part[0].sub))
         for change, (row, _, end) in zip(
@@ -115,6 +117,10 @@ def _snapshot_page(
             )
             ends.append(end)
             size += len(kv)
+        # Fetch as many rows as fill a page, judging by this page's rows so far.
+        fitting = max(_PAGE_BYTES_MAX * len(events) // (size + 1), 1)
+        grown = _FETCH_GROWTH * reader.fetch_rows
+        reader.fetch_rows = min(fitting, grown, _READ_BATCH_ROWS)
     return LogPage(events, ends, resume)
 
 
