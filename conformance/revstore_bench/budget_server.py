@@ -14,9 +14,10 @@ from typing import Any
 
 import msgspec
 
-from revstore.api import kv
+from revstore.api import kv, reads
 from revstore.api import service as api_service
 from revstore.api.gate import guard
+from revstore.api.reads import Reader
 from revstore.cli.main import main as revstore
 from revstore.interfaces.transport import Call, Method, MethodKind
 from revstore.replica.applier import Applier
@@ -26,6 +27,7 @@ from revstore.replica.pending import Proposals
 from revstore.replica.replica import Replica
 from revstore.server import server as node_server
 from revstore.server.asyncio_shell import AsyncNode
+from revstore.state.apply import requests
 from revstore_bench.meter import Meter
 from revstore_grpc.link import Link
 from revstore_grpc.server import ServerLink
@@ -90,21 +92,18 @@ def patch_callbacks(meter: Meter, section: str) -> None:
 def patch_fine(meter: Meter, replica: Replica) -> None:
     meter.patch(FRAMES_IN, ServerConnection, "receive")
     meter.patch(CALL, ServerLink, "data_received")
-    meter.patch(VALIDATE, kv.KvService, "put", "range", "gets")
-    meter.patch(
-        VALIDATE, kv, "maybe_propose_puts", "check_put_request", "check_range_request"
-    )
-    meter.patch(PARSE, kv, "_parse_put", "_parse_range")
-    meter.patch(QUEUE, replica, "propose", "propose_puts", "read")
+    meter.patch(PARSE, requests, "_parse_put", "plan_put")
+    meter.patch(PARSE, kv, "decode_range")
+    meter.patch(QUEUE, replica, "propose", "propose_group", "read")
     patch_callbacks(meter, CONSENSUS)
     consensus: Any = type(replica.consensus)
     meter.patch(CONSENSUS, consensus, "propose", "ready", "persisted", "read_index_now")
     meter.patch(CONSENSUS, Proposals, "add")
     meter.patch(LOG, type(replica.wal), "append")
-    meter.patch(APPLY, Applier, "_apply", "_apply_puts")
-    meter.patch(APPLY, kv.KvService, "_read_keys", "_read_range")
+    meter.patch(APPLY, Applier, "_look_ahead", "_apply", "_apply_group")
+    meter.patch(APPLY, Reader, "_serve", "_serve_all")
     meter.patch(APPLY, type(replica.store), "get")
-    meter.patch(ENCODE, kv, "reply_with")
+    meter.patch(ENCODE, reads, "key_body")
     meter.patch(ENCODE, Headers, "with_revision", "with_revisions")
     meter.patch(FRAMES_OUT, Responder, "reply_all")
     meter.patch(WRITE, Link, "flush", "write_output")

@@ -21,7 +21,6 @@ from revstore.interfaces.consensus import (
     Status,
 )
 from revstore.replica.replica import Replica
-from revstore.state.mvcc.write import Put
 from revstore.types import ConfState, Entry, Event
 from revstore_sim.disk import SimulatedWal
 from revstore_sim.journal import Journal
@@ -248,14 +247,6 @@ class MemberChecker:
         replica, world = self._replica, self._world
         store, hub, snapshots = replica.store, replica.hub, replica.snapshots
         set_applied, notify, adopt = store.set_applied, hub.notify, snapshots.adopt
-        put_each = replica.machine.put_each
-
-        def checked_puts(puts: list[Put]) -> int:
-            if first := put_each(puts):
-                # ``set_applied`` is only called for the last entry in the run.
-                for revision in range(first, first + len(puts) - 1):
-                    self._check_applied(self._applied + 1, revision)
-            return first
 
         def checked_applied(index: int, term: int) -> None:
             set_applied(index, term)
@@ -272,7 +263,6 @@ class MemberChecker:
             world.trace(self._name, f"installed a snapshot at {index}")
             self._resume_at(index, replica.cluster.conf_state() or ConfState())
 
-        replica.machine.put_each = checked_puts  # type: ignore[method-assign] # hook
         store.set_applied = checked_applied  # type: ignore[method-assign] # hook
         hub.notify = checked_notify  # type: ignore[method-assign] # hook
         snapshots.adopt = checked_adopt  # type: ignore[method-assign] # hook

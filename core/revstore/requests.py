@@ -29,14 +29,14 @@ OnSnapshot = Callable[[Snapshot | ApiError], None]
 """Called once with a snapshot, which the callee must close, or with an error."""
 
 
-class PutReplies(Protocol):
-    """Receives the results of a group of puts. Exactly one method is called, once."""
+class GroupReplies(Protocol):
+    """Receives the results of a group of proposals. One method is called, once."""
 
-    def succeed(self, first_revision: int) -> None:
-        """Report that all puts were applied, at consecutive revisions."""
+    def finish(self, results: list[ApplyResult | ApiError]) -> None:
+        """Report the results of all proposals, in order."""
 
     def split(self) -> list[OnApplied]:
-        """Return a callback for each put, because their outcomes may differ."""
+        """Return a callback for each proposal, to complete them separately."""
 
 
 class Tag(IntEnum):

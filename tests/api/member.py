@@ -28,13 +28,13 @@ from revstore.replica.read_scheduler import ReadScheduler
 from revstore.replica.reads import Reads
 from revstore.replica.replica import Replica
 from revstore.requests import (
+    GroupReplies,
     MemberChange,
     MemberChangeKind,
     OnApplied,
     OnFinished,
     OnResponse,
     OnSnapshot,
-    PutReplies,
     ReplicaStatus,
 )
 from revstore.state.apply.alarms import Alarms
@@ -46,7 +46,6 @@ from revstore.state.auth.store import AuthStore
 from revstore.state.lease.lessor import Lessor
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.tables import KEYSPACES
-from revstore.state.mvcc.write import Put
 from revstore.state.watch.delivery_and_catchup import WatchHub
 from revstore.types import ApplyResult
 from revstore_memory.backend import MemoryBackend
@@ -143,20 +142,16 @@ class FakeMember(Closing):
             before()
         identity = None if info is None else AuthInfo(info.username, info.revision)
         self.proposals.append(Proposal(tag, payload, identity))
-        assert type(request).FromString(payload) == request
+        assert PARSERS[tag](payload) == request
         done(self.apply(tag, request, identity))
 
-    def propose_puts(
-        self, tag: int, payloads: Sequence[bytes], puts: list[Put], replies: PutReplies
+    def propose_group(
+        self, tag: int, payloads: Any, requests: Any, replies: GroupReplies, info: Any
     ) -> bool:
         results: list[Any] = []
-        for payload in payloads:
-            self.propose(tag, payload, PARSERS[tag](payload), results.append)
-        if any(isinstance(result, ApiError) for result in results):
-            for done, result in zip(replies.split(), results, strict=True):
-                done(result)
-        else:
-            replies.succeed(results[0].revision)
+        for payload, request in zip(payloads, requests, strict=True):
+            self.propose(tag, payload, request, results.append, info)
+        replies.finish(results)
         return True
 
     def read(self, done: OnFinished) -> None:
@@ -165,10 +160,8 @@ class FakeMember(Closing):
         else:
             self.held_reads.append(done)
 
-    def can_read_now(self) -> bool:
+    def can_serve_now(self) -> bool:
         return self.held_reads is None and self.read_error is None
-
-    can_serve_now = can_read_now
 
     def release_reads(self) -> None:
         held, self.held_reads = self.held_reads or [], None

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from revstore.proto.rpc_pb2 import PutRequest, RequestOp, TxnRequest
-from revstore.requests import Tag
-from revstore.state.mvcc.write import Put
+from revstore.common.steps import finish
+from revstore.proto.rpc_pb2 import RequestOp, TxnRequest
+from revstore.state.apply import validate
 
 
 def put(key: bytes, value: bytes = b"", **fields: Any) -> RequestOp:
@@ -29,7 +29,7 @@ def nested(*success: RequestOp, **fields: Any) -> RequestOp:
     return RequestOp(request_txn=txn(*success, **fields))
 
 
-def plain_request(tag: int, put: Put) -> PutRequest | TxnRequest:
-    """Return the request that a plain put stands for."""
-    request = PutRequest(key=put[0], value=put[1], lease=put[2])
-    return request if tag == Tag.PUT else txn(RequestOp(request_put=request))
+def check_txn_request(request: TxnRequest, max_ops: int) -> None:
+    """Validate a transaction, with all its steps."""
+    if steps := validate.check_txn_request(request, max_ops):
+        finish(steps)

@@ -44,10 +44,9 @@ def shell(tmp_path):
 def test_local_faults_are_raised(shell, monkeypatch, fault):
     """No route through the state machine turns such a fault into a result."""
     machine = shell.replica.machine
-    monkeypatch.setattr(Layers, "prepare_puts", Mock(side_effect=fault))
+    monkeypatch.setattr(Layers, "stored", Mock(side_effect=fault))
     for apply in (
-        lambda: machine.put_each([(b"a", b"", 0)]),
-        lambda: machine.apply(Tag.PUT, ops.put(b"a").request_put, None),
+        lambda: machine.apply(Tag.PUT, ops.put(b"new").request_put, None),
         lambda: machine.apply(Tag.TXN, TXN, None),
     ):
         with pytest.raises(type(fault)):
@@ -67,7 +66,7 @@ def test_errors_are_local_until_all_rows_have_checksums(shell, monkeypatch):
     store = shell.replica.store
     store.flush()
     to_format_2(store.backend.engine)
-    monkeypatch.setattr(txn, "delete_range", Mock(side_effect=ValueError("bad row")))
+    monkeypatch.setattr(txn, "delete_key", Mock(side_effect=ValueError("bad row")))
     with pytest.raises(ValueError, match="bad row"):
         shell.replica.machine.apply(Tag.TXN, TXN, None)
 

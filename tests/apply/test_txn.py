@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 
 import pytest
-from tests.apply.ops import delete, get, nested, put, txn
+from tests.apply.ops import check_txn_request, delete, get, nested, put, txn
 from tests.mvcc.generate import Generator
 from tests.support.store import (
     add_lease,
@@ -22,14 +22,12 @@ from revstore.errors import ApiError
 from revstore.proto import rpc_pb2
 from revstore.state.apply import kv
 from revstore.state.apply.txn import (
-    apply_puts,
     apply_txn,
-    is_read_only,
     is_serializable,
     read_txn,
 )
-from revstore.state.apply.validate import check_txn_request
 from revstore.state.mvcc.store import Store
+from revstore.state.plans import plan_txn
 from revstore.types import ApplyResult
 
 
@@ -125,28 +123,16 @@ def test_negative_revisions(
     assert kv.apply_range(store, standalone).body
 
 
-def test_put_fast_path_matches_general_path(store: Store) -> None:
-    """Both paths return identical bytes for a list of plain puts."""
-    twin, puts = make_store(), [put(b"a", b"x"), put(b"n", b"x"), put(b"o")]
-    always_true = rpc_pb2.Compare(key=b"a", target=rpc_pb2.Compare.VALUE, value=b"1")
-    assert apply(store, txn(*puts)) == apply(twin, txn(*puts, compare=[always_true]))
-    assert state(store) == state(twin)
-    for items in ([(b"a", b"2", 0), (b"p", b"3", 0)], []):
-        request = txn(*(put(key, value) for key, value, _ in items))
-        assert apply_puts(store, items) == apply(twin, request)
-        assert state(store) == state(twin)
-
-
 def test_read_only_means_top_level_ranges(store: Store) -> None:
     """A transaction is not read-only if either branch has a write or a nested txn."""
     reads = txn(get(b"a"), failure=[get(b"b")])
-    assert is_read_only(reads)
-    assert is_read_only(txn())
+    assert plan_txn(reads).is_read_only
+    assert plan_txn(txn()).is_read_only
     for op in (put(b"a"), delete(b"a"), nested(get(b"a")), rpc_pb2.RequestOp()):
-        assert not is_read_only(txn(failure=[op]))
-    assert not is_serializable(reads)
+        assert not plan_txn(txn(failure=[op])).is_read_only
+    assert not is_serializable(plan_txn(reads))
     serializable = get(b"a", serializable=True)
-    assert is_serializable(txn(serializable, failure=[serializable]))
+    assert is_serializable(plan_txn(txn(serializable, failure=[serializable])))
     parts = finish(store.read(lambda reader: read_txn(reader, reads)))
     assert b"".join(parts) == apply(store, reads).body
 

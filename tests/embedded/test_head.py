@@ -11,7 +11,7 @@ import pytest
 
 import revstore
 from revstore.embedded.lock_free_reads import FALLBACK, ROWS_MAX
-from revstore.state.mvcc.write import Put, WriteTxn
+from revstore.state.mvcc.write import WriteTxn
 
 ROUNDS = 150
 READERS = 3
@@ -78,14 +78,14 @@ def test_read_during_transaction_is_deferred(
     with revstore.open(tmp_path / "data", backend="memory") as store:
         store.put("a", "old")
         assert store._head.get(b"a") is not FALLBACK
-        original = WriteTxn.put_all
+        original = WriteTxn.put
 
-        def put_all(txn: WriteTxn, items: list[Put]) -> list[bytes | None]:
-            before = original(txn, items)
+        def put(txn: WriteTxn, key: bytes, value: bytes, lease: int) -> bytes | None:
+            before = original(txn, key, value, lease)
             results.append(store._head.get(b"a"))
             return before
 
-        monkeypatch.setattr(WriteTxn, "put_all", put_all)
+        monkeypatch.setattr(WriteTxn, "put", put)
         store.txn(success=[revstore.Put("a", "new"), revstore.Put("b", "new")])
         assert results
         assert all(row is FALLBACK for row in results)

@@ -25,7 +25,6 @@ from revstore.requests import Tag
 from revstore.state.apply.requests import PARSERS
 from revstore.state.mvcc import tables
 from revstore.state.mvcc.store import Store
-from tests.apply.ops import plain_request
 from tests.fuzz.runs import SEED_VARIABLE
 from tests.fuzz.target import Rpc, methods
 from tests.fuzz.wire import RequestGenerator
@@ -76,20 +75,18 @@ class ClusterFuzzer:
     def _verify_proposals(self, replica: Replica) -> None:
         """Assert that each proposal equals what peers will parse from its payload."""
         propose: Any = replica.propose
-        propose_puts = replica.propose_puts
+        propose_group = replica.propose_group
 
         def checked(tag: int, payload: bytes, request: Any, *rest: Any) -> None:
-            if isinstance(request, Message):
-                assert PARSERS[tag](payload) == request, (tag, payload[:200])
+            assert PARSERS[tag](payload) == request, (tag, payload[:200])
             propose(tag, payload, request, *rest)
 
-        def checked_puts(tag: int, payloads: Any, puts: Any, replies: Any) -> Any:
-            for payload, put in zip(payloads, puts, strict=True):
-                assert PARSERS[tag](payload) == plain_request(tag, put)
-            return propose_puts(tag, payloads, puts, replies)
+        def checked_group(tag: int, payloads: Any, requests: Any, *rest: Any) -> Any:
+            assert list(map(PARSERS[tag], payloads)) == requests
+            return propose_group(tag, payloads, requests, *rest)
 
         patched: Any = replica
-        patched.propose, patched.propose_puts = checked, checked_puts
+        patched.propose, patched.propose_group = checked, checked_group
 
     def fuzz(self) -> None:
         """Send a batch of concurrent requests, spread over all members."""

@@ -7,10 +7,10 @@ from contextlib import suppress
 from random import Random
 
 from tests.apply import ops
+from tests.apply.ops import check_txn_request
 
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2
-from revstore.state.apply.validate import check_txn_request
 
 KEYS = [
     b"a",

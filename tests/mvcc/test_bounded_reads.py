@@ -19,7 +19,8 @@ KEYS = [b"%03d" % number for number in range(200)]
 
 def put_together(store: Store, keys: list[bytes], lease: int = 0) -> None:
     txn = store.begin()
-    txn.put_all([(key, b"", lease) for key in keys])
+    for key in keys:
+        txn.put(key, b"", lease)
     txn.commit()
 
 

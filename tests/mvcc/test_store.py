@@ -144,7 +144,7 @@ def test_empty_transaction(store: Store) -> None:
     """A transaction without changes leaves the revision alone."""
     txn = store.begin()
     assert txn.delete_range(b"a", b"z") == []
-    assert txn.put_all([]) == []
+    assert txn.delete_key(b"a") is None
     assert txn.commit() == 1
 
 

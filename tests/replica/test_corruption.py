@@ -48,7 +48,6 @@ def corrupt_puts(replica: Replica, *, drop: bool = False) -> None:
         return original(tag, request, info)
 
     machine.begin = begin
-    machine.put_each = lambda puts: 0  # Disable the fast path.
 
 
 def alarms_after(cluster: VirtualCluster, seconds: float = PERIOD_S + 1) -> list[int]:

@@ -15,6 +15,7 @@ from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings, PluginChoice
 from revstore.replica.startup.bootstrap import Member, close_member, open_member
 from revstore.requests import Tag
+from revstore.state.apply.requests import PARSERS
 from tests.support.clock import ManualClock
 
 T = TypeVar("T")
@@ -130,7 +131,8 @@ class VirtualShell:
     def propose(self, tag: Tag, request: Any) -> list[Any]:
         """Propose a request and return a list that will receive its result."""
         results: list[Any] = []
-        self.replica.propose(tag, request.SerializeToString(), request, results.append)
+        payload = request.SerializeToString()
+        self.replica.propose(tag, payload, PARSERS[tag](payload), results.append)
         return results
 
     def wait(self, results: list[Any]) -> Any:

@@ -50,7 +50,8 @@ def put(store: Store, key: bytes, value: bytes = b"v", lease: int = 0) -> int:
 
 def put_keys(store: Store, *keys: bytes) -> int:
     txn = store.begin()
-    txn.put_all([(key, b"v", 0) for key in keys])
+    for key in keys:
+        txn.put(key, b"v")
     return txn.commit()
 
 

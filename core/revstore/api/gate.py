@@ -159,7 +159,7 @@ class DeferredHandler(StreamHandler):
 
 
 def guard(method: Method, replica: Replica, registry: set[LeaderStream]) -> Method:
-    """Wrap a method in the common checks."""
+    """Wrap a method in the common checks. Every call passes here, batched or not."""
     unary = stream = batch = None
     if method.unary is not None:
         unary = _guard_unary(method.path, method.unary, replica)
@@ -178,8 +178,7 @@ def _is_routine(replica: Replica, metadata: Mapping[str, str]) -> bool:
         and not replica.is_learner
         and _supports_v3(replica.cluster.version)
         and metadata.get("client-api-version", "").isascii()
-        and "token" not in metadata
-        and "authorization" not in metadata
+        and not (metadata and _token_is_ahead(replica, metadata))
     )
 
 

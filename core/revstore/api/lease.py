@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import islice
+from typing import Any
 
 from revstore import errors
 from revstore.api.messages import (
@@ -19,7 +20,7 @@ from revstore.api.messages import (
     stream_method,
     unary_methods,
 )
-from revstore.api.write_cost import LEASE_COST
+from revstore.api.writes import Writes
 from revstore.common.steps import Steps
 from revstore.errors import ApiError
 from revstore.interfaces.transport import Method, Stream, StreamHandler
@@ -45,26 +46,24 @@ def methods(replica: Replica) -> list[Method]:
     unary = unary_methods(
         replica,
         SERVICE,
-        LeaseGrant=_grant,
         LeaseRevoke=_revoke,
         LeaseTimeToLive=_time_to_live,
         LeaseLeases=_leases,
     )
-    return [*unary, keep_alive]
+    return [_Grants(replica).method(f"/{SERVICE}/LeaseGrant"), *unary, keep_alive]
 
 
-def _grant(context: RequestContext, request: rpc_pb2.LeaseGrantRequest) -> None:
-    replica, lessor = context.replica, context.replica.lessor
-    info = context.identify()
-    if not replica.has_space(LEASE_COST):
-        replica.reject_over_quota(context.call.fail)
-        return
-    # Choose the ID and TTL before proposing, so that all members agree on them.
-    if request.ID == 0 or lessor.min_ttl_s > request.TTL:
-        request.ID = request.ID or lessor.make_id()
-        request.TTL = max(request.TTL, lessor.min_ttl_s)
-        context.payload = request.SerializeToString()
-    context.propose(Tag.LEASE_GRANT, request, info)
+class _Grants(Writes):
+    def __init__(self, replica: Replica) -> None:
+        super().__init__(replica, Tag.LEASE_GRANT, lambda request: None)
+
+    def payloads(self, messages: Sequence[bytes], plans: Sequence[Any]) -> list[bytes]:
+        """Choose the ID and TTL before proposing, so that all members agree on them."""
+        lessor = self.replica.lessor
+        for request in plans:
+            request.ID = request.ID or lessor.make_id()
+            request.TTL = max(request.TTL, lessor.min_ttl_s)
+        return [request.SerializeToString() for request in plans]
 
 
 def _revoke(context: RequestContext, request: rpc_pb2.LeaseRevokeRequest) -> None:

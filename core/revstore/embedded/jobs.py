@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar, cast
+from functools import lru_cache
+from typing import Any, Generic, TypeVar
 
 import msgspec
 
-from revstore.api.messages import reply_callback
-from revstore.api.write_cost import PUT_COST
+from revstore.api.kv import Txns
 from revstore.backup.save import save_steps
 from revstore.common.paths import AnyPath, absolute_path
 from revstore.embedded.promises import Promise
@@ -16,17 +16,11 @@ from revstore.embedded.services import LocalCall, unary_handlers
 from revstore.errors import ApiError
 from revstore.interfaces.backend import Snapshot
 from revstore.interfaces.transport import UnaryFunction
-from revstore.library import methods
 from revstore.library.calls import Call
-from revstore.library.methods import Method
-from revstore.library.values import PutResult
 from revstore.proto import rpc_pb2
+from revstore.proto.varint import varint
 from revstore.replica.replica import Replica
-from revstore.requests import Tag
-from revstore.state.apply.put_fast_path import PlainPuts, check_puts
-from revstore.state.apply.validate import check_txn_request
-from revstore.state.mvcc.write import Put
-from revstore.types import ApplyResult
+from revstore.state.plans import PutPlan, TxnPlan
 
 T = TypeVar("T")
 
@@ -51,85 +45,59 @@ def inline(work: Callable[[Replica], T]) -> Job[T]:
     return Job(lambda replica, promise: promise.resolve(work(replica)), identity)
 
 
-WRITES = {
-    methods.PUT.path: Tag.PUT,
-    methods.DELETE.path: Tag.DELETE_RANGE,
-    methods.TXN.path: Tag.TXN,
-}
-"""Methods that are proposed directly, bypassing server-side parsing."""
-
-
 class JobFactory:
-    """Converts API calls to jobs."""
+    """Converts API calls to jobs, which use the same handlers as a server."""
 
     def __init__(self) -> None:
         self._handlers: dict[str, UnaryFunction] = {}
+        self._txns: Txns | None = None
 
     def job(self, call: Call[T]) -> Job[T]:
         """Return the job for an etcd API call."""
-        method, request, decode = call.method, call.request, call.decode
-        payload = request.SerializeToString()
-        if method is methods.PUT and not cast(rpc_pb2.PutRequest, request).prev_kv:
-            return Job(self._propose(method, payload, request, plain=True), _put_result)
-        if method.path in WRITES:
-            begin = self._propose(method, payload, request)
-        else:
-            begin = self._serve(method, payload)
-        return Job(begin, lambda message: decode(method.response.FromString(message)))
-
-    def put_all(self, items: list[Put]) -> Job[int]:
-        """Put several keys in one transaction."""
-        request = PlainPuts(items)
-        begin = self._propose(methods.TXN, request.payload, request, plain=True)
-        return Job(begin, _revision)
-
-    def _serve(self, method: Method[Any], payload: bytes) -> JobFunction:
-        """Route the request through the regular server handler."""
+        method, decode = call.method, call.decode
+        payload = call.request.SerializeToString()
 
         def begin(replica: Replica, promise: Promise) -> None:
             if not self._handlers:
                 self._handlers.update(unary_handlers(replica))
             self._handlers[method.path](LocalCall(promise), payload)
 
-        return begin
+        return Job(begin, lambda message: decode(method.response.FromString(message)))
 
-    def _propose(
-        self,
-        method: Method[Any],
-        payload: bytes,
-        request: Any,
-        *,
-        plain: bool = False,
-    ) -> JobFunction:
-        """Propose the request directly. If ``plain``, resolve with the raw result."""
+    def put_all(self, items: list[tuple[bytes, bytes, int]]) -> Job[int]:
+        """Put keys without leases in one transaction; the result is its revision."""
+        puts = [PutPlan(key, value) for key, value, _ in items]
+        plan, payload = TxnPlan((), puts, (), len(puts), not puts), encode_puts(puts)
 
         def begin(replica: Replica, promise: Promise) -> None:
-            if replica.auth.enabled or not replica.has_space(PUT_COST + len(payload)):
-                self._serve(method, payload)(replica, promise)
-                return
-            if type(request) is PlainPuts:
-                check_puts(request.items, replica.max_txn_ops)
-            elif method is methods.TXN:
-                check_txn_request(request, replica.max_txn_ops)
-            done = (
-                promise.resolve
-                if plain
-                else reply_callback(replica, LocalCall(promise))
-            )
-            replica.propose(WRITES[method.path], payload, request, done)
+            self._txns = self._txns or Txns(replica)
+            self._txns.serve(LocalCall(promise), payload, plan)
 
-        return begin
+        return Job(begin, _revision)
 
 
-def _revision(outcome: ApplyResult | bytes) -> int:
-    if isinstance(outcome, ApplyResult):
-        return outcome.revision
-    # The header has the same field number in every response type.
-    return int(rpc_pb2.PutResponse.FromString(outcome).header.revision)
+def encode_puts(puts: list[PutPlan]) -> bytes:
+    """Serialize a TxnRequest of keys and values, without building its messages."""
+    parts: list[bytes] = []
+    for put in puts:
+        head, middle = _frame(len(put.key), len(put.value))
+        parts += (head, put.key, middle, put.value)
+    return b"".join(parts)
 
 
-def _put_result(outcome: ApplyResult | bytes) -> Any:
-    return PutResult(_revision(outcome))
+@lru_cache(maxsize=1024)
+def _frame(key_size: int, value_size: int) -> tuple[bytes, bytes]:
+    """Return the bytes that precede a put's key and those that precede its value."""
+    # ``key`` is field 1; ``value``, ``request_put`` and ``success`` are all field 2.
+    head, middle = b"\x0a" + varint(key_size), b"\x12" + varint(value_size)
+    for _ in range(2):
+        head = b"\x12" + varint(len(head) + key_size + len(middle) + value_size) + head
+    return head, middle
+
+
+def _revision(response: bytes) -> int:
+    # Only the header is parsed. It has the same field number in every response type.
+    return rpc_pb2.CompactionResponse.FromString(response).header.revision
 
 
 def renew(lease_id: int) -> Job[int]:

@@ -58,19 +58,15 @@ class HeadReader:
         """Return a key's live row, None if it does not exist, or ``FALLBACK``."""
         replica, layers = self._replica, self._layers
         sequence = replica.apply_sequence
-        row = layers.active.records.get(key, MISSING)
+        row = layers.unflushed(key)
         if row is MISSING:
-            flushing = layers.flushing
-            if flushing is not None:
-                row = flushing.records.get(key, MISSING)
-            if row is MISSING:
-                views = self._views.get(get_ident())
-                if views is None or views[0] is not layers.snapshot:
-                    return FALLBACK
-                try:
-                    row = views[1].get(CURRENT, key)
-                except StorageError:
-                    return FALLBACK
+            views = self._views.get(get_ident())
+            if views is None or views[0] is not layers.snapshot:
+                return FALLBACK
+            try:
+                row = views[1].get(CURRENT, key)
+            except StorageError:
+                return FALLBACK
         if sequence & 1 or replica.apply_sequence != sequence:
             return FALLBACK
         return row

@@ -13,29 +13,37 @@ Invariants:
 from __future__ import annotations
 
 from collections import deque
+from itertools import islice
 from time import perf_counter
 
 from revstore import errors
 from revstore.common import logs
 from revstore.errors import ApiError
 from revstore.replica.membership import Membership
-from revstore.replica.pending import Proposal, Proposals, PutGroup
+from revstore.replica.pending import Proposal, ProposalGroup, Proposals
 from revstore.replica.read_scheduler import ReadScheduler
 from revstore.replica.shared_state import ReplicaView
 from revstore.replica.slow_requests import log_slow_apply
 from revstore.requests import Tag
 from revstore.state.apply.deferred_responses import Applied, DeferredResult
-from revstore.state.apply.dispatch import NOTHING, InProgress, Outcome, StateMachine
+from revstore.state.apply.dispatch import (
+    NOTHING,
+    InProgress,
+    LoggedRequest,
+    Outcome,
+    StateMachine,
+    decode_entry,
+)
 from revstore.state.apply.entries import FIELD_TAGS
+from revstore.state.plans import keys_to_fetch
 from revstore.types import ApplyResult, Entry, EntryType
 
 LOG = logs.get(__name__)
 
 BATCH_MAX = 2_000
 """Maximum number of entries to apply per loop iteration."""
-RUN_PUTS_MAX = 64
-"""No more puts are added to a run once it has this many."""
-RUN_BYTES_MAX = 1 << 20
+AHEAD_ENTRIES, AHEAD_BYTES = 64, 1 << 20
+"""Number and size of the entries whose keys are fetched together."""
 STEPS_PER_ITERATION = 4
 DEFERRED_MAX = 64
 CALLBACK_FAILED = "unhandled exception in a completion callback"
@@ -75,6 +83,8 @@ class Applier:
         self._pending = pending
         self._membership = membership
         self.entries: deque[Entry] = deque()
+        self._decoded: dict[int, LoggedRequest] = {}
+        """Upcoming entries that were not proposed here, by index."""
         self._read_scheduler = read_scheduler
         self.deferred: dict[Proposal, None] = {}
         """Applied proposals whose result is still being read."""
@@ -101,17 +111,22 @@ class Applier:
             return
         replica = self._replica
         store, entries = replica.store, self.entries
-        count = 0
+        count = fetched_until = 0
         replica.apply_sequence += 1
-        started_at = perf_counter()
         while entries and count < BATCH_MAX and not store.overloaded():
             if self._incremental and self._must_wait(entries[0]):
                 break
-            applied = self._apply_puts(started_at)
-            count += applied or 1
-            if not applied and not self._apply(entries.popleft(), started_at):
-                break
             started_at = perf_counter()
+            if entries[0].index > fetched_until:
+                fetched_until = self._look_ahead()
+            if group := self._pending.pop_group(entries):
+                count += len(group.data)
+                if not self._apply_group(group, started_at):
+                    break
+            else:
+                count += 1
+                if not self._apply(entries.popleft(), started_at):
+                    break
         # After a failure, ``apply_sequence`` stays odd: half a transaction may be
         # applied.
         if replica.stopped:
@@ -133,32 +148,53 @@ class Applier:
         undelivered = expanding or self._replica.hub.delivering
         return undelivered and entry.data.startswith(FIELD_TAGS[Tag.COMPACTION])
 
-    def _apply_puts(self, started_at: float) -> int:
-        """Apply the puts at the head of the queue in one run; return the count.
+    def _look_ahead(self) -> int:
+        """Decode the next entries and fetch their keys; return the last one's index."""
+        requests: list[object] = []
+        size, upcoming = 0, iter(self.entries)
+        for entry in upcoming:
+            if own := self._pending.peek(entry.index):
+                requests += own
+                size += len(own) * len(entry.data)
+                if len(own) > 1:
+                    deque(islice(upcoming, len(own) - 1), 0)
+            elif entry.data and entry.type is EntryType.NORMAL:
+                logged = self._decoded.get(entry.index) or decode_entry(entry.data)
+                self._decoded[entry.index] = logged
+                requests.append(logged.request)
+                size += len(entry.data)
+            if len(requests) >= AHEAD_ENTRIES or size >= AHEAD_BYTES:
+                break
+        self._replica.store.layers.prefetch(keys_to_fetch(requests))
+        return entry.index + max(len(own) - 1, 0)
 
-        This is twice as fast as applying them one by one.
-        """
-        machine, pending = self._machine, self._pending
-        if machine.may_reject:
-            return 0
-        entries = self.entries
-        puts, indexes = pending.leading_puts(entries, RUN_PUTS_MAX, RUN_BYTES_MAX)
-        first_revision = machine.put_each(puts) if puts else 0
-        if not first_revision:
-            return 0
-        first_index = entries[0].index
-        last = [entries.popleft() for _ in puts][-1]
-        self._replica.store.set_applied(last.index, last.term)
-        self._replica.applied = last.index
-        # Remove all groups first, since a callback may change ``pending``.
-        groups = [pending.pop_group(index) for index in indexes]
-        for index, group in zip(indexes, groups, strict=True):
-            try:
-                group.replies.succeed(first_revision + index - first_index)
-            except Exception:
-                LOG.exception(CALLBACK_FAILED, tag=group.tag)
-        self._log_if_slow(groups[0] if groups else None, last.index, started_at)
-        return len(puts)
+    def _apply_group(self, group: ProposalGroup, started_at: float) -> bool:
+        """Apply a group's entries, then report their results; False after a fault."""
+        replica, machine, tag, info = (
+            self._replica,
+            self._machine,
+            group.tag,
+            group.info,
+        )
+        begin, set_applied = machine.begin, replica.store.set_applied
+        results: list[ApplyResult | ApiError] = []
+        try:
+            for request in group.requests:
+                entry, outcome = self.entries.popleft(), begin(tag, request, info)
+                results.append(
+                    outcome if type(outcome) is ApplyResult else machine.finish(outcome)
+                )
+                set_applied(entry.index, entry.term)
+                replica.applied = entry.index
+        except Exception as exc:
+            replica.fail(exc)
+            results += [replica.stop_error()] * (len(group.data) - len(results))
+        try:
+            group.replies.finish(results)
+        except Exception:
+            LOG.exception(CALLBACK_FAILED, tag=tag)
+        self._log_if_slow(group, replica.applied, started_at)
+        return not replica.stopped
 
     def _apply(self, entry: Entry, started_at: float) -> bool:
         """Apply an entry; return False if later entries have to wait."""
@@ -175,8 +211,11 @@ class Applier:
             elif entry.data:
                 # The entry came from another member, predates a restart, or was
                 # forwarded by this member.
-                request_id, outcome = self._machine.begin_entry(entry.data)
-                proposal = self._pending.pop_forwarded(request_id)
+                logged = self._decoded.pop(entry.index, None) or decode_entry(
+                    entry.data
+                )
+                outcome = self._machine.begin(logged.tag, logged.request, logged.info)
+                proposal = self._pending.pop_forwarded(logged.request_id)
             else:
                 self._on_new_term(entry)
             if not self._incremental:
@@ -288,7 +327,7 @@ class Applier:
             _complete(proposal, error)
 
     def _log_if_slow(
-        self, proposal: Proposal | PutGroup | None, index: int, started_at: float
+        self, proposal: Proposal | ProposalGroup | None, index: int, started_at: float
     ) -> None:
         duration_s, expected_s = perf_counter() - started_at, self._slow_s
         if duration_s > expected_s:
@@ -308,6 +347,7 @@ class Applier:
         Raises: StorageError.
         """
         self.entries.clear()
+        self._decoded.clear()
         # A snapshot may end in the middle of a group.
         self._pending.split_groups()
         partial, self._partial = self._partial, None

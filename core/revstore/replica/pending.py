@@ -6,26 +6,22 @@ Invariants:
    index has a different term, the proposal was lost. A proposal that was forwarded to
    the leader is identified by its request ID.
 2. Every proposal gets exactly one result or error.
-3. A ``PutGroup`` either succeeds as a whole or is split into ordinary proposals.
+3. A ``ProposalGroup`` is either applied as a whole or split into ordinary proposals.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from itertools import islice
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 import msgspec
 
 from revstore import errors
 from revstore.errors import ApiError
-from revstore.requests import OnApplied, PutReplies
+from revstore.requests import GroupReplies, OnApplied
 from revstore.state.apply import entries
-from revstore.state.apply.put_fast_path import read_entry_put
-from revstore.state.apply.requests import PARSERS
 from revstore.state.auth.info import AuthInfo
-from revstore.state.mvcc.write import Put
-from revstore.types import Entry, EntryType
+from revstore.types import Entry
 
 
 class Proposal(msgspec.Struct, eq=False):
@@ -44,32 +40,33 @@ class Proposal(msgspec.Struct, eq=False):
     """Set when the proposal is passed to consensus."""
 
     def split(self) -> list[Proposal]:
-        """See ``PutGroup.split``."""
+        """See ``ProposalGroup.split``."""
         return [self]
 
 
-class PutGroup(msgspec.Struct, eq=False):
-    """Plain puts that arrived together. Each has its own entry and revision.
+class ProposalGroup(msgspec.Struct, eq=False):
+    """Requests of one kind that arrived together. Each has its own entry.
 
-    Tracking and answering them as one saves most of the objects that a put needs.
+    Tracking and answering them as one saves most of the objects that a write needs.
+    They must be small, because the group is applied in one step.
     """
 
     tag: int
     data: list[bytes]
-    puts: list[Put]
-    replies: PutReplies
+    requests: Sequence[Any]
+    replies: GroupReplies
+    info: AuthInfo | None = None
     term: int = 0
     deadline: float = 0.0
 
     def split(self) -> list[Proposal]:
         """Return the ordinary proposals that replace this one."""
-        parse, tag = PARSERS[self.tag], self.tag
-        requests = [parse(entries.decode(data).request) for data in self.data]
-        parts = zip(self.data, requests, self.replies.split(), strict=True)
-        return [Proposal(tag, *part, None, self.term, self.deadline) for part in parts]
+        parts = zip(self.data, self.requests, self.replies.split(), strict=True)
+        shared = self.info, self.term, self.deadline
+        return [Proposal(self.tag, *part, *shared) for part in parts]
 
 
-def split_all(batch: Iterable[Proposal | PutGroup]) -> list[Proposal]:
+def split_all(batch: Iterable[Proposal | ProposalGroup]) -> list[Proposal]:
     """Return one proposal per entry."""
     return [proposal for item in batch for proposal in item.split()]
 
@@ -79,9 +76,9 @@ class Proposals:
 
     def __init__(self) -> None:
         self._by_index: dict[int, Proposal] = {}
-        self._groups: dict[int, PutGroup] = {}
+        self._groups: dict[int, ProposalGroup] = {}
         """Keyed by the index of the first entry."""
-        self._grouped_puts = 0
+        self._grouped = 0
         self._last_index = 0
         """The highest index that a proposal has ever had."""
         self._forwarded: dict[int, Proposal] = {}
@@ -89,13 +86,13 @@ class Proposals:
         """Number of proposals that timed out, were lost or were dropped."""
 
     def __len__(self) -> int:
-        return len(self._by_index) + self._grouped_puts + len(self._forwarded)
+        return len(self._by_index) + self._grouped + len(self._forwarded)
 
     def add(
         self,
         term: int,
         index: int,
-        batch: Iterable[Proposal | PutGroup],
+        batch: Iterable[Proposal | ProposalGroup],
         deadline: float,
     ) -> None:
         """Add a batch whose entries start at ``index``, in ``term``."""
@@ -105,10 +102,10 @@ class Proposals:
             batch = split_all(batch)
         for item in batch:
             item.term, item.deadline = term, deadline
-            if isinstance(item, PutGroup):
+            if isinstance(item, ProposalGroup):
                 self._groups[index] = item
-                self._grouped_puts += len(item.puts)
-                index += len(item.puts)
+                self._grouped += len(item.data)
+                index += len(item.data)
                 continue
             overwritten = self._by_index.get(index)
             self._by_index[index] = item
@@ -140,46 +137,26 @@ class Proposals:
             return None
         return proposal
 
-    def leading_puts(
-        self, committed: Iterable[Entry], puts_max: int, bytes_max: int
-    ) -> tuple[list[Put], list[int]]:
-        """Return the plain puts at the start of ``committed``, until a limit is reached.
+    def peek(self, index: int) -> Sequence[Any]:
+        """Return the requests of the proposal or group that starts at this index."""
+        if (group := self._groups.get(index)) is not None:
+            return group.requests
+        proposal = self._by_index.get(index)
+        return () if proposal is None else (proposal.request,)
 
-        Also returns the indexes of the groups among them, for ``pop_group``. The other
-        puts were not proposed here.
-        """
-        puts: list[Put] = []
-        group_indexes: list[int] = []
-        remaining = iter(committed)
-        for entry in remaining:
-            group = self._groups.get(entry.index)
-            if group is not None:
-                own = [entry, *islice(remaining, len(group.puts) - 1)]
-                # If the last entry is ours, so are all before it (Raft paper, 5.3).
-                if len(own) < len(group.puts) or own[-1].term != group.term:
-                    break
-                puts += group.puts
-                group_indexes.append(entry.index)
-                bytes_max -= sum(map(len, group.data))
-            elif put := self._foreign_put(entry):
-                puts.append(put)
-                bytes_max -= len(entry.data)
-            else:
-                break
-            if len(puts) >= puts_max or bytes_max <= 0:
-                break
-        return puts, group_indexes
-
-    def _foreign_put(self, entry: Entry) -> Put | None:
-        # Any entry could be a proposal that this member forwarded.
-        if self._forwarded or entry.index in self._by_index:
+    def pop_group(self, committed: Sequence[Entry]) -> ProposalGroup | None:
+        """Remove and return a group if ``committed`` starts with all its entries."""
+        group = self._groups.get(committed[0].index)
+        if group is None or len(committed) < len(group.data):
             return None
-        return read_entry_put(entry.data) if entry.type is EntryType.NORMAL else None
+        # If the last entry is ours, so are all before it (Raft paper, 5.3).
+        if committed[len(group.data) - 1].term != group.term:
+            return None
+        return self._remove_group(committed[0].index)
 
-    def pop_group(self, index: int) -> PutGroup:
-        """Remove and return the group whose first entry has this index."""
+    def _remove_group(self, index: int) -> ProposalGroup:
         group = self._groups.pop(index)
-        self._grouped_puts -= len(group.puts)
+        self._grouped -= len(group.data)
         return group
 
     def split_groups(self) -> None:
@@ -188,7 +165,7 @@ class Proposals:
             self._split_group(index)
 
     def _split_group(self, index: int) -> None:
-        self._by_index.update(enumerate(self.pop_group(index).split(), index))
+        self._by_index.update(enumerate(self._remove_group(index).split(), index))
 
     def deadlines(self, before: float) -> list[tuple[float, int]]:
         """Return (deadline, tag) for each entry with a deadline earlier than this."""
@@ -197,7 +174,7 @@ class Proposals:
         ]
         for group in self._groups.values():
             if group.deadline < before:
-                found += [(group.deadline, group.tag)] * len(group.puts)
+                found += [(group.deadline, group.tag)] * len(group.data)
         return found
 
     def expire(self, now: float, make_error: Callable[[float], ApiError]) -> None:

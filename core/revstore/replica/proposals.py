@@ -19,19 +19,18 @@ from revstore import errors
 from revstore.errors import ApiError
 from revstore.interfaces.consensus import Message, ProposalDropped, Role
 from revstore.replica.log_appender import LogAppender
-from revstore.replica.pending import Proposal, Proposals, PutGroup, split_all
+from revstore.replica.pending import Proposal, ProposalGroup, Proposals, split_all
 from revstore.replica.shared_state import ReplicaView
-from revstore.requests import OnApplied, PutReplies, Tag
+from revstore.requests import GroupReplies, OnApplied, Tag
 from revstore.state.apply import entries
 from revstore.state.apply.size_limits import USER_KEY_BYTES_MAX, size_error
 from revstore.state.auth.info import AuthInfo
 from revstore.state.auth.permissions import ROOT
-from revstore.state.mvcc.write import Put
 
 FULL_BATCH = 64
 """Once this many proposals are queued, propose them even if a sync is in progress."""
 GROUP_BYTES_MAX = 1 << 20
-"""Size limit for a ``PutGroup``, which is applied in one step."""
+"""Size limit for a ``ProposalGroup``, which is applied in one step."""
 APPLY_LAG_MAX = 5_000
 """Requests are rejected when more than this many committed entries are unapplied."""
 BACKLOG_BYTES_MAX = 256 << 20
@@ -51,7 +50,7 @@ class Proposer:
         self._encoder = entries.RequestEncoder(seed)
         self._timeout_s = replica.settings.request_timeout_s
         self._request_bytes_max = replica.settings.max_request_bytes
-        self.queue: list[Proposal | PutGroup] = []
+        self.queue: list[Proposal | ProposalGroup] = []
         """Proposals for the next batch."""
         self.queued_data: list[bytes] = []
         """Their entry payloads."""
@@ -70,8 +69,8 @@ class Proposer:
 
         ``done`` is called once, on the loop, with an error or, once the entry has been
         applied, with the result. ``tag`` is a ``Tag``. ``payload`` is the serialized
-        request, usually the bytes that the client sent. ``request`` is the parsed
-        request, or a ``PlainPuts``.
+        request, usually the bytes that the client sent. ``request`` is what
+        ``PARSERS[tag]`` returns for it.
         """
         replica = self._replica
         if replica.stopped:
@@ -93,22 +92,26 @@ class Proposer:
             return
         self._enqueue(Proposal(tag, data, request, done, info), (data,))
 
-    def propose_puts(
-        self, tag: int, payloads: Sequence[bytes], puts: list[Put], replies: PutReplies
+    def propose_group(
+        self,
+        tag: int,
+        payloads: Sequence[bytes],
+        requests: Sequence[Any],
+        replies: GroupReplies,
+        info: AuthInfo | None,
     ) -> bool:
-        """Propose plain puts as a group; ``puts`` are the parsed ``payloads``.
+        """Like ``propose``, for several small requests.
 
-        Returns False without proposing anything if a put might be rejected or
-        forwarded, or the group is large. The caller must then ``propose`` each put.
+        Returns False without proposing anything if a request might be rejected, or the
+        group is large. The caller must then ``propose`` each request.
         """
-        replica = self._replica
-        if not replica.is_leader or replica.stopped or self._is_behind():
+        if self._replica.stopped or self._is_behind():
             return False
-        data = self._encoder.encode_all(tag, payloads)
+        data = self._encoder.encode_all(tag, payloads, info)
         size_max = min(self._request_bytes_max, GROUP_BYTES_MAX)
         if self.backlog.since is not None or sum(map(len, data)) > size_max:
             return False
-        self._enqueue(PutGroup(tag, data, puts, replies), data)
+        self._enqueue(ProposalGroup(tag, data, requests, replies, info), data)
         return True
 
     def _is_behind(self) -> bool:
@@ -116,7 +119,9 @@ class Proposer:
         replica = self._replica
         return not self.queue and replica.commit - replica.applied > APPLY_LAG_MAX
 
-    def _enqueue(self, proposal: Proposal | PutGroup, data: Sequence[bytes]) -> None:
+    def _enqueue(
+        self, proposal: Proposal | ProposalGroup, data: Sequence[bytes]
+    ) -> None:
         if not self.queue and self._is_due():
             self._replica.shell.request_pump()
         self.queue.append(proposal)

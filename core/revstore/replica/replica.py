@@ -132,8 +132,7 @@ class Replica(ReplicaView):
     def _bind_entry_points(self) -> None:
         """Bind the API layer's entry points directly, to avoid wrapper overhead."""
         self.propose = self.proposer.propose
-        self.propose_puts = self.proposer.propose_puts
-        self.can_read_now = self.reads.can_serve_now
+        self.propose_group = self.proposer.propose_group
         self.read = self.reads.read
         self.has_space = self.space.has_space
         self.reject_over_quota = self.space.reject

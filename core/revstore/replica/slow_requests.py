@@ -10,7 +10,7 @@ from math import inf
 
 from revstore.common import logs
 from revstore.common.durations import format_seconds
-from revstore.replica.pending import Proposal, Proposals, PutGroup
+from revstore.replica.pending import Proposal, ProposalGroup, Proposals
 from revstore.replica.reads import Reads
 from revstore.replica.settings import MemberSettings
 from revstore.state.apply.requests import request_name
@@ -19,7 +19,7 @@ LOG = logs.get(__name__)
 
 
 def log_slow_apply(
-    proposal: Proposal | PutGroup | None,
+    proposal: Proposal | ProposalGroup | None,
     index: int,
     duration_s: float,
     expected_s: float,

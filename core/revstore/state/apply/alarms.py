@@ -7,6 +7,7 @@ empty value. Raising and clearing are idempotent (etcd API, Maintenance.Alarm).
 from __future__ import annotations
 
 from struct import Struct
+from typing import Any
 
 from revstore import errors
 from revstore.errors import ApiError
@@ -14,6 +15,7 @@ from revstore.proto import rpc_pb2
 from revstore.requests import Tag
 from revstore.state.mvcc import tables
 from revstore.state.mvcc.store import Store
+from revstore.state.plans import all_puts
 from revstore.types import ApplyResult
 
 _ROW = Struct(">QI")
@@ -33,18 +35,6 @@ REJECTED_IF_CORRUPT = frozenset(
         Tag.LEASE_REVOKE,
     )
 )
-
-
-def has_put(ops: rpc_pb2.TxnRequest) -> bool:
-    """Return whether any branch of a transaction contains a put, at any depth."""
-    for branch in (ops.success, ops.failure):
-        for op in branch:
-            kind = op.WhichOneof("request")
-            if kind == "request_put":
-                return True
-            if kind == "request_txn" and has_put(op.request_txn):
-                return True
-    return False
 
 
 class Alarms:
@@ -75,7 +65,7 @@ class Alarms:
             if alarm in (0, kind)
         ]
 
-    def check_request(self, tag: int, request: object) -> ApiError | None:
+    def check_request(self, tag: int, request: Any) -> ApiError | None:
         """Return an error if an active alarm blocks the request, else None."""
         kinds = {kind for _, kind in self._active}
         if rpc_pb2.CORRUPT in kinds and tag in REJECTED_IF_CORRUPT:
@@ -83,8 +73,8 @@ class Alarms:
         if rpc_pb2.NOSPACE in kinds:
             if tag in (Tag.PUT, Tag.LEASE_GRANT):
                 return errors.NO_SPACE
-            if tag == Tag.TXN and isinstance(request, rpc_pb2.TxnRequest):
-                return errors.NO_SPACE if has_put(request) else None
+            if tag == Tag.TXN and any(all_puts(request)):
+                return errors.NO_SPACE
         return None
 
     def apply(self, request: rpc_pb2.AlarmRequest) -> ApplyResult:

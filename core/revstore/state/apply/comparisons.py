@@ -20,6 +20,7 @@ from revstore.state.mvcc.query import bounds, contains
 from revstore.state.mvcc.records import decode_key, decode_kv
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.view import ReadTxn, View
+from revstore.state.plans import TxnPlan, levels
 
 YIELD_AFTER_ROWS = 64
 """Yield after a range with this many rows, as a transaction may have 100 ranges."""
@@ -54,19 +55,18 @@ class Prescans:
         self._results: dict[bytes, tuple[int, bytes, bool]] = {}
         """Maps a serialized comparison to its revision and ``_scan`` result."""
 
-    def scan(self, request: rpc_pb2.TxnRequest, txn: ReadTxn) -> Steps[None]:
+    def scan(self, request: TxnPlan, txn: ReadTxn) -> Steps[None]:
         """Scan the ranges of a transaction that is about to be proposed."""
-        for compare in request.compare:
-            name = compare.SerializeToString()
-            if compare.range_end and len(name) <= _COMPARE_BYTES_MAX:
-                witness, holds = yield from _scan(txn.view, compare)
-                self._results[name] = txn.head, witness, holds
-                if len(self._results) > PRESCANS_MAX:
-                    del self._results[next(iter(self._results))]
-        for op in (*request.success, *request.failure):
-            if op.HasField("request_txn"):
+        for plan in levels(request):
+            if plan is not request:
                 yield
-                yield from self.scan(op.request_txn, txn)
+            for compare in plan.compares:
+                name = compare.SerializeToString()
+                if compare.range_end and len(name) <= _COMPARE_BYTES_MAX:
+                    witness, holds = yield from _scan(txn.view, compare)
+                    self._results[name] = txn.head, witness, holds
+                    if len(self._results) > PRESCANS_MAX:
+                        del self._results[next(iter(self._results))]
 
     def decide(self, view: View, compare: rpc_pb2.Compare) -> Steps[bool | None]:
         """Evaluate at the current revision; return None if a scan is needed."""
@@ -76,7 +76,7 @@ class Prescans:
         row = view.get(witness) if witness else None
         if row is None or span is None:
             return None
-        if not _holds_for(compare, [row]):
+        if not holds_for_key(compare, row):
             return False
         if not held or revision < store.compact_revision:
             return None
@@ -87,12 +87,21 @@ class Prescans:
         return _holds_for(compare, (e.kv for e in newest.values() if not e.deleted))
 
 
-def compares_ranges(request: rpc_pb2.TxnRequest) -> bool:
+def compares_ranges(request: TxnPlan) -> bool:
     """Return whether a transaction, or one nested in it, has a range comparison."""
-    return any(compare.range_end for compare in request.compare) or any(
-        op.HasField("request_txn") and compares_ranges(op.request_txn)
-        for op in (*request.success, *request.failure)
-    )
+    return any(c.range_end for plan in levels(request) for c in plan.compares)
+
+
+def holds_for_key(compare: rpc_pb2.Compare, row: bytes | None) -> bool:
+    """Evaluate a comparison for one key. A missing key has no value, and all its other
+    fields are 0. As in etcd, an unknown operator always holds."""
+    name = _TARGETS.get(compare.target)
+    if row is None and name == "value":
+        return False
+    result = _RESULTS.get(compare.result)
+    if result is None or name is None:
+        return result is None or result(0, 0)
+    return result(getattr(decode_kv(row), name) if row else 0, getattr(compare, name))
 
 
 def all_hold(
@@ -102,8 +111,7 @@ def all_hold(
     for compare in compares:
         holds = None
         if not compare.range_end:
-            row = view.get(compare.key)
-            holds = _holds_for(compare, [row]) if row else _holds_if_absent(compare)
+            holds = holds_for_key(compare, view.get(compare.key))
         elif prescans is not None:
             holds = yield from prescans.decide(view, compare)
         if holds is None:
@@ -124,32 +132,18 @@ def _scan(view: View, compare: rpc_pb2.Compare) -> Steps[tuple[bytes, bool]]:
     while position is not None:
         rows, position = view.page(position, hi)
         if not _holds_for(compare, rows):
-            return next(
-                decode_key(r) for r in rows if not _holds_for(compare, [r])
-            ), False
+            failing = next(row for row in rows if not holds_for_key(compare, row))
+            return decode_key(failing), False
         last = rows[-1] if rows else last
         if position is not None or len(rows) >= YIELD_AFTER_ROWS:
             yield
-    return (decode_key(last), True) if last else (b"", _holds_if_absent(compare))
+    return (decode_key(last), True) if last else (b"", holds_for_key(compare, None))
 
 
 def _holds_for(compare: rpc_pb2.Compare, rows: Iterable[bytes]) -> bool:
-    """Return whether the comparison holds for these rows.
-
-    As in etcd, an unknown operator always holds.
-    """
-    result = _RESULTS.get(compare.result)
-    if result is None:
-        return True
-    name = _TARGETS.get(compare.target)
-    if name is None:
-        return all(result(0, 0) for _ in rows)
+    """Like ``holds_for_key``, for many rows."""
+    result, name = _RESULTS.get(compare.result), _TARGETS.get(compare.target)
+    if result is None or name is None:
+        return all(holds_for_key(compare, row) for row in rows)
     values = map(attrgetter(name), map(decode_kv, rows))
     return all(map(result, values, repeat(getattr(compare, name))))
-
-
-def _holds_if_absent(compare: rpc_pb2.Compare) -> bool:
-    """Evaluate a comparison for a missing key: no value, and all other fields 0."""
-    if compare.target == _Compare.VALUE:
-        return False
-    return _holds_for(compare, [b""])

@@ -13,8 +13,10 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
+import msgspec
 from google.protobuf.message import DecodeError
 
 from revstore import errors
@@ -28,7 +30,6 @@ from revstore.state.apply.cluster import Cluster
 from revstore.state.apply.comparisons import Prescans
 from revstore.state.apply.deferred_responses import Applied, DeferredResult
 from revstore.state.apply.faults import is_deterministic, is_out_of_memory
-from revstore.state.apply.put_fast_path import PlainPuts
 from revstore.state.apply.requests import PARSERS
 from revstore.state.apply.size_limits import size_error
 from revstore.state.auth.info import AuthInfo
@@ -36,7 +37,6 @@ from revstore.state.auth.store import AUTH_APPLY, AuthStore
 from revstore.state.lease import apply as lease_apply
 from revstore.state.lease.lessor import Lessor
 from revstore.state.mvcc.store import Store
-from revstore.state.mvcc.write import Put
 from revstore.types import ApplyResult
 
 LOG = logs.get(__name__)
@@ -59,6 +59,36 @@ class InProgress:
 Outcome = Applied | ApiError | InProgress
 
 
+class LoggedRequest(msgspec.Struct, gc=False):
+    """A decoded log entry."""
+
+    request_id: int
+    tag: int
+    request: Any
+    """A result of ``PARSERS``, or an ``ApiError`` if the entry must be skipped."""
+    info: AuthInfo | None = None
+
+
+def decode_entry(data: bytes) -> LoggedRequest:
+    """Decode an entry; its request is an error if this version would not propose it."""
+    request_id = 0
+    try:
+        tag, payload, request_id, username, auth_revision = entries.decode(data)
+        request = PARSERS[tag](payload) if tag else None
+        error = size_error(tag, request, len(data)) if tag else None
+    except DecodeError as exc:
+        if is_out_of_memory(exc):
+            raise
+        error = errors.unreadable_entry(exc)
+    except ApiError as exc:
+        error = exc
+    if error is not None:
+        LOG.error("skipped a log entry", reason=f"{error}", bytes=len(data))
+        return LoggedRequest(request_id, 0, error)
+    info = AuthInfo(username, auth_revision) if username else None
+    return LoggedRequest(request_id, tag, request, info)
+
+
 class StateMachine:
     """Applies requests to the store, leases, users, alarms and the membership."""
 
@@ -77,37 +107,21 @@ class StateMachine:
         self.cluster = cluster
         self.prescans = Prescans(store)
         self._functions: dict[int, Apply] = {
-            RANGE: lambda request: kv.apply_range(store, request),
-            Tag.PUT: lambda request: kv.apply_put(store, request),
-            Tag.DELETE_RANGE: lambda request: kv.apply_delete_range(store, request),
-            Tag.TXN: self._apply_txn,
-            Tag.COMPACTION: lambda request: kv.apply_compaction(store, request),
-            Tag.LEASE_GRANT: lambda request: lease_apply.apply_grant(
-                store, lessor, request
-            ),
-            Tag.LEASE_REVOKE: lambda request: lease_apply.apply_revoke(
-                store, lessor, request
-            ),
+            RANGE: partial(kv.apply_range, store),
+            Tag.PUT: partial(kv.apply_put, store),
+            Tag.DELETE_RANGE: partial(kv.apply_delete_range, store),
+            Tag.TXN: lambda request: txn.apply_txn(store, request, self.prescans),
+            Tag.COMPACTION: partial(kv.apply_compaction, store),
+            Tag.LEASE_GRANT: partial(lease_apply.apply_grant, store, lessor),
+            Tag.LEASE_REVOKE: partial(lease_apply.apply_revoke, store, lessor),
             Tag.ALARM: alarms.apply,
-            Tag.LEASE_CHECKPOINT: lambda request: lease_apply.apply_checkpoint(
-                store, lessor, request
-            ),
+            Tag.LEASE_CHECKPOINT: partial(lease_apply.apply_checkpoint, store, lessor),
             Tag.CLUSTER_VERSION_SET: self._set_version,
             Tag.CLUSTER_MEMBER_ATTR_SET: self._set_attributes,
             Tag.DOWNGRADE_INFO_SET: self._set_downgrade,
         }
         for tag, function in AUTH_APPLY.items():
-            self._functions[tag] = self._auth_function(function)
-
-    def _auth_function(
-        self, function: Callable[[AuthStore, Any], ApplyResult]
-    ) -> Apply:
-        return lambda request: function(self.auth, request)
-
-    def _apply_txn(self, request: Any) -> ApplyResult | Steps[Applied]:
-        if type(request) is PlainPuts:
-            return txn.apply_puts(self.store, request.items)
-        return txn.apply_txn(self.store, request, self.prescans)
+            self._functions[tag] = partial(function, auth)
 
     def _set_version(self, request: Any) -> ApplyResult:
         self.cluster.set_version(request.ver)
@@ -140,42 +154,18 @@ class StateMachine:
         """Like ``apply``, but return ``InProgress`` for a long request."""
         function = self._functions.get(tag)
         if function is None:
-            return NOTHING
+            return request if isinstance(request, ApiError) else NOTHING
         try:
-            if self.may_reject:
-                error = self._check_allowed(tag, request, info)
-                if error is not None:
-                    return error
+            if self.alarms.any and (error := self.alarms.check_request(tag, request)):
+                return error
+            if self.auth.enabled:
+                self.auth.check_apply(info, tag, request)
             result = function(request)
         except Exception as exc:
             return self._handle_failure(tag, exc)
         if isinstance(result, ApplyResult):
             return result
         return self.resume(InProgress(tag, result))
-
-    @property
-    def may_reject(self) -> bool:
-        """True if an alarm or a permission check could reject a request."""
-        return self.alarms.any or self.auth.enabled
-
-    def put_each(self, puts: list[Put]) -> int:
-        """Apply puts together, each as a transaction; return the first revision.
-
-        Requires ``may_reject`` to be False. On an internal error, applies nothing and
-        returns 0. The caller must then use ``begin`` to isolate the failing put, since
-        other members may have grouped the same puts differently.
-
-        Raises: any local fault.
-        """
-        try:
-            changes = self.store.begin()
-            changes.put_all(puts, split=True)
-            return changes.commit() - len(puts) + 1
-        except Exception as exc:
-            if not is_deterministic(exc, self.store):
-                raise
-            self.store.undo()
-            return 0
 
     def resume(self, work: InProgress) -> Outcome:
         """Run the next step of a request.
@@ -184,15 +174,12 @@ class StateMachine:
         changes.
         """
         try:
-            next(work.steps)
+            self.store.run_step(work.steps)
         except StopIteration as end:
-            self.store.half_applied = False
             result: Applied = end.value
             return result
         except Exception as exc:
-            self.store.half_applied = False
             return self._handle_failure(work.tag, exc)
-        self.store.half_applied = True
         return work
 
     def abandon(self, work: InProgress) -> None:
@@ -217,35 +204,8 @@ class StateMachine:
 
     def apply_entry(self, data: bytes) -> tuple[int, ApplyResult | ApiError]:
         """Apply a log entry's payload; return its request ID and result."""
-        request_id, outcome = self.begin_entry(data)
-        return request_id, self.finish(outcome)
-
-    def begin_entry(self, data: bytes) -> tuple[int, Outcome]:
-        """Like ``apply_entry``, but return ``InProgress`` for a long request.
-
-        The result is an error if this version would not have proposed the entry.
-        """
-        request_id = 0
-        try:
-            entry = entries.decode(data)
-            request_id = entry.request_id
-            if not entry.tag:
-                return request_id, NOTHING
-            request = PARSERS[entry.tag](entry.request)
-            error = size_error(entry.tag, request, len(data))
-        except DecodeError as exc:
-            if is_out_of_memory(exc):
-                raise
-            error = errors.unreadable_entry(exc)
-        except ApiError as exc:
-            error = exc
-        if error is not None:
-            LOG.error("skipped a log entry", reason=f"{error}", bytes=len(data))
-            return request_id, error
-        info = None
-        if entry.username:
-            info = AuthInfo(entry.username, entry.auth_revision)
-        return request_id, self.begin(entry.tag, request, info)
+        entry = decode_entry(data)
+        return entry.request_id, self.apply(entry.tag, entry.request, entry.info)
 
     def _undo(self, tag: int, exc: Exception) -> ApiError:
         """Roll back a request that failed partway through (invariant 2)."""
@@ -256,16 +216,3 @@ class StateMachine:
         self.alarms.reload()
         self.cluster.reload()
         return errors.apply_failed(exc)
-
-    def _check_allowed(
-        self, tag: int, request: Any, info: AuthInfo | None
-    ) -> ApiError | None:
-        """Check alarms and permissions (invariant 3). Raises: ApiError."""
-        message = request.message() if type(request) is PlainPuts else request
-        if self.alarms.any:
-            error = self.alarms.check_request(tag, message)
-            if error is not None:
-                return error
-        if self.auth.enabled:
-            self.auth.check_apply(info, tag, message)
-        return None

@@ -16,13 +16,22 @@ from revstore.common.steps import Steps
 from revstore.proto import rpc_pb2
 from revstore.proto.varint import varint
 from revstore.state.apply.deferred_responses import Applied, Parts, make_result
-from revstore.state.mvcc.query import RangeQuery, range_body
-from revstore.state.mvcc.ranges import read_range
-from revstore.state.mvcc.records import decode_kv, decode_lease, messages_field
+from revstore.state.mvcc.query import RangeQuery, range_body, totals_body
+from revstore.state.mvcc.ranges import matches_filters, read_range
+from revstore.state.mvcc.records import (
+    decode_kv,
+    decode_lease,
+    messages_field,
+    strip_value,
+)
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.view import View
 from revstore.state.mvcc.write import WriteTxn
+from revstore.state.plans import PutPlan
 from revstore.types import ApplyResult
+
+_COUNT_ONE = totals_body(False, 1)
+_DELETED_ONE = rpc_pb2.DeleteRangeResponse(deleted=1).SerializeToString()
 
 
 def apply_range(store: Store, request: rpc_pb2.RangeRequest) -> ApplyResult:
@@ -32,31 +41,22 @@ def apply_range(store: Store, request: rpc_pb2.RangeRequest) -> ApplyResult:
         ApiError: COMPACTED or FUTURE_REV.
         StorageError: the backend failed.
     """
-    if request.revision <= 0 and is_single_key_read(request):
-        return ApplyResult(store.revision, single_key_body(store.get(request.key)))
     result = store.range(make_query(request))
     return ApplyResult(result.revision, range_body(result))
 
 
-def single_key_body(row: bytes | None) -> bytes:
-    """Serialize a RangeResponse for one key; ``row`` is None if it is absent."""
-    return b"" if row is None else b"\x12%b%b\x20\x01" % (varint(len(row)), row)
+def key_body(query: RangeQuery, row: bytes | None) -> bytes:
+    """Serialize the RangeResponse for one key; ``row`` is None if it is absent."""
+    if row is None:
+        return b""
+    if query.count_only or not matches_filters(query, row):
+        return _COUNT_ONE
+    if query.keys_only:
+        row = strip_value(row)
+    return b"\x12%b%b%b" % (varint(len(row)), row, _COUNT_ONE)
 
 
-def is_single_key_read(request: rpc_pb2.RangeRequest) -> bool:
-    """Return whether the request only reads the current row of one key."""
-    return not (
-        request.range_end
-        or request.count_only
-        or request.keys_only
-        or request.min_mod_revision
-        or request.max_mod_revision
-        or request.min_create_revision
-        or request.max_create_revision
-    )
-
-
-def apply_put(store: Store, request: rpc_pb2.PutRequest) -> ApplyResult:
+def apply_put(store: Store, request: PutPlan) -> ApplyResult:
     """Execute a Put.
 
     Raises:
@@ -66,29 +66,36 @@ def apply_put(store: Store, request: rpc_pb2.PutRequest) -> ApplyResult:
     """
     txn = store.begin()
     if request.lease or request.ignore_value or request.ignore_lease:
-        check_put(store, txn, request)
+        # As in etcd, a transaction checks these in the opposite order.
+        check_lease(store, request)
+        check_previous(txn, request)
         prev = put(txn, request)
     else:
         prev = txn.put(request.key, request.value)
     revision = txn.commit()
     if prev is not None and request.prev_kv:
-        return ApplyResult(revision, b"\x12" + varint(len(prev)) + prev)
+        return ApplyResult(revision, messages_field(2, [prev]))
     return ApplyResult(revision)
 
 
 def apply_delete_range(
     store: Store, request: rpc_pb2.DeleteRangeRequest
-) -> Steps[Applied]:
-    """Delete a key or a range of keys.
+) -> ApplyResult | Steps[Applied]:
+    """Delete a key at once, or a range of keys in steps.
 
     Raises:
         StorageError: the backend failed.
     """
     txn = store.begin()
-    parts = yield from delete_range(
-        txn, request, allow_tombstone=bool(request.range_end)
-    )
-    return make_result(store, txn.commit(), parts)
+    if not request.range_end:
+        body = delete_key(txn, request)
+        return ApplyResult(txn.commit(), body)
+
+    def steps() -> Steps[Applied]:
+        parts = yield from delete_range(txn, request, allow_tombstone=True)
+        return make_result(store, txn.commit(), parts)
+
+    return steps()
 
 
 def apply_compaction(store: Store, request: rpc_pb2.CompactionRequest) -> ApplyResult:
@@ -115,42 +122,23 @@ def make_query(request: rpc_pb2.RangeRequest) -> RangeQuery:
         request.max_mod_revision,
         request.min_create_revision,
         request.max_create_revision,
+        request.serializable,
     )
 
 
-def check_put(store: Store, txn: WriteTxn, request: rpc_pb2.PutRequest) -> None:
-    """Check a single put against the store: first its lease, then its key.
-
-    Raises:
-        ApiError: LEASE_NOT_FOUND or KEY_NOT_FOUND.
-        StorageError: the backend failed.
-    """
-    _check_lease(store, request)
-    _check_previous(txn, request)
-
-
-def check_txn_put(store: Store, txn: WriteTxn, request: rpc_pb2.PutRequest) -> None:
-    """Check a put within a transaction: first its key, then its lease, as in etcd.
-
-    Raises:
-        ApiError: KEY_NOT_FOUND or LEASE_NOT_FOUND.
-        StorageError: the backend failed.
-    """
-    _check_previous(txn, request)
-    _check_lease(store, request)
-
-
-def _check_lease(store: Store, request: rpc_pb2.PutRequest) -> None:
+def check_lease(store: Store, request: PutPlan) -> None:
+    """Raises: ApiError (LEASE_NOT_FOUND), StorageError."""
     if request.lease and not store.lease_exists(request.lease):
         raise errors.LEASE_NOT_FOUND.fresh()
 
 
-def _check_previous(txn: WriteTxn, request: rpc_pb2.PutRequest) -> None:
+def check_previous(txn: WriteTxn, request: PutPlan) -> None:
+    """Raises: ApiError (KEY_NOT_FOUND), StorageError."""
     if (request.ignore_value or request.ignore_lease) and txn.get(request.key) is None:
         raise errors.KEY_NOT_FOUND.fresh()
 
 
-def put(txn: WriteTxn, request: rpc_pb2.PutRequest) -> bytes | None:
+def put(txn: WriteTxn, request: PutPlan) -> bytes | None:
     """Execute a put that has passed its checks; return the previous row.
 
     Raises:
@@ -166,6 +154,14 @@ def put(txn: WriteTxn, request: rpc_pb2.PutRequest) -> bytes | None:
             if request.ignore_lease:
                 lease = decode_lease(row)
     return txn.put(key, value, lease)
+
+
+def delete_key(txn: WriteTxn, request: rpc_pb2.DeleteRangeRequest) -> bytes:
+    """Like ``delete_range``, for a request without a range end."""
+    row = txn.delete_key(request.key)
+    if row is None:
+        return b""
+    return _DELETED_ONE + messages_field(3, [row]) if request.prev_kv else _DELETED_ONE
 
 
 def delete_range(

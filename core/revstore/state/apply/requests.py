@@ -1,4 +1,4 @@
-"""Parsers for the requests in log entries.
+"""Parsers for the requests in log entries. Puts and transactions become ``plans``.
 
 Invariants:
 
@@ -12,9 +12,9 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, cast
 
-from google.protobuf.message import DecodeError, Message
+from google.protobuf.message import DecodeError
 from google.protobuf.message_factory import GetMessageClass
 
 from revstore import errors
@@ -22,10 +22,18 @@ from revstore.proto import rpc_pb2
 from revstore.proto.opaque import make_opaque
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore.requests import Tag
+from revstore.state.plans import PutPlan, plan_put, plan_txn
 
 TXN_DEPTH_MAX = 128
 """Maximum depth of nested transactions. etcd counts each level as an operation, so this
 is what the default ``--max-txn-ops`` allows."""
+
+_parse_put = rpc_pb2.PutRequest.FromString
+
+
+def decode_put(data: bytes) -> PutPlan:
+    """Parse a put. Raises: DecodeError."""
+    return plan_put(_parse_put(data))
 
 
 def parse_txn(data: bytes) -> rpc_pb2.TxnRequest:
@@ -74,13 +82,11 @@ def request_name(tag: int) -> str:
     return str(message_type.name)
 
 
-def _get_parser(kind: Any) -> Callable[[bytes], Message]:
-    return GetMessageClass(kind).FromString
-
-
-PARSERS: dict[int, Callable[[bytes], Message]] = {
-    field.number: _get_parser(field.message_type)
+PARSERS: dict[int, Callable[[bytes], Any]] = {
+    field.number: GetMessageClass(cast(Any, field.message_type)).FromString
     for field in InternalRaftRequest.DESCRIPTOR.fields
     if field.message_type is not None and field.name not in ("header", "v2")
-} | {int(Tag.TXN): parse_txn}
+}
 """Request parsers, keyed by InternalRaftRequest field number."""
+PARSERS[Tag.PUT] = decode_put
+PARSERS[Tag.TXN] = lambda data: plan_txn(parse_txn(data))

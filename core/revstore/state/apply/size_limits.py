@@ -12,9 +12,8 @@ from typing import Any
 from revstore import errors
 from revstore.errors import ApiError
 from revstore.interfaces.backend import KEY_BYTES_MAX, VALUE_BYTES_MAX
-from revstore.proto import rpc_pb2
 from revstore.requests import Tag
-from revstore.state.apply.put_fast_path import PlainPuts
+from revstore.state.plans import all_puts
 
 USER_KEY_BYTES_MAX = 2 << 20
 """Maximum size of a key, user name or role name."""
@@ -49,21 +48,9 @@ def size_error(tag: int, request: Any, size: int) -> ApiError | None:
 
 def _new_keys(tag: int, request: Any) -> Iterator[bytes]:
     """Yield the keys that a request may add to the store."""
-    if type(request) is PlainPuts:
-        yield from (item[0] for item in request.items)
-    elif tag == Tag.PUT:
+    if tag == Tag.PUT:
         yield request.key
     elif tag == Tag.TXN:
-        yield from _put_keys(request)
+        yield from (put.key for put in all_puts(request))
     elif tag in (Tag.AUTH_USER_ADD, Tag.AUTH_ROLE_ADD):
         yield request.name.encode()
-
-
-def _put_keys(request: rpc_pb2.TxnRequest) -> Iterator[bytes]:
-    for branch in (request.success, request.failure):
-        for op in branch:
-            kind = op.WhichOneof("request")
-            if kind == "request_put":
-                yield op.request_put.key
-            elif kind == "request_txn":
-                yield from _put_keys(op.request_txn)

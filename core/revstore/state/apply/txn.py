@@ -9,19 +9,31 @@ Invariants:
 2. Ranges see the transaction's earlier writes, unless they request a revision.
 3. Inner headers contain only a revision, which advances with the transaction's first
    change. A nested transaction's header is present but empty.
+4. A small transaction (``plans.is_small``) runs at once, and any other in steps. Both
+   use the same functions to check and run an operation on a single key.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator
-from functools import cached_property
+from collections.abc import Sequence
+from functools import cached_property, lru_cache
 
 from revstore.common.steps import Steps
 from revstore.errors import ApiError
-from revstore.proto import rpc_pb2
+from revstore.proto.rpc_pb2 import (
+    DeleteRangeRequest,
+    RangeRequest,
+    TxnRequest,
+    TxnResponse,
+)
 from revstore.proto.varint import varint
-from revstore.state.apply.comparisons import YIELD_AFTER_ROWS, Prescans, all_hold
+from revstore.state.apply.comparisons import (
+    YIELD_AFTER_ROWS,
+    Prescans,
+    all_hold,
+    holds_for_key,
+)
 from revstore.state.apply.deferred_responses import (
     Applied,
     Parts,
@@ -30,34 +42,47 @@ from revstore.state.apply.deferred_responses import (
     make_result,
 )
 from revstore.state.apply.kv import (
-    check_txn_put,
+    check_lease,
+    check_previous,
+    delete_key,
     delete_range,
-    is_single_key_read,
+    key_body,
     make_query,
     put,
-    single_key_body,
 )
-from revstore.state.apply.put_fast_path import put_response
 from revstore.state.apply.validate import changes_keys_once
 from revstore.state.mvcc.query import totals_body
 from revstore.state.mvcc.ranges import read_range
 from revstore.state.mvcc.records import messages_field
 from revstore.state.mvcc.store import Store
 from revstore.state.mvcc.view import ReadTxn, View
-from revstore.state.mvcc.write import Put, WriteTxn
+from revstore.state.mvcc.write import WriteTxn
+from revstore.state.plans import (
+    STEP_OPS,
+    AnyTxn,
+    Op,
+    PutPlan,
+    TxnPlan,
+    is_small,
+    plan_txn,
+)
 from revstore.types import ApplyResult
 
-STEP_OPS, STEP_TXNS = 130, 8
-"""Maximum number of operations and nested transactions per step."""
+STEP_TXNS = 8
+"""Maximum number of nested transactions per step."""
 
-_SUCCEEDED = b"\x10\x01"
-_EMPTY_HEADER = b"\x0a\x00"
+_RESPONSES = 3
+"""Field number in TxnResponse."""
+_RANGE, _PUT, _DELETE, _TXN = 1, 2, 3, 4
+"""Field numbers in ResponseOp."""
+_SUCCEEDED = TxnResponse(succeeded=True).SerializeToString()
+_EMPTY_HEADER = TxnResponse(header={}).SerializeToString()
 
 
 def apply_txn(
-    store: Store, request: rpc_pb2.TxnRequest, prescans: Prescans | None = None
+    store: Store, request: AnyTxn, prescans: Prescans | None = None
 ) -> ApplyResult | Steps[Applied]:
-    """Execute a transaction: immediately if it has only puts, otherwise in steps.
+    """Execute a transaction.
 
     Raises:
         ApiError: LEASE_NOT_FOUND, KEY_NOT_FOUND, COMPACTED or FUTURE_REV, before the
@@ -65,177 +90,123 @@ def apply_txn(
             changes undone.
         StorageError: the backend failed.
     """
-    if not request.compare and (items := _plain_puts(request.success)):
-        return apply_puts(store, items)
-    return _Execution(store.begin(), request, prescans).apply(store)
+    plan, txn = plan_txn(request), store.begin()
+    if not is_small(plan):
+        return _Execution(txn, plan, prescans).apply(store)
+    ops, body = plan.success, [_SUCCEEDED]
+    for compare in plan.compares:
+        if not holds_for_key(compare, txn.get(compare.key)):
+            ops, body = plan.failure, []
+            break
+    _check_puts(store, txn, ops)
+    _check_revisions(txn, ops)
+    try:
+        for op in ops:
+            body.append(_run_on_key(txn, op))
+    except ApiError:
+        txn.abort()
+        raise
+    return ApplyResult(txn.commit(), b"".join(body))
 
 
-def read_txn(txn: ReadTxn, request: rpc_pb2.TxnRequest) -> Steps[list[bytes]]:
+def read_txn(txn: ReadTxn, request: AnyTxn) -> Steps[list[bytes]]:
     """Execute a read-only transaction; return the response in parts.
 
     Raises:
         ApiError: COMPACTED or FUTURE_REV.
         StorageError: the backend failed.
     """
-    succeeded = yield from all_hold(txn.view, request.compare)
-    ops = request.success if succeeded else request.failure
-    for op in ops:
-        txn.check_revision(op.request_range.revision)
+    plan = plan_txn(request)
+    succeeded = yield from all_hold(txn.view, plan.compares)
+    ops = plan.success if succeeded else plan.failure
+    _check_revisions(txn, ops)
     parts = [_SUCCEEDED] if succeeded else []
     for op in ops:
-        parts += field(3, (yield from _range(txn.view, txn.head, op.request_range)))
+        assert type(op) is RangeRequest
+        if op.range_end:
+            parts += field(_RESPONSES, (yield from _range(txn.view, txn.head, op)))
+        else:
+            parts.append(_get(txn.view, txn.head, op))
     return parts
 
 
-def reads_single_keys(request: rpc_pb2.TxnRequest) -> bool:
-    """Return whether a read-only transaction always takes a single step."""
-    return not any(compare.range_end for compare in request.compare) and not any(
-        op.request_range.range_end for op in _ops(request)
-    )
-
-
-def is_nested(request: rpc_pb2.TxnRequest) -> bool:
-    """Return whether a transaction contains another one."""
-    return any(op.HasField("request_txn") for op in _ops(request))
-
-
-def is_read_only(request: rpc_pb2.TxnRequest) -> bool:
-    """Return whether all operations are ranges; nested transactions count as writes."""
-    return all(op.HasField("request_range") for op in _ops(request))
-
-
-def is_serializable(request: rpc_pb2.TxnRequest) -> bool:
+def is_serializable(plan: TxnPlan) -> bool:
     """Return whether a read-only transaction may be served without a quorum."""
-    return all(op.request_range.serializable for op in _ops(request))
-
-
-def _ops(request: rpc_pb2.TxnRequest) -> Iterator[rpc_pb2.RequestOp]:
-    yield from request.success
-    yield from request.failure
-
-
-def _plain_puts(ops: Iterable[rpc_pb2.RequestOp]) -> list[Put]:
-    """Return a branch's puts, or an empty list unless all operations are plain puts."""
-    items: list[Put] = []
-    for op in ops:
-        if not op.HasField("request_put"):
-            return []
-        plain = op.request_put
-        if plain.lease or plain.prev_kv or plain.ignore_value or plain.ignore_lease:
-            return []
-        items.append((plain.key, plain.value, 0))
-    return items
-
-
-def apply_puts(store: Store, items: list[Put]) -> ApplyResult:
-    """Fast path of ``apply_txn`` for a transaction that has only puts.
-
-    Raises:
-        ApiError: DUPLICATE_KEY if the request was not validated, with all changes
-            undone.
-        StorageError: the backend failed.
-    """
-    txn = store.begin()
-    try:
-        responses = _put_all(txn, items)
-    except ApiError:
-        txn.abort()
-        raise
-    return ApplyResult(txn.commit(), _SUCCEEDED + responses)
-
-
-def _put_all(txn: WriteTxn, items: list[Put]) -> bytes:
-    """Execute plain puts; return the encoded ``responses`` field."""
-    txn.put_all(items)
-    return put_response(txn.revision) * len(items)
+    ops = (*plan.success, *plan.failure)
+    return all(type(op) is RangeRequest and op.serializable for op in ops)
 
 
 class _Execution:
-    """The state of a write transaction while it is being applied."""
+    """The state of a large transaction while it is being applied."""
 
-    def __init__(
-        self, txn: WriteTxn, request: rpc_pb2.TxnRequest, prescans: Prescans | None
-    ) -> None:
-        self._txn, self._request, self._prescans = txn, request, prescans
-        self._branches: deque[tuple[bool, list[Put]]] = deque()
-        """Each transaction's branch and its ``_plain_puts``, depth first."""
-        self._puts_to_check: list[rpc_pb2.PutRequest] = []
-        self._revisions_to_check: list[int] = []
+    def __init__(self, txn: WriteTxn, plan: TxnPlan, prescans: Prescans | None) -> None:
+        self._txn, self._plan, self._prescans = txn, plan, prescans
+        self._branches: deque[tuple[bool, Sequence[Op]]] = deque()
+        """Each transaction's outcome and selected branch, depth first."""
+        self._selected: list[Op] = []
+        """The operations in those branches, in order of execution."""
         self._ops = 0
         self._deferring = False
         """True once a range read has needed more than one step."""
 
     @cached_property
     def _can_use_tombstone(self) -> bool:
-        return changes_keys_once(self._request)
+        return changes_keys_once(self._plan)
 
     def apply(self, store: Store) -> Steps[Applied]:
         """Compare, check and execute (invariant 1)."""
-        txn = self._txn
-        yield from self._plan(self._request)
-        for count, request in enumerate(self._puts_to_check, 1):
-            check_txn_put(store, txn, request)
-            if not count % STEP_OPS:
+        txn, selected = self._txn, self._selected
+        yield from self._select(self._plan)
+        for first in range(0, len(selected), STEP_OPS):
+            if first:
                 yield
-        for revision in self._revisions_to_check:
-            txn.check_revision(revision)
+            _check_puts(store, txn, selected[first : first + STEP_OPS])
+        _check_revisions(txn, selected)
         try:
-            parts = yield from self._run(self._request)
+            parts = yield from self._run()
         except ApiError:
             txn.abort()
             raise
         return make_result(store, txn.commit(), parts)
 
-    def _plan(self, request: rpc_pb2.TxnRequest) -> Steps[None]:
-        succeeded = yield from all_hold(self._txn.view, request.compare, self._prescans)
-        ops = request.success if succeeded else request.failure
-        items = _plain_puts(ops)
-        self._branches.append((succeeded, items))
+    def _select(self, plan: TxnPlan) -> Steps[None]:
+        succeeded = yield from all_hold(self._txn.view, plan.compares, self._prescans)
+        ops = plan.success if succeeded else plan.failure
+        self._branches.append((succeeded, ops))
         if not len(self._branches) % STEP_TXNS:
             yield
-        if items:
-            return  # Plain puts cannot fail.
         for op in ops:
-            kind = op.WhichOneof("request")
-            if kind == "request_put":
-                self._puts_to_check.append(op.request_put)
-            elif kind == "request_range":
-                self._revisions_to_check.append(op.request_range.revision)
-            elif kind == "request_txn":
-                yield from self._plan(op.request_txn)
-
-    def _run(self, request: rpc_pb2.TxnRequest) -> Steps[Parts]:
-        """Execute one branch; return the response without its header."""
-        txn, (succeeded, items) = self._txn, self._branches.popleft()
-        parts: Parts = [_SUCCEEDED] if succeeded else []
-        if items:
-            return [*parts, _put_all(txn, items)]
-        for op in request.success if succeeded else request.failure:
-            kind = op.WhichOneof("request")
-            if kind == "request_range":
-                parts += deferred_field(3, (yield from self._range(op.request_range)))
-            elif kind == "request_txn":
-                inner = yield from self._run(op.request_txn)
-                parts += deferred_field(3, deferred_field(4, [_EMPTY_HEADER, *inner]))
-            elif kind == "request_delete_range":
-                delete = op.request_delete_range
-                allow_tombstone = bool(delete.range_end) and self._can_use_tombstone
-                body = yield from delete_range(
-                    txn, delete, allow_tombstone=allow_tombstone
-                )
-                body.insert(0, _header(txn.head))
-                parts += deferred_field(3, deferred_field(3, body))
+            if type(op) is TxnRequest:
+                yield from self._select(plan_txn(op))
             else:
-                parts += field(3, [_put(txn, op.request_put) if kind else b""])
+                self._selected.append(op)
+
+    def _run(self) -> Steps[Parts]:
+        """Execute the next branch; return the response without its header."""
+        txn, (succeeded, ops) = self._txn, self._branches.popleft()
+        parts: Parts = [_SUCCEEDED] if succeeded else []
+        for op in ops:
+            if type(op) is RangeRequest and op.range_end:
+                parts += deferred_field(_RESPONSES, (yield from self._range(op)))
+            elif type(op) is TxnRequest:
+                body = [_EMPTY_HEADER, *(yield from self._run())]
+                parts += deferred_field(_RESPONSES, deferred_field(_TXN, body))
+            elif type(op) is DeleteRangeRequest and op.range_end:
+                allowed = self._can_use_tombstone
+                body = yield from delete_range(txn, op, allow_tombstone=allowed)
+                body.insert(0, _header(txn.head))
+                parts += deferred_field(_RESPONSES, deferred_field(_DELETE, body))
+            else:
+                parts.append(_run_on_key(txn, op))
             self._ops += 1
             if txn.pause_due() or not self._ops % STEP_OPS:
                 yield
         return parts
 
-    def _range(self, request: rpc_pb2.RangeRequest) -> Steps[Parts]:
+    def _range(self, request: RangeRequest) -> Steps[Parts]:
         """Read a range now if that takes a single step, otherwise after the commit."""
         txn = self._txn
-        if not self._deferring or not request.range_end:
+        if not self._deferring:
             try:
                 next(_range(txn.view, txn.head, request))
             except StopIteration as end:
@@ -246,37 +217,77 @@ class _Execution:
         return [*(yield from _range(txn.view, txn.head, request))]
 
 
-def _range(view: View, head: int, request: rpc_pb2.RangeRequest) -> Steps[list[bytes]]:
+def _range(view: View, head: int, request: RangeRequest) -> Steps[list[bytes]]:
     """Execute a range at a validated revision; return its ResponseOp in parts."""
     if request.revision > 0:
         view = view.at_revision(request.revision)
     parts = [_header(head)]
-    if is_single_key_read(request):
-        return field(1, [*parts, single_key_body(view.get(request.key))])
     totals = yield from read_range(
         view, make_query(request), lambda rows: parts.append(messages_field(2, rows))
     )
     parts.append(totals_body(*totals))
     if totals.keys >= YIELD_AFTER_ROWS:
         yield
-    return field(1, parts)
+    return field(_RANGE, parts)
 
 
-def _put(txn: WriteTxn, request: rpc_pb2.PutRequest) -> bytes:
-    """Execute a put; return its ResponseOp."""
-    prev = put(txn, request)
-    body = _header(txn.revision)
-    if prev is not None and request.prev_kv:
-        body += messages_field(2, [prev])
-    return _response(2, body)
+def _check_puts(store: Store, txn: WriteTxn, ops: Sequence[Op]) -> None:
+    for op in ops:
+        if type(op) is PutPlan and (op.lease or op.ignore_value or op.ignore_lease):
+            check_previous(txn, op)
+            check_lease(store, op)
+
+
+def _check_revisions(txn: WriteTxn | ReadTxn, ops: Sequence[Op]) -> None:
+    for op in ops:
+        if type(op) is RangeRequest:
+            txn.check_revision(op.revision)
+
+
+def _run_on_key(txn: WriteTxn, op: Op) -> bytes:
+    """Execute an operation on a single key; return its element of ``responses``."""
+    if type(op) is PutPlan:
+        prev = put(txn, op)
+        if prev is None or not op.prev_kv:
+            return _put_response(txn.revision)
+        return _response(_PUT, _header(txn.revision) + messages_field(2, [prev]))
+    if type(op) is RangeRequest:
+        return _get(txn.view, txn.head, op)
+    if type(op) is DeleteRangeRequest:
+        body = delete_key(txn, op)
+        return _response(_DELETE, _header(txn.head) + body)
+    return messages_field(_RESPONSES, [b""])
+
+
+def _get(view: View, head: int, request: RangeRequest) -> bytes:
+    """Read one key at a validated revision; return its element of ``responses``."""
+    query = make_query(request)
+    if query.revision > 0:
+        view = view.at_revision(query.revision)
+    return _response(_RANGE, _header(head) + key_body(query, view.get(query.key)))
+
+
+@lru_cache(maxsize=1)
+def _put_response(revision: int) -> bytes:
+    """Like ``_response``, for a put that returns only a header."""
+    number = varint(revision)
+    size = len(number)
+    # ResponseOp > PutResponse > header > revision.
+    return b"\x1a%c\x12%c\x0a%c\x18%b" % (size + 5, size + 3, size + 1, number)
 
 
 def _header(revision: int) -> bytes:
     """Encode a header field that has only a revision."""
-    number = b"\x18" + varint(revision)
-    return b"\x0a" + varint(len(number)) + number
+    number = varint(revision)
+    return b"\x0a%c\x18%b" % (len(number) + 1, number)
 
 
 def _response(number: int, body: bytes) -> bytes:
-    """Encode a ResponseOp."""
-    return messages_field(number, [body])
+    """Encode a ResponseOp as an element of ``responses``."""
+    head = b"%c%b" % (number << 3 | 2, varint(len(body)))
+    return b"%c%b%b%b" % (
+        _RESPONSES << 3 | 2,
+        varint(len(head) + len(body)),
+        head,
+        body,
+    )

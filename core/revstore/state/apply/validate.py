@@ -15,20 +15,24 @@ Invariants:
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable
+from collections.abc import Callable, Sequence
+from typing import Any
 
 from revstore import errors
 from revstore.common.steps import Steps, finish
-from revstore.proto import rpc_pb2
+from revstore.proto.rpc_pb2 import DeleteRangeRequest, RangeRequest, TxnRequest
+from revstore.state.plans import AnyTxn, Op, PutPlan, TxnPlan, plan_txn
 
-_ORDERS = frozenset(rpc_pb2.RangeRequest.SortOrder.values())
-_TARGETS = frozenset(rpc_pb2.RangeRequest.SortTarget.values())
+_ORDERS = frozenset(RangeRequest.SortOrder.values())
+_TARGETS = frozenset(RangeRequest.SortTarget.values())
 
 Span = tuple[bytes, bytes]
 """A delete's key and range_end."""
+Changes = tuple[set[bytes], list[Span]]
+"""The keys that are put and the ranges that are deleted."""
 
 
-def check_range_request(request: rpc_pb2.RangeRequest) -> None:
+def check_range_request(request: RangeRequest) -> None:
     """Check a Range.
 
     Raises:
@@ -40,7 +44,7 @@ def check_range_request(request: rpc_pb2.RangeRequest) -> None:
         raise errors.INVALID_SORT_OPTION.fresh()
 
 
-def check_put_request(request: rpc_pb2.PutRequest) -> None:
+def check_put_request(request: PutPlan) -> None:
     """Check a Put.
 
     Raises:
@@ -54,7 +58,7 @@ def check_put_request(request: rpc_pb2.PutRequest) -> None:
         raise errors.LEASE_PROVIDED.fresh()
 
 
-def check_delete_request(request: rpc_pb2.DeleteRangeRequest) -> None:
+def check_delete_request(request: DeleteRangeRequest) -> None:
     """Check a DeleteRange.
 
     Raises:
@@ -64,27 +68,27 @@ def check_delete_request(request: rpc_pb2.DeleteRangeRequest) -> None:
         raise errors.EMPTY_KEY.fresh()
 
 
-def check_txn_request(request: rpc_pb2.TxnRequest, max_ops: int) -> None:
-    """Check a transaction and everything nested in it.
+def check_txn_request(request: AnyTxn, max_ops: int) -> Steps[None] | None:
+    """Check a transaction. If it is nested, return steps that check it instead.
 
     Raises:
         ApiError: TOO_MANY_OPS, EMPTY_KEY, KEY_NOT_FOUND (an empty operation),
             DUPLICATE_KEY, or any error from validating its operations.
     """
-    for _ in check_txn_in_steps(request, max_ops):
-        pass
-
-
-def check_txn_in_steps(request: rpc_pb2.TxnRequest, max_ops: int) -> Steps[None]:
-    """Like ``check_txn_request``, with a step for each nested transaction."""
-    yield from _check_shape(request, max_ops)
-    for branch in (request.success, request.failure):
+    plan = plan_txn(request, max_ops)
+    if plan.is_nested:
+        return _check_tree(plan, max_ops)
+    _check_compares(plan)
+    for op in (*plan.success, *plan.failure):
+        _CHECKS[type(op)](op)
+    for branch in (plan.success, plan.failure):
         # A single put or delete cannot conflict.
-        if len(branch) > 1 or (branch and branch[0].HasField("request_txn")):
-            yield from _changes(branch)
+        if len(branch) > 1:
+            _own_changes(branch)
+    return None
 
 
-def changes_keys_once(request: rpc_pb2.TxnRequest) -> bool:
+def changes_keys_once(request: AnyTxn) -> bool:
     """Return whether invariant 3 holds; transactions logged by etcd may violate it."""
     try:
         finish(_txn_changes(request))
@@ -93,50 +97,54 @@ def changes_keys_once(request: rpc_pb2.TxnRequest) -> bool:
     return True
 
 
-def _check_shape(request: rpc_pb2.TxnRequest, max_ops: int) -> Steps[None]:
-    ops = max(len(request.compare), len(request.success), len(request.failure))
-    if ops > max_ops:
-        raise errors.TOO_MANY_OPS.fresh()
-    for compare in request.compare:
+def _reject_empty_op(op: None) -> None:
+    raise errors.KEY_NOT_FOUND.fresh()
+
+
+_CHECKS: dict[type, Callable[[Any], None]] = {
+    PutPlan: check_put_request,
+    RangeRequest: check_range_request,
+    DeleteRangeRequest: check_delete_request,
+    type(None): _reject_empty_op,
+}
+
+
+def _check_compares(plan: TxnPlan) -> None:
+    for compare in plan.compares:
         if not compare.key:
             raise errors.EMPTY_KEY.fresh()
-    for branch in (request.success, request.failure):
-        for op in branch:
-            kind = op.WhichOneof("request")
-            if kind == "request_put":
-                check_put_request(op.request_put)
-            elif kind == "request_range":
-                check_range_request(op.request_range)
-            elif kind == "request_delete_range":
-                check_delete_request(op.request_delete_range)
-            elif kind == "request_txn":
-                yield
-                yield from _check_shape(op.request_txn, max_ops - ops)
-            else:
-                raise errors.KEY_NOT_FOUND.fresh()
 
 
-def _changes(
-    branch: Iterable[rpc_pb2.RequestOp],
-) -> Steps[tuple[set[bytes], list[Span]]]:
-    """Check a branch; return the keys that it puts and the ranges that it deletes."""
-    puts: set[bytes] = set()
-    deletes: list[Span] = []
-    nested: list[rpc_pb2.TxnRequest] = []
-    for op in branch:
-        kind = op.WhichOneof("request")
-        if kind == "request_put":
-            key = op.request_put.key
-            if key in puts:
-                raise errors.DUPLICATE_KEY.fresh()
-            puts.add(key)
-        elif kind == "request_delete_range":
-            delete = op.request_delete_range
-            deletes.append((delete.key, delete.range_end))
-        elif kind == "request_txn":
-            nested.append(op.request_txn)
+def _check_tree(plan: TxnPlan, max_ops: int) -> Steps[None]:
+    yield from _check_shape(plan, max_ops)
+    yield from _txn_changes(plan)
+
+
+def _check_shape(request: AnyTxn, max_ops: int) -> Steps[None]:
+    plan = plan_txn(request, max_ops)
+    _check_compares(plan)
+    for op in (*plan.success, *plan.failure):
+        if type(op) is TxnRequest:
+            yield
+            yield from _check_shape(op, max_ops - plan.width)
+        else:
+            _CHECKS[type(op)](op)
+
+
+def _own_changes(branch: Sequence[Op]) -> Changes:
+    """Check a branch without its nested transactions."""
+    keys = [op.key for op in branch if type(op) is PutPlan]
+    puts = set(keys)
+    if len(puts) != len(keys):
+        raise errors.DUPLICATE_KEY.fresh()
+    deletes = [(o.key, o.range_end) for o in branch if type(o) is DeleteRangeRequest]
     _check_covered(puts, deletes)
-    for txn in nested:
+    return puts, deletes
+
+
+def _changes(branch: Sequence[Op]) -> Steps[Changes]:
+    puts, deletes = _own_changes(branch)
+    for txn in [op for op in branch if type(op) is TxnRequest]:
         yield
         inner_puts, inner_deletes = yield from _txn_changes(txn)
         if not puts.isdisjoint(inner_puts):
@@ -148,10 +156,11 @@ def _changes(
     return puts, deletes
 
 
-def _txn_changes(txn: rpc_pb2.TxnRequest) -> Steps[tuple[set[bytes], list[Span]]]:
+def _txn_changes(txn: AnyTxn) -> Steps[Changes]:
     """Return the changes from both branches, even though only one will run."""
-    puts, deletes = yield from _changes(txn.success)
-    other_puts, other_deletes = yield from _changes(txn.failure)
+    plan = plan_txn(txn)
+    puts, deletes = yield from _changes(plan.success)
+    other_puts, other_deletes = yield from _changes(plan.failure)
     return puts | other_puts, deletes + other_deletes
 
 

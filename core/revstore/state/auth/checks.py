@@ -13,8 +13,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from google.protobuf.message import Message
-
 from revstore import errors
 from revstore.proto import rpc_pb2
 from revstore.requests import Tag
@@ -26,6 +24,7 @@ from revstore.state.auth.permissions import (
     request_range,
 )
 from revstore.state.auth.state import AuthState
+from revstore.state.plans import AnyTxn, PutPlan, TxnPlan, levels
 
 RANGE = 3
 AUTH_STATUS = 1013
@@ -116,7 +115,7 @@ class AuthChecks:
         if self._state.enabled:
             _require_read(self._permissions(info), key, range_end)
 
-    def check_put(self, info: AuthInfo | None, request: rpc_pb2.PutRequest) -> None:
+    def check_put(self, info: AuthInfo | None, request: PutPlan) -> None:
         """Require write access to the key and to every key attached to its lease.
 
         ``prev_kv`` also requires read access.
@@ -134,7 +133,7 @@ class AuthChecks:
         if self._state.enabled:
             _require_delete(self._permissions(info), request)
 
-    def check_txn(self, info: AuthInfo | None, request: rpc_pb2.TxnRequest) -> None:
+    def check_txn(self, info: AuthInfo | None, request: AnyTxn) -> None:
         """Check every comparison and operation, in both branches and at every depth.
 
         Checking only the branch taken would leak the result of the comparisons.
@@ -143,7 +142,8 @@ class AuthChecks:
             permissions = self._permissions(info)
             if not permissions.is_root:
                 leases: set[int] = set()
-                _require_txn(permissions, request, leases)
+                for plan in levels(request):
+                    _require_txn(permissions, plan, leases)
                 for lease_id in leases - {0}:
                     self._require_lease(permissions.write, lease_id)
 
@@ -167,7 +167,7 @@ class AuthChecks:
         permissions = None if info is None else self._state.permissions(info.username)
         return permissions is not None and permissions.is_root
 
-    def check_apply(self, info: AuthInfo | None, tag: int, request: Message) -> None:
+    def check_apply(self, info: AuthInfo | None, tag: int, request: object) -> None:
         """Check a committed entry before it is applied. Unknown tags require root.
 
         ``info`` comes from the entry's header; None or an empty name means anonymous.
@@ -181,37 +181,34 @@ class AuthChecks:
             self.check_admin(info)
 
 
-def _touches_keys(request: rpc_pb2.TxnRequest) -> bool:
+def _touches_keys(request: AnyTxn) -> bool:
     """Return whether a transaction has any comparison or operation, at any depth."""
-    return bool(request.compare) or any(
-        op.WhichOneof("request") != "request_txn" or _touches_keys(op.request_txn)
-        for branch in (request.success, request.failure)
-        for op in branch
+    if isinstance(request, TxnPlan) and not request.is_nested:
+        return request.width > 0
+    return any(
+        plan.compares
+        or any(
+            type(o) is not rpc_pb2.TxnRequest for o in (*plan.success, *plan.failure)
+        )
+        for plan in levels(request)
     )
 
 
-def _require_txn(
-    permissions: UserPermissions, request: rpc_pb2.TxnRequest, leases: set[int]
-) -> None:
-    """Check a transaction's keys, and add the leases of its puts to ``leases``."""
-    for compare in request.compare:
+def _require_txn(permissions: UserPermissions, plan: TxnPlan, leases: set[int]) -> None:
+    """Check one level's keys, and add the leases of its puts to ``leases``."""
+    for compare in plan.compares:
         _require_read(permissions, compare.key, compare.range_end)
-    for op in (*request.success, *request.failure):
-        kind = op.WhichOneof("request")
-        if kind == "request_range":
-            read = op.request_range
-            _require_read(permissions, read.key, read.range_end)
-        elif kind == "request_put":
-            put = op.request_put
-            _require_put(permissions, put)
-            leases.add(put.lease)
-        elif kind == "request_delete_range":
-            _require_delete(permissions, op.request_delete_range)
-        elif kind == "request_txn":
-            _require_txn(permissions, op.request_txn, leases)
+    for op in (*plan.success, *plan.failure):
+        if type(op) is PutPlan:
+            _require_put(permissions, op)
+            leases.add(op.lease)
+        elif type(op) is rpc_pb2.RangeRequest:
+            _require_read(permissions, op.key, op.range_end)
+        elif type(op) is rpc_pb2.DeleteRangeRequest:
+            _require_delete(permissions, op)
 
 
-def _require_put(permissions: UserPermissions, request: rpc_pb2.PutRequest) -> None:
+def _require_put(permissions: UserPermissions, request: PutPlan) -> None:
     if not permissions.write.covers_key(request.key):
         raise errors.PERMISSION_DENIED.fresh()
     if request.prev_kv and not permissions.read.covers_key(request.key):

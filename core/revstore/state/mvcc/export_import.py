@@ -133,7 +133,7 @@ class LogLoader:
         overlay = self._layers.active
         records = overlay.records
         keys = [decode_key(row) for _, row in rows]
-        lower_rows = self._layers.prepare_puts(keys)
+        self._layers.prefetch(keys)
         for key, (row_key, row) in zip(keys, rows, strict=True):
             if row_key <= self._last_row_key or len(row_key) not in (17, 18):
                 raise CorruptionError(
@@ -145,7 +145,7 @@ class LogLoader:
             self._last_row_key = row_key
             prev_row = records.get(key, MISSING)
             if prev_row is MISSING:
-                prev_row = lower_rows[key]
+                prev_row = self._layers.stored(key)
                 if prev_row is None:
                     overlay.fresh.add(key)
             if not row:

@@ -11,7 +11,7 @@ Invariants:
 4. Callers are responsible for validating revisions.
 5. ``page`` and ``count_some`` do a bounded amount of work, because other requests wait
    for the thread. They may therefore return no rows even though the range has more.
-6. Rows hidden by a range tombstone are never returned, except by ``below``.
+6. Rows hidden by a range tombstone are never returned, except by ``stored``.
 """
 
 from __future__ import annotations
@@ -52,43 +52,39 @@ class Layers:
         self.tombstones: list[RangeTombstone] = []
         """Range tombstones, oldest first."""
 
-    def below(self, key: bytes) -> bytes | None:
-        """Look up a key's live row in the layers below the active overlay."""
-        flushing = self.flushing
-        if flushing is not None:
-            row = flushing.records.get(key, MISSING)
-            if row is not MISSING:
-                return row
-        return self.snapshot.get(CURRENT, key)
+    def unflushed(self, key: bytes) -> bytes | None:
+        """Return a key's row in the overlays, or ``MISSING``. Safe on any thread."""
+        row = self.active.records.get(key, MISSING)
+        if row is MISSING and (flushing := self.flushing) is not None:
+            return flushing.records.get(key, MISSING)
+        return row
 
-    def prepare_puts(self, keys: list[bytes]) -> dict[bytes, bytes | None]:
-        """Return the live rows for any of ``keys`` not in the active overlay.
+    def stored(self, key: bytes) -> bytes | None:
+        """Return a key's newest row, even if a range tombstone hides it."""
+        row = self.unflushed(key)
+        if row is MISSING and (row := self.active.fetched.get(key, MISSING)) is MISSING:
+            return self.snapshot.get(CURRENT, key)
+        return row
 
-        Also removes their hidden rows, so that puts can ignore range tombstones.
+    def prefetch(self, keys: list[bytes]) -> None:
+        """Read these keys from the backend together, and drop earlier prefetched rows.
+
+        The rows cannot become stale: a change goes to the overlay that holds them, which
+        is searched first, and they are dropped when that overlay is frozen.
         """
-        if self.tombstones:
-            self._remove_hidden(keys)
-        records = self.active.records
+        active = self.active
+        keys = [key for key in keys if key not in active.records]
+        if keys and self.flushing is not None:
+            keys = [key for key in keys if key not in self.flushing.records]
         if len(keys) == 1:
-            return {} if keys[0] in records else {keys[0]: self.below(keys[0])}
-        missing = [key for key in keys if key not in records]
-        live_rows: dict[bytes, bytes | None] = {}
-        if self.flushing is not None:
-            lower_rows = self.flushing.records
-            live_rows = {key: lower_rows[key] for key in missing if key in lower_rows}
-            missing = [key for key in missing if key not in live_rows]
-        live_rows.update(
-            zip(missing, self.snapshot.get_many(CURRENT, missing), strict=True)
-        )
-        return live_rows
+            active.fetched = {keys[0]: self.snapshot.get(CURRENT, keys[0])}
+        else:
+            rows = self.snapshot.get_many(CURRENT, keys) if keys else ()
+            active.fetched = dict(zip(keys, rows, strict=True))
 
     def get(self, key: bytes) -> bytes | None:
         """Return a key's live row at the current revision."""
-        row = self.active.records.get(key, MISSING)
-        if row is MISSING:
-            # Most reads take this path, so it saves the call to ``below``.
-            is_flushed = self.flushing is None
-            row = self.snapshot.get(CURRENT, key) if is_flushed else self.below(key)
+        row = self.stored(key)
         return None if self.tombstones and self._is_hidden(row, None) else row
 
     def get_at(self, key: bytes, revision: int) -> bytes | None:
@@ -119,12 +115,11 @@ class Layers:
             for tombstone in self.tombstones
         )
 
-    def _remove_hidden(self, keys: list[bytes]) -> None:
-        records = self.active.records
-        for key in keys:
-            row = records[key] if key in records else self.below(key)
-            if row is not None and self._is_hidden(row, None):
-                remove_row(self.active, key, row)
+    def remove_hidden(self, key: bytes) -> None:
+        """Remove a key's row if it is hidden, so that a put can ignore tombstones."""
+        row = self.stored(key)
+        if row is not None and self._is_hidden(row, None):
+            remove_row(self.active, key, row)
 
     def expand_tombstone(self) -> None:
         """Expand one page of the oldest range tombstone."""

@@ -37,6 +37,7 @@ class Overlay:
         "compacted",
         "dirty",
         "events",
+        "fetched",
         "fresh",
         "indexed",
         "moved",
@@ -51,6 +52,8 @@ class Overlay:
     def __init__(self) -> None:
         self.records: dict[bytes, bytes | None] = {}
         self.fresh: set[bytes] = set()
+        self.fetched: dict[bytes, bytes | None] = {}
+        """Rows from the read view, for keys in no overlay; see ``Layers.prefetch``."""
         self.events: list[Event] = []
         self.preds: list[bytes] = []
         """Main revision of the row that each event replaced, as a varint."""

@@ -29,6 +29,7 @@ class RangeQuery(msgspec.Struct, frozen=True, gc=False):
     max_mod: int = 0
     min_create: int = 0
     max_create: int = 0
+    serializable: bool = False
 
 
 class RangeResult(msgspec.Struct, frozen=True, gc=False):

@@ -115,7 +115,7 @@ def _read_key(view: View, query: RangeQuery, emit: RowCallback) -> Steps[Totals]
     row = view.get(query.key)
     if row is None:
         return Totals(False, 0)
-    if not query.count_only and _matches_filters(query, row):
+    if not query.count_only and matches_filters(query, row):
         emit([row])
     return Totals(False, 1)
 
@@ -158,7 +158,7 @@ def _read_filtered(
         rows, lo = view.page(lo, hi)
         count += len(rows)
         if is_filtered(query):
-            rows = [row for row in rows if _matches_filters(query, row)]
+            rows = [row for row in rows if matches_filters(query, row)]
         emit(rows[: max(limit - matches, 0)] if limit else rows)
         matches += len(rows)
         if lo is not None:
@@ -176,7 +176,7 @@ def _read_sorted(
         rows, lo = view.page(lo, hi)
         count += len(rows)
         if is_filtered(query):
-            rows = [row for row in rows if _matches_filters(query, row)]
+            rows = [row for row in rows if matches_filters(query, row)]
         sorter.add(rows)
         if lo is not None:
             yield
@@ -259,7 +259,8 @@ def _drain(run: list[Any]) -> Iterator[_Keyed]:
         yield run.pop(), run.pop()
 
 
-def _matches_filters(query: RangeQuery, row: bytes) -> bool:
+def matches_filters(query: RangeQuery, row: bytes) -> bool:
+    """Return whether a row passes the query's revision filters."""
     if not is_filtered(query):
         return True
     kv = decode_kv(row)

@@ -103,8 +103,7 @@ class Store:
         self._suspended = False
         self.half_applied = False
         """True if a transaction is partially applied. Until it is complete, reads use
-        the revision before it, and nothing is flushed. Set by the code that applies it
-        in steps."""
+        the revision before it, and nothing is flushed. Set by ``run_step``."""
         self._layers = Layers(snapshot, state.revision)
         self._layers.active.dirty = bool(snapshot.ledger.unconverted)
         self._job: FlushJob | None = None
@@ -326,6 +325,15 @@ class Store:
     def begin(self) -> WriteTxn:
         """Start a transaction. Commit or abort it before starting another."""
         return WriteTxn(self, self._layers, self.revision + 1)
+
+    def run_step(self, steps: Steps[object]) -> None:
+        """Run one step of a transaction. Raises: StopIteration after the last one."""
+        is_unfinished = False
+        try:
+            next(steps)
+            is_unfinished = True
+        finally:
+            self.half_applied = is_unfinished
 
     def undo(self) -> None:
         """Roll back a transaction that was neither committed nor aborted.

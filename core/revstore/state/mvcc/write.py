@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 from revstore import errors
 from revstore.common.steps import Steps, finish
 from revstore.errors import CorruptionError
-from revstore.proto.varint import varint, varints
+from revstore.proto.varint import varint
 from revstore.state.mvcc.changes import INDEX_EVERY
 from revstore.state.mvcc.history import BLOCK_ROWS
 from revstore.state.mvcc.layers import MISSING, PAGE_ROWS, Layers
@@ -60,9 +60,6 @@ _TOMBSTONES_MAX = 16
 """Maximum number of range tombstones per flush, because each of them delays it."""
 _FROZEN_EVENTS_MAX = 20_000
 """Maximum total number of changes copied by a transaction's frozen views."""
-
-Put = tuple[bytes, bytes, int]
-"""Key, value and lease."""
 
 
 class WriteTxn:
@@ -146,75 +143,52 @@ class WriteTxn:
                 be aborted.
             StorageError: the backend failed.
         """
-        return self.put_all([(key, value, lease)])[0]
-
-    def put_all(self, items: list[Put], *, split: bool = False) -> list[bytes | None]:
-        """Put several keys; return their previous rows.
-
-        With ``split``, each put gets its own revision; ``commit`` returns the last.
-
-        Raises:
-            ApiError: as for ``put``.
-            StorageError: the backend failed.
-        """
         layers = self._layers
-        overlay = layers.active
+        if layers.tombstones:
+            layers.remove_hidden(key)
+        overlay, main = layers.active, self._main
         records, events = overlay.records, overlay.events
-        revision, base = self.revision, self._sub_base
-        mains = varints(revision, len(items)) if split else [self._main] * len(items)
-        lower_rows = layers.prepare_puts([item[0] for item in items])
-        before: list[bytes | None] = []
-        for (key, value, lease), main in zip(items, mains, strict=True):
-            prev = records.get(key, MISSING)
-            if prev is MISSING:
-                prev = lower_rows[key]
-                if prev is None:
-                    overlay.fresh.add(key)
-            size = len(value)
-            value_head = VALUE_HEAD[size] if size < HEADS else value_tag(size)
-            size = len(key)
-            old_lease = 0
-            if prev is None:
-                # Only etcd-logged requests put a key after deleting it (invariant 2).
-                if self._has_deletes and self._recreate(key, value, lease):
-                    before.append(None)
-                    continue
-                head = KEY_HEAD[size] if size < HEADS else key_tag(size)
-                fields = b"\x10%b\x18%b\x20\x01" % (main, main)
-                row = b"".join((head, key, fields, value_head, value))
-                pred = b"\x00"
-            else:
-                overlay.moved += len(prev)
-                # A short key's tag and length take two bytes.
-                start = size + 2 if 0 < size < 128 else fields_at(prev)
-                match = FIELDS(prev, start)
-                if match is None:
-                    raise CorruptionError(f"the current row for key {key!r} is corrupt")
-                pred = match[2]
-                # The transaction itself wrote the current row.
-                if pred == main:
-                    raise errors.DUPLICATE_KEY.fresh()
-                version = next_version(match[3])
-                # A varint's first byte holds its low-order bits.
-                if not version[0] & INDEX_MASK:
-                    overlay.indexed.append(len(events))
-                head = prev[: match.start(2)]
-                row = b"".join((head, main, b"\x20", version, value_head, value))
-                if match.end() != len(prev):
-                    old_lease = lease_at(prev, match.end())
-            if lease or old_lease:
-                row = self._with_lease(key, row, old_lease, lease)
-            records[key] = row
-            events.append(Event(revision, len(events) - base, key, row, False, prev))
-            overlay.preds.append(pred)
-            overlay.size += len(row)
-            before.append(prev)
-            if split:
-                base, revision = base + 1, revision + 1
-        self.changed = self.changed or bool(items)
-        if split:
-            self.revision = revision - 1
-        return before
+        prev = records.get(key, MISSING)
+        if prev is MISSING and (prev := layers.stored(key)) is None:
+            overlay.fresh.add(key)
+        size = len(value)
+        value_head = VALUE_HEAD[size] if size < HEADS else value_tag(size)
+        size = len(key)
+        old_lease = 0
+        if prev is None:
+            # Only etcd-logged requests put a key after deleting it (invariant 2).
+            if self._has_deletes and self._recreate(key, value, lease):
+                return None
+            head = KEY_HEAD[size] if size < HEADS else key_tag(size)
+            fields = b"\x10%b\x18%b\x20\x01" % (main, main)
+            row = b"".join((head, key, fields, value_head, value))
+            pred = b"\x00"
+        else:
+            overlay.moved += len(prev)
+            # A short key's tag and length take two bytes.
+            match = FIELDS(prev, size + 2 if 0 < size < 128 else fields_at(prev))
+            if match is None:
+                raise CorruptionError(f"the current row for key {key!r} is corrupt")
+            pred = match[2]
+            # The transaction itself wrote the current row.
+            if pred == main:
+                raise errors.DUPLICATE_KEY.fresh()
+            version = next_version(match[3])
+            # A varint's first byte holds its low-order bits.
+            if not version[0] & INDEX_MASK:
+                overlay.indexed.append(len(events))
+            head = prev[: match.start(2)]
+            row = b"".join((head, main, b"\x20", version, value_head, value))
+            old_lease = lease_at(prev, match.end())
+        if lease or old_lease:
+            row = self._with_lease(key, row, old_lease, lease)
+        records[key] = row
+        sub = len(events) - self._sub_base
+        events.append(Event(self.revision, sub, key, row, False, prev))
+        overlay.preds.append(pred)
+        overlay.size += len(row)
+        self.changed = True
+        return prev
 
     def _with_lease(self, key: bytes, row: bytes, old: int, new: int) -> bytes:
         if old != new:
@@ -257,6 +231,13 @@ class WriteTxn:
         if new:
             rows[lease_key_prefix(new) + key] = b""
 
+    def delete_key(self, key: bytes) -> bytes | None:
+        """Delete a key; return its row. Raises: StorageError."""
+        row = self._layers.get(key)
+        if row is not None:
+            self._delete_rows([row], True)
+        return row
+
     def delete_range(self, key: bytes, end: bytes = b"") -> list[bytes]:
         """Delete the live keys in a range; return their rows in key order.
 
@@ -276,14 +257,6 @@ class WriteTxn:
             ApiError: as for ``delete_range``.
             StorageError: the backend failed.
         """
-        if not end:
-            row = self._layers.get(key)
-            if row is None:
-                return 0
-            self._delete_rows([row], True)
-            if emit is not None:
-                emit([row])
-            return 1
         span = bounds(key, end)
         if span is None:
             return 0
@@ -346,7 +319,7 @@ class WriteTxn:
                 self._hide(lambda _, row: decode_lease(row) == lease, pages())
                 return
         for key in sorted(keys):
-            yield from self.delete(key, b"", None)
+            self.delete_key(key)
             if self.pause_due():
                 yield
 

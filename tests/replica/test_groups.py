@@ -1,4 +1,4 @@
-"""A group of puts has the same outcomes as the same puts proposed one by one."""
+"""A group of writes has the same outcomes as the same writes proposed one by one."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from collections import Counter
 from itertools import product
 from pathlib import Path
 from random import Random
+from typing import Any
 from unittest import mock
 
 import pytest
@@ -14,27 +15,41 @@ from revstore import errors
 from revstore.api.inprocess import DirectCall
 from revstore.errors import ApiError
 from revstore.proto import rpc_pb2
-from revstore.replica.pending import Proposals, PutGroup
+from revstore.replica.pending import ProposalGroup, Proposals
 from revstore.requests import Tag
 from revstore.state.apply.entries import RequestEncoder
+from revstore.state.plans import PutPlan
 from tests.apply import ops
 from tests.replica.cluster import PACKAGE, VirtualCluster, VirtualMember
 from tests.support.batches import DirectBatch
 
 STEPS = ("put",) * 4 + ("cut", "heal", "elect", "wait", "deliver", "alarm")
+METHODS = ("KV/Put", "KV/Put", "KV/Txn", "KV/Txn", "KV/DeleteRange", "Lease/LeaseGrant")
 VALUE_SIZES = (1, 1, 1, 100_000)
 """Large values spread a group over several messages, which commit separately."""
 
 
-def put_some(member: VirtualMember, random: Random) -> list[DirectCall]:
-    name, value = random.choice(["Put", "Txn"]), bytes(random.choice(VALUE_SIZES))
-    puts = [
-        ops.put(b"%d" % random.randrange(5), value) for _ in range(random.randint(1, 9))
-    ]
-    requests = [put.request_put if name == "Put" else ops.txn(put) for put in puts]
+def random_write(name: str, value: bytes, random: Random) -> Any:
+    """Return a small request, which may fail or change nothing when it is applied."""
+    key, other = (b"%d" % number for number in random.sample(range(5), 2))
+    lease, prev_kv = random.choice([0, 0, 1, 2]), random.random() < 0.3
+    put = ops.put(key, value, lease=lease, prev_kv=prev_kv)
+    delete = ops.delete(other, prev_kv=prev_kv)
+    exists = rpc_pb2.Compare(key=other, result="GREATER", target="MOD")
+    if name == "Lease/LeaseGrant":
+        return rpc_pb2.LeaseGrantRequest(ID=lease, TTL=1000)
+    if name == "KV/Txn":
+        guarded = ops.txn(put, delete, compare=[exists], failure=[ops.get(key)])
+        return random.choice([guarded, ops.txn(put, ops.put(other))])
+    return put.request_put if name == "KV/Put" else delete.request_delete_range
+
+
+def write_some(member: VirtualMember, random: Random) -> list[DirectCall]:
+    name, value = random.choice(METHODS), bytes(random.choice(VALUE_SIZES))
+    requests = [random_write(name, value, random) for _ in range(random.randint(1, 9))]
     messages = [request.SerializeToString() for request in requests]
     batch = DirectBatch(len(messages))
-    batch.serve(member.table[f"{PACKAGE}KV/{name}"], messages, try_batch=True)
+    batch.serve(member.table[f"{PACKAGE}{name}"], messages, try_batch=True)
     return batch.calls
 
 
@@ -44,13 +59,13 @@ def run(path: Path, seed: int, *, grouped: bool) -> list[object]:
     with VirtualCluster(path) as cluster:
         for member in cluster.up:
             if not grouped:
-                member.replica.propose_puts = lambda *_: False
+                member.replica.propose_group = lambda *_: False
         cluster.elect("a")
         for _ in range(60):
             member = random.choice([*cluster.up, *cluster.leaders() * 3])
             step = random.choice(STEPS)
             if step == "put":
-                calls += put_some(member, random)
+                calls += write_some(member, random)
             elif step == "cut":
                 cluster.partition(member.name)
             elif step == "heal":
@@ -85,6 +100,7 @@ def test_groups_match_single_proposals(tmp_path: Path) -> None:
         assert outcomes == run(tmp_path / f"single-{seed}", seed, grouped=False), seed
         seen.update(o.message if isinstance(o, ApiError) else type(o) for o in outcomes)
     expected = errors.LEADER_CHANGED, errors.NO_SPACE, errors.STOPPED, errors.TIMEOUT
+    expected += errors.LEASE_NOT_FOUND, errors.LEASE_EXIST
     assert {bytes, *(error.message for error in expected)} <= set(seen), seen
 
 
@@ -94,18 +110,21 @@ def test_queued_group_follows_a_new_leader(cluster: VirtualCluster) -> None:
     old.paused = True
     cluster.until(lambda: new.replica.leader not in (0, old.id))
     old.paused = False
-    calls = put_some(old, Random(1))
-    assert [type(item) for item in old.replica.proposer.queue] == [PutGroup]
+    batch = DirectBatch(3)
+    put = rpc_pb2.PutRequest(key=b"k").SerializeToString()
+    batch.serve(old.table[f"{PACKAGE}KV/Put"], [put] * 3, try_batch=True)
+    calls = batch.calls
+    assert [type(item) for item in old.replica.proposer.queue] == [ProposalGroup]
     cluster.leaders()[-1].replica.tick()
     cluster.deliver_some(len(cluster.wire))
     assert all(type(cluster.wait(call)) is bytes for call in calls)
 
 
-def make_group(count: int, outcomes: list[object]) -> PutGroup:
+def make_group(count: int, outcomes: list[object]) -> ProposalGroup:
     payload = rpc_pb2.PutRequest(key=b"k", value=b"v").SerializeToString()
     data = RequestEncoder(1).encode_all(Tag.PUT, [payload] * count)
     replies = mock.Mock(split=lambda: [outcomes.append] * count)
-    return PutGroup(Tag.PUT, data, [(b"k", b"v", 0)] * count, replies)
+    return ProposalGroup(Tag.PUT, data, [PutPlan(b"k", b"v")] * count, replies)
 
 
 def test_overlapping_groups() -> None:

@@ -1,0 +1,174 @@
+"""The route of a read: wait for the barrier, check permissions, read, respond.
+
+Invariants:
+
+1. A read identifies the caller before its barrier and checks permissions after it. If
+   users or roles change in between, it fails with AUTH_OLD_REVISION.
+2. Calls that arrive together share a barrier, and are answered together while their
+   responses are short.
+3. Long reads are spread over several loop iterations (``replica.read_scheduler``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from functools import partial
+from io import BytesIO
+from typing import Any, TypeVar
+
+import msgspec
+
+from revstore import errors
+from revstore.api.messages import join_in_steps, on_success, reply_parts
+from revstore.common.steps import Steps, finish, within
+from revstore.errors import ApiError, StorageError
+from revstore.interfaces.transport import Call, CallBatch
+from revstore.replica.replica import Replica
+from revstore.state.apply.kv import key_body
+from revstore.state.apply.txn import read_txn
+from revstore.state.auth.info import AuthInfo
+from revstore.state.mvcc.query import RangeQuery, totals_body
+from revstore.state.mvcc.ranges import Totals
+from revstore.state.mvcc.records import messages_field
+from revstore.state.plans import TxnPlan
+
+T = TypeVar("T")
+
+BATCH_RESPONSE_BYTES_MAX = 64 * 1024
+"""Larger responses are sent one by one, so that they are not all in memory at once."""
+
+Response = bytes | Steps[bytes]
+"""A response, or the steps that produce it, which must be exhausted or closed."""
+
+
+class Reader(msgspec.Struct):
+    """Serves one kind of read."""
+
+    replica: Replica
+    read: Callable[[Replica, bytes, Any], Response]
+    """Reads from the local store, given the response header and the request."""
+    authorize: Callable[[AuthInfo | None, Any], None]
+
+    def submit(
+        self, call: Call, request: Any, info: AuthInfo | None, is_serializable: bool
+    ) -> None:
+        """Serve a validated request."""
+        if is_serializable:
+            self._serve(call, request, info, None)
+        else:
+            self.replica.read(partial(self._serve, call, request, info))
+
+    def maybe_submit_all(
+        self,
+        calls: CallBatch,
+        requests: Sequence[Any],
+        info: AuthInfo | None,
+        serializable: set[bool],
+    ) -> bool:
+        """Serve validated requests together, if all or none of them need a barrier."""
+        if serializable == {True}:
+            self._serve_all(calls, requests, info, None)
+        elif serializable == {False}:
+            self.replica.read(partial(self._serve_all, calls, requests, info))
+        return len(serializable) == 1
+
+    def _serve(
+        self, call: Call, request: Any, info: AuthInfo | None, error: ApiError | None
+    ) -> None:
+        self._respond(call, error or self._try(self.replica.header(), request, info))
+
+    def _serve_all(
+        self,
+        calls: CallBatch,
+        requests: Sequence[Any],
+        info: AuthInfo | None,
+        error: ApiError | None,
+    ) -> None:
+        header = self.replica.header()
+        responses: list[bytes] = []
+        for request in requests:
+            response = error or self._try(header, request, info)
+            if type(response) is not bytes or len(response) > BATCH_RESPONSE_BYTES_MAX:
+                break
+            responses.append(response)
+        else:
+            calls.reply(responses)
+            return
+        ready = [*responses, response]
+        for position, call in enumerate(calls.split()):
+            if position < len(ready):
+                self._respond(call, ready[position])
+            else:
+                self._serve(call, requests[position], info, error)
+
+    def _try(
+        self, header: bytes, request: Any, info: AuthInfo | None
+    ) -> Response | ApiError:
+        try:
+            if self.replica.auth.enabled:
+                self.authorize(info, request)
+            return self.read(self.replica, header, request)
+        except ApiError as error:
+            # The traceback would form a reference cycle with the caller's frame.
+            return error.with_traceback(None)
+        except StorageError as error:
+            return errors.storage_failure(error)
+
+    def _respond(self, call: Call, response: Response | ApiError) -> None:
+        if isinstance(response, bytes):
+            reply_parts(call, [response])
+        elif isinstance(response, ApiError):
+            call.fail(response)
+        else:
+            done = on_success(call, call.reply)
+            self.replica.read_scheduler.run(response, done, call.cancelled)
+
+
+def range_response(replica: Replica, header: bytes, query: RangeQuery) -> Response:
+    """Read a key or a range, in steps if it is large."""
+    if query.end:
+        return _scan(replica, header, query)
+    return header + key_body(query, replica.store.get(query.key, query.revision))
+
+
+def _scan(replica: Replica, header: bytes, query: RangeQuery) -> Response:
+    # Copy each block into the response while it is still in the CPU cache.
+    response = BytesIO()
+    response.write(header)
+    scan = replica.store.begin_range(
+        query, lambda rows: response.write(messages_field(2, rows))
+    )
+
+    def encode(totals: Totals) -> list[bytes]:
+        response.write(totals_body(*totals))
+        return [response.getvalue()]
+
+    if isinstance(scan, Totals):
+        return encode(scan)[0]
+    return _in_steps(replica, scan, encode)
+
+
+def txn_response(replica: Replica, header: bytes, plan: TxnPlan) -> Response:
+    """Run a read-only transaction, in steps if it has ranges."""
+    store = replica.store
+    if not plan.has_ranges:
+        return b"".join([header, *finish(read_txn(store.begin_read(), plan))])
+    steps = store.read(lambda txn: read_txn(txn, plan))
+    return _in_steps(replica, steps, lambda body: [header, *body])
+
+
+def _in_steps(
+    replica: Replica, steps: Steps[T], encode: Callable[[T], list[bytes]]
+) -> Steps[bytes]:
+    """Run an authorized read, then join the parts from ``encode``."""
+    auth_revision = replica.auth.revision
+
+    def respond() -> Steps[bytes]:
+        parts = encode((yield from steps))
+        if replica.auth.revision != auth_revision:
+            raise errors.AUTH_OLD_REVISION.fresh()
+        return (yield from join_in_steps(parts))
+
+    # ``steps`` must be closed even if the read is canceled before it starts.
+    return within(closing(steps), respond())
