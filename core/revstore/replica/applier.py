@@ -47,6 +47,7 @@ AHEAD_ENTRIES, AHEAD_BYTES = 64, 1 << 20
 STEPS_PER_ITERATION = 4
 DEFERRED_MAX = 64
 CALLBACK_FAILED = "unhandled exception in a completion callback"
+_COMPACTION = FIELD_TAGS[Tag.COMPACTION]
 
 
 class _PartialEntry:
@@ -145,8 +146,8 @@ class Applier:
         if self._expansion_overdue or len(self.deferred) >= DEFERRED_MAX:
             return True
         # Watchers may still need the rows that the deletions have replaced.
-        undelivered = expanding or self._replica.hub.delivering
-        return undelivered and entry.data.startswith(FIELD_TAGS[Tag.COMPACTION])
+        is_compaction = entry.data.startswith(_COMPACTION)
+        return is_compaction and (expanding or self._replica.hub.delivering)
 
     def _look_ahead(self) -> int:
         """Decode the next entries and fetch their keys; return the last one's index."""

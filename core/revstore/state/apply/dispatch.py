@@ -73,8 +73,9 @@ def decode_entry(data: bytes) -> LoggedRequest:
     """Decode an entry; its request is an error if this version would not propose it."""
     request_id = 0
     try:
-        tag, payload, request_id, username, auth_revision = entries.decode(data)
-        request = PARSERS[tag](payload) if tag else None
+        entry = entries.decode(data)
+        request_id, tag = entry.request_id, entry.tag
+        request = PARSERS[tag](entry.request) if tag else None
         error = size_error(tag, request, len(data)) if tag else None
     except DecodeError as exc:
         if is_out_of_memory(exc):
@@ -85,7 +86,7 @@ def decode_entry(data: bytes) -> LoggedRequest:
     if error is not None:
         LOG.error("skipped a log entry", reason=f"{error}", bytes=len(data))
         return LoggedRequest(request_id, 0, error)
-    info = AuthInfo(username, auth_revision) if username else None
+    info = AuthInfo(entry.username, entry.auth_revision) if entry.username else None
     return LoggedRequest(request_id, tag, request, info)
 
 

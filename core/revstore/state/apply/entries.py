@@ -13,8 +13,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import lru_cache
-from typing import NamedTuple
 
+import msgspec
 from google.protobuf.message import DecodeError
 
 from revstore.errors import CorruptionError
@@ -45,9 +45,10 @@ _Entry = make_opaque(
     },
 )
 """An InternalRaftRequest whose request field is bytes."""
+_NAMES = [(n, _Entry.DESCRIPTOR.fields_by_number[n].name) for n in sorted(FIELD_TAGS)]
 
 
-class DecodedEntry(NamedTuple):
+class DecodedEntry(msgspec.Struct, gc=False):
     """A decoded entry. Parse ``request`` with ``PARSERS[tag]``."""
 
     tag: int
@@ -104,9 +105,9 @@ def decode(data: bytes) -> DecodedEntry:
     message = _Entry.FromString(data)
     header = message.header
     tag, request = 0, b""
-    for field, value in message.ListFields():
-        if field.number in FIELD_TAGS:
-            tag, request = field.number, value
+    for number, name in _NAMES:
+        if message.HasField(name):
+            tag, request = number, getattr(message, name)
             break
     return DecodedEntry(
         tag,

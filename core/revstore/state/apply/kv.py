@@ -49,7 +49,8 @@ def key_body(query: RangeQuery, row: bytes | None) -> bytes:
     """Serialize the RangeResponse for one key; ``row`` is None if it is absent."""
     if row is None:
         return b""
-    if query.count_only or not matches_filters(query, row):
+    is_filtered = query.min_mod or query.max_mod or query.min_create or query.max_create
+    if query.count_only or (is_filtered and not matches_filters(query, row)):
         return _COUNT_ONE
     if query.keys_only:
         row = strip_value(row)

@@ -140,6 +140,8 @@ def lease_at(row: bytes, position: int) -> int:
         size = row[position + 1]
         if size < 0x80:
             position += size + 2
+        elif (high := row[position + 2]) < 0x80:
+            position += (size & 0x7F | high << 7) + 3
         else:
             size, position = read_varint(row, position + 1)
             position += size
