@@ -230,6 +230,15 @@ class SimulatedWal(SegmentWal):
             self.durable_index = min(self.durable_index, entries[0].index - 1)
         self._on_append()
 
+    def append_here(
+        self,
+        hard_state: HardState | None,
+        entries: Sequence[Entry],
+        on_durable: OnDurable | None = None,
+    ) -> None:
+        self.append(hard_state, entries, on_durable)
+        self.drain()
+
     def sync(self) -> None:
         super().sync()
         self.durable_state = self.newest_state

@@ -25,6 +25,7 @@ from revstore.errors import (
 )
 from revstore.replica.batching import Pump
 from revstore.replica.ids import member_id
+from revstore.replica.mode import Mode, server_mode
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings, PluginChoice
 from revstore.replica.startup.bootstrap import (
@@ -37,6 +38,7 @@ from revstore.replica.startup.bootstrap import (
 from revstore.types import ConfState
 from revstore_conformance.simulated_disk import PowerCut
 from revstore_net import deadlines
+from revstore_sim.batches import DirectBatch
 from revstore_sim.checkers import MemberChecker, Observations
 from revstore_sim.disk import (
     WAL_DIRECTORY,
@@ -53,6 +55,8 @@ T = TypeVar("T")
 
 EPOCH_S = 1_000_000_000.0
 """Unix time at the start of a run."""
+ITERATION_S = 20e-6
+"""Duration of a loop iteration in a server's mode, whose loop may poll for a while."""
 
 
 class NoResponse(Enum):
@@ -135,6 +139,16 @@ class Node:
         self._rebuilt_at = 0
         self._backlog: list[Callable[[], None]] = []
         self._batching: Pump | None = None
+        self._mode = Mode(uses_steps=True)
+        self._call_batch_s = 0.0
+        if world.profile.batching:
+            # Every other member stands for one whose transport cannot group calls.
+            groups_calls = number % 2 == 1
+            self._call_batch_s = world.profile.call_batch_s if groups_calls else 0.0
+            may_block = self._call_batch_s > 0
+            self._mode = server_mode(groups_calls=groups_calls, may_block=may_block)
+        self._arrived: dict[str, list[tuple[DirectCall, bytes]]] = {}
+        """The calls for the next batch, by method."""
         self._pump_requested = False
         self._drain_requested = False
         self._thread_free_at = self._reported_until = 0.0
@@ -174,25 +188,24 @@ class Node:
         self.starts += 1
         self._backlog.clear()
         self.connections.clear()
+        self._arrived.clear()
         self._pump_requested = self._drain_requested = self.serving = False
         self._thread_free_at = self._reported_until = 0.0
         if world.profile.batching:
-            self._batching = Pump(self)
+            self._batching = Pump(self, self._mode)
         self.replica = open_replica(
             self.settings,
             SimulatedPlugins(self.disk, self._request_drain),
             self,
             MemberStorage(Path("/backend"), WAL_DIRECTORY, SimulatedInbox(self.disk)),
             threaded=False,
+            mode=self._mode,
             random=world.random(f"member {self.number} start {self.starts}"),
             unix_time=EPOCH_S + world.loop.now,
             joining=self.joining,
         )
-        self.replica.applier.use_steps()
         if self._batching is not None:
             self._batching.replica = self.replica
-            self._batching.delay.calls_arrive_singly = self.number % 2 == 0
-            self.replica.log_appender.wakes_shell = True
         assert isinstance(self.replica.wal, SimulatedWal)
         self.wal = self.replica.wal
         self.peers = SimulatedPeers(self)
@@ -319,7 +332,9 @@ class Node:
 
     def schedule(self, work: Callable[[], None], delay_s: float = 0.0) -> None:
         """Run ``work`` in this process after ``delay_s`` by its own clock."""
-        delay_s /= self.clock.rate
+        delay_s = max(
+            delay_s / self.clock.rate, ITERATION_S if self._call_batch_s else 0
+        )
         self.world.loop.after(delay_s, self._run, self.generation, work)
 
     def _run(self, generation: int, action: Callable[[], None]) -> None:
@@ -451,7 +466,11 @@ class Node:
         self.connections.append(connection)
 
         def begin() -> None:
-            call = invoke(self.table, path, request, on_done=respond)
+            if self._call_batch_s:
+                call = DirectCall(on_done=respond)
+                self._add_to_batch(path, call, request)
+            else:
+                call = invoke(self.table, path, request, on_done=respond)
             if call.outcome is None:
                 # Like the transports, allow for drift in the client's clock.
                 lifetime_s = deadlines.lifetime_s(timeout_s)
@@ -465,6 +484,17 @@ class Node:
                     self.network.client_hop(done, call.outcome)
 
         self.schedule(begin)
+
+    def _add_to_batch(self, path: str, call: DirectCall, request: bytes) -> None:
+        def serve() -> None:
+            calls, requests = zip(*self._arrived.pop(path), strict=True)
+            batch = DirectBatch(list(calls))
+            if batch.serve(self.table[path], requests, try_batch=len(calls) > 1):
+                self.world.counters["calls served in batches"] += len(calls)
+
+        if path not in self._arrived:
+            self.schedule(serve, self.random.random() * self._call_batch_s)
+        self._arrived.setdefault(path, []).append((call, request))
 
     def open_stream(
         self, path: str, on_open: Callable[[DirectStream], None], queue_max: int

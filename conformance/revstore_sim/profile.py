@@ -16,6 +16,9 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     consensus: str = "raft"
     batching: bool = False
     """Batch proposals with ``replica.batching``, as a server does."""
+    call_batch_s: float = 0.0
+    """With ``batching``: serve the calls that arrive within this time as one batch, and
+    sync a lone request on the loop, as a server with the default transport does."""
     fault_phase_s: float = 30.0
     """Minimum duration of the fault phase."""
     operations_min: int = 1_000
@@ -170,8 +173,10 @@ SOLO = Profile(
 FRAMED = Profile(name="framed", framings=("tcp", "grpc"))
 """The standard faults; all links are connections with a real transport's framing."""
 
-BATCHED = Profile(name="batched", batching=True)
-"""The standard faults; members batch proposals as servers do."""
+BATCHED = Profile(
+    name="batched", sizes=(1, 3, 3, 5), batching=True, call_batch_s=0.1, kv_clients=16
+)
+"""The standard faults; members run in a server's mode, and get calls in batches."""
 
 LOSSES = Profile(name="losses", lost_disk_every_s=3.0, membership_every_s=1.5)
 """The standard faults plus permanent disk loss."""

@@ -23,6 +23,7 @@ from revstore.proto import rpc_pb2
 from revstore.proto.auth_pb2 import Permission
 from revstore.replica.headers import Headers
 from revstore.replica.leases import Leases
+from revstore.replica.mode import server_mode
 from revstore.replica.proposals import Proposer
 from revstore.replica.read_scheduler import ReadScheduler
 from revstore.replica.reads import Reads
@@ -84,6 +85,7 @@ class FakeMember(Closing):
         self.headers = Headers(CLUSTER, MEMBER)
         self.headers.set_term(TERM)
         self.name = "a"
+        self.mode = server_mode()
         self.member_id = MEMBER
         self.cluster_id = CLUSTER
         self.max_txn_ops = 128

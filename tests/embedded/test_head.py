@@ -6,11 +6,14 @@ import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 import revstore
-from revstore.embedded.lock_free_reads import FALLBACK, ROWS_MAX
+from revstore.embedded.lock_free_reads import FALLBACK, ROWS_MAX, HeadReader
+from revstore.errors import InvariantViolation
+from revstore.replica.mode import server_mode
 from revstore.state.mvcc.write import WriteTxn
 
 ROUNDS = 150
@@ -112,3 +115,9 @@ def test_small_and_large_ranges_agree(tmp_path: Path, backend: str) -> None:
         store.delete("0002")
         actual = [(pair.key, pair.value) for pair in store.range(limit=3)]
         assert actual == [(b"0000", b"0000"), (b"0001", b"new"), (b"0003", b"0003")]
+
+
+def test_mode_with_steps_is_rejected() -> None:
+    """A lock-free read would return keys that an unfinished deletion has removed."""
+    with pytest.raises(InvariantViolation):
+        HeadReader(Mock(mode=server_mode()))

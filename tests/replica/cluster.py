@@ -17,6 +17,7 @@ from revstore.common.closing import Closing
 from revstore.errors import ApiError
 from revstore.interfaces.consensus import Message, MessageType
 from revstore.proto import rpc_pb2
+from revstore.replica.mode import Mode
 from revstore.replica.peers.codec import MessageEncoder, decode_message
 from revstore.replica.replica import Replica
 from revstore.replica.settings import PluginChoice
@@ -59,9 +60,8 @@ class VirtualMember(VirtualShell):
             peer_urls=(f"http://{self.name}:2380",),
             initial_cluster=self.cluster.urls,
             seed=sum(self.name.encode()),
-            **options,
+            **{"mode": Mode(uses_steps=True)} | options,
         )
-        replica.applier.use_steps()
         self.id = replica.member_id
         replica.send, replica.send_call = self._send, self._send_call
         self.table = build_table(replica)

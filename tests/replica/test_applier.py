@@ -10,6 +10,7 @@ import pytest
 from revstore import errors
 from revstore.proto import rpc_pb2 as r
 from revstore.replica.applier import DEFERRED_MAX
+from revstore.replica.mode import Mode
 from revstore.requests import Tag
 from revstore.state.mvcc import write
 from revstore.state.mvcc.query import RangeQuery
@@ -27,8 +28,7 @@ ALL_KEYS: dict[str, Any] = {"key": b"\0", "range_end": b"\0"}
 @pytest.fixture
 def shell(shell: VirtualShell, request: pytest.FixtureRequest) -> VirtualShell:
     """Return a member that applies in steps and has many keys on one lease."""
-    shell.serve(backend=getattr(request, "param", "memory"))
-    shell.replica.applier.use_steps()
+    shell.serve(backend=getattr(request, "param", "memory"), mode=Mode(uses_steps=True))
     shell.propose(Tag.LEASE_GRANT, r.LeaseGrantRequest(ID=7, TTL=1000))
     for first in range(0, KEYS, 100):
         txn = r.TxnRequest()

@@ -20,6 +20,7 @@ from revstore.replica.batching import (
     Pump,
 )
 from revstore.replica.busy_wait import BACKOFF_FACTOR, BUSY_WAIT_S, GAP_MAX_S, BusyWait
+from revstore.replica.mode import Mode, server_mode
 from revstore.replica.proposals import FULL_BATCH
 from revstore.replica.replica import Replica
 from tests.replica.virtual import VirtualShell
@@ -27,9 +28,8 @@ from tests.replica.virtual import VirtualShell
 
 def test_proposals_during_a_sync_form_one_batch(shell: VirtualShell) -> None:
     """Proposals that arrive during a sync are queued without requesting a pump."""
-    shell.serve()
+    shell.serve(mode=Mode(wakes_shell=True))
     replica = shell.replica
-    replica.log_appender.wakes_shell = True
     with mock.patch.object(shell, "request_pump") as request_pump:
         first = shell.put(b"a")
         assert request_pump.call_count == 1
@@ -62,9 +62,7 @@ def test_every_batch_requests_a_pump_without_a_log_thread(shell: VirtualShell) -
 @pytest.fixture
 def delay() -> BatchDelay:
     """Return a ``BatchDelay`` for a transport that delivers calls one at a time."""
-    delay = BatchDelay()
-    delay.calls_arrive_singly = True
-    return delay
+    return BatchDelay(server_mode(groups_calls=False))
 
 
 def run_delay(
@@ -84,14 +82,19 @@ def run_delay(
 def test_delay_ends_when_proposals_stop(clients: int) -> None:
     """The delay ends after a few iterations without new proposals."""
     iteration_s = DELAY_MAX_S / 100
-    batch, duration_s = run_delay(BatchDelay(), clients, iteration_s=iteration_s)
+    batch, duration_s = run_delay(
+        BatchDelay(server_mode()), clients, iteration_s=iteration_s
+    )
     assert batch == clients
     assert duration_s <= (clients + QUIET_ITERATIONS) * iteration_s
 
 
 def test_delay_is_capped(delay: BatchDelay) -> None:
     """The delay ends even if proposals keep arriving."""
-    assert run_delay(BatchDelay(), 10**6, iteration_s=0.001)[1] <= DELAY_MAX_S + 0.001
+    assert (
+        run_delay(BatchDelay(server_mode()), 10**6, iteration_s=0.001)[1]
+        <= DELAY_MAX_S + 0.001
+    )
     _, total_s = run_delay(delay, 10**6, 0.0, is_only_member=False)
     assert total_s <= SLEEP_TOTAL_MAX_S + 2 * SLEEP_S
 
@@ -143,17 +146,16 @@ class FakeReplica:
         """Do nothing."""
 
 
-def make_pump() -> tuple[VirtualShell, FakeReplica, Pump]:
+def make_pump(**mode: bool) -> tuple[VirtualShell, FakeReplica, Pump]:
     shell, replica = VirtualShell(), FakeReplica()
-    pump = Pump(shell)
+    pump = Pump(shell, server_mode(**mode))
     pump.replica = cast(Replica, replica)
     return shell, replica, pump
 
 
 def test_sleep_delays_only_proposals() -> None:
     """Other work, such as handling peer responses, continues during a sleep."""
-    shell, replica, pump = make_pump()
-    pump.delay.calls_arrive_singly = True
+    shell, replica, pump = make_pump(groups_calls=False)
     replica.queued_proposals, replica.pending_proposals = 1, SLEEP_PROPOSALS_MIN
     pump.on_log_synced()
     assert replica.pumps == []

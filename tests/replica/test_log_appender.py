@@ -13,9 +13,9 @@ from revstore.interfaces.consensus import Persist
 from revstore.interfaces.wal import Wal
 from revstore.replica.log_appender import (
     LOOP_SYNC_BACKOFF_FACTOR,
-    LOOP_SYNC_MAX_S,
     LogAppender,
 )
+from revstore.replica.mode import LOOP_SYNC_MAX_S, server_mode
 from revstore.replica.shell_interface import Shell
 from revstore.types import Entry
 from tests.support.clock import ManualClock
@@ -46,11 +46,13 @@ class FakeWal:
 class AppenderHarness:
     """A ``LogAppender`` that may sync on the loop, with its shell and log."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, may_block: bool = True) -> None:
+        mode = server_mode(may_block=may_block)
         self.shell = mock.Mock(clock=ManualClock())
         self.wal = FakeWal(self.shell.clock)
-        self.log_appender = LogAppender(cast(Wal, self.wal), cast(Shell, self.shell))
-        self.log_appender.may_sync_on_loop = True
+        self.log_appender = LogAppender(
+            cast(Wal, self.wal), cast(Shell, self.shell), mode
+        )
         self._sequence = 0
 
     def add(self, entries: int = 1, *, is_sole_request: bool = True) -> str:
@@ -73,8 +75,7 @@ def test_single_request_syncs_on_loop() -> None:
 
 def test_other_batches_sync_on_thread() -> None:
     """The loop syncs only if enabled, the log is idle and the batch has one entry."""
-    log = AppenderHarness()
-    log.log_appender.may_sync_on_loop = False
+    log = AppenderHarness(may_block=False)
     assert log.add() == "thread"
     for entries, is_sole_request in ((1, False), (2, True), (0, True)):
         log = AppenderHarness()

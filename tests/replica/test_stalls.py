@@ -12,6 +12,7 @@ import pytest
 from revstore import errors
 from revstore.api.inprocess import DirectCall
 from revstore.proto import rpc_pb2 as r
+from revstore.replica.mode import Mode
 from revstore.replica.stalls import Part
 from tests.replica.cluster import MakeCluster, VirtualCluster, VirtualMember
 from tests.replica.test_leases import LEASE, KeepAliveStream, exists_after, grant
@@ -163,7 +164,7 @@ def test_stalled_members_elect_a_leader_at_last(cluster: VirtualCluster) -> None
 def test_requests_to_a_stalled_member_time_out(cluster: VirtualCluster) -> None:
     """Reads and queued writes do not wait for the disk forever."""
     member = cluster["b"]
-    member.replica.log_appender.wakes_shell = True
+    member.replica.mode = Mode(uses_steps=True, wakes_shell=True)
     with stalled(member):
         cluster["a"].write(b"k")
         calls = [put(member), member.call("KV/Range", r.RangeRequest(key=b"k"))]

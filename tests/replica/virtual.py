@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 from revstore.plugin.manager import PluginManager
 from revstore.proto import rpc_pb2
+from revstore.replica.mode import MANUAL
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings, PluginChoice
 from revstore.replica.startup.bootstrap import Member, close_member, open_member
@@ -45,6 +46,7 @@ class VirtualShell:
         seed = settings.pop("seed", 7)
         unix_time = settings.pop("unix_time", 1.0)
         joining = settings.pop("joining", None)
+        mode = settings.pop("mode", MANUAL)
         member_settings = MemberSettings(
             data_dir=path, backend=PluginChoice(backend), **settings
         )
@@ -56,6 +58,7 @@ class VirtualShell:
             random=Random(seed),
             unix_time=unix_time,
             joining=joining,
+            mode=mode,
         )
         return self.member.replica
 

@@ -22,7 +22,7 @@ RUNS: dict[str, tuple[range, dict[str, float], str]] = {
     "standard": (range(12), {"operations_min": 300}, "elections won"),
     "harsh": (range(3), {"operations_min": 100}, "checked: operations"),
     "framed": (range(3), {"operations_min": 200}, "links with framing grpc"),
-    "batched": (range(1), {"operations_min": 300}, "checked: operations"),
+    "batched": (range(2), {"operations_min": 300}, "calls served in batches"),
     "losses": (range(1, 3), {"lost_disk_every_s": 0.5}, "fault: lost disk"),
     "damage": (range(2), {"damage_every_s": 0.2}, "members that detected damage"),
     "stalls": (

@@ -120,10 +120,7 @@ class Txns(Writes):
         replica, propose = self.replica, super().submit
         if plan.is_read_only:
             self._reader.submit(call, plan, info, is_serializable(plan))
-        # Searching thousands of nested operations for a comparison needs steps, too.
-        elif (plan.is_nested and len(payload) > LARGE_TXN_BYTES) or (
-            (plan.is_nested or plan.has_ranges) and compares_ranges(plan)
-        ):
+        elif (plan.is_nested or plan.has_ranges) and self._may_prescan(payload, plan):
             # The scan is only an optimization, so its errors are ignored.
             scan = replica.store.read(partial(replica.machine.prescans.scan, plan))
             replica.read_scheduler.run(
@@ -131,6 +128,11 @@ class Txns(Writes):
             )
         else:
             propose(call, payload, plan, info)
+
+    def _may_prescan(self, payload: bytes, plan: TxnPlan) -> bool:
+        # Searching thousands of nested operations for a comparison needs steps, too.
+        is_large_tree = plan.is_nested and len(payload) > LARGE_TXN_BYTES
+        return self.replica.mode.uses_steps and (is_large_tree or compares_ranges(plan))
 
     def maybe_submit_all(
         self,

@@ -6,7 +6,7 @@ The store's thread may modify the data during a read. Reads stay consistent beca
    it leaves the one above, so a read cannot miss it.
 2. While a transaction is being applied, only some of its rows are visible.
    ``Replica.apply_sequence`` is odd during that time, and the read falls back to the
-   store's thread.
+   store's thread. That does not cover requests that are applied in steps.
 3. Each thread has its own read view. Views are not pooled, so an exception during a
    read needs no cleanup.
 """
@@ -18,7 +18,7 @@ from typing import Any
 
 from revstore.embedded.jobs import Job, JobFunction, identity
 from revstore.embedded.promises import Promise
-from revstore.errors import StorageError
+from revstore.errors import InvariantViolation, StorageError
 from revstore.interfaces.backend import Snapshot
 from revstore.replica.replica import Replica
 from revstore.state.mvcc.layers import MISSING
@@ -40,6 +40,8 @@ class HeadReader:
     """Serves reads on the caller's thread where possible."""
 
     def __init__(self, replica: Replica) -> None:
+        if replica.mode.uses_steps:
+            raise InvariantViolation("lock-free reads would see unfinished requests")
         self._replica = replica
         self._layers = replica.store.layers
         self._views: dict[int, tuple[Snapshot, Snapshot]] = {}

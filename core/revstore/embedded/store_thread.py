@@ -50,6 +50,7 @@ from revstore.errors import (
     UsageError,
 )
 from revstore.plugin.manager import PluginManager
+from revstore.replica.mode import EMBEDDED
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import Member, close_member, open_member
@@ -293,6 +294,7 @@ class EmbeddedShell:
                     self._plugins or PluginManager(),
                     self,
                     threaded=True,
+                    mode=EMBEDDED,
                     random=SystemRandom(),
                     unix_time=time.time(),
                 )
@@ -307,11 +309,6 @@ class EmbeddedShell:
 
             start_listeners(member.replica)
         self._head = HeadReader(member.replica)
-        log_appender = member.replica.log_appender
-        log_appender.wakes_shell = log_appender.may_sync_on_loop = True
-        # Reads do not need this thread, and other writes wait for the disk anyway, so
-        # sync on this thread no matter how slow the disk is.
-        log_appender.loop_sync_max_s = inf
         return member.replica
 
     def _on_first_read(self, error: ApiError | None) -> None:

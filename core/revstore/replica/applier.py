@@ -3,8 +3,8 @@
 Invariants:
 
 1. An entry's result is returned only after the whole entry is in the store.
-2. After ``use_steps``, a long request is applied in steps. Meanwhile, later entries
-   wait, reads return the previous revision, and peer messages are still processed.
+2. With ``Mode.uses_steps``, a long request is applied in steps. Meanwhile, later
+   entries wait, reads return the previous revision, and peer messages are processed.
 3. Later entries do not wait for deferred results or for range tombstones, except as
    required by ``_must_wait``.
 4. After an internal error, no more entries are applied.
@@ -89,7 +89,7 @@ class Applier:
         self._read_scheduler = read_scheduler
         self.deferred: dict[Proposal, None] = {}
         """Applied proposals whose result is still being read."""
-        self._incremental = False
+        self._incremental = replica.mode.uses_steps
         self._expansion_overdue = False
         """True if a slow entry has held up range tombstone expansion."""
         self._expansion_scheduled = False
@@ -101,10 +101,6 @@ class Applier:
     def __bool__(self) -> bool:
         """Return whether there are committed entries to apply."""
         return bool(self.entries) or self._partial is not None
-
-    def use_steps(self) -> None:
-        """Apply long requests incrementally, so that the loop stays responsive."""
-        self._incremental = self._replica.store.uses_range_tombstones = True
 
     def run(self) -> None:
         """Apply a bounded number of entries, then notify the watchers."""

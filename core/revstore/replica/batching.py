@@ -12,6 +12,7 @@ proposals share syncs:
 from __future__ import annotations
 
 from revstore.replica.busy_wait import BusyWait
+from revstore.replica.mode import Mode
 from revstore.replica.proposals import FULL_BATCH
 from revstore.replica.replica import Replica
 from revstore.replica.shell_interface import Shell
@@ -40,12 +41,10 @@ class BatchDelay:
     A delay of 0 means one loop iteration; None means the batch is ready.
     """
 
-    def __init__(self) -> None:
-        self.calls_arrive_singly = False
-        """True if concurrent calls reach the loop one at a time (see
-        ``TransportCapabilities.groups_calls``). Each call then passes through another
-        thread, which spinning would slow down, so with enough clients we sleep
-        instead."""
+    def __init__(self, mode: Mode) -> None:
+        self._calls_arrive_singly = mode.calls_arrive_singly
+        """Each call then passes through another thread, which spinning would slow down,
+        so with enough clients we sleep instead."""
         self._last_batch = 0
         self._uses_sleep = False
         self._last_queued = self._quiet_iterations_left = 0
@@ -59,7 +58,7 @@ class BatchDelay:
 
     def expects_more(self, pending: int) -> bool:
         """Return whether more proposals are likely to follow the first."""
-        if self.calls_arrive_singly and pending >= SLEEP_PROPOSALS_MIN:
+        if self._calls_arrive_singly and pending >= SLEEP_PROPOSALS_MIN:
             return True
         return self._last_batch > 1
 
@@ -70,7 +69,7 @@ class BatchDelay:
         if not queued:
             return None
         self._last_queued, self._quiet_iterations_left = 0, QUIET_ITERATIONS
-        self._uses_sleep = self.calls_arrive_singly and self._should_sleep(
+        self._uses_sleep = self._calls_arrive_singly and self._should_sleep(
             pending, is_only_member
         )
         self._deadline = now + (SLEEP_TOTAL_MAX_S if self._uses_sleep else DELAY_MAX_S)
@@ -122,10 +121,10 @@ class BatchDelay:
 class Pump:
     """Pumps a replica for a shell with an event loop."""
 
-    def __init__(self, shell: Shell) -> None:
+    def __init__(self, shell: Shell, mode: Mode) -> None:
         self.replica: Replica
         """Set by the shell before the first request."""
-        self.delay = BatchDelay()
+        self.delay = BatchDelay(mode)
         self._shell = shell
         self._clock = shell.clock
         self._scheduled = False

@@ -17,12 +17,11 @@ from functools import partial
 from revstore.errors import StorageError
 from revstore.interfaces.consensus import Persist
 from revstore.interfaces.wal import Wal
+from revstore.replica.mode import Mode
 from revstore.replica.shell_interface import Shell
 
-LOOP_SYNC_MAX_S = 0.002
-"""The disk counts as slow if the average sync on the loop takes longer than this."""
 LOOP_SYNC_WEIGHT = 1 / 8
-"""The last sync's weight in that average. Even on a fast disk, one sync in a hundred
+"""The last sync's weight in the average. Even on a fast disk, one sync in a hundred
 can take a few milliseconds, which should not send the next puts through the thread."""
 LOOP_SYNC_BACKOFF_FACTOR = 20
 """On a slow disk, stop syncing on the loop for a sync's duration times this factor."""
@@ -31,17 +30,12 @@ LOOP_SYNC_BACKOFF_FACTOR = 20
 class LogAppender:
     """Appends a replica's batches to its write-ahead log."""
 
-    def __init__(self, wal: Wal, shell: Shell) -> None:
+    def __init__(self, wal: Wal, shell: Shell, mode: Mode) -> None:
         self._wal = wal
         self._shell = shell
         self.bytes = 0
         """Total payload bytes appended since the log was opened."""
-        self.wakes_shell = False
-        """True if the log wakes the shell after a sync; set by the shell."""
-        self.may_sync_on_loop = False
-        """True if the loop may sync (invariant 2); set by the server or shell."""
-        self.loop_sync_max_s = LOOP_SYNC_MAX_S
-        """See ``LOOP_SYNC_MAX_S``."""
+        self._loop_sync_max_s = mode.loop_sync_max_s
         self.durable_changed = False
         """True if the result of ``durable`` has changed since it was last called."""
         self.synced_on_loop = False
@@ -92,7 +86,7 @@ class LogAppender:
         now = self._shell.clock.now()
         on_loop = (
             is_sole_request
-            and self.may_sync_on_loop
+            and self._loop_sync_max_s > 0
             and self._appended == self._durable
             and len(entries) == 1
             and now >= self._loop_sync_paused_until
@@ -108,7 +102,7 @@ class LogAppender:
         self._syncing_on_loop = False
         duration_s = self._shell.clock.now() - now
         self._average_sync_s += LOOP_SYNC_WEIGHT * (duration_s - self._average_sync_s)
-        if self._average_sync_s > self.loop_sync_max_s:
+        if self._average_sync_s > self._loop_sync_max_s:
             pause_s = LOOP_SYNC_BACKOFF_FACTOR * duration_s
             self._loop_sync_paused_until = now + duration_s + pause_s
 

@@ -179,7 +179,7 @@ class Proposer:
         log_appender = self._log_appender
         return (
             log_appender.idle
-            or not log_appender.wakes_shell
+            or not self._replica.mode.wakes_shell
             or log_appender.is_late  # Queued proposals have no deadline yet.
             or len(self.queued_data) >= FULL_BATCH
         )

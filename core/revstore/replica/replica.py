@@ -87,7 +87,7 @@ class Replica(ReplicaView):
         self.machine = StateMachine(
             self.store, self.lessor, self.auth, self.alarms, self.cluster
         )
-        self.log_appender = LogAppender(self.wal, shell)
+        self.log_appender = LogAppender(self.wal, shell, self.mode)
         self.calls = PeerCalls(shell.clock, self._send_call, request_id_seed)
         self.reads = Reads(self, request_id_seed)
         self.proposer = Proposer(self, self.log_appender, request_id_seed)

@@ -13,6 +13,7 @@ from revstore.interfaces.consensus import Consensus, Message, Role
 from revstore.interfaces.wal import Wal
 from revstore.proto import rpc_pb2
 from revstore.replica.headers import Headers
+from revstore.replica.mode import Mode
 from revstore.replica.read_scheduler import ReadScheduler
 from revstore.replica.settings import MemberSettings
 from revstore.replica.shell_interface import Shell
@@ -39,6 +40,7 @@ class Parts(NamedTuple):
     lessor: Lessor
     auth: AuthStore
     inbox: Inbox
+    mode: Mode
 
 
 class ReplicaView(ABC):
@@ -66,6 +68,7 @@ class ReplicaView(ABC):
         wall_now: Callable[[], float],
     ) -> None:
         self.settings = settings
+        self.mode = parts.mode
         self.max_txn_ops = settings.max_txn_ops
         self.max_request_bytes = settings.max_request_bytes
         self.quota_bytes = settings.quota_bytes

@@ -31,6 +31,7 @@ from revstore.plugin.manager import PluginManager
 from revstore.replica.batching import Pump
 from revstore.replica.corruption import HashMismatchError
 from revstore.replica.damage import files
+from revstore.replica.mode import Mode, server_mode
 from revstore.replica.peers.peering import Peering, PeerSettings
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings
@@ -63,7 +64,7 @@ POLL_S = 0.005
 class AsyncNode:
     """A member that runs on an event loop; created by ``AsyncNode.open``."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, mode: Mode) -> None:
         self._loop = loop
         self.clock = MonotonicClock()
         self._worker = ThreadPoolExecutor(
@@ -72,7 +73,7 @@ class AsyncNode:
         self._thread_calls = 0
         self._thread_idle = asyncio.Event()
         self._thread_idle.set()
-        self.pump = Pump(self)
+        self.pump = Pump(self, mode)
         self._woken = False
         self._member: Member | None = None
         self._ticker: asyncio.TimerHandle | None = None
@@ -97,6 +98,7 @@ class AsyncNode:
         peers: PeerSettings | None = None,
         joining: JoinInfo | None = None,
         on_opened: Callable[[AsyncNode], None] | None = None,
+        mode: Mode | None = None,
     ) -> AsyncNode:
         """Open a member and wait until it is ready to serve requests.
 
@@ -111,7 +113,8 @@ class AsyncNode:
                 (``initial_corrupt_check``).
             Unavailable: the member stopped during startup.
         """
-        node = cls(asyncio.get_running_loop())
+        mode = mode or server_mode(may_block=False)
+        node = cls(asyncio.get_running_loop(), mode)
         random_source = random or SystemRandom()
         try:
             plugins = plugins or PluginManager()
@@ -126,6 +129,7 @@ class AsyncNode:
                 plugins,
                 node,
                 threaded=True,
+                mode=mode,
                 random=random_source,
                 unix_time=time.time(),
                 joining=joining,
@@ -133,8 +137,6 @@ class AsyncNode:
             )
             node._member = await _open_in_thread(opening)
             node.replica = node.pump.replica = node._member.replica
-            node.replica.log_appender.wakes_shell = True
-            node.replica.applier.use_steps()
         except BaseException:
             node._worker.shutdown()
             raise

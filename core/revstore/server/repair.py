@@ -24,13 +24,14 @@ from revstore.plugin.manager import PluginManager
 from revstore.replica.corruption import HashMismatchError
 from revstore.replica.damage import files
 from revstore.replica.damage.health import HEALTH_REQUEST, PeerHealth, decode_health
+from revstore.replica.mode import server_mode
 from revstore.replica.peers.peering import PeerSettings
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import RejoinInfo
 from revstore.server.asyncio_shell import AsyncNode
 from revstore.server.damage_report import report_damage
 from revstore.server.external.session import find_rebuild_obstacle
-from revstore.server.listeners import Listener
+from revstore.server.listeners import Listener, groups_calls
 from revstore.server.startup_probes import serve_startup_probes
 
 LOG = logs.get(__name__)
@@ -62,7 +63,10 @@ class Repairs:
         self._plugins = plugins
         consensus = plugins.find("consensus", settings.consensus.name)
         self._is_cache = consensus.capabilities.external_log
-        self._open = partial(AsyncNode.open, settings, plugins, peers=peers)
+        # A stalled sync on the loop would silence the probes.
+        may_block = not config.listen_metrics_urls
+        mode = server_mode(groups_calls=groups_calls(listeners), may_block=may_block)
+        self._open = partial(AsyncNode.open, settings, plugins, peers=peers, mode=mode)
         self._report = partial(report_damage, listeners, config)
         self._probes = partial(serve_startup_probes, listeners, config, plugins)
         self._enabled = config.self_repair

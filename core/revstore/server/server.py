@@ -38,7 +38,7 @@ from revstore.replica.peers.peering import PeerSettings
 from revstore.replica.settings import FLUSH_INTERVAL_S, MemberSettings
 from revstore.server.asyncio_shell import AsyncNode
 from revstore.server.hash_thread import run_hash
-from revstore.server.listeners import Listener, groups_calls, listen, make_listeners
+from revstore.server.listeners import Listener, listen, make_listeners
 from revstore.server.plugin_choices import plugin_choice
 from revstore.server.repair import Repairs
 from revstore.server.security_warnings import security_warnings
@@ -216,12 +216,6 @@ async def _serve_until(loaded: LoadedConfig, stop: asyncio.Event) -> int:
         try:
             for text in security_warnings(config, peers, node.replica.auth.enabled):
                 LOG.warn(text)
-            calls_grouped = groups_calls(listeners)
-            # A stalled sync on the loop would silence the probes.
-            node.replica.log_appender.may_sync_on_loop = (
-                calls_grouped and not config.listen_metrics_urls
-            )
-            node.pump.delay.calls_arrive_singly = not calls_grouped
             await _serve(node, listeners, config, stop)
         finally:
             await node.close()
@@ -262,7 +256,7 @@ async def _serve(
 ) -> None:
     table = build_table(node.replica, reflect=config.grpc_reflection, run_hash=run_hash)
     node.replica.on_leader_lost = table.leader_lost
-    if groups_calls(listeners):
+    if not node.replica.mode.calls_arrive_singly:
         _stay_awake_between_reads(node, table)
     traffic, extensive = listeners[0].options.traffic, config.metrics == "extensive"
     metrics = metrics_page(node, table, traffic, extensive=extensive)

@@ -38,6 +38,7 @@ from revstore.proto import membership_pb2
 from revstore.replica import ids
 from revstore.replica.external import cache
 from revstore.replica.lost_log import check_log_not_lost, has_published, is_rebuilding
+from revstore.replica.mode import MANUAL, Mode
 from revstore.replica.replica import Replica
 from revstore.replica.settings import MemberSettings
 from revstore.replica.shared_state import Parts
@@ -140,6 +141,7 @@ def open_member(
     threaded: bool,
     random: Random,
     unix_time: float,
+    mode: Mode = MANUAL,
     joining: JoinInfo | None = None,
     external: cache.ExternalStart | None = None,
 ) -> Member:
@@ -165,6 +167,7 @@ def open_member(
             shell,
             storage,
             threaded=threaded,
+            mode=mode,
             random=random,
             unix_time=unix_time,
             joining=joining,
@@ -196,6 +199,7 @@ def open_replica(
     threaded: bool,
     random: Random,
     unix_time: float,
+    mode: Mode = MANUAL,
     joining: JoinInfo | None = None,
     external: cache.ExternalStart | None = None,
     has_log: bool = False,
@@ -218,6 +222,7 @@ def open_replica(
             compaction_batch_limit=settings.compaction_batch_limit,
             flush_events=settings.flush_events,
             flush_interval_s=settings.flush_interval_s,
+            range_tombstones=mode.uses_steps,
         )
         store = Store(backend, store_options)
         if external is None:
@@ -232,7 +237,9 @@ def open_replica(
             return unix_time + shell.clock.now() - started_at
 
         hub, lessor, auth = _open_state(settings, store, shell, random, wall_now)
-        parts = Parts(backend, store, wal, consensus, hub, lessor, auth, storage.inbox)
+        parts = Parts(
+            backend, store, wal, consensus, hub, lessor, auth, storage.inbox, mode
+        )
         seed = start.id ^ (int(unix_time * 1000) << 20)
         replica = Replica(settings, parts, shell, start.id, cluster_id, seed, wall_now)
         if settings.quota_bytes > 0:

@@ -36,6 +36,8 @@ class StoreOptions(msgspec.Struct, frozen=True):
     compaction_hashes: bool = True
     """True if each compaction computes and keeps its HashKV result, as in etcd. That
     costs one read of the remaining log per compaction."""
+    range_tombstones: bool = False
+    """Only safe if the owner calls ``Store.expand_step`` and no other thread reads."""
 
     def byte_limits(self, backend_flush_bytes: int) -> tuple[int, int]:
         """Return the sizes at which a flush is due and at which writes wait."""

@@ -75,8 +75,7 @@ class Store:
         )
         self._durability = min(Durability.SYNC, backend.capabilities.durability_max)
         self._closed = False
-        self.uses_range_tombstones = False
-        """Only safe if the owner calls ``expand_step`` and no other thread reads."""
+        self.uses_range_tombstones = options.range_tombstones
         self._load()
 
     def _load(self) -> None:

@@ -1,0 +1,44 @@
+"""How a shell drives its replica. The mode is fixed when the member is opened."""
+
+from __future__ import annotations
+
+from math import inf
+
+import msgspec
+
+LOOP_SYNC_MAX_S = 0.002
+"""The disk counts as slow if the average sync on the loop takes longer than this."""
+
+
+class Mode(msgspec.Struct, frozen=True, kw_only=True):
+    """The properties of a shell that the replica's fast paths depend on."""
+
+    uses_steps: bool = False
+    """Apply long requests incrementally, and delete large ranges with tombstones, so
+    that the loop stays responsive. No other thread may then read the store."""
+    wakes_shell: bool = False
+    """The log wakes the shell after a sync, so proposals can wait for that."""
+    loop_sync_max_s: float = 0.0
+    """A lone request is synced on the loop while syncs are faster than this."""
+    calls_arrive_singly: bool = False
+    """Concurrent calls reach the loop one at a time, through another thread (see
+    ``TransportCapabilities.groups_calls``)."""
+
+
+MANUAL = Mode()
+"""For a caller that pumps the replica and syncs its log itself."""
+
+EMBEDDED = Mode(wakes_shell=True, loop_sync_max_s=inf)
+"""Reads do not need the store's thread, and other writes wait for the disk anyway, so
+that thread syncs no matter how slow the disk is."""
+
+
+def server_mode(*, groups_calls: bool = True, may_block: bool = True) -> Mode:
+    """Return a server's mode. Unless ``may_block``, its loop never waits for a sync."""
+    return Mode(
+        uses_steps=True,
+        wakes_shell=True,
+        # If calls arrive singly, a sync on the loop would delay the next one.
+        loop_sync_max_s=LOOP_SYNC_MAX_S if groups_calls and may_block else 0.0,
+        calls_arrive_singly=not groups_calls,
+    )
