@@ -25,7 +25,8 @@ def apply_grant(
         raise errors.LEASE_NOT_FOUND.fresh()
     if request.TTL > TTL_MAX_S:
         raise errors.LEASE_TTL_TOO_LARGE.fresh()
-    if store.lease_exists(lease_id):
+    # The lessor mirrors the stored leases, and verifying a miss in the store is slow.
+    if lease_id in lessor:
         raise errors.LEASE_EXIST.fresh()
     ttl = max(request.TTL, lessor.min_ttl_s)
     row = LeaseRow(ID=lease_id, TTL=ttl)

@@ -144,6 +144,9 @@ class Lessor:
     def __len__(self) -> int:
         return len(self._leases)
 
+    def __contains__(self, lease_id: int) -> bool:
+        return lease_id in self._leases
+
     def reload(self) -> None:
         """Step down and reload all leases, as needed after a snapshot install."""
         self.demote()
