@@ -51,7 +51,11 @@ REQUESTS = {
         txn(nested(put(b"a"))),
         txn(put(b"a"), put(b"a")),
     ),
-    "Lease/LeaseGrant": (LeaseGrantRequest(), LeaseGrantRequest(ID=7, TTL=60)),
+    "Lease/LeaseGrant": (
+        LeaseGrantRequest(),
+        LeaseGrantRequest(TTL=60),
+        LeaseGrantRequest(ID=7),
+    ),
 }
 """Any batch of a method's first two requests stays together."""
 EVENTS: dict[str, Callable[[FakeMember], object]] = {
