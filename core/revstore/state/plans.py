@@ -34,8 +34,8 @@ STEP_OPS = 130
 class PutPlan(msgspec.Struct, gc=False):
     """The fields of a PutRequest. Reading one from the message would copy it."""
 
-    key: bytes
-    value: bytes
+    key: bytes = b""
+    value: bytes = b""
     lease: int = 0
     prev_kv: bool = False
     ignore_value: bool = False
