@@ -54,6 +54,8 @@ def methods(replica: Replica) -> list[Method]:
 
 
 class _Grants(Writes):
+    checks_permissions = False
+
     def __init__(self, replica: Replica) -> None:
         super().__init__(replica, Tag.LEASE_GRANT, lambda request: None)
 

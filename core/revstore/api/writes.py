@@ -20,7 +20,7 @@ from google.protobuf.message import DecodeError
 from revstore import errors
 from revstore.api.messages import on_success, reply_callback
 from revstore.common.steps import Steps, finish
-from revstore.errors import ApiError
+from revstore.errors import ApiError, StorageError
 from revstore.interfaces.transport import Call, CallBatch, Method, MethodKind
 from revstore.proto import rpc_pb2
 from revstore.replica.replica import Replica
@@ -42,6 +42,9 @@ Check = Callable[[Any], Steps[None] | None]
 
 class Writes:
     """Serves one kind of write."""
+
+    checks_permissions = True
+    """False if permissions are checked only when the entry is applied."""
 
     def __init__(self, replica: Replica, tag: Tag, check: Check) -> None:
         self.replica = replica
@@ -70,6 +73,8 @@ class Writes:
             call.fail(error)
         except DecodeError as error:
             call.fail(errors.bad_request(str(error)))
+        except StorageError as error:
+            call.fail(errors.storage_failure(error))
 
     def serve_batch(self, calls: CallBatch, messages: Sequence[bytes]) -> bool:
         """Serve calls together, unless one would be rejected; see ``Method.batch``."""
@@ -80,7 +85,7 @@ class Writes:
             if any(map(self._check, plans)):
                 return False
             info = self._authorize(calls, plans)
-        except (ApiError, DecodeError):
+        except (ApiError, DecodeError, StorageError):
             return False
         payloads = self.payloads(messages, plans)
         if not self.maybe_submit_all(calls, payloads, plans, info):
@@ -133,7 +138,7 @@ class Writes:
         if not auth.enabled:
             return None
         info = self.replica.authenticate(caller.metadata())
-        for plan in plans:
+        for plan in plans if self.checks_permissions else ():
             auth.check_apply(info, self._tag, plan)
         return info
 
