@@ -20,6 +20,12 @@ def database() -> Iterator[LocalServer]:
 
 
 @pytest.fixture
+def long_only(long_run: bool) -> None:
+    if not long_run:
+        pytest.skip("needs --long")
+
+
+@pytest.fixture
 def store_name() -> str:
     return f"test-{secrets.token_hex(6)}"
 

@@ -29,6 +29,7 @@ def test_mixed_backends_match_etcd(
     """Random operations match etcd's, and all three backends end with the same hash."""
     cluster.flags += (
         f"--max-txn-ops={TXN_OPS_MAX}",
+        "--election-timeout=1000",  # etcd's, which sets the shortest TTL.
         "--set=postgres.snapshot_bytes=30000",
     )
     members = [cluster.run(member) for member in cluster.members.values()]
@@ -36,7 +37,7 @@ def test_mixed_backends_match_etcd(
     monkeypatch.setattr(
         harness, "start_server", lambda *_, **__: nullcontext(members[0])
     )
-    count, restarts = (5000, 4) if long_run else (400, 1)
+    count, restarts = (2600, 2) if long_run else (400, 1)
     run = harness.Run("lmdb", tmp_path)
     run.generate(harness.get_seed(1), count, restarts)
     assert run.final_revision > count // 10

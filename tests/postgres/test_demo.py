@@ -17,7 +17,7 @@ from tests.support.process import REVSTORE, LoggingProcess
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("database")
+@pytest.mark.usefixtures("long_only", "database")
 def test_demo(tmp_path: Path) -> None:
     """The demo serves requests, keeps its password off command lines, and cleans up."""
     host = free_host()

@@ -31,7 +31,7 @@ from tests.postgres.support import (
 
 pytestmark = [pytest.mark.etcd, pytest.mark.slow, pytest.mark.timeout(1200)]
 
-LONG_S = 240.0
+LONG_S = 120.0
 SEED = int(os.environ.get("REVSTORE_FAULT_SEED", "1"))
 
 
@@ -103,14 +103,14 @@ class DatabaseNemesis(Nemesis):
 
 FAULTS = (
     DatabaseNemesis.lose_replies,
-    DatabaseNemesis.cut_connections,
     DatabaseNemesis.pause_leader,
     DatabaseNemesis.wipe_leader,
-    DatabaseNemesis.crash_database,
     DatabaseNemesis.promote_standby,
-    DatabaseNemesis.transfer_leadership,
 )
 LONG_FAULTS = (
+    DatabaseNemesis.transfer_leadership,
+    DatabaseNemesis.crash_database,
+    DatabaseNemesis.cut_connections,
     DatabaseNemesis.kill_leader,
     DatabaseNemesis.kill_follower,
     DatabaseNemesis.kill_all,

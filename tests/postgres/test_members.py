@@ -132,6 +132,7 @@ def test_directories_stay_with_their_store(cluster: PostgresCluster) -> None:
     assert "has a log of its own" in cluster.refusal(other)
 
 
+@pytest.mark.usefixtures("long_only")
 def test_damaged_directory(cluster: PostgresCluster) -> None:
     """A member on its own sets a damaged directory aside and reloads from the log."""
     member = cluster.members["a"]
@@ -151,6 +152,7 @@ def test_embedded_stores_are_refused(tmp_path: Path) -> None:
         revstore.open(tmp_path / "data", consensus="postgres")
 
 
+@pytest.mark.usefixtures("long_only")
 def test_duplicate_peer_url(cluster: PostgresCluster) -> None:
     """A newcomer with a live member's peer URL waits, says why, and replaces it later."""
     member, twin, _ = cluster.members.values()

@@ -96,6 +96,7 @@ def test_asynchronous_failover(tmp_path: Path) -> None:
             assert client.hash_kv() == expected
 
 
+@pytest.mark.usefixtures("long_only")
 def test_corrupt_batch(
     cluster: PostgresCluster, database: LocalServer, store_name: str
 ) -> None:
@@ -113,6 +114,7 @@ def test_corrupt_batch(
         client.put("key", "later")
 
 
+@pytest.mark.usefixtures("long_only")
 def test_startup(tmp_path: Path, database: LocalServer, store_name: str) -> None:
     """A wrong password stops a member at once, but an absent database is awaited."""
     with (
