@@ -7,6 +7,8 @@ Every write is conditional on the store's row, so it is safe at any isolation le
 from __future__ import annotations
 
 FORMAT = 1
+TRIM_BYTES = 4 << 20
+"""Data deleted per statement. A statement that always timed out would stop trimming."""
 
 CREATE_TABLES = (
     """
@@ -173,20 +175,25 @@ READ_CHUNK = """
     WHERE store = %(name)s AND store_id = %(id)s AND upload = %(upload)s
         AND chunk = %(chunk)s"""
 
-TRIM_LOG = """
+TRIM_LOG = f"""
     DELETE FROM revstore_log WHERE store_id = %(id)s AND last_index IN (
-        SELECT last_index FROM revstore_log
-        WHERE store_id = %(id)s AND last_index <= %(index)s
-        ORDER BY last_index LIMIT 256)
+        SELECT last_index FROM (
+            SELECT last_index, sum(size) OVER (ORDER BY last_index) - size AS bytes_before
+            FROM (
+                SELECT last_index, size FROM revstore_log
+                WHERE store_id = %(id)s AND last_index <= %(index)s
+                ORDER BY last_index LIMIT 1024
+            ) AS candidates
+        ) AS b WHERE bytes_before < {TRIM_BYTES})
     RETURNING 1"""
 
-TRIM_SNAPSHOTS = """
+TRIM_SNAPSHOTS = f"""
     DELETE FROM revstore_snapshots
     WHERE store = %(name)s AND (store_id, upload, chunk) IN (
         SELECT store_id, upload, chunk FROM revstore_snapshots
         WHERE store = %(name)s AND store_id = %(id)s AND upload < %(upload)s
             AND upload NOT IN (%(newest)s, %(previous)s)
-        LIMIT 16)
+        LIMIT {TRIM_BYTES >> 20})
     RETURNING 1"""
 
 OTHER_STORE_IDS = f"""

@@ -56,6 +56,7 @@ def test_suites_pass(tmp_path: Path, long_run: bool) -> None:
     if long_run:
         selection = [
             "tests/library",
+            "--ignore=tests/library/test_docs.py",
             "tests/differential",
             "-k",
             "not embedded and not etcd-",

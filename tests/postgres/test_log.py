@@ -14,6 +14,7 @@ from revstore.errors import ConfigError, FormatError, Unavailable
 from revstore.interfaces.external_log import ExternalLog, LogBatch, LogSnapshot
 from revstore.plugin.external_logs import open_external_log
 from revstore.plugin.manager import PluginManager
+from revstore_postgres import statements
 from revstore_postgres.temporary import USER, LocalServer
 from tests.postgres.proxy import proxy_for
 from tests.postgres.support import psycopg, query, running_server
@@ -146,6 +147,21 @@ def test_tables_stay_bounded(
     assert (saved, rows("revstore_log"), rows("revstore_snapshots")) == (12, 5, 4)
     log.destroy()
     assert (rows("revstore_log"), rows("revstore_snapshots")) == (0, 0)
+
+
+def test_trimming_is_bounded_by_size(
+    database: LocalServer, open_log: Open, store_name: str
+) -> None:
+    """One statement deletes only a few large batches, so it fits in the time limit."""
+    log = lead(open_log(database.url))
+    for index in range(1, 8):
+        log.append(TERM, index - 1, batch(index, bytes(statements.TRIM_BYTES // 2)))
+    [(store_id,)] = query(
+        database, "SELECT id FROM revstore_stores WHERE name = %s", store_name
+    )
+    trim = statements.TRIM_LOG % {"id": store_id, "index": 5}
+    assert [len(query(database, trim)) for _ in range(4)] == [2, 2, 1, 0]
+    assert log.read(0, 1)[1][0].first_index == 6
 
 
 def test_newer_format(database: LocalServer, open_log: Open, store_name: str) -> None:
