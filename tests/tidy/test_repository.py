@@ -99,6 +99,18 @@ def test_pages_have_one_title_and_no_broken_links() -> None:
     assert not problems, problems
 
 
+def test_index_reaches_every_page() -> None:
+    """``docs/README.md`` links to every other page of the manual."""
+    docs = REPOSITORY / "docs"
+    linked = set(re.findall(r"\]\(([^)#\s]+)", (docs / "README.md").read_text()))
+    pages = {
+        str(page.relative_to(docs))
+        for page in tracked()
+        if page.suffix == ".md" and page.is_relative_to(docs)
+    }
+    assert pages - linked == {"README.md"}
+
+
 def test_generated_sync_modules_are_up_to_date() -> None:
     """Generated sync modules match what ``make fix`` produces from the asyncio code."""
     stale = [
