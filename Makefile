@@ -10,7 +10,7 @@ STAMP := $(VENV)/.installed
 # spend most of its startup compiling the editable install.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup tools serve test test-slow test-install check fix bench targets vs-etcd growth large bench-docs choose soak proto lock build clean
+.PHONY: help setup tools serve test test-slow test-install check fix bench targets vs-etcd growth large bench-docs choose soak mutation proto lock build clean
 
 help: ## list the available targets
 	@grep -E '^[a-z-]+:.*##' Makefile | sed -E 's/:.*## /\t/' | expand -t 14
@@ -95,7 +95,10 @@ choose: $(STAMP) ## generate docs/choosing-a-backend.md from the results in docs
 	  --guide docs/choosing-a-backend.md
 
 soak: $(STAMP) ## run the long crash, fault, fuzz and differential tests
-	$(PYTEST) tests/crash tests/damage tests/differential tests/faults tests/fuzz --long $(ARGS)
+	$(PYTEST) tests/conformance tests/crash tests/damage tests/differential tests/faults tests/fuzz --long $(ARGS)
+
+mutation: $(STAMP) ## measure the conformance suite against mutants of the SQLite examples
+	$(BIN)/python -m tests.mutation.run $(ARGS)
 
 proto: ## regenerate the protobuf code with the pinned compiler version
 	$(PYTHON) -m venv .proto-venv
