@@ -63,10 +63,15 @@ class PowerFailures:
 
     def cut_after_acks(self) -> None:
         """Lose all unsynced data right after each acknowledgement."""
-        events = [(n, event) for n, c in enumerate(self._calls) if (event := c.event())]
-        # Of several acknowledgements in a row, the last one promises the most.
+        events = [
+            (number, "sync" if call.name in SYNCS else call.event())
+            for number, call in enumerate(self._calls)
+            if call.name in SYNCS or call.is_output()
+        ]
+        # Of several acknowledgements with no sync between, the last promises the most.
+        pairs = pairwise([*events, (0, "")])
         cuts = {
-            n for (n, a), (_, b) in pairwise([*events, (0, "")]) if a == "acked" != b
+            number for (number, this), (_, then) in pairs if this == "acked" != then
         }
         self._cut(cuts, keep=0.0)
 

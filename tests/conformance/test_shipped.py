@@ -45,7 +45,7 @@ COSTLY = re.compile(
     "any_size|any_number|large_[ab]|outlives|restarts|read_errors|works_in"
 )
 """Checks that run at full scale only with ``--long``."""
-OPTION_INDEPENDENT = re.compile("read_errors|works_in|restarts")
+OPTION_INDEPENDENT = re.compile("read_errors|works_in|restarts|large_b|reads_of")
 """Costly checks that the variants run only with ``--long``."""
 
 

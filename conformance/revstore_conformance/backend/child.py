@@ -128,6 +128,8 @@ def fork(harness: BackendHarness, path: Path) -> None:
     first_chunk = next(scan)
     if (pid := os.fork()) == 0:
         calls = read_calls(snapshot) | write_calls(backend) | {"stats": backend.stats}
+        if harness.capabilities.verify:
+            calls["verify"] = backend.verify
         for message in expect_errors(StorageError, next=scan.__next__, **calls):
             assert "fork" in message, f"the error does not mention the fork: {message}"
         snapshot.close()
