@@ -363,9 +363,10 @@ def _find_content_end(data: bytes) -> int:
     """Return the offset after the last non-zero byte."""
     end = len(data)
     zeros = bytes(_ZERO_BLOCK_BYTES)
-    while end >= len(zeros) and data[end - len(zeros) : end] == zeros:
+    while data.endswith(zeros, 0, end):
         end -= len(zeros)
-    return len(data[:end].rstrip(b"\0"))
+    start = max(end - len(zeros), 0)  # Copy the last block, not the whole file.
+    return start + len(data[start:end].rstrip(b"\0"))
 
 
 def _sector_end(offset: int) -> int:

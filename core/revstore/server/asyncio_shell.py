@@ -16,7 +16,6 @@ from functools import partial
 from random import Random, SystemRandom
 from typing import TypeVar
 
-from revstore.backup.feed import start_listeners
 from revstore.common import gil, logs
 from revstore.common.clock import MonotonicClock
 from revstore.common.histogram import NETWORK_BOUNDS_S, Histogram
@@ -153,7 +152,10 @@ class AsyncNode:
 
     async def _start(self, peers: PeerSettings | None, random: Random) -> None:
         replica = self.replica
-        start_listeners(replica)
+        if replica.settings.listener_flags:  # Most servers never need these modules.
+            from revstore.backup.feed import start_listeners
+
+            start_listeners(replica)
         if files.is_suspect(replica.settings.data_dir):
             await self._verify()
         if peers is not None:
