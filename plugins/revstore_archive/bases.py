@@ -130,6 +130,8 @@ class Bases:
         base_id = f"{stream.position.index:020}-{secrets.token_hex(4)}"
         sizes: list[int] = []
         with closing(stream):
+            if stream.position.index < tail.header.end.index:
+                raise Unavailable("the member could not flush its data")
             retention.delete_unfinished(self._archive, span)
             for part in self._parts(stream):
                 self._write_part(f"{span}/parts/{base_id}/{numbered(len(sizes))}", part)

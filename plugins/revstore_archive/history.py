@@ -41,7 +41,10 @@ class ArchivedHistory(History):
             try:
                 reader.replay(replayer, self._should_stop, progress)
             except DamagedObjectError as exc:
-                raise self._error([*problems, str(exc)]) from exc
+                problems.append(str(exc))
+                # Up to the last intact entry's time, the next segment adds nothing.
+                if self._target.time_us != reader.moment.time_us:
+                    raise self._error(problems) from exc
             if self._is_reached(reader):
                 return self._describe(reader, problems)
             break

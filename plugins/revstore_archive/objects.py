@@ -17,6 +17,7 @@ from __future__ import annotations
 import hashlib
 import zlib
 from collections.abc import Sequence
+from io import BytesIO
 from typing import TypeVar
 
 import msgspec
@@ -152,13 +153,15 @@ class Archive:
         digest.update(memoryview(data)[:-DIGEST_BYTES])
         if digest.digest() != data[-DIGEST_BYTES:]:
             raise self.damaged(name, "is truncated or altered: its checksum is wrong")
-        first_line, _, rest = data[:-DIGEST_BYTES].partition(b"\n")
+        stream = BytesIO(data)
+        first_line = stream.readline()[:-1]
         if first_line != b"revstore-archive %d" % FORMAT:
             raise FormatError(
                 f"{self.url}/{name} is in the format {first_line[:40]!r}, but this "
                 f"release reads format {FORMAT}; upgrade revstore"
             )
-        header, _, body = rest.partition(b"\n")
+        header = stream.readline()
+        body = data[stream.tell() : -DIGEST_BYTES]
         try:
             return msgspec.json.decode(header, type=kind), body
         except msgspec.DecodeError as exc:

@@ -35,7 +35,11 @@ def read_spans(archive: Archive, timeline: str = "") -> list[Span]:
 
 def choose_span(spans: list[Span], target: Target) -> Span:
     """Return the newest span that has the target. Raises: ConfigError."""
-    candidates = [span for span in spans if _may_have(span, target)]
+    candidates = [span for span in spans if _has(span, target)]
+    if not candidates and target.revision is not None:
+        # If a span's last segment is damaged, its end is unknown.
+        damaged = [span for span in spans if not span.is_end_intact]
+        candidates = [span for span in damaged if usable_bases(span, target)]
     if not candidates:
         raise _not_archived(spans, target)
     chosen = candidates[-1]
@@ -43,7 +47,7 @@ def choose_span(spans: list[Span], target: Target) -> Span:
     own = [span for span in spans if span.timeline == chosen.timeline]
     if target.revision is not None:
         # After a gap, the first span has the earlier state with this revision.
-        return next(s for s in (*filter(_has_base, candidates), chosen) if s in own)
+        return next(span for span in candidates if span in own)
     end_us = max((moment.time_us for moment in chosen.moments()), default=0)
     if target.time_us is not None and target.time_us > end_us and chosen != own[-1]:
         raise _not_archived(own, target)
@@ -61,18 +65,11 @@ def usable_bases(span: Span, target: Target) -> list[BaseHeader]:
     return before or [b for b in span.bases if b.position.revision == target.revision]
 
 
-def _has_base(span: Span) -> bool:
-    return bool(span.bases)
-
-
-def _may_have(span: Span, target: Target) -> bool:
+def _has(span: Span, target: Target) -> bool:
     moments = span.moments()
     if target.revision is not None:
         revisions = [moment.position.revision for moment in moments]
-        if not span.bases or target.revision < revisions[0]:
-            return False
-        # If the last segment is damaged, the end is unknown.
-        return target.revision <= revisions[-1] or not span.is_end_intact
+        return bool(span.bases) and revisions[0] <= target.revision <= revisions[-1]
     if target.time_us is not None:
         return bool(moments) and moments[0].time_us <= target.time_us
     return True
