@@ -27,6 +27,8 @@ DATA_FILE = "data.mdb"
 LAYOUT = 1
 """Version of the layout described in docs/design/backends.md."""
 PROBE_BYTES = 1 << 20
+SHORT_WRITE = -30772
+"""MDB_SHORT_WRITE of LMDB 1.0, for which py-lmdb has no exception class."""
 
 _FORMAT = re.compile(r"revstore-lmdb layout (\d+)(?: engine (\S+))?.*")
 
@@ -79,10 +81,11 @@ def write_format(directory: Path, engine: str) -> None:
 def describe_failure(exc: Exception, directory: Path) -> str:
     """Return the reason for a failed write, for an error message.
 
-    LMDB reports a short write as an I/O error, although the usual cause is a full disk.
+    LMDB does not give the reason for a short write; the usual one is a full disk.
     A probe write reveals the real OS error.
     """
-    if not isinstance(exc, lmdb.Error) or getattr(exc, "code", 0) != errno.EIO:
+    code = getattr(exc, "code", 0)
+    if not isinstance(exc, lmdb.Error) or code not in (errno.EIO, SHORT_WRITE):
         return str(exc)
     try:
         with tempfile.TemporaryFile(dir=directory) as probe:

@@ -10,7 +10,7 @@ import lmdb
 
 from revstore.common.damage import damaged
 from revstore.errors import StorageError
-from revstore_lmdb.directory import DATA_FILE
+from revstore_lmdb.directory import DATA_FILE, SHORT_WRITE
 from revstore_lmdb.long_keys import Keyspace
 from revstore_lmdb.plugin import LmdbOptions
 
@@ -78,10 +78,11 @@ def _is_out_of_memory(exc: lmdb.Error) -> bool:
 
 def is_damage(exc: Exception) -> bool:
     """Return True if an error can only be caused by damaged pages."""
-    if isinstance(exc, _NOT_DAMAGE):
+    code = getattr(exc, "code", 0)
+    if isinstance(exc, _NOT_DAMAGE) or code == SHORT_WRITE:
         return False
     # LMDB's own codes are negative.
-    return isinstance(exc, lmdb.CorruptedError) or getattr(exc, "code", 0) < 0
+    return isinstance(exc, lmdb.CorruptedError) or code < 0
 
 
 def storage_error(directory: Path, problem: str, exc: Exception) -> StorageError:
