@@ -16,6 +16,7 @@ from zlib import crc32
 
 from revstore.errors import DivergedError, OutdatedError
 from revstore.interfaces.consensus import Message
+from revstore.types import Entry, EntryType
 from revstore_raft.progress import Progress, ProgressState
 from revstore_raft.state import Raft
 
@@ -47,7 +48,7 @@ def check_append(raft: Raft, message: Message) -> None:
     first, end = max(overlap[0].index, log.first_index()), overlap[-1].index + 1
     for own in (log.slice(first, end) or ()) if first < end else ():
         entry = overlap[own.index - overlap[0].index]
-        if entry.term == own.term and entry.data != own.data:
+        if entry.term == own.term and entry.data != own.data and not _is_initial(own):
             _diverged(own.index)
 
 
@@ -103,9 +104,14 @@ def _check_fingerprint(raft: Raft, index: int, fingerprint: bytes) -> None:
 
 def _fingerprint(raft: Raft, index: int) -> bytes:
     entries = raft.log.slice(index, index + 1) if index else None
-    if not entries:
+    if not entries or _is_initial(entries[0]):
         return b""
     return _FINGERPRINT.pack(entries[0].term, crc32(entries[0].data))
+
+
+def _is_initial(entry: Entry) -> bool:
+    """Return whether each member may have written this entry from its own flags."""
+    return entry.term == 1 and entry.type is not EntryType.NORMAL
 
 
 def _diverged(index: int) -> NoReturn:

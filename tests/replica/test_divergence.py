@@ -102,3 +102,20 @@ def test_stale_copy_does_not_commit_replaced_entries(
     cluster.advance(1)
     assert isinstance(a.replica.failure, OutdatedError)
     assert a.replica.store.get(b"x") is None
+
+
+def test_initial_members_may_name_each_other_differently(tmp_path: Path) -> None:
+    """Each member writes the first entries itself, so their data is no evidence."""
+    with VirtualCluster(tmp_path) as cluster:
+        urls = cluster.urls
+        for member in cluster.members.values():
+            member.close()
+            shutil.rmtree(member.path)
+            cluster.urls = {
+                name if name == member.name else f"{name} for {member.name}": url
+                for name, url in urls.items()
+            }
+            member.start()
+        cluster.settle()
+        cluster.elect("a").write(b"x")
+        assert [member.replica.failure for member in cluster.up] == [None] * 3
