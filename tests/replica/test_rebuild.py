@@ -87,6 +87,17 @@ def test_no_vote_for_a_lagging_member(cluster: VirtualCluster) -> None:
     assert value(cluster["c"], b"x") == b"1"
 
 
+def test_restart_with_flags_that_imply_another_id(cluster: VirtualCluster) -> None:
+    """A restored member may run without its token, even before it has caught up."""
+    cluster["a"].write(b"x", b"1")
+    member = cluster["c"]
+    replace_files(member)
+    member.close()
+    member.start(cluster_token="not the one that created the cluster")
+    cluster.until(lambda: not member.replica.rebuild.active)
+    assert value(member, b"x") == b"1"
+
+
 def test_deposed_leader_gets_no_quorum(cluster: VirtualCluster) -> None:
     """A member that forgot a later term does not acknowledge the old leader."""
     cluster["a"].paused = True

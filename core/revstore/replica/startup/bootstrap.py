@@ -307,9 +307,10 @@ def _recover(
         )
     hard_state = recovery.hard_state
     log_id = entries.decode_log_id(recovery.metadata)
+    is_incomplete = False
     if is_rebuilding(Cluster(store), local_id, log_id):
-        applied = store.applied_index
-        if settings.force_new_cluster and not has_published(wal, applied, log_id):
+        is_incomplete = not has_published(wal, store.applied_index, log_id)
+        if settings.force_new_cluster and is_incomplete:
             raise ConfigError(
                 f"the member in {settings.data_dir} has not finished its repair, so "
                 "its data is incomplete; use --force-new-cluster on another member"
@@ -317,7 +318,11 @@ def _recover(
     elif initial and wal.last_index() == 0 and store.applied_index == 0:
         changes = [add_voter(member) for member in initial]
         hard_state = append_changes(wal, changes, BOOTSTRAP_TERM, vote=0)
-    _check_owner(settings, local_id, initial, store)
+    if Cluster(store).is_outdated() and not settings.force_new_cluster:  # Invariant 4.
+        raise OutdatedError(f"data directory {settings.data_dir} is outdated")
+    # Neither the flags nor a partly rebuilt member list need have this member's ID.
+    if not is_incomplete:
+        _check_owner(settings, local_id, initial, store)
     if settings.force_new_cluster and wal.last_index():
         hard_state = force_new_cluster(wal, store, local_id, settings.peer_urls)
         # No peers are left to rely on entries that we acknowledged and then lost.
@@ -410,10 +415,8 @@ def initial_member_id(settings: MemberSettings, members: Members) -> int:
 def _check_owner(
     settings: MemberSettings, local_id: int, initial: Members, store: Store
 ) -> None:
-    """Check invariant 4. Raises: ConfigError, OutdatedError."""
+    """Check invariant 4. Raises: ConfigError."""
     cluster = Cluster(store)
-    if cluster.is_outdated() and not settings.force_new_cluster:
-        raise OutdatedError(f"data directory {settings.data_dir} is outdated")
     urls = set(settings.peer_urls)
     # As in etcd, --initial-cluster is ignored once a membership is stored. The ID of
     # a member that joined later cannot be computed from its URLs.
