@@ -127,6 +127,15 @@ def test_member_that_cannot_hash_stops(
     assert cluster["c"].replica.alarms.members() == []
 
 
+def test_lack_of_memory_is_not_damage(cluster: VirtualCluster) -> None:
+    """A member that runs out of memory while hashing stops, but keeps its files."""
+    replica = cluster["b"].replica
+    replica.store.hash_kv_job = Mock(side_effect=MemoryError())
+    cluster.advance(PERIOD_S + 1)
+    assert isinstance(replica.failure, MemoryError)
+    assert replica.damage is None
+
+
 def test_peer_that_reports_a_failed_hash(cluster: VirtualCluster) -> None:
     """An older release keeps running after a failed hash, so it gets the alarm."""
     failure = errors.storage_failure(errors.CorruptionError("bad row"))

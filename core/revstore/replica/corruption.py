@@ -23,7 +23,7 @@ import msgspec
 from revstore import errors
 from revstore.common import logs
 from revstore.common.steps import Steps
-from revstore.errors import ApiError, CorruptionError, DivergedError, StorageError
+from revstore.errors import ApiError, CorruptionError, StorageError
 from revstore.proto import rpc_pb2
 from revstore.replica.peers.calls import PeerCalls
 from revstore.replica.proposals import Proposer
@@ -46,10 +46,6 @@ WHOLE_CLUSTER = 0
 NO_COMPACTION_HASH = ApiError(
     errors.Code.NOT_FOUND, "revstore: no compaction hash for that revision"
 )
-
-
-class HashMismatchError(DivergedError):
-    """The startup check found that this member's hash differs from its peers'."""
 
 
 class HashRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -378,7 +374,7 @@ class Corruption:
             return (yield from hash_kv(replica.store.hash_kv_job(revision)))
         except ApiError:
             raise
-        except StorageError as exc:
+        except (StorageError, MemoryError) as exc:
             replica.fail(exc)
         except Exception as exc:
             replica.fail(CorruptionError(f"the data cannot be hashed: {exc!r}"))

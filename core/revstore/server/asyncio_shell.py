@@ -22,13 +22,13 @@ from revstore.common.histogram import NETWORK_BOUNDS_S, Histogram
 from revstore.errors import (
     INSTALLING,
     ApiError,
+    DivergedError,
     RevstoreError,
     StorageError,
     Unavailable,
 )
 from revstore.plugin.manager import PluginManager
 from revstore.replica.batching import Pump
-from revstore.replica.corruption import HashMismatchError
 from revstore.replica.damage import files
 from revstore.replica.mode import Mode, server_mode
 from revstore.replica.peers.peering import Peering, PeerSettings
@@ -185,7 +185,8 @@ class AsyncNode:
         """Save the peers' addresses, because a repair cannot read the member list."""
         replica, data_dir = self.replica, self.replica.settings.data_dir
         others = [m for m in replica.members() if replica.member_id != m.ID]
-        if others or (data_dir / files.CONTACTS).exists():
+        had_peers = replica.settings.force_new_cluster
+        if others or had_peers or (data_dir / files.CONTACTS).exists():
             urls = tuple(url for member in others for url in member.peerURLs)
             contacts = files.Contacts(replica.member_id, replica.cluster_id, urls)
             save = partial(files.save_contacts, data_dir, contacts)
@@ -223,7 +224,8 @@ class AsyncNode:
                 raise Unavailable("the member stopped while starting")
             await asyncio.wait([mismatch], timeout=self.replica.settings.heartbeat_s)
         if mismatch.result():
-            raise HashMismatchError(mismatch.result())
+            # Unlike ``replica.fail``, this leaves no marker: the check is optional.
+            raise DivergedError(mismatch.result())
 
     async def _announce(self) -> None:
         """Wait until the member list contains this member's name and client URLs.
@@ -315,6 +317,8 @@ class AsyncNode:
             return
         self._closed = True
         replica = self.replica
+        if isinstance(replica.damage, DivergedError):
+            files.mark_diverged(replica.settings.data_dir, replica.damage)
         # Startup would find the same damage again, but it reads only a few rows.
         if self._has_started and replica.damage is not None:
             files.mark_suspect(replica.settings.data_dir, replica.damage)

@@ -21,7 +21,6 @@ from revstore.errors import (
     TransportError,
 )
 from revstore.plugin.manager import PluginManager
-from revstore.replica.corruption import HashMismatchError
 from revstore.replica.damage import files
 from revstore.replica.damage.health import HEALTH_REQUEST, PeerHealth, decode_health
 from revstore.replica.mode import server_mode
@@ -111,9 +110,6 @@ class Repairs:
     def _check_possible(self, damage: Damage) -> None:
         """Raise an error that names the way out if no repair can be attempted."""
         if isinstance(damage, DivergedError):
-            # The hash check is optional, and is repeated at every start.
-            if not isinstance(damage, HashMismatchError):
-                files.mark_diverged(self._settings.data_dir, damage)
             raise damage
         peers = self._peers
         if peers is None or not (self._is_cache or self._peer_urls()):
@@ -167,9 +163,12 @@ class Repairs:
 
     def _peer_urls(self) -> set[str]:
         settings = self._settings
-        urls = {url for urls in settings.initial_cluster.values() for url in urls}
+        # After --force-new-cluster, the flags may still name the former peers. Their
+        # cluster has the same IDs, but none of the later writes.
         if contacts := files.read_contacts(settings.data_dir):
-            urls.update(contacts.peer_urls)
+            urls = set(contacts.peer_urls)
+        else:
+            urls = {url for urls in settings.initial_cluster.values() for url in urls}
         return urls.difference(settings.peer_urls)
 
     async def _ask_all(self, urls: set[str]) -> list[PeerHealth]:

@@ -1,0 +1,95 @@
+"""A damaged member gives up its files only to the cluster that it belongs to."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from revstore.config.flags import ServerConfig
+from revstore.errors import CorruptionError, DivergedError, TransportError
+from revstore.plugin.manager import PluginManager
+from revstore.replica.damage import files
+from revstore.replica.damage.health import describe_health, encode_health
+from revstore.replica.peers.peering import PeerSettings
+from revstore.replica.settings import MemberSettings
+from revstore.server import repair
+from revstore.server.asyncio_shell import AsyncNode
+from tests.replica.cluster import MakeCluster
+from tests.replica.test_rebuild import announced
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize(
+    ("peer_urls", "is_repaired"),
+    [
+        (None, True),
+        (("http://b:2380",), True),
+        ((), False),
+        (("http://d:2380",), False),
+    ],
+)
+def test_former_peers_are_not_asked(
+    make_cluster: MakeCluster,
+    monkeypatch: pytest.MonkeyPatch,
+    peer_urls: tuple[str, ...] | None,
+    is_repaired: bool,
+) -> None:
+    """After ``--force-new-cluster``, the old cluster has the same IDs but not the data."""
+    cluster = announced(make_cluster())
+    member = cluster["c"]
+    replica = member.replica
+    member.close()
+    if peer_urls is not None:
+        contacts = files.Contacts(member.id, replica.cluster_id, peer_urls)
+        files.save_contacts(member.path, contacts)
+
+    async def ask(url: str, *_: object) -> bytes:
+        for peer in cluster.up:
+            if url in peer.replica.settings.peer_urls:
+                return encode_health(describe_health(peer.replica))
+        raise TransportError("unreachable")
+
+    monkeypatch.setattr(AsyncNode, "open", AsyncMock())
+    if not is_repaired:
+        monkeypatch.setattr(repair, "WAIT_MIN_S", 0)
+        monkeypatch.setattr(repair, "WAIT_TIMEOUTS", 0)
+    peers = PeerSettings(Mock(ask=ask, capabilities=Mock(etcd_peers=False)), ())
+    repairs = repair.Repairs(
+        replica.settings, PluginManager(), peers, [], ServerConfig()
+    )
+    opening = repairs.open_node(CorruptionError("a row is damaged"))
+    if is_repaired:
+        asyncio.run(opening)
+    else:
+        with pytest.raises(CorruptionError, match="Its files are unchanged"):
+            asyncio.run(opening)
+    assert files.is_set_aside(member.path) == is_repaired
+
+
+def test_new_cluster_records_that_it_has_no_peers(tmp_path: Path) -> None:
+    """This also holds for a directory from a release that saved no contacts."""
+
+    async def run() -> None:
+        for force in (False, True):
+            settings = MemberSettings(data_dir=tmp_path, force_new_cluster=force)
+            await (await AsyncNode.open(settings)).close()
+
+    asyncio.run(run())
+    assert files.read_contacts(tmp_path).peer_urls == ()
+
+
+def test_divergence_is_recorded_at_close(tmp_path: Path) -> None:
+    """A server that is shutting down does not get as far as deciding on a repair."""
+
+    async def run() -> None:
+        node = await AsyncNode.open(MemberSettings(data_dir=tmp_path))
+        node.replica.fail(DivergedError("entry 7 differs"))
+        await node.close()
+
+    asyncio.run(run())
+    with pytest.raises(DivergedError, match="entry 7 differs"):
+        files.check_not_diverged(tmp_path)
