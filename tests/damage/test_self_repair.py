@@ -116,7 +116,9 @@ def test_member_with_a_lost_write_stays_stopped(tmp_path: Path) -> None:
         shutil.copytree(c.data_dir, tmp_path / "copy")
         c.start()
         members.put(a, DATA)
-        assert (a.stop(), c.stop()) == (0, 0)
+        # A handover would raise the term, so that "a" wins and nothing is lost.
+        c.kill()
+        assert a.stop() == 0
         shutil.rmtree(c.data_dir)
         (tmp_path / "copy").rename(c.data_dir)
         b.spawn()
