@@ -172,7 +172,7 @@ def target_table(comparisons: Comparisons, targets: Sequence[Target]) -> list[Ro
         for metric in metric_names(results):
             key, title = (comparison.name, metric), comparison.title
             matching = [t for t in applicable if (t.comparison, t.metric) == key]
-            if metric != comparison.decided_by:
+            if metric != comparison.decided_by or " during " in metric:
                 if not matching and not metric.startswith(KEY_METRICS):
                     continue
                 title += f": {get_metric(metric).title}"

@@ -8,12 +8,12 @@ from collections.abc import Sequence
 import msgspec
 
 from revstore_bench.results import (
-    METRICS,
     Comparison,
     Comparisons,
     Result,
     Run,
     format_metric,
+    get_metric,
 )
 from revstore_bench.statistics import Ratio, paired_ratio
 from revstore_bench.subjects import DURABLE
@@ -69,7 +69,7 @@ def _rank(results: Sequence[Result]) -> list[Result]:
 
     def score(result: Result) -> float:
         value = result.median(metric := result.comparison.decided_by) or 0.0
-        return -value if METRICS[metric].higher_is_better else value
+        return -value if get_metric(metric).higher_is_better else value
 
     return sorted(
         [r for r in measured if r.durability == DURABLE] or measured, key=score
@@ -182,7 +182,7 @@ def lead_over(best: Result, other: Result) -> Ratio | None:
     """Return how many times better ``best`` is, over the rounds both completed."""
     metric = best.comparison.decided_by
     ours, theirs = ([s.get(metric, 0) for s in r.samples] for r in (best, other))
-    if METRICS[metric].higher_is_better:
+    if get_metric(metric).higher_is_better:
         return paired_ratio(ours, theirs)
     return paired_ratio(theirs, ours)
 

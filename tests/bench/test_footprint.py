@@ -12,6 +12,7 @@ from revstore_bench.connection import LoadError
 from revstore_bench.processes import MeasurementError, PeakMemory, repeating
 from revstore_bench.remote import PUT, TXN
 from revstore_bench.results import Comparison, Result
+from revstore_bench.runner import print_comparison
 from revstore_bench.servers import Cluster, wait_for
 from revstore_bench.subjects import Subject
 from revstore_bench.tables import Target, target_table
@@ -71,6 +72,19 @@ def test_large_covers_its_targets(tmp_path):
     bench.set_up(LMDB, tmp_path / "store")
     assert {target.metric for target in large.TARGETS} <= bench.sample(LMDB).keys()
     assert not any(tmp_path.iterdir())
+
+
+def test_shapes_are_reported(capsys):
+    """The peak memory decides the verdict, and has a named row with its target."""
+    comparison = shapes.ShapesBenchmark("shapes", "shapes", {}).comparison
+    results = [
+        Result(comparison, name, "", [{"memory_mb during load": mb}] * 8)
+        for name, mb in (("revstore", 100.0), ("etcd", 200.0))
+    ]
+    print_comparison(comparison, results)
+    assert "revstore is 2.00 times" in capsys.readouterr().out
+    row = target_table([(comparison, results)], vs_etcd.TARGETS)[1]
+    assert (row[0], row[-1]) == ("shapes: memory usage during load", "yes")
 
 
 def test_large_needs_disk_space(tmp_path):
