@@ -17,8 +17,9 @@ from revstore_conformance.report import make_report
 from revstore_conformance.runner import Runner
 from revstore_conformance.transport import server
 from revstore_conformance.verdict import Verdict
+from revstore_conformance.wal import races
 
-COSTLY = re.compile("any_size|large_[ab]|restarts|read_errors|works_in")
+COSTLY = re.compile("any_size|large_[ab]|restarts|read_errors|works_in|damage_is")
 """Checks whose quick form must be enough to find the fault."""
 CALL_TIMEOUTS_S = {"WriteHangs": 1.0, "SyncHangs": 1.0, "SharesOneWindow": 3.0}
 
@@ -43,6 +44,12 @@ BACKENDS = {
     "SyncsOnlyPuts": ("power_cut_across_restarts", "B-06"),
     "HidesReadErrors": ("read_errors_are_reported", "B-23"),
     "CapsCounts": ("reads_of_any_size", "B-04"),
+    "ListsUpperBound": ("other_reads_agree_with_scan", "B-04"),
+    "NoLastNeighbor": ("other_reads_agree_with_scan", "B-04"),
+    "ClaimsChecksums": ("damage_is_detected", "B-24"),
+    "CopiesMainFile": ("checkpoint_in_any_state", "B-20"),
+    "CompactionRevivesRows": ("compaction_keeps_any_write", "B-21"),
+    "CutsOffEveryReader": ("quota_cuts_off_only_willing_readers", "B-25"),
 }
 """The check that must fail for each plugin, and the clause that it must report."""
 
@@ -62,6 +69,9 @@ LOGS = {
     "AcksHereEarly": ("w03_power_failures_across_restarts", "W-03"),
     "CapsReads": ("w04_appends_of_any_size", "W-04"),
     "HidesReadErrors": ("w18_read_errors_are_reported", "W-18"),
+    "DefersLateVote": ("w03_exhaustive_power_failures", "W-03"),
+    "CallsBackUnlocked": ("w02_slow_callback_is_not_overtaken", "W-02"),
+    "CachesReads": ("w12_opening_and_reading_keep_no_entries", "W-12"),
 }
 
 
@@ -84,6 +94,8 @@ CONSENSUS = {
     "NoQuorumCheck": ("c28_isolated_leader_steps_down", "C-28"),
     "EndlessLease": ("c29_lease_ends_before_the_next_term", "C-29"),
     "OnlySmallEntries": ("c30_works_in_members", "C-30"),
+    "IgnoresNewLog": ("c31_member_with_a_new_log_is_refilled", "C-31"),
+    "RestartEndsJointPhase": ("c18_joint_phase_survives_restarts", "C-18"),
 }
 
 TRANSPORTS = {
@@ -127,6 +139,7 @@ def test_faulty_plugin(
     # make a check fail for the wrong reason.
     harness.call_timeout_s = CALL_TIMEOUTS_S.get(name, harness.call_timeout_s)
     monkeypatch.setattr(resources, "RELEASE_TIMEOUT_S", 0.2)
+    monkeypatch.setattr(races, "PAUSE_S", 20.0)  # Ends as soon as it is overtaken.
     if name in ("LeaksWatches", "RetriesCalls", "SharesOneLane"):
         monkeypatch.setattr(server, "TIMEOUT_S", 2.0)
     outcome = run_check(subject.checks()[expected], harness)

@@ -4,7 +4,9 @@ from revstore_conformance.backend import (
     crash,
     failing_reads,
     keys,
+    maintenance,
     model,
+    optional,
     reads,
     sizes,
     threads,
@@ -16,5 +18,14 @@ from revstore_conformance.harness import collect_checks
 HARNESS = BackendHarness
 # The model check goes first because it finds the shortest path to a failure.
 CHECKS = collect_checks(
-    model, reads, threads, writes, keys, sizes, failing_reads, crash
+    model,
+    reads,
+    optional,
+    threads,
+    writes,
+    maintenance,
+    keys,
+    sizes,
+    failing_reads,
+    crash,
 )

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import pytest
 
 from revstore.errors import UsageError
@@ -128,6 +130,97 @@ def check_c18_joint_change_needs_both_quorums(cluster: Cluster) -> None:
         cluster, ConfChange((ConfChangeSingle(ConfChangeType.ADD_NODE, 6), removal))
     )
     assert (_voters(leader), leader.state.conf_state.voters_outgoing) == ({1, 4, 6}, ())
+
+
+@needs("learner")
+def check_c16_learner_survives_restarts(cluster: Cluster) -> None:
+    """C-16: a learner is still one after the membership is restored in any way."""
+    cluster.elect(1)
+    cluster.add(4)
+    change = conf_change(ConfChangeType.ADD_LEARNER_NODE, 4)
+    for leader in _restorations(cluster, change):
+        assert not _commits(cluster, leader, {leader.id, 4})
+        assert _commits(cluster, leader, {leader.id, leader.id % 3 + 1})
+
+
+@needs("joint")
+def check_c18_joint_phase_survives_restarts(cluster: Cluster) -> None:
+    """C-18: both quorums are still needed after the membership is restored in any way.
+
+    Usual cause: only some fields of ``ConfState`` are read at a start or in a snapshot.
+    """
+    cluster.elect(1)
+    steps = tuple(ConfChangeSingle(ConfChangeType.ADD_NODE, id) for id in (4, 5))
+    for step in steps:
+        cluster.add(step.node_id)
+    if cluster.plugin.capabilities.learner:  # Demoted when the joint phase ends.
+        steps += (ConfChangeSingle(ConfChangeType.ADD_LEARNER_NODE, 2),)
+    change = ConfChange(steps, ConfChangeTransition.JOINT_EXPLICIT)
+    for leader in _restorations(cluster, change):
+        assert not _commits(cluster, leader, {leader.id, 4, 5})
+        assert _commits(cluster, leader, {leader.id, 1, 3, 4})
+
+
+@needs("rebuild")
+def check_c31_member_with_a_new_log_is_refilled(cluster: Cluster) -> None:
+    """C-31: a member's old acknowledgements stop counting, and it is sent everything."""
+    for is_compacted in (False, True):
+        cluster = Cluster(cluster.plugin, 5, cluster.seed)
+        leader = cluster.elect(1)
+        committed = leader.state.index
+        cluster.split({1, 3})
+        leader.machine.propose([b"on two of five members"])
+        cluster.settle()
+        if is_compacted:
+            leader.flush()
+            leader.compact()
+        rebuilt = cluster.add(3)
+        leader.machine.report_new_log(3)
+        assert progress(leader)[3].match == 0
+        cluster.heal()
+        cluster.split({1, 2})
+        cluster.run(3)
+        assert leader.state.index == committed, "a lost copy counted toward the quorum"
+        cluster.heal()
+        cluster.run(3 * cluster.election_ticks)
+        assert rebuilt.state == leader.state
+        assert rebuilt.state.index > committed
+
+
+def _restorations(cluster: Cluster, change: ConfChange) -> Iterator[Member]:
+    """Make a change, and yield the leader after each way of restoring it.
+
+    The ways are a snapshot, a replay of the log, and ``ConsensusStart.conf_state``.
+    """
+    first, lagging = cluster.members[1], cluster.members[3]
+    lagging.crash()
+    _change(cluster, change)
+    expected = first.state.conf_state
+    first.flush()
+    first.compact()
+    lagging.start()
+    cluster.run(3 * cluster.election_ticks)
+    for source in ("snapshot", "log", "start"):
+        for member in cluster.members.values():
+            if source == "start":
+                member.flush()
+            if source != "snapshot" or member is not lagging:
+                member.crash()
+                member.start()
+        # The callers' groups assume that one of the original voters leads.
+        for _ in range(TICKS_MAX):
+            if (leader := cluster.leader()) is not None and leader.id <= 3:
+                break
+            if leader is not None:
+                leader.crash()
+                leader.start()
+            cluster.run(1)
+        else:
+            raise AssertionError(f"no original voter led within {TICKS_MAX} ticks")
+        cluster.run(3)
+        for member in cluster.members.values():
+            assert member.machine.status().conf_state == expected
+        yield leader
 
 
 def _change(cluster: Cluster, change: ConfChange) -> None:

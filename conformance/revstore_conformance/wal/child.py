@@ -76,7 +76,11 @@ SCRIPT = (
     Step(HardState(4, 3, 19)),
     Step(marker=_marker(4, 100)),
     Step(entries=_entries(4, 101, 103)),
-    Step(HardState(5, 1, 100)),
+    Step(HardState(5, 0, 100)),  # A term without a vote, right before a sync.
+    Step(entries=_entries(4, 104, 104)),
+    Step(HardState(5, 0, 101), _entries(4, 105, 105)),
+    Step(HardState(5, 2, 101)),  # Only the vote changes, right before a sync.
+    Step(HardState(6, 1, 101)),
 )
 """Votes, appends, replaced entries, purges, and a marker past the end of the log."""
 

@@ -143,6 +143,19 @@ def check_w12_memory_is_bounded(harness: WalHarness) -> None:
     raise ClauseError(f"1500 entries of 1000 bytes use {growth} bytes of memory")
 
 
+def check_w12_opening_and_reading_keep_no_entries(harness: WalHarness) -> None:
+    """W-12: memory usage after reopening and reading grows by less than 5% of the data.
+
+    Usual cause: a cache without a size limit, or entries kept from recovery.
+    """
+    for _ in range(3):  # Other threads may allocate too, so take the best attempt.
+        baseline = _memory_after_reads(harness, 10)
+        growth = _memory_after_reads(harness, 40) - baseline
+        if growth < 3_000_000 // 20:
+            return
+    raise ClauseError(f"30 entries of 100,000 bytes use {growth} bytes of memory")
+
+
 def check_w14_closed_log_releases_resources(harness: WalHarness) -> None:
     """W-14: a closed log releases its file descriptors and threads."""
 
@@ -175,6 +188,25 @@ def _memory_usage(harness: WalHarness, count: int) -> int:
         tracemalloc.stop()
         assert all_entries(wal) == make_entries(1, count, size=1000)
     return usage
+
+
+def _memory_after_reads(harness: WalHarness, count: int) -> int:
+    harness.reset()
+    entries = make_entries(1, count, size=100_000)
+    with closing(harness.open()) as wal:
+        for first in range(0, count, 5):
+            wal.append(None, entries[first : first + 5])
+            wal.sync()
+    tracemalloc.start()
+    try:
+        with closing(harness.open()) as wal:
+            for entry in entries:
+                assert wal.term(entry.index) == entry.term
+                assert wal.read(entry.index, entry.index + 1) == [entry]
+            gc.collect()
+            return tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
 
 
 def _verify(

@@ -201,7 +201,11 @@ class RandomCalls:
         hard_state = state.hard_state
         if random.random() < 0.3:
             term = hard_state.term + random.randint(1, 3)
-            hard_state = HardState(term, random.getrandbits(64), hard_state.commit)
+            vote = random.getrandbits(64)
+            # A member often learns of a term first, and votes in it later.
+            hard_state = HardState(term, vote if vote % 2 else 0, hard_state.commit)
+        elif hard_state.term and not hard_state.vote:
+            hard_state = HardState(hard_state.term, 1, hard_state.commit)
         first = state.last + 1
         if random.random() < 0.25:
             first = random.randint(self.log.first_writable(), first)

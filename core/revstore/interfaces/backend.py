@@ -7,7 +7,8 @@ B-03  Keys sort as unsigned bytes. Every backend accepts keys of 0 to 5 MiB
       (``KEY_BYTES_MAX``) and values of 0 to 256 MiB (``VALUE_BYTES_MAX``), whatever the
       engine's own limits, because a cluster may mix backends. The empty key is valid.
 B-04  ``scan`` yields the keys with lo <= key < hi, in forward or reverse order. If hi
-      is None there is no upper bound; if lo >= hi the range is empty.
+      is None there is no upper bound; if lo >= hi the range is empty. The other
+      range reads and ``get_neighbors`` agree with ``scan``.
 B-05  A snapshot is a point-in-time view of all keyspaces and never sees later writes.
 B-06  Once a SYNC ``write`` or a ``sync`` returns, the data survives power loss.
 B-07  With ORDERED durability, a crash keeps a prefix of the batches and never corrupts
@@ -35,6 +36,10 @@ B-21  ``compact`` never changes the data, and ``verify`` finds no problems in a 
 B-22  The backend works in a real member: puts, a watch, lease expiry and a restart.
 B-23  If a read from the disk fails, the call raises StorageError or still returns the
       correct result. The failure never looks like a missing key or the end of a range.
+B-24  With ``checksums``, opening or reading damaged files raises CorruptionError or
+      still returns the correct result.
+B-25  ``set_quota`` never makes a write fail, and lets the engine close only snapshots
+      that called ``allow_cutoff``. Their reads then raise StorageError.
 """
 
 from __future__ import annotations

@@ -47,6 +47,8 @@ C-28  With ``check_quorum``, a leader that has no responses from a quorum for tw
 C-29  With ``lease_read``, a leader with a recent quorum may answer ``read_index_now``.
       Its lease ends before another leader can commit, if clocks tick at the same rate.
 C-30  The plugin works in real members: puts, a watch, lease expiry and a restart.
+C-31  With ``rebuild``, ``report_new_log`` makes the leader forget what the member has
+      acknowledged, and send it everything again.
 """
 
 from __future__ import annotations
@@ -227,7 +229,7 @@ class Status(msgspec.Struct, frozen=True):
 
 
 class ConsensusCapabilities(msgspec.Struct, frozen=True):
-    """The features that a consensus plugin supports (C-15 to C-29).
+    """The features that a consensus plugin supports (C-15 to C-31).
 
     The shell makes no request that needs a missing capability. A boolean option whose
     name starts with a capability's name may switch that feature off.

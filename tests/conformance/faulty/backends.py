@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import shutil
 import sqlite3
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
+from msgspec.structs import replace
 from revstore_sqlite.backend import SqliteBackend, SqliteSnapshot
 from tests.conformance.faulty.plugin import make_hook
 
-from revstore.errors import StorageError
+from revstore.errors import StorageError, UsageError
 from revstore.hookspecs import BackendPlugin
 from revstore.interfaces.backend import Backend, Durability, Pair, WriteBatch
 from revstore_rocksdb.backend import RocksdbBackend
@@ -247,6 +249,98 @@ class GapBetweenLogs(RocksdbBackend):
 
     def __setattr__(self, name: str, value: object) -> None:
         super().__setattr__(name, True if name == "_is_synced" else value)
+
+
+class InclusiveSnapshot(SqliteSnapshot):
+    def scan_keys(
+        self, keyspace: str, lo: bytes, hi: bytes | None, limit: int
+    ) -> list[bytes]:
+        if hi is None:
+            return super().scan_keys(keyspace, lo, hi, limit)
+        query = "SELECT k FROM {} WHERE k BETWEEN ? AND ? ORDER BY k LIMIT ?"
+        return [key for (key,) in self.rows(keyspace, query, lo, hi, limit)]
+
+
+class ListsUpperBound(SqliteBackend):
+    """Includes the upper bound in ``scan_keys``."""
+
+    snapshot_type = InclusiveSnapshot
+
+
+class SeekingSnapshot(SqliteSnapshot):
+    def get_neighbors(
+        self, keyspace: str, key: bytes
+    ) -> tuple[Pair | None, Pair | None]:
+        before, after = super().get_neighbors(keyspace, key)
+        return (before, after) if after else (None, None)
+
+
+class NoLastNeighbor(SqliteBackend):
+    """Gives up when its seek runs off the end, instead of stepping back."""
+
+    snapshot_type = SeekingSnapshot
+
+
+class ClaimsChecksums(SqliteBackend):
+    """Mistakes SQLite's checksums of its log for checksums of the database."""
+
+    capabilities = replace(SqliteBackend.capabilities, checksums=True)
+
+
+class CopiesMainFile(SqliteBackend):
+    """Copies the database without its log, which an open snapshot keeps from merging."""
+
+    capabilities = replace(SqliteBackend.capabilities, checkpoint=True)
+
+    def checkpoint(self, path: Path) -> None:
+        self._check()
+        if path.exists():
+            raise UsageError(f"{path} exists")
+        self._writer.execute("PRAGMA wal_checkpoint(PASSIVE)")
+        partial = path.with_suffix(".partial")
+        partial.mkdir(parents=True)
+        shutil.copy(self._path, partial)
+        partial.rename(path)
+
+
+class CompactionRevivesRows(SqliteBackend):
+    """Compacts into a copy, to which it replays later puts but not later deletes."""
+
+    _copy: WriteBatch | None = None
+
+    def write(self, batch: WriteBatch, durability: Durability) -> None:
+        super().write(batch, durability)
+        if self._copy is not None:
+            for name, changes in batch.keyspaces.items():
+                self._copy.keyspace(name).puts += changes.puts
+
+    def compact(self) -> Generator[None, None, None]:
+        copy = self._copy = WriteBatch()
+        with self.snapshot() as snapshot:
+            for name in self._tables:
+                copy.delete_range(name, b"", None)
+                for pairs in snapshot.scan(name, b"", None):
+                    copy.keyspace(name).puts += pairs
+        try:
+            yield
+        finally:
+            self._copy = None
+        super().write(copy, Durability.SYNC)
+
+
+class CutsOffEveryReader(SqliteBackend):
+    """Closes all snapshots when it is over its quota, not only the willing ones."""
+
+    _quota_bytes = 0
+
+    def set_quota(self, size_bytes: int) -> None:
+        self._quota_bytes = size_bytes
+
+    def write(self, batch: WriteBatch, durability: Durability) -> None:
+        if 0 < self._quota_bytes < self.stats().size_bytes:
+            for snapshot in list(self.snapshots):
+                snapshot.close()
+        super().write(batch, durability)
 
 
 revstore_register_backend = make_hook(BackendPlugin, globals())

@@ -210,4 +210,19 @@ class OnlySmallEntries(SoloConsensus):
         return super().propose(data)
 
 
+class IgnoresNewLog(DefaultRaft):
+    """Probes a rebuilt member again, but still trusts its old acknowledgements."""
+
+    def report_new_log(self, member: int) -> None:
+        self.report_unreachable(member)
+
+
+class RestartEndsJointPhase(DefaultRaft):
+    """Restores only the voters and the learners when it starts."""
+
+    def __init__(self, start: ConsensusStart) -> None:
+        members = ConfState(start.conf_state.voters, start.conf_state.learners)
+        super().__init__(replace(start, conf_state=members))
+
+
 revstore_register_consensus = make_hook(ConsensusPlugin, globals())

@@ -13,7 +13,7 @@ from revstore_sqlitelog.log import SqliteWal
 from tests.conformance.faulty.file_log import FileWal
 from tests.conformance.faulty.plugin import make_hook
 
-from revstore.errors import CorruptionError
+from revstore.errors import CorruptionError, StorageError
 from revstore.hookspecs import WalPlugin
 from revstore.interfaces.wal import OnDurable
 from revstore.types import Entry, HardState
@@ -174,6 +174,61 @@ class RejectsTornTail(FileWal):
     def check_tail(self, tail: bytes) -> None:
         if any(self.record_at(tail, offset) for offset in range(1, len(tail))):
             raise CorruptionError(f"{self.path}: corruption at offset {self.size}")
+
+
+class DefersLateVote(SqliteWal):
+    """Takes any hard state with an unchanged term for a commit index, and defers it."""
+
+    _deferred: HardState | None = None
+
+    def append(
+        self,
+        hard_state: HardState | None,
+        entries: Sequence[Entry],
+        on_durable: OnDurable | None = None,
+    ) -> None:
+        state, self._deferred = hard_state or self._deferred, None
+        if state and not entries and state.term == self._header.hard_state.term:
+            state, self._deferred = None, state
+        super().append(state, entries, on_durable)
+
+    def close(self) -> None:
+        if self._deferred and not (self._closed or self._failure):
+            super().append(self._deferred, ())
+        super().close()
+
+
+class CallsBackUnlocked(SqliteWal):
+    """Runs callbacks after releasing its lock, so a later sync can overtake them."""
+
+    def sync(self) -> None:
+        with self._mutex:
+            waiting, self._callbacks = self._callbacks, []
+            try:
+                super().sync()
+            except StorageError as exc:
+                for on_durable in waiting:
+                    on_durable(exc)
+                raise
+        for on_durable in waiting:
+            on_durable(None)
+
+
+class CachesReads(SqliteWal):
+    """Caches every entry that it has decoded, and evicts only purged ones."""
+
+    def __init__(self, directory: Path, metadata: bytes, threaded: bool) -> None:
+        self._cache: dict[int, Entry] = {}
+        super().__init__(directory, metadata, threaded)
+
+    def read(self, lo: int, hi: int, bytes_max: int = 0) -> list[Entry]:
+        entries = super().read(lo, hi, bytes_max)
+        self._cache.update((entry.index, entry) for entry in entries)
+        return entries
+
+    def purge_to(self, index: int) -> None:
+        super().purge_to(index)
+        self._cache = {i: entry for i, entry in self._cache.copy().items() if i > index}
 
 
 revstore_register_wal = make_hook(WalPlugin, globals())

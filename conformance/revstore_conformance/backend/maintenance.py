@@ -1,0 +1,78 @@
+"""Backend checks that mix checkpoints and compactions with other work."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack, closing
+from itertools import cycle, islice, product
+
+from revstore.interfaces.backend import Backend, Durability
+from revstore_conformance.backend.batches import History, difference, read_contents
+from revstore_conformance.backend.harness import BackendHarness
+from revstore_conformance.failures import ClauseError
+
+ROWS = 3000
+MIXED_ROWS_MAX = 100
+STEPS_WITH_WRITES = 12
+KINDS = ("deletes", "ranges", "puts", "")
+"""The kinds of batch for ``History.add_random``; the last one is a mixture."""
+
+
+def check_compaction_keeps_any_write(harness: BackendHarness) -> None:
+    """B-21: every kind of write between steps survives a finished or abandoned compaction.
+
+    Usual cause: a compaction that works on a copy replays only some of the changes.
+    """
+    directory, history = harness.new_directory(), History(harness.seed)
+    backend = harness.open(directory)
+    for first, is_abandoned in product(range(len(KINDS)), (False, True)):
+        rows = harness.scaled(ROWS)
+        for batch in (
+            history.add("alpha", puts=rows, value_bytes=300),
+            history.add("alpha", ranges=1, range_rows=rows * 3 // 4),
+        ):
+            backend.write(batch, Durability.VOLATILE)
+        kinds = islice(cycle(KINDS), first, None)
+        with closing(backend.compact()) as steps:
+            for _ in islice(steps, first + 1 if is_abandoned else STEPS_WITH_WRITES):
+                batch = history.add_random(MIXED_ROWS_MAX, next(kinds))
+                backend.write(batch, Durability.VOLATILE)
+            if not is_abandoned:
+                list(steps)
+        _expect_latest(backend, history, "after a compaction")
+    if harness.capabilities.persistent:
+        backend.close()
+        backend = harness.open(directory)
+        _expect_latest(backend, history, "after compactions and reopening")
+    backend.close()
+
+
+def check_checkpoint_in_any_state(backend: Backend, harness: BackendHarness) -> None:
+    """B-20: a checkpoint is current despite unsynced writes, readers and compactions.
+
+    Usual cause: the copy omits a log or a buffer that the engine has not merged yet.
+    """
+    harness.require(harness.capabilities.checkpoint, "checkpoint=False")
+    history = History(harness.seed)
+    batch = history.add("alpha", puts=harness.scaled(ROWS), value_bytes=300)
+    backend.write(batch, Durability.VOLATILE)
+    levels = sorted({Durability.VOLATILE, harness.capabilities.durability_max})
+    for level, activity in product(levels, ("nothing", "a snapshot", "a compaction")):
+        target = harness.new_directory() / "copy"
+        with ExitStack() as stack:
+            if activity == "a snapshot":
+                stack.enter_context(backend.snapshot())
+            elif activity == "a compaction":
+                next(stack.enter_context(closing(backend.compact())), None)
+            for kind in KINDS:
+                backend.write(history.add_random(MIXED_ROWS_MAX, kind), level)
+            backend.checkpoint(target)
+        with closing(harness.open(target)) as copy:
+            _expect_latest(copy, history, f"in a checkpoint taken with {activity} open")
+    _expect_latest(backend, history, "after the checkpoints")
+
+
+def _expect_latest(backend: Backend, history: History, when: str) -> None:
+    with backend.snapshot() as snapshot:
+        actual = read_contents(snapshot)
+    if actual != history.states[-1]:
+        raise ClauseError(f"{when}, {difference(actual, history.states[-1])}")
