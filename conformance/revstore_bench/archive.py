@@ -13,6 +13,7 @@ import subprocess
 import sys
 import time
 from contextlib import closing, suppress
+from http.client import HTTPConnection
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
@@ -94,7 +95,9 @@ def _put(cluster: Cluster) -> tuple[float, float]:
 
 def _lag_s(member: Member) -> float:
     name = b"revstore_archive_lag_seconds "
-    lines = member.request("/metrics").splitlines()
+    with closing(HTTPConnection("127.0.0.1", member.port)) as connection:
+        connection.request("GET", "/metrics")
+        lines = connection.getresponse().read().splitlines()
     return sum(float(line[len(name) :]) for line in lines if line.startswith(name))
 
 
