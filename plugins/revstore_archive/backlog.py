@@ -36,7 +36,8 @@ class Backlog:
         with self._lock:
             if (before := batch.end.index - len(entries)) != self.end.index:
                 self._batches.clear()
-                self._start, self.start_index, self.size_bytes = None, before, 0
+                self._start = None if entries else batch.end
+                self.start_index, self.size_bytes = before, 0
                 self.waiting_since_us = self.waiting_since_us or now_us()
             self._batches.append((batch, size))
             self.size_bytes += size

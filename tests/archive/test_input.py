@@ -1,15 +1,19 @@
 """Times, URLs and flags as people write them."""
 
+import re
 from datetime import UTC, datetime
 
 import pytest
 
 import revstore
+from revstore.cli.restore_url import restore_if_empty
 from revstore.common.url_secrets import split_url
-from revstore.errors import ConfigError
+from revstore.config import load_config, parse_flags
+from revstore.errors import ConfigError, RevstoreError
 from revstore.redaction import redact
+from revstore.server.server import member_settings
 from revstore_archive.times import format_time, now_us, parse_time
-from tests.archive.support import run
+from tests.archive.support import SECRET_KEY, run, s3_url
 
 MOMENT_US = int(datetime(2026, 12, 24, 9, 30, tzinfo=UTC).timestamp()) * 10**6
 
@@ -119,3 +123,27 @@ def test_secrets_in_urls_are_hidden(capsys):
         ["archive", "list", "xx://id:third-secret@bucket"],
     ):
         assert "-secret" not in run(capsys, *command, status=(1, 2))
+
+
+@pytest.mark.slow
+def test_s3_mistakes(minio_port, tmp_path):
+    """A wrong bucket, key or setting is an error, never an empty archive."""
+    right = s3_url(minio_port, "bucket/path")
+    for url, message in [
+        (s3_url(minio_port, "missing/path"), "NoSuchBucket"),
+        (right.replace(SECRET_KEY, "wrong-secret"), "SignatureDoesNotMatch"),
+        (f"{right}&regoin=north", "regoin"),
+    ]:
+        flags = [f"--archive={url}", "--restore-if-empty", f"--data-dir={tmp_path}/new"]
+        with pytest.raises(RevstoreError, match=message) as error:
+            restore_if_empty(member_settings(load_config(parse_flags(flags), {})))
+        assert not re.search("wrong-secret|made/up", str(error.value))
+    assert not list(tmp_path.iterdir())
+
+
+def test_cluster_member_is_not_restored_at_startup(url, tmp_path):
+    """The flag is refused in a cluster, where it would fork the history."""
+    flags = [f"--archive={url}", "--restore-if-empty", f"--data-dir={tmp_path}/new"]
+    flags += ["--initial-cluster=default=http://localhost:2380,b=http://127.0.0.1:1"]
+    with pytest.raises(ConfigError, match="only a single member"):
+        restore_if_empty(member_settings(load_config(parse_flags(flags), {})))

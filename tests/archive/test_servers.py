@@ -61,7 +61,8 @@ class RandomHistory:
             for _ in range(count):
                 self.count += 1
                 self._change(client, f"key{self.random.randrange(8)}")
-                revision = client.put(f"key{self.count % 8}", f"{self.count}").revision
+                value = self.random.randbytes(40_000)
+                revision = client.put(f"key{self.count % 8}", value).revision
                 self.states[revision] = client_state(client)
 
     def _change(self, client, key):
@@ -118,11 +119,14 @@ def run_history(cluster, root, random, faults):
             leader.kill() if "kill" in fault else leader.stop()
             wait_for(lambda: has_new_leader(cluster), "an election", poll_s=0.05)
             history.write(3)
+            if "outage" not in fault:  # Archived entries are purged from the log.
+                wait_archived(f"file://{link}", max(history.states))
+                history.write(5)
             leader.spawn()
             cluster.await_ready(leader)
         history.write(2)
         point_link_at("archive")
-    wait_archived(f"file://{link}", max(history.states))
+        wait_archived(f"file://{link}", max(history.states))
     cluster.kill()
     return history.states
 
@@ -160,6 +164,7 @@ def test_random_history(seed, tmp_path, url, long_run, capsys):
     flags = (*FLAGS, f"--archive=file://{tmp_path}/link", "--archive-base-interval=5s")
     # Snapshots are sent to members that were down, and the log is purged.
     flags += ("--snapshot-count=5", "--snapshot-catchup-entries=1")
+    flags += ("--set=segment.segment_bytes=65536", "--backend-batch-limit=1")
     # Spurious elections on a busy machine would fail the writes.
     flags += ("--election-timeout=2000", "--heartbeat-interval=100")
     with Cluster(tmp_path, flags=flags) as cluster:
