@@ -21,10 +21,9 @@ from revstore_bench.measure import Sample, Task, fill
 from revstore_bench.processes import run_in_process
 from revstore_bench.results import Comparison
 from revstore_bench.runner import Entry
-from revstore_bench.servers import Cluster, free_port, wait_for
+from revstore_bench.servers import Cluster, Member, free_port, wait_for
 from revstore_bench.subjects import CLUSTER, Subject
 from revstore_bench.tables import Target
-from revstore_bench.targets import FailoverBenchmark
 from revstore_bench.workload import Workload
 from revstore_conformance.transport.channel import Proxy
 from revstore_postgres.temporary import LocalServer, local_server
@@ -157,10 +156,23 @@ class PostgresWorkload(WorkloadBenchmark, OnPostgres):
         return {**sample, "cpu_us_database": (_cpu_s(database) - cpu_s) * 1e6 / writes}
 
 
-class PostgresFailover(FailoverBenchmark, OnPostgres):
-    """See ``FailoverBenchmark``."""
+class PostgresFailover(OnPostgres):
+    """Time from killing the leader until another member accepts a new write."""
 
     weight = 0.5
+
+    def sample(self, subject: Subject) -> Sample:
+        cluster = self.clusters[subject.name]
+        leader = cluster.leader()
+        others = [member for member in cluster.members if member is not leader]
+        leader.kill()
+        start = time.perf_counter()
+        # A put that is forwarded to the dead leader would wait for its own timeout.
+        wait_for("a new leader", lambda: any(map(Member.is_leader, others)))
+        elapsed = time.perf_counter() - start
+        leader.start()
+        wait_for("the old leader to rejoin", leader.accepts_put)
+        return {"seconds": elapsed}
 
 
 class EmptyMember(OnPostgres):
