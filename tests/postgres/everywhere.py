@@ -11,6 +11,7 @@ from hashlib import sha1
 import pytest
 
 from tests.postgres.support import postgres_flags, running_server
+from tests.support.process import REVSTORE
 from tests.support.server import ServerProcess
 
 
@@ -21,7 +22,8 @@ def _servers_use_postgres() -> Iterator[None]:
     def spawn_on_postgres(server: ServerProcess) -> None:
         store = sha1(bytes(server.log_path)).hexdigest()
         flags = postgres_flags(database.url, store)
-        server.command += [flag for flag in flags if flag not in server.command]
+        if REVSTORE in server.command:  # etcd runs as a ServerProcess too.
+            server.command += [flag for flag in flags if flag not in server.command]
         spawn(server)
 
     with running_server(fsync="off") as database, pytest.MonkeyPatch.context() as patch:
