@@ -34,7 +34,7 @@ from revstore.state.apply.requests import parse_txn
 from revstore.state.apply.txn import is_serializable
 from revstore.state.auth.info import AuthInfo
 from revstore.state.mvcc.query import RangeQuery
-from revstore.state.plans import TxnPlan, plan_txn
+from revstore.state.plans import STEP_OPS, TxnPlan, plan_txn
 from revstore.types import ApplyResult
 
 PHYSICAL_POLL_S = 0.02
@@ -143,7 +143,9 @@ class Txns(Writes):
     ) -> bool:
         reads = [plan for plan in plans if plan.is_read_only]
         if not reads:
-            return super().maybe_submit_all(calls, data, plans, info)
+            # A group keeps all its responses and replaced rows in memory at once.
+            is_one_step = sum([plan.width for plan in plans]) <= STEP_OPS
+            return is_one_step and super().maybe_submit_all(calls, data, plans, info)
         return len(reads) == len(plans) and self._reader.maybe_submit_all(
             calls, plans, info, set(map(is_serializable, plans))
         )

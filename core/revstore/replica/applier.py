@@ -44,6 +44,8 @@ BATCH_MAX = 2_000
 """Maximum number of entries to apply per loop iteration."""
 AHEAD_ENTRIES, AHEAD_BYTES = 64, 1 << 20
 """Number and size of the entries whose keys are fetched together."""
+AHEAD_KEYS = 64
+"""No entry is added after this many keys: even a short entry can replace large rows."""
 STEPS_PER_ITERATION = 4
 DEFERRED_MAX = 64
 CALLBACK_FAILED = "unhandled exception in a completion callback"
@@ -147,22 +149,24 @@ class Applier:
 
     def _look_ahead(self) -> int:
         """Decode the next entries and fetch their keys; return the last one's index."""
-        requests: list[object] = []
-        size, upcoming = 0, iter(self.entries)
+        keys: list[bytes] = []
+        count, size, upcoming = 0, 0, iter(self.entries)
         for entry in upcoming:
             if own := self._pending.peek(entry.index):
-                requests += own
+                keys += keys_to_fetch(own)
+                count += len(own)
                 size += len(own) * len(entry.data)
                 if len(own) > 1:
                     deque(islice(upcoming, len(own) - 1), 0)
             elif entry.data and entry.type is EntryType.NORMAL:
                 logged = self._decoded.get(entry.index) or decode_entry(entry.data)
                 self._decoded[entry.index] = logged
-                requests.append(logged.request)
+                keys += keys_to_fetch((logged.request,))
+                count += 1
                 size += len(entry.data)
-            if len(requests) >= AHEAD_ENTRIES or size >= AHEAD_BYTES:
+            if count >= AHEAD_ENTRIES or size >= AHEAD_BYTES or len(keys) >= AHEAD_KEYS:
                 break
-        self._replica.store.layers.prefetch(keys_to_fetch(requests))
+        self._replica.store.layers.prefetch(keys)
         return entry.index + max(len(own) - 1, 0)
 
     def _apply_group(self, group: ProposalGroup, started_at: float) -> bool:
