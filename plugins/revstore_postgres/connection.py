@@ -40,9 +40,7 @@ _REJECTED = re.compile(
     "|not support SSL|permission denied|invalid .*value|no schema has been selected"
 )
 """Errors that retrying does not cure. libpq has no codes for connection errors."""
-_HAS_WEAK_COMMITS = """
-    SELECT 1 FROM pg_settings
-    WHERE name = 'synchronous_commit' AND setting IN ('off', 'local', 'remote_write')"""
+_COMMIT_LEVEL = "SELECT setting FROM pg_settings WHERE name = 'synchronous_commit'"
 
 
 class MissingTablesError(Unavailable):
@@ -128,8 +126,11 @@ class Connection:
             self._watchdog = watchdog
         # Abandoned statements must not pile up on the server, waiting for a lock.
         self._execute(cursor, f"SET statement_timeout = {ceil(self._timeout_s * 1000)}")
-        if self._execute(cursor, _HAS_WEAK_COMMITS):
-            self._execute(cursor, "SET synchronous_commit = on")
+        # Set even if it is the default, which a reload of the configuration can change.
+        for (level,) in self._execute(cursor, _COMMIT_LEVEL):
+            safe_level = "remote_apply" if level == "remote_apply" else "on"
+            self._execute(cursor, f"SET synchronous_commit = {safe_level}")
+        self._execute(cursor, "SET client_min_messages = warning")  # For _on_notice.
         return cursor
 
     def _on_notice(self, notice: errors.Diagnostic) -> None:

@@ -107,6 +107,31 @@ def test_unreplicated_commit(database: LocalServer, open_log: Open) -> None:
     assert any("fsync=off" in text for text in open_log(database.url).warnings())
 
 
+@pytest.mark.parametrize("weakened_by", ["a reload", "hidden warnings"])
+def test_settings_cannot_weaken_a_commit(weakened_by: str, open_log: Open) -> None:
+    """No setting of the server makes a commit pass that the standby does not have."""
+    with running_server(fsync="off") as server:
+        lead(open_log(server.url))
+        server.stop()
+        is_hiding = weakened_by == "hidden warnings"
+        level = "error" if is_hiding else "notice"
+        server.start(synchronous_standby_names="absent", client_min_messages=level)
+        log = open_log(server.url)
+        log.head()
+        if not is_hiding:
+            query(server, "ALTER SYSTEM SET synchronous_commit = off")
+            query(server, "SELECT pg_reload_conf()")
+            show = "SHOW synchronous_commit"
+            wait_for(lambda: query(server, show) == [("off",)], "the reload")
+        with ThreadPoolExecutor(1) as thread:
+            append = thread.submit(log.append, TERM, 0, batch(1))
+            cancel = """SELECT pg_cancel_backend(pid) FROM pg_stat_activity
+                WHERE wait_event = 'SyncRep'"""
+            wait_for(lambda: append.done() or query(server, cancel), "the commit")
+            with pytest.raises(Unavailable, match="synchronous replication"):
+                append.result()
+
+
 def test_serialization_failures(database: LocalServer, open_log: Open) -> None:
     """Statements that conflict at the serializable level are retried."""
     url = f"{database.url}?options=-cdefault_transaction_isolation%3Dserializable"
