@@ -77,6 +77,15 @@ class Backlog:
                 end, bytes_max = batch.end, bytes_max - size
         return CommittedBatch(entries, times_us, end)
 
+    def has(self, position: LogPosition) -> bool:
+        """Return whether an entry that is held has a position's index and term."""
+        batch = self.after(position.index - 1, 1)
+        if batch is None or not batch.entries:
+            return False
+        if batch.end.index == position.index:
+            return batch.end == position
+        return batch.entries[0].term == position.term
+
     def continues(self, header: SegmentHeader, body: SegmentBody) -> bool:
         """Return whether a segment is part of this history, and leaves no gap."""
         end = header.end

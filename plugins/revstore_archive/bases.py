@@ -13,7 +13,7 @@ from revstore.common import logs
 from revstore.errors import StorageError, Unavailable
 from revstore.interfaces.listener import BackupStream, Feed
 from revstore_archive import retention
-from revstore_archive.catalog import Tail, read_bases
+from revstore_archive.catalog import Tail, is_complete, read_bases
 from revstore_archive.objects import BaseHeader, PartHeader, numbered
 from revstore_archive.options import Options
 from revstore_archive.times import now_us
@@ -104,6 +104,9 @@ class Bases:
     def _check(self, span: str) -> None:
         """Look up the span's newest base, and delete what has expired."""
         bases = read_bases(self._archive, span, [])
+        # A deposed leader may have deleted parts, taking them for an abandoned upload.
+        while bases and not is_complete(self._archive, span, bases[-1]):
+            bases.pop()
         self.newest = bases[-1] if bases else None
         self.missing_since_us = None if bases else self.missing_since_us or now_us()
         self._based_span = span if bases else ""

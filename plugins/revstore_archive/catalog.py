@@ -73,8 +73,16 @@ class Span(NamedTuple):
 
 def new_timeline() -> str:
     """Return a unique name that sorts by time."""
-    stamp = re.sub("[-:]", "", format_time(now_us()))[:-4]
-    return f"{stamp}Z-{secrets.token_hex(4)}"
+    return f"{_stamp(now_us())}Z-{secrets.token_hex(4)}"
+
+
+def started_before(timeline: str, time_us: int) -> bool:
+    """Judge by the name, because the retention deletes a timeline's first objects."""
+    return timeline < _stamp(time_us)
+
+
+def _stamp(time_us: int) -> str:
+    return re.sub("[-:]", "", format_time(time_us))[:-4]
 
 
 def span_name(timeline: str, number: int) -> str:
@@ -104,6 +112,11 @@ def read_bases(archive: Archive, span: str, problems: list[str]) -> list[BaseHea
         except DamagedObjectError as exc:
             problems.append(str(exc))
     return bases
+
+
+def is_complete(archive: Archive, span: str, base: BaseHeader) -> bool:
+    """Return whether all parts of a base exist."""
+    return len(archive.bucket.objects(f"{span}/parts/{base.id}")) == base.parts
 
 
 def read_tail(archive: Archive, span: str) -> Tail | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from revstore.common import logs
 from revstore.hookspecs import (
     CommandPlugin,
     ListenerPlugin,
@@ -13,6 +14,8 @@ from revstore.hookspecs import (
     hookimpl,
 )
 from revstore.interfaces.listener import History, Listener
+
+LOG = logs.get(__name__)
 
 SCHEMES = ("file", "s3", "gs", "az")
 
@@ -74,8 +77,15 @@ def initial_history(values: Mapping[str, Any]) -> History | None:
     from revstore_archive.catalog import timeline_names
     from revstore_archive.options import open_archive
 
-    is_empty = not timeline_names(open_archive(values["archive"], values))
-    return None if is_empty else open_history(values["archive"], values)
+    archive = open_archive(values["archive"], values)
+    if timeline_names(archive):
+        return open_history(values["archive"], values)
+    LOG.warn(
+        "nothing to restore, so this is a new store; if that is unexpected, check the "
+        "URL, and that its file system is mounted",
+        url=archive.url,
+    )
+    return None
 
 
 @hookimpl

@@ -10,7 +10,7 @@ Invariants:
 
 from __future__ import annotations
 
-from revstore_archive.catalog import Span, read_timeline, segment_numbers
+from revstore_archive.catalog import Span, is_complete, read_timeline, segment_numbers
 from revstore_archive.objects import Archive, BaseHeader, numbered
 
 
@@ -19,7 +19,7 @@ def expire(archive: Archive, timeline: str, cutoff_us: int) -> None:
     spans = read_timeline(archive, timeline)
     for count, span in reversed(list(enumerate(spans))):
         for base in reversed(span.bases):
-            if base.time_us <= cutoff_us and _is_complete(archive, span, base):
+            if base.time_us <= cutoff_us and is_complete(archive, span.name, base):
                 for older in spans[:count]:
                     if all(m.time_us <= cutoff_us for m in older.moments()):
                         _delete_span(archive, older.name)
@@ -35,10 +35,6 @@ def delete_unfinished(archive: Archive, span: str, before: str | None = None) ->
     for base_id in started:
         if base_id not in finished and (before is None or base_id < before):
             _delete_folder(archive, f"{span}/parts/{base_id}")
-
-
-def _is_complete(archive: Archive, span: Span, base: BaseHeader) -> bool:
-    return len(archive.bucket.objects(f"{span.name}/parts/{base.id}")) == base.parts
 
 
 def _delete_before(archive: Archive, span: Span, kept: BaseHeader) -> None:

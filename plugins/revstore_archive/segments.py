@@ -4,8 +4,9 @@ Invariants:
 
 1. A segment's name is its number, and it is only created if the name is free. Of two
    members that both think they lead, one succeeds and the other reads the tail again.
-2. A member appends to a span only if the last segment is part of its own history.
-   Otherwise it starts a new span, after a gap, or a new timeline, after a fork.
+2. A member appends to a span only if the last segment and the newest base are part of
+   its own history. Otherwise it starts a new span, after a gap, or a new timeline,
+   after a fork.
 3. Only committed entries are uploaded, so even a deposed leader uploads the truth.
 """
 
@@ -198,7 +199,13 @@ class Segments:
             segment = self._archive.segment(tail.span, tail.number)
         except ConfigError:  # It was written with another key.
             return None
-        return self._backlog.continues(*segment)
+        if not self._backlog.continues(*segment):
+            return False
+        bases = catalog.read_bases(self._archive, tail.span, [])
+        if any(base.first_segment > tail.number + 1 for base in bases):
+            return None  # The last segments have been lost.
+        ahead = [b.position for b in bases if b.position.index > tail.header.end.index]
+        return all(map(self._backlog.has, ahead))
 
     def _is_gap(self, tail: Tail) -> bool:
         """Return whether a span that cannot be continued is this store's past."""

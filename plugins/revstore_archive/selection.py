@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from revstore.errors import ConfigError
-from revstore_archive.catalog import Span, read_timeline, timeline_names
+from revstore_archive.catalog import Span, read_timeline, started_before, timeline_names
 from revstore_archive.objects import Archive, BaseHeader
 from revstore_archive.options import Target
 from revstore_archive.times import format_time
@@ -49,8 +49,13 @@ def choose_span(spans: list[Span], target: Target) -> Span:
         # After a gap, the first span has the earlier state with this revision.
         return next(span for span in candidates if span in own)
     end_us = max((moment.time_us for moment in chosen.moments()), default=0)
-    if target.time_us is not None and target.time_us > end_us and chosen != own[-1]:
-        raise _not_archived(own, target)
+    if target.time_us is not None and target.time_us > end_us:
+        if chosen != own[-1]:
+            raise _not_archived(own, target)
+        # A timeline's last state lasts only until another timeline starts.
+        later = [span for span in spans if span.timeline > chosen.timeline]
+        if later and started_before(later[0].timeline, target.time_us):
+            raise _not_archived(spans, target)
     return chosen
 
 
