@@ -81,6 +81,8 @@ def open_archive(url: object, values: Values) -> Archive:
     parts = split_url(url)
     if parts is None:
         shown = os.fspath(url) if isinstance(url, os.PathLike) else url
+        if isinstance(shown, str):  # A mistyped URL may still contain credentials.
+            shown = re.sub(r"(?s)^[^?]*(?=@)|(?<=\?).+", "***", shown)
         raise ConfigError(f"archive: {shown!r} is not a URL; write {URL_FORMS}")
     file = values.get("archive-key-file")
     return Archive(_open_bucket(parts), KeyFile(absolute_path(file)) if file else None)

@@ -12,6 +12,7 @@ from revstore.config import load_config, parse_flags
 from revstore.errors import ConfigError, RevstoreError
 from revstore.redaction import redact
 from revstore.server.server import member_settings
+from revstore_archive.options import open_archive
 from revstore_archive.times import format_time, now_us, parse_time
 from tests.archive.support import SECRET_KEY, run, s3_url
 
@@ -147,3 +148,14 @@ def test_cluster_member_is_not_restored_at_startup(url, tmp_path):
     flags += ["--initial-cluster=default=http://localhost:2380,b=http://127.0.0.1:1"]
     with pytest.raises(ConfigError, match="only a single member"):
         restore_if_empty(member_settings(load_config(parse_flags(flags), {})))
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["s3:/key:hunter@bucket", "key:hunter@bucket", "bucket?secret_access_key=hunter"],
+)
+def test_mistyped_url_hides_its_secret(text):
+    """Text that is not a URL is shown without anything that could be a credential."""
+    with pytest.raises(ConfigError, match=r"bucket.*is not a URL") as error:
+        open_archive(text, {})
+    assert "hunter" not in f"{error.value}"
