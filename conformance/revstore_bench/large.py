@@ -215,7 +215,9 @@ class _Store:
         with repeating(put, PROBE_INTERVAL_S):
             yield
         self.sample[f"max_us during {name}"] = max(latencies) * 1e6
-        self.sample["elections"] += self._cluster.leader().status().raftTerm - term
+        if elections := self._cluster.leader().status().raftTerm - term:
+            self.sample["elections"] += elections
+            click.echo(f"warning: {elections} election(s) during {name}", err=True)
 
 
 def _cpu_s(pids: Sequence[int]) -> float:
