@@ -234,7 +234,11 @@ class Machine:
     def power_cut(self, random: Random) -> Machine:
         """Return a clone as a power cut would leave it; this machine keeps running."""
         clone = self._clone(self.files.crashed(random))
-        self.engine.after_cut(clone._engine_directory(), random)
+        if self.backend is None and self._engine_directory().exists():
+            # The log is opened first, so the backend's files are still untouched.
+            shutil.copytree(self._engine_directory(), clone._engine_directory())
+        else:
+            self.engine.after_cut(clone._engine_directory(), random)
         return clone
 
     def killed(self) -> Machine:

@@ -15,7 +15,8 @@ import pytest
 from tests.crash.power import PowerRun
 
 POINTS = {"memory": 250, "lmdb": 200, "rocksdb": 150}
-"""Power cuts per test; 1600 in total over both seeds and all of ``MEMBERS``."""
+"""Power cuts per test; at least 1600 in total over both seeds and all of ``MEMBERS``."""
+RUNS_MAX = 5
 SEEDS = (1, 1001)
 MEMBERS = [(kind, "solo") for kind in sorted(POINTS)] + [("lmdb", "raft")]
 
@@ -29,13 +30,16 @@ def test_nothing_acknowledged_is_lost(
 ) -> None:
     """After any power cut, a member recovers a prefix with all acknowledged writes."""
     target = POINTS[kind] * (20 if long_run else 1)
+    purges = 0 if kind == "memory" else target // 10
     runs: list[PowerRun] = []
-    while (remaining := target - sum(run.points for run in runs)) > 0:
+    while (remaining := target - sum(run.points for run in runs)) > 0 or (
+        # A seed may draw settings under which a short run never purges its log.
+        len(runs) < RUNS_MAX and sum(run.purged for run in runs) < purges
+    ):
         workdir = tmpfs_path / str(len(runs))
         workdir.mkdir()
         runs.append(PowerRun(kind, workdir, seed + len(runs), consensus))
-        runs[-1].run(remaining)
+        runs[-1].run(remaining if remaining > 0 else target)
     assert sum(run.torn for run in runs) > 0
     assert sum(run.replayed for run in runs) >= target // 4
-    if kind != "memory":
-        assert sum(run.purged for run in runs) >= target // 10
+    assert sum(run.purged for run in runs) >= purges
