@@ -119,6 +119,7 @@ def test_ranges():
 SIZES = st.sampled_from([0, 1, *range(118, 130), *range(16372, 16386)])
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(SIZES, SIZES), max_size=3))
 def test_encoded_puts(sizes):
     """The embedded store logs the same puts that it applies."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -29,6 +30,7 @@ def inside(point: bytes, start: bytes, end: bytes | None) -> bool:
     return start <= point and (end is None or point < end)
 
 
+@pytest.mark.slow
 @given(granted=st.lists(st.tuples(KEYS, ENDS), max_size=6), key=KEYS, end=ENDS)
 def test_coverage_matches_pointwise_check(
     granted: list[tuple[bytes, bytes]], key: bytes, end: bytes

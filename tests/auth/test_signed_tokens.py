@@ -117,6 +117,7 @@ def keys(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return directory
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", METHODS)
 def test_methods_accept_only_matching_keys(
     keys: Path, method: str, monkeypatch: pytest.MonkeyPatch

@@ -44,6 +44,7 @@ class FakeKeyspace:
         return [pair.key for page in pages for pair in page]
 
 
+@pytest.mark.slow
 @settings(max_examples=100)
 @given(
     keys=st.lists(st.binary(min_size=1, max_size=3), max_size=200),

@@ -139,6 +139,7 @@ def test_timeout_round_trip(seconds: float) -> None:
     assert decoded <= seconds * 1.0001 + 1e-8
 
 
+@pytest.mark.slow
 @given(st.text())
 def test_percent_encoding_round_trip(text: str) -> None:
     """Percent-encoding is reversible and produces printable ASCII."""

@@ -105,6 +105,7 @@ async def test_invalid_selections_are_rejected(store: AsyncStore) -> None:
         await store.put("x", 7)  # type: ignore[arg-type]
 
 
+@pytest.mark.slow
 async def test_ranges_are_consistent(store: AsyncStore) -> None:
     """A range is read at one revision, even if keys change during iteration."""
     for first in range(0, 2500, 100):

@@ -236,6 +236,7 @@ def test_limit_size(entries: list[Entry], bytes_max: int) -> None:
         assert entries_size(entries[: len(prefix) + 1]) > bytes_max
 
 
+@pytest.mark.slow
 @given(
     st.integers(1, 5),
     st.integers(1, 50),

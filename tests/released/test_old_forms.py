@@ -72,6 +72,7 @@ def store(opener):
         yield store
 
 
+@pytest.mark.slow
 def test_key_and_end_select_the_same_keys(store):
     """Reads and watches with every kind of bound agree with the old rule."""
     start = store.put_many(dict.fromkeys(KEYS, "w")).revision

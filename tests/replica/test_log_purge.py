@@ -52,6 +52,7 @@ def test_close_purges_log(backend: str, consensus: str, tmp_path: Path) -> None:
         assert store.count() == PUTS
 
 
+@pytest.mark.slow
 def test_memory_backend_keeps_log(tmp_path: Path) -> None:
     """If the backend is not persistent, the log is not purged."""
     for restarts in range(2):

@@ -241,6 +241,7 @@ def introduction(member: int, *urls: str) -> bytes:
     return INTRODUCTION + message.SerializeToString()
 
 
+@pytest.mark.slow
 def test_introduction_creates_a_link(sim: StableCluster) -> None:
     """Payloads to an unknown member are dropped until it introduces itself."""
     peers = sim.follower_peers()

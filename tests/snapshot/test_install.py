@@ -81,6 +81,7 @@ def test_install_across_backends(tmp_path: Path, origin: str, target: str) -> No
             assert plain_content(backend) == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", BACKENDS)
 def test_crash_at_any_step(
     tmp_path: Path, source: Backend, name: str, monkeypatch: pytest.MonkeyPatch

@@ -272,6 +272,7 @@ def test_invalid_offers_are_rejected(cluster: LaggingCluster) -> None:
     assert cluster.spools() == []
 
 
+@pytest.mark.slow
 def test_repeated_offer(cluster: LaggingCluster) -> None:
     """A repeated offer restarts the transfer, unless the install has begun."""
     first, second = cluster.accept(), cluster.accept()

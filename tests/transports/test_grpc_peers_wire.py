@@ -123,6 +123,7 @@ def test_clear_discards_partial_message() -> None:
     assert frame == Part(2 * PART_BYTES, bytes(PART_BYTES))
 
 
+@pytest.mark.slow
 @settings(max_examples=200)
 @given(data=st.binary(max_size=60), read=st.sampled_from(READERS))
 def test_random_bytes(data: bytes, read: Any) -> None:

@@ -37,6 +37,7 @@ def read_records(data: bytes) -> list[record_pb2.Record]:
     return records
 
 
+@pytest.mark.slow
 @given(
     first=st.integers(1, 1 << 63),
     bodies=st.lists(
