@@ -16,8 +16,9 @@ import pytest
 
 from tests.crash.kills import KillLoop, Zygote
 
-KILLS = 100
-SEEDS = range(1, 4)
+KILLS = 50
+"""Each check reads the whole history, so many short runs are cheaper than few long."""
+SEEDS = range(1, 7)
 
 
 @pytest.mark.slow
@@ -27,11 +28,11 @@ SEEDS = range(1, 4)
 def test_nothing_acknowledged_is_lost(
     tmp_path: Path, tmpfs_path: Path, backend: str, seed: int, long_run: bool
 ) -> None:
-    """Acknowledged writes survive each of 100 kills (300 per backend)."""
+    """Acknowledged writes survive each of 50 kills (300 per backend)."""
     # A kill has the same effect on any file system, so only one seed uses a real disk.
     workdir = tmp_path if seed == SEEDS[0] else tmpfs_path
     with Zygote() as zygote:
         loop = KillLoop(zygote, workdir / "data", backend, seed)
-        loop.run(KILLS * 5 if long_run else KILLS)
+        loop.run(KILLS * 10 if long_run else KILLS)
     assert loop.kills_in_open >= loop.kills // 10
     assert loop.checked >= loop.kills // 2
