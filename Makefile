@@ -96,6 +96,8 @@ choose: $(STAMP) ## generate docs/choosing-a-backend.md from the results in docs
 
 soak: $(STAMP) ## run the long crash, fault, fuzz and differential tests
 	$(PYTEST) tests/conformance tests/crash tests/damage tests/differential tests/faults tests/fuzz --long $(ARGS)
+	$(BIN)/python -m revstore_conformance.table docs/plugins/conformance.md
+	git diff --exit-code docs/plugins/conformance.md
 
 mutation: $(STAMP) ## measure the conformance suite against mutants of the SQLite examples
 	$(BIN)/python -m tests.mutation.run $(ARGS)
