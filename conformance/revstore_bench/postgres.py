@@ -178,7 +178,8 @@ class PostgresFailover(OnPostgres):
 class EmptyMember(OnPostgres):
     """Time from starting a member with an empty directory until it serves requests."""
 
-    flags = ("--quota-backend-bytes=17179869184",)
+    # A bulk load and its snapshots can delay a commit for more than a second.
+    flags = ("--quota-backend-bytes=17179869184", "--election-timeout=5000")
     rounds_max, weight = 1, 0.1
 
     def __init__(self, size_bytes: int) -> None:
