@@ -1,0 +1,1 @@
+"""Questions about a store, shared by ``revstore ctl`` and the web console."""
