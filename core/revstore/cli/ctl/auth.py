@@ -8,8 +8,8 @@ import click
 
 from revstore.cli import output
 from revstore.cli.ctl import simple
-from revstore.cli.ctl.session import Session, command
-from revstore.cli.ctl.values import Span, bytes_fields, decode, key_arguments
+from revstore.cli.ctl.session import Session, command, display
+from revstore.cli.ctl.values import Span, bytes_fields, key_arguments
 from revstore.errors import UsageError
 from revstore.library.arguments import make_span
 
@@ -88,14 +88,14 @@ async def get(session: Session, name: str) -> None:
     """Show a user's roles."""
     roles = await session.client.auth.user_roles(name)
     document = {"user": name, "roles": list(roles)}
-    session.print(document, f"User: {name}", " ".join(["Roles:", *roles]))
+    session.print(document, f"User: {name}", " ".join(["Roles:", *map(display, roles)]))
 
 
 @command(user, "list")
 async def list_users(session: Session) -> None:
     """List all users."""
     names = await session.client.auth.users()
-    session.print(names, *names)
+    session.print(names, *map(display, names))
 
 
 @command(user, "passwd")
@@ -154,7 +154,7 @@ async def delete_role(session: Session, name: str) -> None:
 async def list_roles(session: Session) -> None:
     """List all roles."""
     names = await session.client.auth.roles()
-    session.print(names, *names)
+    session.print(names, *map(display, names))
 
 
 @command(role, "get")
@@ -168,7 +168,7 @@ async def get_role(session: Session, name: str) -> None:
     ]
     open_ended = {b"\x00": "(to the last key)"}
     rows = [
-        (p.kind, decode(p.key), open_ended.get(p.end) or decode(p.end) or "-")
+        (p.kind, display(p.key), open_ended.get(p.end) or display(p.end) or "-")
         for p in permissions
     ]
     table = output.table(("KIND", "KEY", "RANGE END"), rows)

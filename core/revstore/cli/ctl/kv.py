@@ -75,7 +75,7 @@ async def get(session: Session, span: Span, rev: int, **options: Any) -> None:
             if options["keys_only"] or not options["print_value_only"]:
                 click.echo(session.show(pair.key))
             if not options["keys_only"]:
-                click.echo(session.show(pair.value))
+                click.echo(session.show(pair.value, multiline=True))
             elif session.as_simple:
                 click.echo()
         return
@@ -83,7 +83,7 @@ async def get(session: Session, span: Span, rev: int, **options: Any) -> None:
     documents = list(map(pair_fields, found))
     rows = [
         (
-            *session.pair_lines(pair),
+            *(session.show(pair.key), session.show(pair.value)),
             *(pair.create_revision, pair.mod_revision, pair.version),
             f"{pair.lease:x}" if pair.lease else "-",
         )

@@ -7,7 +7,7 @@ import asyncio
 import click
 
 from revstore.cli import output
-from revstore.cli.ctl.session import Session, command
+from revstore.cli.ctl.session import Session, command, display
 from revstore.cli.ctl.values import decode, id_argument, parse_id, ttl_seconds
 
 
@@ -51,7 +51,7 @@ async def timetolive(session: Session, lease_id: int, keys: bool) -> int:
             f"remaining({info.ttl_s}s)"
         )
         if keys:
-            text += f", attached keys([{' '.join(attached)}])"
+            text += f", attached keys([{' '.join(map(display, info.keys))}])"
     document = {
         "id": f"{lease_id:x}",
         "ttl": info.ttl_s,

@@ -15,11 +15,12 @@ from msgspec.structs import asdict
 from revstore import errors
 from revstore.cli import output
 from revstore.cli.ctl import CONNECTION_OPTIONS, Flags, simple
-from revstore.cli.ctl.session import Session, command, execute
+from revstore.cli.ctl.session import Session, command, display, execute
 from revstore.cli.ctl.values import format_size
 from revstore.client.caller import CallOptions
 from revstore.client.values import Alarm, decode_status
 from revstore.common.paths import absolute_path
+from revstore.common.terminal import escape
 from revstore.errors import ApiError, RevstoreError, UsageError
 from revstore.library.methods import RANGE, STATUS
 from revstore.proto import rpc_pb2
@@ -57,7 +58,10 @@ def _print_reports(
     """Print a table of the successes, then the failures; return the exit code."""
     failures = [report for report in reports if "error" in report]
     rows = [
-        [report["endpoint"], *(cell(report) for cell in columns.values())]
+        [
+            display(report["endpoint"]),
+            *(display(str(cell(report))) for cell in columns.values()),
+        ]
         for report in reports
         if report not in failures
     ]
@@ -65,7 +69,7 @@ def _print_reports(
     session.print(reports, *output.table(["ENDPOINT", *columns], rows), simple=lines)
     if not session.as_json:
         for report in failures:
-            output.error(f"{report['endpoint']}: {report['error']}")
+            output.error(escape(f"{report['endpoint']}: {report['error']}"))
     return output.FAILURE if failures else output.OK
 
 
@@ -135,21 +139,23 @@ async def health(session: Session, cluster: bool) -> int:
         return {"error": f"alarm: {alarms}"} if alarms else {"took_s": took_s}
 
     reports = await _query_all(session, cluster, query)
-    rows, lines = [], []
+    rows: list[tuple[str, ...]] = []
+    lines = []
     for report in reports:
         report["healthy"] = "error" not in report
         if report["healthy"]:
             took = f"{report['took_s'] * 1000:.1f} ms"
-            rows.append((report["endpoint"], "healthy", took, "-"))
+            rows.append((display(report["endpoint"]), "healthy", took, "-"))
             lines.append(
-                f"{report['endpoint']} is healthy: successfully committed proposal: "
-                f"took = {simple.elapsed(report['took_s'])}"
+                f"{display(report['endpoint'])} is healthy: successfully committed "
+                f"proposal: took = {simple.elapsed(report['took_s'])}"
             )
         else:
-            rows.append((report["endpoint"], "unhealthy", "-", report["error"]))
+            cells = report["endpoint"], "unhealthy", "-", report["error"]
+            rows.append(tuple(map(display, cells)))
             if session.as_simple:
                 failure = f"is unhealthy: failed to commit proposal: {report['error']}"
-                click.echo(f"{report['endpoint']} {failure}", err=True)
+                click.echo(escape(f"{report['endpoint']} {failure}"), err=True)
     table = output.table(("ENDPOINT", "HEALTH", "TOOK", "ERROR"), rows)
     session.print(reports, *table, simple=lines)
     return output.OK if all(report["healthy"] for report in reports) else output.FAILURE
@@ -249,13 +255,14 @@ async def _defrag_online(session: Session, cluster: bool) -> int:
         try:
             await session.client.maintenance.defragment(url)
         except RevstoreError as error:
-            output.error(f"{url}: {error}")
+            output.error(escape(f"{url}: {error}"))
         else:
             finished.append(url)
             if session.as_simple:
                 took = simple.elapsed(time.monotonic() - started_at)
-                click.echo(f"Finished defragmenting etcd member[{url}]. took {took}")
+                text = f"Finished defragmenting etcd member[{url}]. took {took}"
+                click.echo(display(text))
             elif not session.as_json:
-                click.echo(f"defragmented {url}")
+                click.echo(f"defragmented {display(url)}")
     session.print({"defragmented": finished})
     return output.OK if len(finished) == len(urls) else output.FAILURE

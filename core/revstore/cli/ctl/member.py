@@ -10,7 +10,7 @@ import msgspec
 
 from revstore.cli import output
 from revstore.cli.ctl import simple
-from revstore.cli.ctl.session import Session, command
+from revstore.cli.ctl.session import Session, command, display
 from revstore.cli.ctl.values import id_argument
 from revstore.client.values import Member
 from revstore.errors import UsageError
@@ -56,9 +56,9 @@ async def list_members(session: Session) -> None:
         (
             f"{member.id:x}",
             "started" if member.name else "unstarted",
-            member.name or "-",
-            ", ".join(member.peer_urls),
-            ", ".join(member.client_urls) or "-",
+            display(member.name) or "-",
+            display(", ".join(member.peer_urls)),
+            display(", ".join(member.client_urls)) or "-",
             "learner" if member.is_learner else "voter",
         )
         for member in members
@@ -83,23 +83,23 @@ async def add(
     line = await _simple_line(session, "added as learner to" if learner else "added to")
     added = await session.client.cluster.add(urls, is_learner=learner)
     members = await session.client.cluster.members()
-    initial_cluster = [
+    initial_cluster = ",".join(
         f"{member.name or name}={url}"
         for member in members
         if member.name or member.id == added.id
         for url in member.peer_urls
-    ]
+    )
     session.print(
-        {"member": _fields(added), "initial_cluster": ",".join(initial_cluster)},
+        {"member": _fields(added), "initial_cluster": initial_cluster},
         f"{'learner' if learner else 'member'} {added.id:x} added; start it with:\n",
         f"  revstore serve --name {name} --initial-cluster-state existing \\\n"
         f"    --initial-advertise-peer-urls {','.join(urls)} \\\n"
         f"    --listen-peer-urls {','.join(urls)} \\\n"
-        f"    --initial-cluster {','.join(initial_cluster)}",
+        f"    --initial-cluster {display(initial_cluster)}",
         simple=[
             f"{line(added.id)}\n",
             f'ETCD_NAME="{name}"',
-            f'ETCD_INITIAL_CLUSTER="{",".join(initial_cluster)}"',
+            f'ETCD_INITIAL_CLUSTER="{display(initial_cluster)}"',
             f'ETCD_INITIAL_ADVERTISE_PEER_URLS="{",".join(urls)}"',
             'ETCD_INITIAL_CLUSTER_STATE="existing"',
         ],

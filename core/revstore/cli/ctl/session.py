@@ -20,6 +20,7 @@ from revstore.client.aio import AsyncClient, connect
 from revstore.client.caller import CallOptions
 from revstore.client.endpoints import parse_endpoints, preferred_urls
 from revstore.client.retry import OutcomeUnknown
+from revstore.common.terminal import escape
 from revstore.errors import ApiError, RevstoreError, Unavailable, UsageError
 from revstore.interfaces.channel import ChannelTls
 from revstore.library.methods import Method, Response
@@ -74,6 +75,13 @@ CONNECTION_HINTS = {
 """Hints for unreachable endpoints, keyed by a substring of the error message."""
 
 
+def display(data: bytes | str, *, multiline: bool = False) -> str:
+    """Return another client's key, value or name as text, escaped for a terminal."""
+    if sys.stdout.isatty():
+        return escape(data, multiline=multiline)
+    return data if isinstance(data, str) else data.decode(errors="backslashreplace")
+
+
 @dataclass
 class Session:
     """The client and flags for a running command."""
@@ -109,17 +117,21 @@ class Session:
         for line in simple if self.as_simple and simple is not None else lines:
             click.echo(line)
 
-    def show(self, raw: bytes) -> Line:
+    def show(self, raw: bytes, *, multiline: bool = False) -> Line:
         """Format a key or a value. Simple output to a file or pipe keeps every byte."""
         if self.flags.hex:
             return "".join(f"\\x{byte:02x}" for byte in raw)
         if self.as_simple and not sys.stdout.isatty():
             return raw
-        return raw.decode(errors="backslashreplace")
+        return display(raw, multiline=multiline)
 
     def pair_lines(self, *pairs: KeyValue | None) -> list[Line]:
         """Return alternating key and value lines, as etcdctl prints them."""
-        return [self.show(raw) for p in pairs if p for raw in (p.key, p.value)]
+        return [
+            line
+            for pair in filter(None, pairs)
+            for line in (self.show(pair.key), self.show(pair.value, multiline=True))
+        ]
 
     async def call(self, method: Method[Response], request: Message) -> Response:
         """Send a request that the client has no method for, to any endpoint."""
@@ -158,8 +170,8 @@ def execute(
     ``wait`` first waits for an endpoint to respond. ``unbounded`` disables the timeout.
     """
     flags = click.get_current_context().ensure_object(Flags)
-    tls = _tls(flags)
-    user, password = _credentials(flags)
+    tls = tls_for(flags)
+    user, password = credentials_for(flags)
     limit = None if unbounded else CALLS_PER_COMMAND_MAX * flags.command_timeout
 
     async def run() -> int:
@@ -206,7 +218,8 @@ def hint(error: RevstoreError) -> str:
     return ""
 
 
-def _tls(flags: Flags) -> ChannelTls | None:
+def tls_for(flags: Flags) -> ChannelTls | None:
+    """Return the TLS settings, or None if no flag asks for TLS."""
     tls = ChannelTls(
         trusted_ca_file=flags.cacert,
         cert_file=flags.cert,
@@ -217,7 +230,8 @@ def _tls(flags: Flags) -> ChannelTls | None:
     return None if tls == ChannelTls() else tls
 
 
-def _credentials(flags: Flags) -> tuple[str, str]:
+def credentials_for(flags: Flags) -> tuple[str, str]:
+    """Return the user and the password, prompting for the password if needed."""
     user, colon, password = flags.user.partition(":")
     if not colon and flags.password is not None:
         password = flags.password

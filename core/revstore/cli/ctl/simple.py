@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from revstore.cli.ctl.values import decode
+from revstore.cli.ctl.session import display
 from revstore.client.values import Member, Permission
 from revstore.common.durations import NANOSECONDS, format_duration
 from revstore.library.arguments import prefix_end
@@ -19,7 +19,9 @@ _OPEN_END = b"\x00"
 
 def row(*cells: object) -> str:
     """Join cells with commas; booleans are spelled as in Go."""
-    return ", ".join(str(c).lower() if isinstance(c, bool) else str(c) for c in cells)
+    return display(
+        ", ".join(str(c).lower() if type(c) is bool else str(c) for c in cells)
+    )
 
 
 def size(count: int) -> str:
@@ -80,14 +82,14 @@ def role(name: str, permissions: Sequence[Permission]) -> Iterator[str]:
             if kind in permission.kind.lower():
                 key, end = permission.key, permission.end
                 is_prefix = key and end == prefix_end(key)
-                suffix = f" (prefix {decode(key)})" if is_prefix else ""
+                suffix = f" (prefix {display(key)})" if is_prefix else ""
                 yield f"\t{key_range(key, end)}{suffix}"
 
 
 def key_range(key: bytes, end: bytes) -> str:
     """Format a key, or a half-open range."""
     if not end:
-        return decode(key)
+        return display(key)
     return (
-        f"[{decode(key)}, {'<open ended>' if end == _OPEN_END else decode(end) + ')'}"
+        f"[{display(key)}, {'<open ended>' if end == _OPEN_END else display(end) + ')'}"
     )

@@ -1,0 +1,1 @@
+"""Tests of du, history, diff, export and import."""
