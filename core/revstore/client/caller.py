@@ -54,6 +54,7 @@ class Caller:
         """The highest revision seen in a response header."""
         self.token = ""
         """Empty if authentication is disabled."""
+        self.user = user
         self.has_credentials = self._needs_login = bool(user)
         self._credentials = rpc_pb2.AuthenticateRequest(name=user, password=password)
         self._login_lock = asyncio.Lock()
