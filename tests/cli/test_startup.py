@@ -21,7 +21,7 @@ PACKAGES = {
 """All packages outside the standard library that a default start may load."""
 UNUSED = (
     *("email", "http.client", "importlib.metadata", "tomllib", "urllib.request"),
-    *("revstore.backup", "revstore.client", "revstore.embedded"),
+    *("difflib", "revstore.backup", "revstore.client", "revstore.embedded"),
     *("revstore.library", "revstore.offline"),
 )
 MODULES_MAX = 385

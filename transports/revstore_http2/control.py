@@ -50,7 +50,7 @@ class Role:
         """Handle GOAWAY."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class Control:
     """Control frame handlers. They raise ``FatalError`` on invalid input."""
 

@@ -12,7 +12,7 @@ from revstore_http2.limits import Limits
 PING_STRIKES_MAX = 2
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class TokenBucket:
     burst: int
     per_s: int

@@ -30,7 +30,7 @@ _PREFIX = Struct(">BI")
 _GZIP = zlib.MAX_WBITS | 16
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class Receiver:
     limits: Limits
     streams: dict[int, Stream | None]

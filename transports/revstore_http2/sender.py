@@ -28,7 +28,7 @@ from revstore_http2.limits import Limits
 from revstore_http2.stream import EMPTY, Stream, Trailers
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class Sender:
     limits: Limits
     events: list[Event]

@@ -15,7 +15,7 @@ from revstore_http2.stream import Stream
 RECENT_RESETS_MAX = 1024
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class Streams:
     open: dict[int, Stream | None]
     """None marks a fast-path call, which needs no state unless its response blocks."""

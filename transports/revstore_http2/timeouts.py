@@ -15,7 +15,7 @@ from revstore_http2.reader import FrameReader, HeaderBlocks
 from revstore_http2.streams import Streams
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class Timeouts:
     limits: Limits
     reader: FrameReader

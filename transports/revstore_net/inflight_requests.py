@@ -17,14 +17,14 @@ UNTRACKED_BYTES_MAX = 1024
 """Requests up to this size are limited only by count."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class RequestTotal:
     """Total size of a server's in-flight requests."""
 
     count: int = 0
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class InflightRequests:
     """Total size of a connection's in-flight requests."""
 

@@ -218,7 +218,7 @@ class FrameWriter:
         return b"".join(frames)
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False, repr=False)
 class _PartialPayload:
     kind: int
     total: int

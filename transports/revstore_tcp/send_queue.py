@@ -27,7 +27,7 @@ def _noop() -> None:
     pass
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, eq=False, repr=False)
 class SendQueue:
     """A stream's outgoing messages."""
 

@@ -16,9 +16,9 @@ from revstore.cli.lazy import LazyGroup
 if TYPE_CHECKING:
     from revstore.plugin.commands import Command
 
-GC_THRESHOLD = 50_000
+GC_THRESHOLD = 250_000
 """Imports create many objects and little garbage. With Python's default threshold of
-700, collections take a tenth of a server's startup."""
+700, collections take a tenth of a server's startup; with this one, none runs."""
 
 _COMMANDS: dict[str, tuple[str, str]] = {
     "serve": ("serve:serve", "Run a server."),

@@ -3,10 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from difflib import get_close_matches
+
+
+def close_matches(
+    word: str, known: Iterable[str], count: int = 1, cutoff: float = 0.6
+) -> list[str]:
+    """Return up to ``count`` known words that resemble ``word``, the closest first."""
+    from difflib import get_close_matches  # Only errors need it.
+
+    return get_close_matches(word, known, count, cutoff)
 
 
 def did_you_mean(word: str, known: Iterable[str]) -> str:
     """Return "; did you mean 'x'?" for the closest known word, if there is one."""
-    matches = get_close_matches(word, known, n=1)
+    matches = close_matches(word, known)
     return f"; did you mean {matches[0]!r}?" if matches else ""

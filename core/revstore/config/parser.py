@@ -8,8 +8,8 @@ the last value wins, except for ``--set``, which accumulates.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from difflib import get_close_matches
 
+from revstore.common.suggest import close_matches
 from revstore.config import unsupported
 from revstore.config.flags import SETTINGS
 from revstore.config.formats import Format
@@ -81,6 +81,6 @@ def suggest_flag(name: str, prefix: str = "") -> str:
     """Return "; did you mean ...?" with up to two similar flags, if there are any."""
     name = name.lower().replace("_", "-")
     known = [*SETTINGS, *COMMAND_FLAGS, *listener_flags()]
-    matches = get_close_matches(name, known, n=2, cutoff=0.7)
+    matches = close_matches(name, known, count=2, cutoff=0.7)
     names = " or ".join(prefix + match for match in matches)
     return f"; did you mean {names}?" if names else ""

@@ -21,6 +21,12 @@ TRACE_VARIABLE = "REVSTORE_TRACE_PLUGINS"
 
 _log = logging.getLogger(__name__)
 
+# pluggy inspects every name in a namespace, and each plugin has its own manager.
+_SPECS = ModuleType(hookspecs.__name__)
+vars(_SPECS).update(
+    (name, spec) for name, spec in vars(hookspecs).items() if name.startswith(GROUP)
+)
+
 
 def load_source(source: Source, *, trace: bool = False) -> list[Plugin]:
     """Import a module and return its descriptors, at most one per kind.
@@ -84,7 +90,7 @@ def check_descriptor(plugin: Plugin, where: str) -> None:
 def make_hook_manager(module: ModuleType) -> pluggy.PluginManager:
     """Give the module its own manager, so that its errors cannot affect others."""
     manager = pluggy.PluginManager(GROUP)
-    manager.add_hookspecs(hookspecs)
+    manager.add_hookspecs(_SPECS)
     manager.register(module)
     manager.check_pending()
     return manager

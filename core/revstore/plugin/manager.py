@@ -12,13 +12,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping, Sequence
-from difflib import get_close_matches
 from pathlib import Path
 from typing import Any, Literal, cast, overload
 
 from msgspec.structs import replace
 
 from revstore.common.platform import make_durable
+from revstore.common.suggest import close_matches
 from revstore.errors import PluginError, RevstoreError, StorageError
 from revstore.hookspecs import (
     BackendPlugin,
@@ -244,7 +244,7 @@ class PluginManager:
 
     def _not_found_message(self, kind: Kind, name: str) -> str:
         known = self.names(kind)
-        similar = get_close_matches(name, known, n=1)
+        similar = close_matches(name, known)
         hint = f"did you mean {similar[0]!r}? " if similar else ""
         hint += f"available: {', '.join(known) or 'none'}"
         if (allowed := self._environ.get(RESTRICT_VARIABLE)) is not None:

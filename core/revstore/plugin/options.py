@@ -10,7 +10,6 @@ from __future__ import annotations
 import os
 import traceback
 from collections.abc import Mapping
-from difflib import get_close_matches
 from pathlib import Path
 from typing import Annotated, Any, get_args
 
@@ -18,6 +17,7 @@ import msgspec
 
 from revstore.common.option_spellings import field_name, parse_spelling
 from revstore.common.paths import absolute_path
+from revstore.common.suggest import close_matches
 from revstore.errors import ConfigError, PluginError
 from revstore.redaction import REDACTED, add_secret, redact
 
@@ -132,6 +132,6 @@ def _decode(expected: type, value: Any) -> Any:
 def _unknown_option(name: str, known: list[str], owner: str) -> str:
     if not known:
         return f"{owner} has no options, so {name!r} cannot be set"
-    similar = get_close_matches(name.replace("-", "_"), known, n=1)
+    similar = close_matches(name.replace("-", "_"), known)
     hint = f"did you mean {similar[0]!r}? " if similar else ""
     return f"{owner} has no option {name!r}; {hint}its options are {', '.join(known)}"

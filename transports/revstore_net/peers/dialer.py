@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
 from functools import partial
+
+import msgspec
 
 from revstore.common.detached import run_detached
 from revstore.errors import TransportError
@@ -17,8 +18,7 @@ from revstore_net.name_and_crl_checks import CertificateRules
 from revstore_net.tls import FileContext, peer_contexts
 
 
-@dataclass(frozen=True, slots=True)
-class Dialer:
+class Dialer(msgspec.Struct, frozen=True):
     """Connects to peers and checks their certificates."""
 
     tls: PeerTls | None = None
