@@ -78,7 +78,7 @@ def test_damage_does_not_spread(tmp_path: Path) -> None:
         assert "applied snapshot" not in c.run_log_text
         assert not (a.data_dir / files.DAMAGED).exists()
         # A kill in the middle of the repair changes nothing.
-        files.set_aside(a.data_dir, None)
+        files.set_aside(a.data_dir, None, "lmdb")
         b.spawn()
         a.spawn()
         members.assert_consistent(cluster, DATA | fillers)

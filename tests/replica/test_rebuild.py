@@ -34,7 +34,7 @@ def cluster(make_cluster: MakeCluster) -> VirtualCluster:
 def replace_files(member: VirtualMember) -> None:
     identity = RejoinInfo(member.id, member.replica.cluster_id)
     member.crash()
-    files.set_aside(member.path, None)
+    files.set_aside(member.path, None, member.replica.settings.backend.name)
     member.start(joining=identity, unix_time=member.clock.time)
 
 

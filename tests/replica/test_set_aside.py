@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import os
+import shutil
+import subprocess
+from collections.abc import Callable, Iterator
 from itertools import count
 from pathlib import Path
 from unittest.mock import patch
@@ -10,13 +13,17 @@ from unittest.mock import patch
 import pytest
 
 from revstore.errors import LockedError
+from revstore.offline.check import check
+from revstore.plugin.manager import PluginManager
 from revstore.replica.damage import files
 from revstore.replica.settings import PluginChoice
-from revstore.replica.startup.datadir import has_data
+from revstore.replica.startup.datadir import DataDir, has_data
+from tests.faults.nemesis import mount_tmpfs
 from tests.replica.cluster import UNSYNCED_LOG
 from tests.replica.virtual import VirtualShell
 from tests.support.damage import digest
 
+BACKEND = "lmdb"
 LOG = PluginChoice("segment", {**UNSYNCED_LOG, "segment_bytes": 4096})
 
 
@@ -26,14 +33,14 @@ class Killed(BaseException):
 
 def write(data_dir: Path, wal_dir: Path | None, value: bytes) -> None:
     shell = VirtualShell(data_dir)
-    shell.serve(wal=LOG, wal_dir=wal_dir)
+    shell.serve(wal=LOG, wal_dir=wal_dir, backend=BACKEND)
     shell.wait(shell.put(b"k", value))
     shell.close()
 
 
 def read(data_dir: Path, wal_dir: Path | None) -> bytes | None:
     shell = VirtualShell(data_dir)
-    row = shell.serve(wal=LOG, wal_dir=wal_dir).store.get(b"k")
+    row = shell.serve(wal=LOG, wal_dir=wal_dir, backend=BACKEND).store.get(b"k")
     shell.close()
     return row
 
@@ -50,37 +57,93 @@ def set_aside_until(step: int, data_dir: Path, wal_dir: Path | None) -> bool:
 
         return call
 
-    changes = {name: dying(getattr(os, name)) for name in ("rename", "mkdir", "rmdir")}
+    names = ("rename", "mkdir", "rmdir", "symlink")
+    changes = {name: dying(getattr(os, name)) for name in names}
     try:
         with patch.multiple(os, **changes):
-            files.set_aside(data_dir, wal_dir)
+            files.set_aside(data_dir, wal_dir, BACKEND)
     except Killed:
         return False
     return True
 
 
+@pytest.fixture
+def mount() -> Iterator[Callable[[Path], None]]:
+    mounted: list[Path] = []
+
+    def mount(path: Path) -> None:
+        if not mount_tmpfs(path, 64):
+            pytest.skip("not permitted to mount a file system")
+        mounted.append(path)
+        (path / "lost+found").mkdir()
+
+    yield mount
+    for path in mounted:
+        subprocess.run(["umount", "-l", str(path)], check=True)
+
+
+def relocate(part: Path, how: str, disk: Path, mount: Callable[[Path], None]) -> None:
+    """Move a directory's files to another place, as an operator would."""
+    old = part.rename(disk.with_name("old"))
+    if how != "near link":
+        mount(part if how == "mount" else disk)
+    if how != "mount":
+        disk.mkdir(exist_ok=True)
+        if how != "flag":
+            part.symlink_to(disk)
+    shutil.copytree(old, disk if how == "flag" else part, dirs_exist_ok=True)
+    shutil.rmtree(old)
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("separate_log", [False, True])
-def test_interrupted_at_every_step(tmp_path: Path, separate_log: bool) -> None:
-    """The data is in place or being set aside, and only the latest copy is kept."""
-    data_dir, wal_dir = tmp_path / "data", tmp_path / "log" if separate_log else None
-    write(data_dir, wal_dir, b"first")
-    files.set_aside(data_dir, wal_dir)
+@pytest.mark.parametrize(
+    ("part", "how"),
+    [
+        ("member", "plain"),
+        ("member", "mount"),
+        ("member", "link"),
+        ("member/wal", "flag"),
+        ("member/wal", "mount"),
+        ("member/wal", "link"),
+        ("member/wal", "near link"),
+        ("member/lmdb", "mount"),
+    ],
+)
+def test_interrupted_at_every_step(
+    tmp_path: Path, mount: Callable[[Path], None], part: str, how: str
+) -> None:
+    """The data is in place or being set aside, and only the latest copy is kept.
+
+    The new files are on the same disks as the old ones.
+    """
+    data_dir, disk = tmp_path / "data", tmp_path / "disk"
+    wal_dir = disk if how == "flag" else None
+    write(data_dir, None, b"first")
+    if how != "plain":
+        relocate(data_dir / part, how, disk, mount)
+    place = wal_dir or data_dir / part
+    location = place.resolve(), place.stat().st_dev
+    files.set_aside(data_dir, wal_dir, BACKEND)
     for step in count():
         value = b"value %d" % step
         write(data_dir, wal_dir, value)
+        assert (place.resolve(), place.stat().st_dev) == location
         is_done = set_aside_until(step, data_dir, wal_dir)
         if not files.is_set_aside(data_dir):
             assert read(data_dir, wal_dir).endswith(value)
         for _ in range(2):
-            kept = files.set_aside(data_dir, wal_dir)
+            kept = files.set_aside(data_dir, wal_dir, BACKEND)
         assert files.is_set_aside(data_dir)
         assert not has_data(data_dir)
-        assert read(kept, wal_dir and wal_dir / files.DAMAGED_LOG).endswith(value)
-        assert len(list(tmp_path.rglob("revstore.json"))) == 1
+        DataDir(data_dir, wal_dir, BACKEND, "segment").close()  # A failed start.
+        assert files.is_set_aside(data_dir)
+        assert read(kept, None).endswith(value)
+        for name in ("revstore.json", "manifest.spare", "data.mdb", "durable"):
+            assert sum(name in names for *_, names in os.walk(tmp_path)) == 1
         if is_done:
             break
     assert step > 5
+    assert check(kept, PluginManager()).problems == []
 
 
 def test_open_directory_is_left_alone(shell: VirtualShell) -> None:
@@ -88,7 +151,7 @@ def test_open_directory_is_left_alone(shell: VirtualShell) -> None:
     shell.serve(wal=LOG)
     before = digest(shell.path)
     with pytest.raises(LockedError):
-        files.set_aside(shell.path, None)
+        files.set_aside(shell.path, None, "memory")
     assert digest(shell.path) == before
 
 

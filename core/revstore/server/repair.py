@@ -147,7 +147,9 @@ class Repairs:
             members = [member for health in responses for member in health.members]
             urls |= {url for member in members for url in member.peer_urls}
             await asyncio.sleep(2 * settings.heartbeat_s)
-        path = files.set_aside(settings.data_dir, settings.wal_dir)
+        path = files.set_aside(
+            settings.data_dir, settings.wal_dir, settings.backend.name
+        )
         self._times.append(time.monotonic())
         LOG.warn("set the damaged files aside; rebuilding from peers", path=str(path))
         return identity
@@ -157,7 +159,9 @@ class Repairs:
         settings = self._settings
         if obstacle := await find_rebuild_obstacle(settings, self._plugins):
             raise self._give_up(damage, obstacle)
-        path = files.set_aside(settings.data_dir, settings.wal_dir)
+        path = files.set_aside(
+            settings.data_dir, settings.wal_dir, settings.backend.name
+        )
         self._times.append(time.monotonic())
         LOG.warn("set the damaged files aside; starting empty", path=str(path))
 

@@ -8,7 +8,8 @@
     damaged/        the data directory as it was before the last repair
     damaged.tmp/    the same, while the files are being moved
 
-A log in a separate directory is set aside in ``.damaged`` on its own disk.
+The log, the backend or all of ``member`` may be on another file system. Their files then
+go to ``.damaged`` in their own directory, and ``damaged`` has a link to that.
 
 Invariants:
 
@@ -20,6 +21,8 @@ Invariants:
 
 from __future__ import annotations
 
+import errno
+import os
 import shutil
 from contextlib import suppress
 from pathlib import Path
@@ -32,11 +35,14 @@ from revstore.common.platform import make_durable, sync_directory, sync_file
 from revstore.errors import DivergedError, StorageError
 from revstore.replica.startup import open_marker
 from revstore.replica.startup.datadir import (
+    ID_FILE,
     LOCK,
     MANIFEST,
     MEMBER,
     UNFINISHED,
+    DataDir,
     has_data,
+    list_contents,
 )
 
 LOG = logs.get(__name__)
@@ -46,7 +52,7 @@ SUSPECT = "suspect"
 DIVERGED = "diverged"
 DAMAGED = "damaged"
 MOVING = "damaged.tmp"
-DAMAGED_LOG = ".damaged"
+ELSEWHERE = ".damaged"
 
 
 class Contacts(msgspec.Struct, frozen=True):
@@ -111,10 +117,11 @@ def is_set_aside(data_dir: Path) -> bool:
         return True
     if has_data(data_dir) or not (data_dir / DAMAGED).is_dir():
         return False
-    return (data_dir / UNFINISHED).exists() or not (data_dir / MEMBER).exists()
+    has_files = any(data_dir.glob(f"{MEMBER}/*/{ID_FILE}"))
+    return (data_dir / UNFINISHED).exists() or not has_files
 
 
-def set_aside(data_dir: Path, wal_dir: Path | None) -> Path:
+def set_aside(data_dir: Path, wal_dir: Path | None, backend: str) -> Path:
     """Move a member's files out of the way, and return where they are.
 
     Raises:
@@ -124,7 +131,7 @@ def set_aside(data_dir: Path, wal_dir: Path | None) -> Path:
     try:
         lock = DirectoryLock(data_dir / LOCK)
         try:
-            _move_files(data_dir, wal_dir)
+            _move_files(data_dir, wal_dir, backend)
         finally:
             lock.release()
     except OSError as exc:
@@ -132,37 +139,77 @@ def set_aside(data_dir: Path, wal_dir: Path | None) -> Path:
     return data_dir / DAMAGED
 
 
-def _move_files(data_dir: Path, wal_dir: Path | None) -> None:
-    moving, damaged = data_dir / MOVING, data_dir / DAMAGED
-    if (
-        wal_dir is not None
-        and (data_dir / MEMBER).resolve() in wal_dir.resolve().parents
-    ):
-        wal_dir = None  # It moves with the member directory.
+def set_backend_aside(directory: DataDir) -> Path:
+    """Like ``set_aside``, for only the backend of a directory that the caller has open.
+
+    The remaining files make a damaged or empty backend, so a crash needs no marker.
+    """
+    damaged, backend = directory.path / DAMAGED, directory.backend_path
+    try:
+        _remove(damaged)
+        for source in (backend.parent, directory.wal_path):
+            _remove(source / ELSEWHERE)
+        make_durable(damaged / MEMBER)
+        _move_contents(backend, damaged / MEMBER / backend.name)
+    except OSError as exc:
+        raise StorageError(f"cannot set {backend} aside: {exc}") from exc
+    return damaged
+
+
+def _move_files(data_dir: Path, wal_dir: Path | None, backend: str) -> None:
+    moving, member = data_dir / MOVING, data_dir / MEMBER
     if not moving.is_dir():
         if is_set_aside(data_dir):
             return
-        _remove(damaged)
-        if wal_dir is not None:
-            _remove(wal_dir / DAMAGED_LOG)
+        _remove(data_dir / DAMAGED)
         make_durable(moving)
-    if wal_dir is not None:
-        names = [path.name for path in wal_dir.iterdir() if _is_log_file(path)]
-        _move(wal_dir, sorted(names), wal_dir / DAMAGED_LOG)
-    _move(data_dir, [MEMBER, MANIFEST, open_marker.NAME, SUSPECT], moving)
-    moving.rename(damaged)
+    # The manifest and its spare go first, so that a part never looks like the whole.
+    names = (MANIFEST, open_marker.NAME, SUSPECT)
+    _move(data_dir, [data_dir / name for name in names], moving)
+    make_durable(member)
+    _make_target(member, moving / MEMBER)
+    parts = {backend: member / backend, "wal": wal_dir or member / "wal"}
+    places = {path.resolve() for path in parts.values()}
+    if os.path.lexists(member / "wal") and (member / "wal").resolve() not in places:
+        (member / "wal").rename(member / "wal.unused")
+    others = [path for path in list_contents(member) if path.resolve() not in places]
+    _move(member, others, moving / MEMBER)
+    for name, path in parts.items():
+        _move_contents(path, moving / MEMBER / name)
+    for path in (member / backend, member / "wal", member):
+        with suppress(OSError):  # Links and mount points stay, for the new files.
+            path.rmdir()
+    moving.rename(data_dir / DAMAGED)
     sync_directory(data_dir)
 
 
-def _is_log_file(path: Path) -> bool:
-    return path.name != "lost+found" and not path.name.startswith(".")
+def _move_contents(source: Path, target: Path) -> None:
+    if source.is_dir():
+        _make_target(source, target)
+        _move(source, list_contents(source), target)
 
 
-def _move(source: Path, names: list[str], target: Path) -> None:
-    make_durable(target)
-    for name in names:
+def _make_target(source: Path, target: Path) -> None:
+    """Make ``target`` lead to a directory on the file system of ``source``."""
+    if target.is_dir():
+        return
+    local = source.resolve() / ELSEWHERE
+    _remove(local)
+    make_durable(local)
+    try:
+        # Only an attempt is reliable: two mounts may have the same device number.
+        local.rename(target)
+    except OSError as exc:
+        if exc.errno != errno.EXDEV:
+            raise
+        target.symlink_to(local)
+    sync_directory(target.parent)
+
+
+def _move(source: Path, paths: list[Path], target: Path) -> None:
+    for path in paths:
         with suppress(FileNotFoundError):
-            (source / name).rename(target / name)
+            path.rename(target / path.name)
     sync_directory(target)
     sync_directory(source)
 

@@ -10,6 +10,7 @@
         member/wal/        the write-ahead log, unless ``wal-dir`` is set
         member/<backend>/  the backend's files
 
+``member`` and the directories in it may be symbolic links or mount points.
 The server and the embedded library share this layout. Invariants:
 
 1. The manifest exists only if the directory is complete; until then it is named
@@ -64,6 +65,7 @@ __all__ = [
     "DataDir",
     "check_ids",
     "has_data",
+    "list_contents",
     "manifest_backend",
     "read_manifest",
 ]
@@ -145,7 +147,8 @@ class DataDir:
         self._remove_unfinished()
         if any(self.path.glob(f"{MEMBER}/*/{ID_FILE}")):
             raise damaged(self.path / MANIFEST, "is missing")
-        if (self.path / MEMBER).exists():
+        member = self.path / MEMBER
+        if member.exists() and not _is_vacant(member, self.backend_path):
             raise ConfigError(
                 f"{self.path} has a {MEMBER!r} directory but no {MANIFEST}: it was not "
                 "created by revstore. If it belongs to etcd, stop etcd and convert "
@@ -219,10 +222,9 @@ class DataDir:
         log = Path(manifest["wal_dir"])
         # Another data directory may have claimed the log directory in the meantime.
         if _read_id(log) == manifest["id"]:
-            _clear_directory(log)
+            _clear_directory(log, _list_files(log))
         if (self.path / MEMBER).exists():
-            shutil.rmtree(self.path / MEMBER)
-            sync_directory(self.path)
+            _clear_member(self.path / MEMBER, manifest["id"])
         (self.path / UNFINISHED).unlink()
 
     def close(self) -> None:
@@ -266,13 +268,46 @@ def _list_files(directory: Path) -> list[Path]:
     ]
 
 
-def _clear_directory(directory: Path) -> None:
-    """Remove all files. The ID file goes last because it records their owner."""
-    for path in sorted(_list_files(directory), key=lambda path: path.name == ID_FILE):
+def list_contents(directory: Path) -> list[Path]:
+    """List a member's files in a directory that may be the root of a file system."""
+    return [
+        path
+        for path in sorted(directory.iterdir())
+        if path.name != "lost+found" and not (path.name[0] == "." and path.is_dir())
+    ]
+
+
+def _is_vacant(member: Path, backend_path: Path) -> bool:
+    """Return whether ``member`` has at most empty places for the log and the backend."""
+    return member.is_dir() and all(
+        path.name in ("wal", backend_path.name)
+        and path.is_dir()
+        and not _list_files(path)
+        for path in _list_files(member)
+    )
+
+
+def _clear_directory(directory: Path, paths: list[Path]) -> None:
+    """Remove files. The ID file goes last because it records their owner."""
+    for path in sorted(paths, key=lambda path: path.name == ID_FILE):
         if path.is_dir() and not path.is_symlink():
             shutil.rmtree(path)
         else:
             path.unlink()
+    sync_directory(directory)
+
+
+def _clear_member(member: Path, directory_id: str) -> None:
+    """Remove the directory, except for the links and mount points that place it."""
+    for part in filter(Path.is_dir, list_contents(member)):
+        if not part.is_symlink() or _read_id(part) == directory_id:
+            _clear_directory(part, list_contents(part))
+        with suppress(OSError):
+            part.rmdir()
+    _clear_directory(member, list(filter(Path.is_file, list_contents(member))))
+    with suppress(OSError):
+        member.rmdir()
+    sync_directory(member.parent)
 
 
 def _read_id(directory: Path) -> str | None:
