@@ -8,12 +8,13 @@ import pytest
 
 from revstore.errors import ConfigError
 from revstore.interfaces.consensus import Message, MessageType
-from revstore.proto import rpc_pb2
+from revstore.proto import membership_pb2, rpc_pb2
 from revstore.replica import ids
 from revstore.replica.damage import files
 from revstore.replica.damage.health import decode_health, describe_health, encode_health
 from revstore.replica.peers.codec import decode_message
 from revstore.replica.startup.bootstrap import RejoinInfo, announce
+from revstore.requests import Tag
 from tests.replica.cluster import MakeCluster, VirtualCluster, VirtualMember
 
 pytestmark = pytest.mark.slow
@@ -33,8 +34,9 @@ def cluster(make_cluster: MakeCluster) -> VirtualCluster:
 
 def replace_files(member: VirtualMember) -> None:
     identity = RejoinInfo(member.id, member.replica.cluster_id)
+    backend = member.replica.settings.backend.name
     member.crash()
-    files.set_aside(member.path, None, member.replica.settings.backend.name)
+    files.set_aside(member.path, None, backend)
     member.start(joining=identity, unix_time=member.clock.time)
 
 
@@ -130,6 +132,35 @@ def test_leaders_before_the_fence_are_ignored(cluster: VirtualCluster) -> None:
     assert not admits(MessageType.APP, term - 1)
     assert not admits(MessageType.VOTE, term + 1)
     assert not admits(MessageType.TIMEOUT_NOW, term)
+
+
+@pytest.mark.parametrize("is_rebuilt", [False, True])
+def test_delayed_update_of_the_old_log_id(
+    cluster: VirtualCluster, is_rebuilt: bool
+) -> None:
+    """Regression: a proposal from before the damage undid the fence for good."""
+    leader, member = cluster["a"], cluster["c"]
+
+    def published() -> membership_pb2.Attributes:
+        return leader.replica.cluster.member(member.id).member_attributes
+
+    delayed = membership_pb2.ClusterMemberAttrSetRequest(
+        member_ID=member.id, member_attributes=published()
+    )
+    replace_files(member)
+    cluster.until(lambda: published().log_id == member.replica.log_id)
+    if is_rebuilt:
+        cluster.until(lambda: not member.replica.rebuild.active)
+    assert member.replica.rebuild.active != is_rebuilt
+    tag = Tag.CLUSTER_MEMBER_ATTR_SET
+    leader.replica.proposer.propose_internal(tag, delayed, lambda result: None)
+    cluster.settle()
+    assert published() == delayed.member_attributes
+    cluster.advance(3)
+    assert not member.replica.rebuild.active
+    member.close()
+    member.start()
+    assert not member.replica.rebuild.active
 
 
 def test_lagging_peer_accepts_the_new_log(tmp_path: Path) -> None:

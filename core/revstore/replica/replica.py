@@ -109,7 +109,7 @@ class Replica(ReplicaView):
             self, self.calls, self.reads, self.leases, self.membership
         )
         self.corruption = Corruption(self, self.calls, self.proposer, self.reads)
-        self.rebuild = Rebuild(self, self.calls, self.flusher)
+        self.rebuild = Rebuild(self, self.calls, self.proposer, self.flusher)
         RebuildService(self, self.calls, self.proposer)
         self.scrubber = Scrubber(self)
         self.store.backend.on_damage = lambda error: shell.wake()
@@ -396,10 +396,8 @@ class Replica(ReplicaView):
 
     def _tick(self, now: float) -> None:
         self.stalls.tick(now)
-        if self.rebuild.active:
-            # Without ticks, consensus never campaigns.
-            self.rebuild.tick()
-        else:
+        self.rebuild.tick()
+        if not self.rebuild.active:  # Without ticks, consensus never campaigns.
             if not self.stalls.skips_tick():
                 self.consensus.tick()
             self.leadership.tick(now)

@@ -10,6 +10,9 @@ docs/design/repair.md explains why these rules are enough:
 3. It neither votes nor campaigns until it has applied the fence, and with it every
    entry that it acknowledged before.
 
+A proposal from before the damage may be committed after the fence, and publish the old
+ID again. The member then publishes the new one itself.
+
 A restart needs no extra state: ``lost_log.is_rebuilding`` tells whether to resume.
 """
 
@@ -34,10 +37,13 @@ from revstore.types import ApplyResult
 LOG = logs.get(__name__)
 
 FENCE = "Fence"
-"""The peer call. The request is the new log's ID, the response the leader's term."""
+"""The peer call. The request is the new log's ID. The response is the leader's term,
+then an index at or after the fence."""
 REPLICATION_TYPES = frozenset(
     {MessageType.APP, MessageType.HEARTBEAT, MessageType.SNAP}
 )
+WARN_TIMEOUTS = 30
+"""Election timeouts without a fence between warnings."""
 _NUMBER = Struct(">Q")
 
 
@@ -45,15 +51,22 @@ class Rebuild:
     """The side of the member that is being rebuilt."""
 
     def __init__(
-        self, replica: ReplicaView, calls: PeerCalls, flusher: Flusher
+        self,
+        replica: ReplicaView,
+        calls: PeerCalls,
+        proposer: Proposer,
+        flusher: Flusher,
     ) -> None:
         self._replica = replica
+        self._proposer = proposer
         self._calls = calls
         self._flusher = flusher
         self.active = is_rebuilding(replica.cluster, replica.member_id, replica.log_id)
         """True until the member may vote again."""
         self._fence_term: int | None = None
-        self._calling = False
+        self._fence_index: int | None = None if self.active else 0
+        self._calling = self._publishing = False
+        self._warn_at = replica.clock.now() + self._patience_s()
 
     def admits(self, message: Message) -> bool:
         """Return whether consensus may see a message while the rebuild is active."""
@@ -70,14 +83,43 @@ class Rebuild:
         return message.term >= self._fence_term  # Rule 2.
 
     def tick(self) -> None:
-        """End the rebuild once the fence has been applied."""
+        """End the rebuild once the fence has been applied, and keep the ID published."""
         replica = self._replica
         if replica.installing:
             return
         if not is_rebuilding(replica.cluster, replica.member_id, replica.log_id):
-            self.active = False
+            if self.active:
+                self.active = False
+                self._flusher.sync_soon()
+                LOG.info("rebuilt this member's data", applied=replica.applied)
+        elif self._fence_index is not None:
+            if replica.applied >= self._fence_index:
+                self._publish_again()
+        elif replica.clock.now() >= self._warn_at:
+            self._warn_at = replica.clock.now() + self._patience_s()
+            LOG.warn(
+                "the repair is waiting for a leader that has a quorum without this "
+                "member; start the other members, or if a majority has lost its data, "
+                "start a healthy one with --force-new-cluster"
+            )
+
+    def _patience_s(self) -> float:
+        return WARN_TIMEOUTS * self._replica.settings.election_timeout_s
+
+    def _publish_again(self) -> None:
+        replica = self._replica
+        member = replica.cluster.member(replica.member_id)
+        if self._publishing or member is None or not replica.leader:
+            return
+
+        def on_applied(result: ApplyResult | ApiError) -> None:
+            self._publishing = False
             self._flusher.sync_soon()
-            LOG.info("rebuilt this member's data", applied=replica.applied)
+
+        self._publishing = True
+        request = _publication(member, replica.log_id)
+        tag = Tag.CLUSTER_MEMBER_ATTR_SET
+        self._proposer.propose_internal(tag, request, on_applied)
 
     def _request_fence(self, leader: int) -> None:
         replica = self._replica
@@ -92,8 +134,9 @@ class Rebuild:
         self._calls.call(leader, FENCE, body, 2 * timeout_s, self._on_response)
 
     def _on_response(self, response: bytes | ApiError) -> None:
-        if isinstance(response, bytes) and len(response) == _NUMBER.size:
-            (term,) = _NUMBER.unpack(response)
+        if isinstance(response, bytes) and len(response) >= _NUMBER.size:
+            (term,) = _NUMBER.unpack_from(response)
+            self._fence_index = int.from_bytes(response[_NUMBER.size :])
             self._fence_term = max(term, self._fence_term or 0)
         elif response != NOT_SENT:  # At first, the leader's address is unknown.
             LOG.warn("the leader has not accepted the new log", reason=f"{response!r}")
@@ -136,11 +179,7 @@ class RebuildService:
             respond(errors.NOT_LEADER if member else errors.MEMBER_NOT_FOUND)
         elif member.member_attributes.log_id != log_id:
             LOG.warn("a member is rebuilding its data", member=f"{sender:x}")
-            member.member_attributes.log_id = log_id
-            fence = membership_pb2.ClusterMemberAttrSetRequest(
-                member_ID=sender, member_attributes=member.member_attributes
-            )
-            tag = Tag.CLUSTER_MEMBER_ATTR_SET
+            tag, fence = Tag.CLUSTER_MEMBER_ATTR_SET, _publication(member, log_id)
             self._proposer.propose_as_leader(tag, fence, on_applied)
         elif any(alarm.memberID == sender for alarm in alarms):
             # The data that the alarm is about is no longer in use.
@@ -150,4 +189,14 @@ class RebuildService:
             self._proposer.propose_as_leader(Tag.ALARM, disarm, on_applied)
         else:
             replica.consensus.report_new_log(sender)
-            respond(_NUMBER.pack(replica.term))
+            respond(_NUMBER.pack(replica.term) + _NUMBER.pack(replica.commit))
+
+
+def _publication(
+    member: membership_pb2.Member, log_id: int
+) -> membership_pb2.ClusterMemberAttrSetRequest:
+    request = membership_pb2.ClusterMemberAttrSetRequest(
+        member_ID=member.ID, member_attributes=member.member_attributes
+    )
+    request.member_attributes.log_id = log_id
+    return request
