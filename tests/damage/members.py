@@ -66,10 +66,14 @@ def metric(member: MemberProcess, name: str) -> float:
     return float(match[1]) if match else 0.0
 
 
-def wait_until_verified(member: MemberProcess) -> None:
-    """Wait until a member has scrubbed all its data from now on, and is healthy."""
-    now, name = time.time(), "revstore_scrub_last_completed_timestamp_seconds"
-    for _ in range(2):  # The first scrub may have begun earlier.
+def wait_until_verified(member: MemberProcess, *, is_new: bool = False) -> None:
+    """Wait until a member has scrubbed all its data from now on, and is healthy.
+
+    With ``is_new``, any scrub since the process started counts.
+    """
+    name = "revstore_scrub_last_completed_timestamp_seconds"
+    now = 0.0 if is_new else time.time()
+    for _ in range(1 if is_new else 2):  # The first scrub may have begun earlier.
         until(
             lambda since=now: metric(member, name) > since, f"a scrub of {member.name}"
         )

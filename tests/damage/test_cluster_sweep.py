@@ -1,5 +1,7 @@
 """One of three real members has a file damaged, and must recover unaided.
 
+A case is an engine, a kind of file, a kind of damage, and a stopped or running member.
+No case is repeated before all others have been tried.
 Set DAMAGE_SEED to repeat a sweep, and DAMAGE_TRIALS to change its length.
 """
 
@@ -8,10 +10,13 @@ from __future__ import annotations
 import os
 import re
 import shutil
+import time
 from collections import Counter
 from contextlib import suppress
+from itertools import product
 from pathlib import Path
 from random import Random
+from typing import NamedTuple
 
 import pytest
 
@@ -29,8 +34,15 @@ FLAGS = (
     "--set=segment.segment_bytes=65536",
 )
 KEYS = 300
-DATA_FILE = re.compile(r".*\.(wal|sst|log)|data\.mdb|MANIFEST-\d+|CURRENT|durable")
-"""These files are damaged more often than locks and the like."""
+DATA_FILE = re.compile(r".*\.(wal|sst|log)|data\.mdb|MANIFEST-N|CURRENT|durable")
+"""These files tend to come before locks and the like, which helps a short sweep."""
+
+
+class Case(NamedTuple):
+    backend: str
+    file: str
+    kind: str
+    is_running: bool
 
 
 def report(*parts: object) -> None:
@@ -42,6 +54,8 @@ class Sweep:
         self.cluster, self.random = cluster, Random(seed)
         self.acknowledged: dict[bytes, bytes] = {}
         self.outcomes = Counter[str]()
+        self.tried = Counter[Case]()
+        """The number of trials of every case that has been possible so far."""
 
     def write(self, member: MemberProcess, transactions: int) -> None:
         random = self.random
@@ -54,21 +68,22 @@ class Sweep:
             self.acknowledged |= pairs
 
     def trial(self, number: int) -> None:
-        """Damage one file; the kinds of damage and the two modes take turns."""
+        """Damage one file, and wait until the member has the right data again."""
         random, cluster = self.random, self.cluster
-        victim, peer = random.sample(list(cluster.members.values()), 2)
-        kind, is_running = KINDS[number % len(KINDS)], number % 2 == 1
+        case = self._next_case()
+        everyone = random.sample(list(cluster.members.values()), 3)
+        victim = next(member for member in everyone if member.backend == case.backend)
+        peer = next(member for member in everyone if member is not victim)
         older = cluster.path / "older"
         shutil.rmtree(older, ignore_errors=True)
         with suppress(shutil.Error):  # A running member may delete a file.
             shutil.copytree(victim.data_dir, older)
         self.write(peer, random.randint(2, 12))
-        if not is_running:
-            random.choice((victim.stop, victim.kill))()
-        report(
-            f"trial {number}, running={is_running}:", self._damage(victim, kind, older)
-        )
-        if is_running:
+        if not case.is_running:
+            # A clean stop would remove the file "open".
+            (victim.kill if case.file == "open" or number % 2 else victim.stop)()
+        report(f"trial {number}, {case}:", self._damage(victim, case, older))
+        if case.is_running:
             self.write(peer, 3)
             assert members.contents(victim) in (None, self.acknowledged)
             members.wait_until_verified(victim)
@@ -79,20 +94,38 @@ class Sweep:
         assert members.until(lambda: members.contents(victim), "a read") == (
             self.acknowledged
         )
-        members.wait_until_verified(victim)
+        members.wait_until_verified(victim, is_new=True)
         members.assert_consistent(cluster, self.acknowledged)
         kept = victim.data_dir / "damaged"
         self.outcomes["repaired" if kept.exists() else "needed no repair"] += 1
         shutil.rmtree(kept, ignore_errors=True)
 
-    def _damage(self, victim: MemberProcess, kind: str, older: Path) -> str:
-        while True:
-            groups = list(files_by_kind(victim.data_dir).values())
-            weights = [8 if DATA_FILE.fullmatch(g[0].name) else 1 for g in groups]
+    def _next_case(self) -> Case:
+        cases = sorted(
+            {
+                Case(member.backend, *rest)
+                for member in self.cluster.members.values()
+                for rest in product(
+                    files_by_kind(member.data_dir), KINDS, (False, True)
+                )
+            }
+        )
+        self.tried.update(dict.fromkeys(cases, 0))
+        fewest = min(self.tried[case] for case in cases)
+        cases = [case for case in cases if self.tried[case] == fewest]
+        weights = [8 if DATA_FILE.fullmatch(Path(c.file).name) else 1 for c in cases]
+        return self.random.choices(cases, weights)[0]
+
+    def _damage(self, victim: MemberProcess, case: Case, older: Path) -> str:
+        paths = files_by_kind(victim.data_dir).get(case.file, [])
+        for path in self.random.sample(paths, len(paths)):
             with suppress(FileNotFoundError):  # A running member may delete a file.
-                path = self.random.choice(self.random.choices(groups, weights)[0])
                 older_file = older / path.relative_to(victim.data_dir)
-                return damage(path, kind, self.random, older_file)
+                done = damage(path, case.kind, self.random, older_file)
+                self.tried[case] += 1
+                return done
+        self.outcomes["had no such file"] += 1
+        return "no such file at the moment"
 
 
 @pytest.mark.timeout(0)
@@ -103,10 +136,14 @@ def test_one_of_three(tmp_path: Path, long_run: bool) -> None:
     )
     trials = int(os.environ.get("DAMAGE_TRIALS", 500 if long_run else 3))
     report(f"DAMAGE_SEED={seed}")
+    cpu_s, wall_s = sum(os.times()[:4]), time.monotonic()
     with Cluster(tmp_path, ("lmdb", "rocksdb", "lmdb"), FLAGS) as cluster:
         cluster.start()
         sweep = Sweep(cluster, seed)
         sweep.write(cluster.members["a"], 25)
         for number in range(trials):
             sweep.trial(number)
-    report(dict(sweep.outcomes))
+    report(dict(sweep.outcomes), f"{len(+sweep.tried)} of {len(sweep.tried)} cases")
+    report("files:", *sorted({case.file for case in sweep.tried}))
+    cpu_s, wall_s = sum(os.times()[:4]) - cpu_s, time.monotonic() - wall_s
+    report(f"per trial: {cpu_s / trials:.1f} s of CPU, {wall_s / trials:.1f} s in all")
