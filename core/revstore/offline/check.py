@@ -11,12 +11,18 @@ import msgspec
 from revstore.backup.readable import ReadableBackup
 from revstore.common.damage import ADVICE
 from revstore.errors import ConfigError, CorruptionError
+from revstore.interfaces.backend import Pair
 from revstore.offline.inspection import InspectionView, MemberFiles
 from revstore.offline.source import NO_OPTIONS, OPTIONS_HINT, SourceOptions
 from revstore.plugin.manager import PluginManager
+from revstore.replica.damage.files import DAMAGED
 from revstore.replica.external.cache import is_cache
+from revstore.replica.lost_log import is_rebuilding, publishes
 from revstore.replica.snapshot_inbox import FileInbox
 from revstore.replica.startup.bootstrap import MemberStorage, check_log_range
+from revstore.replica.startup.conf_entries import draft_store
+from revstore.state.apply.cluster import Cluster
+from revstore.state.apply.entries import decode_log_id, decode_metadata
 from revstore.state.mvcc import tables
 from revstore.state.mvcc.scrub import check_view
 
@@ -40,6 +46,9 @@ class Report(msgspec.Struct):
     damaged_keyspaces: set[str] = set()
     has_old_rows: bool = False
     """True if some rows are in an older format, which has no checksums."""
+    shortfall: str = ""
+    """The problem that says why even intact files lack acknowledged writes, if any."""
+    alarm_rows: list[Pair] = []
 
 
 def no_progress(done: float) -> None:
@@ -75,11 +84,16 @@ def check_member(files: MemberFiles, progress: OnProgress) -> Report:
     view, rows, size = InspectionView(files.backend), 0, 0
     stored = sum(file.stat().st_size for file in files.backend_path.glob("*"))
     has_tallies = False
+    membership: list[Pair] = []
     for part in check_view(view):
         if part.keyspace == tables.CURRENT:
             # The empty key is a placeholder; see ``export_import``.
             report.keys += sum(bool(key) for key, _ in part.rows)
             report.damaged_keys += [f.key for f in part.findings if f.key]
+        elif part.keyspace == tables.CLUSTER:
+            membership += part.rows
+        elif part.keyspace == tables.ALARM:
+            report.alarm_rows += part.rows
         if part.findings:
             report.problems += map(str, part.findings)
             report.damaged_keyspaces.add(part.keyspace)
@@ -96,8 +110,31 @@ def check_member(files: MemberFiles, progress: OnProgress) -> Report:
     report.problems += files.backend.problems()
     if state is not None:
         report.problems += _mismatches(files, state.applied_index)
+        if tables.CLUSTER not in report.damaged_keyspaces:
+            cluster = Cluster(draft_store(membership))
+            report.shortfall = _shortfall(files, cluster, state.applied_index)
+            report.problems += filter(None, [report.shortfall])
     report.damaged_keys = sorted(set(report.damaged_keys))
     return _finish(report, progress)
+
+
+def _shortfall(files: MemberFiles, cluster: Cluster, applied: int) -> str:
+    """Say why the member lacks writes that it has acknowledged, if it does."""
+    path, log = files.path, files.recovery
+    if cluster.is_outdated():
+        return f"{path} is outdated: it lacks writes that the other members have"
+    if files.log is None or log is None or applied < log.snapshot.index:
+        return ""
+    member_id, _ = decode_metadata(log.metadata)
+    log_id = decode_log_id(log.metadata)
+    if not is_rebuilding(cluster, member_id, log_id) or any(
+        publishes(entry, log_id) for entry in files.log.entries()
+    ):
+        return ""
+    return (
+        f"the member in {path} has not finished its repair, so any write may be "
+        f"missing; its earlier data was moved to {path / DAMAGED}"
+    )
 
 
 def _mismatches(files: MemberFiles, applied: int) -> Iterator[str]:

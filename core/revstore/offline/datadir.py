@@ -19,6 +19,7 @@ import msgspec
 
 from revstore.errors import ConfigError
 from revstore.interfaces.backend import Backend
+from revstore.replica.damage import files
 from revstore.replica.settings import MemberSettings
 from revstore.replica.snapshot_inbox import FileInbox
 from revstore.replica.startup.bootstrap import PluginFactory, read_applied_index
@@ -51,6 +52,8 @@ class BuildResult(msgspec.Struct, frozen=True):
 
 def check_is_new(target: Path, source: Path | None = None) -> None:
     """Raise ConfigError if ``target`` has data, or is inside ``source``."""
+    if files.is_moving(target):  # The next start would move the new data too.
+        files.check_in_place(target)
     if has_data(target):
         raise ConfigError(
             f"{target} already contains data; remove it, or choose another --data-dir"
@@ -60,10 +63,15 @@ def check_is_new(target: Path, source: Path | None = None) -> None:
 
 
 @contextmanager
-def new_directory(settings: MemberSettings) -> Iterator[DataDir]:
-    """Create a data directory, and mark it complete if the block succeeds."""
+def new_directory(
+    settings: MemberSettings, source: Path | None = None
+) -> Iterator[DataDir]:
+    """Create a data directory, and mark it complete if the block succeeds.
+
+    ``source`` is the directory of the same member that the new one replaces.
+    """
     path = settings.data_dir
-    check_is_new(path)
+    check_is_new(path, source)
     directory = DataDir(
         path, settings.wal_dir, settings.backend.name, settings.wal.name
     )
@@ -71,6 +79,7 @@ def new_directory(settings: MemberSettings) -> Iterator[DataDir]:
         if not directory.is_new:  # Another process got there first.
             check_is_new(path)
         yield directory
+        files.replace_notes(path, source)
         directory.complete()
 
 

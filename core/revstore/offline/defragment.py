@@ -5,7 +5,6 @@ from __future__ import annotations
 from contextlib import ExitStack
 from pathlib import Path
 
-from revstore.common.damage import damaged
 from revstore.errors import ConfigError
 from revstore.offline.source import (
     NO_OPTIONS,
@@ -13,10 +12,10 @@ from revstore.offline.source import (
     empty_backend_error,
     open_stopped_member,
 )
+from revstore.replica.damage.files import check_in_place
 from revstore.replica.startup.bootstrap import PluginFactory, read_applied_index
 from revstore.replica.startup.datadir import manifest_backend
 from revstore.state.mvcc.options import StoreOptions
-from revstore.state.mvcc.scrub import check_view
 from revstore.state.mvcc.store import Store
 
 
@@ -31,16 +30,13 @@ def defragment(
         LockedError: another process has the directory open.
         StorageError: the files cannot be read, or there is no space for a copy.
     """
+    check_in_place(path)
     if manifest_backend(path) is None:
         raise ConfigError(f"{path} is not a revstore data directory")
     with ExitStack() as stack:
         backend = open_stopped_member(path, options, plugins, stack).backend
         if backend.capabilities.persistent and not read_applied_index(backend):
             raise empty_backend_error(path)
-        with backend.snapshot() as snapshot:
-            for part in check_view(snapshot):
-                if part.findings:
-                    raise damaged(path, f"is damaged: {part.findings[0]}")
         before = backend.stats().size_bytes
         store = Store(backend, StoreOptions(compaction_hashes=False))
         while store.compaction_pending():

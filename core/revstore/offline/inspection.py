@@ -16,6 +16,7 @@ from revstore.interfaces.inspection import BackendInspection, Gap, LogInspection
 from revstore.interfaces.wal import Wal, WalRecovery
 from revstore.offline.source import SourceOptions, find_log
 from revstore.plugin.manager import PluginManager
+from revstore.replica.damage.files import check_in_place
 from revstore.replica.startup.datadir import ID_FILE, LOCK, MEMBER, check_ids
 from revstore.replica.startup.manifest import (
     MANIFEST,
@@ -39,8 +40,10 @@ def inspect_manifest(path: Path) -> Manifest:
     """Return the manifest or, if it is lost, what the files suggest.
 
     Raises:
-        ConfigError: ``path`` is not a revstore data directory.
+        ConfigError: ``path`` is not a revstore data directory, or a repair has moved
+            its files.
     """
+    check_in_place(path)
     with suppress(CorruptionError):
         if has_data(path):
             return read_manifest(path)
@@ -61,6 +64,7 @@ class MemberFiles:
         stack: ExitStack,
     ) -> None:
         """Raises: ConfigError, LockedError, FormatError, StorageError."""
+        self.path = path
         self.manifest = manifest = inspect_manifest(path)
         self.backend_path = path / MEMBER / manifest["backend"]
         self.wal_path = find_log(path, manifest, options.wal_dir)

@@ -43,6 +43,7 @@ from revstore.offline import datadir
 from revstore.offline.source import NO_OPTIONS, SourceOptions, open_stopped_member
 from revstore.proto.raft_internal_pb2 import InternalRaftRequest
 from revstore.replica import ids
+from revstore.replica.damage.files import check_in_place
 from revstore.replica.external.cache import is_cache
 from revstore.replica.settings import MemberSettings
 from revstore.replica.startup.bootstrap import PluginFactory
@@ -83,8 +84,12 @@ def migrate(
     """
     wal_dir = wal_dir or options.wal_dir
     options = msgspec.structs.replace(options, wal_dir=wal_dir)
-    with datadir.new_directory(settings) as directory, ExitStack() as stack:
-        is_etcd = manifest_backend(source) is None
+    check_in_place(source)
+    is_etcd = manifest_backend(source) is None
+    if is_etcd and not (source / "member" / "snap").is_dir():
+        reason = "it has neither revstore.json nor member/snap"
+        raise ConfigError(f"{source} is not a data directory: {reason}")
+    with datadir.new_directory(settings, source) as directory, ExitStack() as stack:
         if is_etcd:
             scratch = stack.enter_context(
                 TemporaryDirectory(dir=directory.path / "member")
@@ -141,9 +146,6 @@ def _open_etcd(
     stack: ExitStack,
 ) -> tuple[Wal, Loader]:
     snap = source / "member" / "snap"
-    if not snap.is_dir():
-        reason = "it has neither revstore.json nor member/snap"
-        raise ConfigError(f"{source} is not a data directory: {reason}")
     database = stack.enter_context(BoltFile(snap / "db"))
     database.lock()
     # Work on a copy of the log, because opening it may repair it.

@@ -21,8 +21,9 @@ from google.protobuf.message import DecodeError
 from revstore.backup import file as backup_file
 from revstore.backup.load import load_history, load_store
 from revstore.backup.readable import ReadableBackup
-from revstore.errors import CorruptionError
+from revstore.errors import CorruptionError, StorageError
 from revstore.interfaces.backend import Backend, Durability, Pair, WriteBatch
+from revstore.interfaces.wal import WalRecovery
 from revstore.offline.check import OnProgress, Report, check, check_member, no_progress
 from revstore.offline.datadir import BuildResult, check_is_new
 from revstore.offline.inspection import (
@@ -35,9 +36,13 @@ from revstore.offline.restore import build_new_cluster
 from revstore.offline.source import NO_OPTIONS, SourceOptions
 from revstore.plugin.manager import PluginManager
 from revstore.proto.lease_pb2 import Lease
+from revstore.replica.external.cache import is_cache
 from revstore.replica.settings import MemberSettings, PluginChoice
+from revstore.replica.startup.conf_entries import draft_store
 from revstore.requests import Tag
 from revstore.state.apply import entries
+from revstore.state.apply.alarms import Alarms
+from revstore.state.apply.dispatch import decode_entry
 from revstore.state.auth.state import AuthState
 from revstore.state.mvcc import tables
 from revstore.state.mvcc.checked import checked
@@ -59,7 +64,7 @@ LOST_LEASE_TTL_S = 300
 BATCH_BYTES = 4 << 20
 
 _OLD_CLUSTER_KEYSPACES = (tables.CLUSTER, tables.ALARM)
-_OLD_CLUSTER_TAGS = (Tag.ALARM, Tag.CLUSTER_MEMBER_ATTR_SET, Tag.DOWNGRADE_INFO_SET)
+_OLD_CLUSTER_TAGS = (Tag.CLUSTER_MEMBER_ATTR_SET, Tag.DOWNGRADE_INFO_SET)
 
 
 class Salvage(msgspec.Struct, frozen=True):
@@ -110,7 +115,11 @@ def salvage(
             initial_cluster={},
             cluster_token=secrets.token_hex(8),
         )
-        result = build_new_cluster(settings, plugins, load, requests)
+        try:
+            result = build_new_cluster(settings, plugins, load, requests)
+        except sqlite3.Error as exc:
+            advice = "set TMPDIR to a directory with room for all keys and values"
+            raise StorageError(f"cannot sort the rows: {exc}; {advice}") from exc
     progress(1)
     return Salvage(report, settings, result, losses)
 
@@ -126,7 +135,8 @@ def _plan(
     files: MemberFiles, report: Report, losses: list[str]
 ) -> tuple[Callable[[Backend], Store], list[bytes]]:
     """Return how to fill the new backend, and the requests to apply after that."""
-    state, log = files.state(), files.recovery
+    state, log = files.state(), _own_log(files)
+    losses += filter(None, [report.shortfall])
     damaged = report.damaged_keyspaces.difference(_OLD_CLUSTER_KEYSPACES)
     applied = state.applied_index if state else 0
     load: Callable[[Backend], Store]
@@ -141,7 +151,15 @@ def _plan(
         if not applied and log is not None:
             applied = log.snapshot.index
             losses.append(f"entries after {applied} may have been applied twice")
-    return load, _read_requests(files, applied, losses)
+    alarms = Alarms(draft_store(report.alarm_rows if applied else ()))
+    requests = _read_requests(files, applied, losses)
+    return load, [data for data in requests if _passes(alarms, data)]
+
+
+def _own_log(files: MemberFiles) -> WalRecovery | None:
+    """Return the log's state, unless it is damaged, missing or kept elsewhere."""
+    log = files.recovery
+    return log if log and log.metadata and not is_cache(log.metadata) else None
 
 
 def _read_requests(files: MemberFiles, applied: int, losses: list[str]) -> list[bytes]:
@@ -152,7 +170,7 @@ def _read_requests(files: MemberFiles, applied: int, losses: list[str]) -> list[
             tail.pop()
         if entry.index > applied:
             tail.append(entry)
-    if (log := files.recovery) is not None:
+    if (log := _own_log(files)) is not None:
         tail = [
             entry for entry in tail if log.first_index <= entry.index <= log.last_index
         ]
@@ -160,11 +178,25 @@ def _read_requests(files: MemberFiles, applied: int, losses: list[str]) -> list[
         if entry.index > applied + 1:
             losses.append(f"log entries {applied + 1} to {entry.index - 1} are lost")
         applied = entry.index
-    if log is None:
+    if log is None or log.last_index < applied:
         losses.append(f"any log entries after {applied} are lost")
     elif applied < log.last_index:
         losses.append(f"log entries {applied + 1} to {log.last_index} are lost")
     return [entry.data for entry in tail if _is_request(entry)]
+
+
+def _passes(alarms: Alarms, data: bytes) -> bool:
+    """Apply an alarm, or return whether the alarms let a request through.
+
+    The new member has no alarms, so it would apply what the old one rejected.
+    """
+    if not alarms.any and entries.decode(data).tag != Tag.ALARM:
+        return True
+    entry = decode_entry(data)
+    if entry.tag == Tag.ALARM:
+        alarms.apply(entry.request)
+        return False
+    return alarms.check_request(entry.tag, entry.request) is None
 
 
 def _is_request(entry: Entry) -> bool:

@@ -13,6 +13,7 @@ import msgspec
 from revstore.errors import ConfigError
 from revstore.interfaces.backend import Backend
 from revstore.interfaces.wal import Wal
+from revstore.replica.damage.scrubber import verify_rows
 from revstore.replica.external.cache import is_cache
 from revstore.replica.snapshot_inbox import FileInbox
 from revstore.replica.snapshots import finish_install
@@ -58,7 +59,7 @@ def find_log(path: Path, manifest: Manifest, wal_dir: Path | None) -> Path:
 def open_stopped_member(
     path: Path, options: SourceOptions, plugins: PluginFactory, stack: ExitStack
 ) -> StoppedMember:
-    """Lock and open a member's data; ``stack`` closes it.
+    """Lock, open and verify a member's data; ``stack`` closes it.
 
     A plugin's options may say where its data is. Without them it opens another, empty
     store, so that is rejected.
@@ -95,6 +96,8 @@ def open_stopped_member(
     storage = MemberStorage(directory.backend_path, directory.wal_path, inbox)
     if not is_cache(wal.recovery().metadata):
         check_log_range(storage, applied, wal.first_index(), wal.last_index())
+    # A rewrite would give damaged data new checksums, or destroy what is readable.
+    verify_rows(backend)
     return StoppedMember(backend, wal)
 
 

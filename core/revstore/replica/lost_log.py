@@ -20,7 +20,7 @@ from revstore.replica.ids import is_replacement
 from revstore.requests import Tag
 from revstore.state.apply.cluster import Cluster
 from revstore.state.apply.entries import FIELD_TAGS, decode
-from revstore.types import EntryType
+from revstore.types import Entry, EntryType
 
 LOG = logs.get(__name__)
 
@@ -64,19 +64,22 @@ def has_published(wal: Wal, applied: int, log_id: int) -> bool:
 
     The log has then caught up, even though the backend has not.
     """
-    tag, index = Tag.CLUSTER_MEMBER_ATTR_SET, max(applied + 1, wal.first_index())
+    index = max(applied + 1, wal.first_index())
     while index <= wal.last_index():
         for entry in wal.read(index, wal.last_index() + 1, READ_BYTES):
             index = entry.index + 1
-            if entry.type is EntryType.NORMAL and entry.data.startswith(
-                FIELD_TAGS[tag]
-            ):
-                request = ClusterMemberAttrSetRequest.FromString(
-                    decode(entry.data).request
-                )
-                if request.member_attributes.log_id == log_id:
-                    return True
+            if publishes(entry, log_id):
+                return True
     return False
+
+
+def publishes(entry: Entry, log_id: int) -> bool:
+    """Return whether an entry publishes this log ID."""
+    prefix = FIELD_TAGS[Tag.CLUSTER_MEMBER_ATTR_SET]
+    if entry.type is not EntryType.NORMAL or not entry.data.startswith(prefix):
+        return False
+    request = ClusterMemberAttrSetRequest.FromString(decode(entry.data).request)
+    return request.member_attributes.log_id == log_id
 
 
 def _matches_published(cluster: Cluster, member_id: int, log_id: int) -> bool:

@@ -10,6 +10,7 @@ import asyncio
 import time
 from collections.abc import Sequence
 from functools import partial
+from pathlib import Path
 
 from revstore.common import logs
 from revstore.common.damage import ADVICE
@@ -81,6 +82,7 @@ class Repairs:
         """
         data_dir = self._settings.data_dir
         if damage is None and files.is_set_aside(data_dir):
+            self._move_files()  # Even without peers, so that they can be salvaged.
             damage = CorruptionError(f"the repair of {data_dir} was interrupted")
         if damage is None:
             if not self._settings.force_new_cluster:
@@ -147,9 +149,7 @@ class Repairs:
             members = [member for health in responses for member in health.members]
             urls |= {url for member in members for url in member.peer_urls}
             await asyncio.sleep(2 * settings.heartbeat_s)
-        path = files.set_aside(
-            settings.data_dir, settings.wal_dir, settings.backend.name
-        )
+        path = self._move_files()
         self._times.append(time.monotonic())
         LOG.warn("set the damaged files aside; rebuilding from peers", path=str(path))
         return identity
@@ -159,11 +159,14 @@ class Repairs:
         settings = self._settings
         if obstacle := await find_rebuild_obstacle(settings, self._plugins):
             raise self._give_up(damage, obstacle)
-        path = files.set_aside(
-            settings.data_dir, settings.wal_dir, settings.backend.name
-        )
+        path = self._move_files()
         self._times.append(time.monotonic())
         LOG.warn("set the damaged files aside; starting empty", path=str(path))
+
+    def _move_files(self) -> Path:
+        settings = self._settings
+        backend = settings.backend.name
+        return files.set_aside(settings.data_dir, settings.wal_dir, backend)
 
     def _peer_urls(self) -> set[str]:
         settings = self._settings

@@ -32,7 +32,7 @@ import msgspec
 from revstore.common import logs
 from revstore.common.directory_lock import DirectoryLock
 from revstore.common.platform import make_durable, sync_directory, sync_file
-from revstore.errors import DivergedError, StorageError
+from revstore.errors import ConfigError, DivergedError, StorageError
 from revstore.replica.startup import open_marker
 from revstore.replica.startup.datadir import (
     ID_FILE,
@@ -111,9 +111,39 @@ def clear_diverged(data_dir: Path) -> None:
     (data_dir / DIVERGED).unlink(missing_ok=True)
 
 
+def replace_notes(data_dir: Path, source: Path | None) -> None:
+    """Give a new member the contacts and markers of ``source``, or none.
+
+    Raises: OSError.
+    """
+    for name in (CONTACTS, SUSPECT, DIVERGED):
+        if source is not None and (source / name).exists():
+            _write(data_dir / name, (source / name).read_bytes().rstrip())
+        else:
+            (data_dir / name).unlink(missing_ok=True)
+
+
+def is_moving(data_dir: Path) -> bool:
+    """Return whether ``set_aside`` was interrupted."""
+    return (data_dir / MOVING).is_dir()
+
+
+def check_in_place(data_dir: Path) -> None:
+    """Raise ConfigError if a repair has moved some or all of the files."""
+    if is_moving(data_dir):
+        raise ConfigError(
+            f"a repair was interrupted while it moved the files of {data_dir}; start "
+            f"the member once, which moves the rest to {data_dir / DAMAGED}"
+        )
+    if is_set_aside(data_dir):
+        raise ConfigError(
+            f"{data_dir} has no data: a repair has moved it to {data_dir / DAMAGED}"
+        )
+
+
 def is_set_aside(data_dir: Path) -> bool:
     """Return whether a repair has begun to move files, but not yet replaced them."""
-    if (data_dir / MOVING).is_dir():
+    if is_moving(data_dir):
         return True
     if has_data(data_dir) or not (data_dir / DAMAGED).is_dir():
         return False
@@ -221,13 +251,17 @@ def _remove(directory: Path) -> None:
 
 
 def _try_write(path: Path, content: bytes) -> None:
-    partial = path.with_name(f".{path.name}.tmp")
     try:
-        with partial.open("wb") as file:
-            file.write(content + b"\n")
-            file.flush()
-            sync_file(file.fileno())
-        partial.rename(path)
-        sync_directory(path.parent)
+        _write(path, content)
     except OSError as exc:
         LOG.warn("failed to write a file", path=str(path), error=f"{exc}")
+
+
+def _write(path: Path, content: bytes) -> None:
+    partial = path.with_name(f".{path.name}.tmp")
+    with partial.open("wb") as file:
+        file.write(content + b"\n")
+        file.flush()
+        sync_file(file.fileno())
+    partial.rename(path)
+    sync_directory(path.parent)

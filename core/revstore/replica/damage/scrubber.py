@@ -10,14 +10,23 @@ from __future__ import annotations
 from collections.abc import Generator
 from contextlib import closing
 
+from revstore.interfaces.backend import Backend
 from revstore.replica.shared_state import ReplicaView
-from revstore.state.mvcc.scrub import Scrub
+from revstore.state.mvcc.scrub import Scrub, check_view
 
 LOOP_SHARE_MAX = 0.02
 """The fraction of the loop's time that the scrub may use."""
 STEPS_PER_HEARTBEAT_MAX = 16
 STEP_ROWS = 256
 STEP_LOG_BYTES = 256 << 10
+
+
+def verify_rows(backend: Backend) -> None:
+    """Verify all rows of a stopped member. Raises: CorruptionError, StorageError."""
+    with backend.snapshot() as snapshot:
+        for part in check_view(snapshot):
+            if part.findings:
+                raise part.findings[0].error()
 
 
 class Scrubber:

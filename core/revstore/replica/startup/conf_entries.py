@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import cast
 
 from revstore.common import logs
@@ -11,6 +11,7 @@ from revstore.interfaces.backend import Pair
 from revstore.interfaces.consensus import ConfChange, ConfChangeSingle, ConfChangeType
 from revstore.interfaces.wal import Wal
 from revstore.proto import membership_pb2
+from revstore.replica.damage.scrubber import verify_rows
 from revstore.state.apply.cluster import (
     Cluster,
     decode_conf_change,
@@ -57,9 +58,10 @@ def force_new_cluster(
 
     Raises:
         ConfigError: the changes would be rejected when applied; nothing was written.
+        CorruptionError: a row is damaged; nothing was written.
     """
     state = wal.recovery().hard_state
-    draft = Cluster(cast("Store", _Draft(store)))
+    draft = Cluster(draft_store(store.system_scan(tables.CLUSTER)))
     changes = [ConfChange(())] if _replay(wal, store.applied_index, draft) else []
     if draft.is_removed(local_id):
         raise ConfigError(
@@ -85,6 +87,8 @@ def force_new_cluster(
                 "nothing was changed"
             )
         draft.apply_change(change)
+    if changes:
+        verify_rows(store.backend)
     LOG.warn(
         "creating a new single-member cluster",
         removed=len(peers),
@@ -93,11 +97,14 @@ def force_new_cluster(
     return append_changes(wal, changes, state.term, state.vote)
 
 
-class _Draft:
-    """A copy of the membership rows, which ``Cluster`` can change without effect."""
+def draft_store(rows: Iterable[Pair]) -> Store:
+    """Return a stand-in with one system keyspace, which can be changed without effect."""
+    return cast("Store", _Draft(rows))
 
-    def __init__(self, store: Store) -> None:
-        self._rows = dict(store.system_scan(tables.CLUSTER))
+
+class _Draft:
+    def __init__(self, rows: Iterable[Pair]) -> None:
+        self._rows = dict(rows)
 
     def system_get(self, keyspace: str, key: bytes) -> bytes | None:
         return self._rows.get(key)

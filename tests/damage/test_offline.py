@@ -1,0 +1,180 @@
+"""The offline commands neither lose data nor pass off a part as the whole."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+import revstore
+from revstore.errors import ConfigError, CorruptionError, DivergedError
+from revstore.interfaces.backend import Durability, WriteBatch
+from revstore.offline.check import check
+from revstore.offline.defragment import defragment
+from revstore.offline.migrate import migrate
+from revstore.offline.salvage import Salvage, salvage
+from revstore.plugin.manager import PluginManager
+from revstore.proto import rpc_pb2
+from revstore.replica.damage import files
+from revstore.replica.settings import MemberSettings, PluginChoice
+from revstore.requests import Tag
+from revstore.state.mvcc import tables
+from tests.damage.test_check import create, read
+from tests.replica.cluster import UNSYNCED_LOG, VirtualCluster
+from tests.replica.test_rebuild import announced, replace_files
+from tests.replica.test_set_aside import set_aside_until
+from tests.replica.virtual import VirtualShell
+from tests.support.damage import digest, flip_pattern
+
+pytestmark = pytest.mark.slow
+
+PLUGINS = PluginManager()
+SMALL_LOG = PluginChoice("segment", {"segment_bytes": 1 << 16})
+
+
+def settings(path: Path) -> MemberSettings:
+    return MemberSettings(data_dir=path, backend=PluginChoice("lmdb"), wal=SMALL_LOG)
+
+
+def save(path: Path) -> Salvage:
+    return salvage(path, settings(path.with_name("new")), PLUGINS)
+
+
+@pytest.fixture
+def data(tmp_path: Path) -> Path:
+    return create(tmp_path / "data")
+
+
+@pytest.mark.parametrize("backend", ["lmdb", "memory"])
+def test_unfinished_rebuild_is_not_intact(tmp_path: Path, backend: str) -> None:
+    """A member that has yet to catch up is reported, and one that has is not."""
+    with VirtualCluster(tmp_path, backends={"c": backend}) as cluster:
+        cluster.settle()
+        cluster.elect("a")
+        announced(cluster)["a"].write(b"x")
+        member = cluster["c"]
+        replace_files(member)
+        member.close()
+        saved = save(member.path)
+        assert "has not finished its repair" in saved.report.problems[0]
+        assert str(member.path / files.DAMAGED) in saved.losses[0]
+        member.start()
+        cluster.until(lambda: not member.replica.rebuild.active)
+        member.crash()
+        assert check(member.path, PLUGINS).problems == []
+
+
+@pytest.mark.parametrize("step", [1, 8, 100])
+def test_directory_that_is_being_set_aside(data: Path, step: int) -> None:
+    """No command reads a part of it, or writes data that the next start would move."""
+    with revstore.open(data) as store:
+        store.backup(backup := data.with_name("backup"))
+    is_done = set_aside_until(step, data, None)
+    before = digest(data)
+    commands = [
+        lambda: check(data, PLUGINS),
+        lambda: save(data),
+        lambda: defragment(data, PLUGINS),
+        lambda: migrate(data, settings(data.with_name("new")), PLUGINS),
+    ]
+    if not is_done:
+        commands.append(lambda: revstore.restore(backup, data))
+    for command in commands:
+        with pytest.raises(ConfigError, match=r"a repair|already contains"):
+            command()
+    assert digest(data) == before
+
+
+@pytest.mark.parametrize("rolled_back", [False, True])
+def test_lost_log_is_a_loss(data: Path, rolled_back: bool) -> None:
+    """Regression: without a log to go on, salvage claimed to have lost nothing."""
+    log = data / "member" / "wal"
+    older = shutil.copytree(log, data.with_name("older"))
+    with revstore.open(data) as store:
+        store.put("later", "1")
+    for file in [*log.glob("*.wal"), log / "durable"]:
+        file.unlink()
+    if rolled_back:
+        shutil.copytree(older, log, dirs_exist_ok=True)
+    assert "log entries after" in save(data).losses[0]
+    assert b"later" in read(data.with_name("new"))
+
+
+@pytest.mark.parametrize("is_flushed", [False, True])
+@pytest.mark.parametrize("alarm", ["NOSPACE", "CORRUPT"])
+def test_rejected_write_stays_rejected(
+    tmp_path: Path, alarm: str, is_flushed: bool
+) -> None:
+    """A write that an alarm rejected is in the log, but salvage does not apply it."""
+    shell = VirtualShell(tmp_path / "data")
+    shell.serve(backend="lmdb", wal=PluginChoice("segment", UNSYNCED_LOG))
+    shell.wait(shell.put(b"accepted"))
+    request = rpc_pb2.AlarmRequest(action="ACTIVATE", memberID=7, alarm=alarm)
+    shell.wait(shell.propose(Tag.ALARM, request))
+    if is_flushed:
+        shell.replica.store.flush(sync=True)
+    assert isinstance(shell.wait(shell.put(b"rejected")), Exception)
+    shell.crash()
+    assert save(shell.path).losses == []
+    with revstore.open(tmp_path / "new") as store:
+        store.put("new", "1")
+        assert [pair.key for pair in store.range(prefix="")] == [b"accepted", b"new"]
+
+
+def test_migration_keeps_what_the_member_knows(data: Path) -> None:
+    """A diverged member stays stopped, and a repair still asks the right peers."""
+    contacts, new = files.Contacts(1, 2, ()), data.with_name("new")
+    files.save_contacts(data, contacts)
+    files.mark_diverged(data, DivergedError("entry 7 differs"))
+    migrate(data, settings(new), PLUGINS)
+    assert files.read_contacts(new) == contacts
+    with pytest.raises(DivergedError, match="entry 7 differs"):
+        files.check_not_diverged(new)
+
+
+def test_restore_forgets_what_the_old_member_knew(data: Path) -> None:
+    """Files that are left of the directory's former member do not apply to the new."""
+    with revstore.open(data) as store:
+        store.backup(backup := data.with_name("backup"))
+    files.save_contacts(data, files.Contacts(1, 2, ("http://old:2380",)))
+    files.mark_diverged(data, DivergedError("entry 7 differs"))
+    files.set_aside(data, None, "lmdb")
+    revstore.restore(backup, data)
+    files.check_not_diverged(data)
+    assert files.read_contacts(data) is None
+
+
+def test_migration_does_not_hide_a_lost_row(data: Path) -> None:
+    """The copy gets new checksums, so the source must be verified first."""
+    engine = PLUGINS.make_backend("lmdb", data / "member" / "lmdb", tables.KEYSPACES)
+    batch = WriteBatch()
+    batch.delete_range(tables.LEASE, b"", None)
+    engine.write(batch, Durability.SYNC)
+    engine.close()
+    with pytest.raises(CorruptionError):
+        migrate(data, settings(data.with_name("new")), PLUGINS)
+
+
+@pytest.mark.parametrize("inside", ["member/lmdb/new", "new"])
+def test_migration_into_the_source(data: Path, inside: str) -> None:
+    """The user deletes the source afterwards, so the copy must be elsewhere."""
+    with pytest.raises(ConfigError, match="is inside"):
+        migrate(data, settings(data / inside), PLUGINS)
+
+
+def test_damaged_member_does_not_become_a_cluster(tmp_path: Path) -> None:
+    """``--force-new-cluster`` verifies the rows before it removes the other members."""
+    with VirtualCluster(tmp_path, backends={"c": "lmdb"}) as cluster:
+        cluster.settle()
+        cluster.elect("a")
+        for number in range(6):  # A small keyspace is verified when it is first read.
+            cluster["a"].write(b"key %d" % number, b"value %d" % number)
+        cluster.advance(0.2)
+        member = cluster["c"]
+        member.close()
+        flip_pattern(member.path / "member/lmdb/data.mdb", b"value 3")
+        before = digest(member.path)
+        with pytest.raises(CorruptionError):
+            member.start(force_new_cluster=True)
+        assert digest(member.path) == before
