@@ -41,7 +41,11 @@ class Responder(ABC):
         handler = self._link.server.http
         assert handler is not None
         secure = self._link.transport.get_extra_info("sslcontext") is not None
-        self._cancel_request = handler.serve(*request, self._respond, secure=secure)
+        method, target, headers, body = request
+        headers = {**headers, ":peer": self._link.peer_name}
+        self._cancel_request = handler.serve(
+            method, target, headers, body, self._respond, secure=secure
+        )
 
     def on_writable(self) -> None:
         self.paused = False

@@ -271,7 +271,7 @@ async def _serve(
         if http_urls:
             LOG.info("serving plain HTTP", addresses=http_urls)
         _tune_interpreter()
-        _log_ready(node, rpc_urls)
+        _log_ready(node, rpc_urls, config)
         while not stop.is_set() and not node.replica.stopped:
             with suppress(TimeoutError):
                 await asyncio.wait_for(stop.wait(), 0.2)
@@ -297,7 +297,7 @@ def _stay_awake_between_reads(node: AsyncNode, table: Services) -> None:
     table[RANGE] = msgspec.structs.replace(table[RANGE], unary=serve_and_wait)
 
 
-def _log_ready(node: AsyncNode, urls: list[str]) -> None:
+def _log_ready(node: AsyncNode, urls: list[str], config: ServerConfig) -> None:
     LOG.info(
         "ready to serve client requests",
         addresses=urls,
@@ -308,8 +308,8 @@ def _log_ready(node: AsyncNode, urls: list[str]) -> None:
     for url in urls:
         security = "securely" if url.startswith(TLS_SCHEMES) else "insecurely"
         LOG.info(f"serving client traffic {security}", address=url)
-    # If stdout is not a terminal, it may feed a log collector that expects only JSON.
-    if urls and sys.stdout.isatty():
+    # A log collector expects only JSON, even from a terminal (docker run -t).
+    if urls and sys.stdout.isatty() and config.log_format != "json":
         endpoint = next((url for url in urls if url.startswith("http")), urls[0])
         sys.stdout.write(
             f"\nrevstore is listening on {', '.join(urls)}\n"
