@@ -146,7 +146,9 @@ class Node:
             groups_calls = number % 2 == 1
             self._call_batch_s = world.profile.call_batch_s if groups_calls else 0.0
             may_block = self._call_batch_s > 0
-            self._mode = server_mode(groups_calls=groups_calls, may_block=may_block)
+            self._mode = server_mode(
+                groups_calls=groups_calls, may_block=may_block, may_poll=False
+            )
         self._arrived: dict[str, list[tuple[DirectCall, bytes]]] = {}
         """The calls for the next batch, by method."""
         self._pump_requested = False

@@ -85,7 +85,7 @@ class FakeMember(Closing):
         self.headers = Headers(CLUSTER, MEMBER)
         self.headers.set_term(TERM)
         self.name = "a"
-        self.mode = server_mode()
+        self.mode = server_mode(may_poll=False)
         self.member_id = MEMBER
         self.cluster_id = CLUSTER
         self.max_txn_ops = 128

@@ -17,13 +17,12 @@ from functools import partial
 from io import BytesIO
 from typing import Any, TypeVar
 
-import msgspec
-
 from revstore import errors
 from revstore.api.messages import join_in_steps, on_success, reply_parts
 from revstore.common.steps import Steps, finish, within
 from revstore.errors import ApiError, StorageError
 from revstore.interfaces.transport import Call, CallBatch
+from revstore.replica.busy_wait import BusyWait
 from revstore.replica.replica import Replica
 from revstore.state.apply.kv import key_body
 from revstore.state.apply.txn import read_txn
@@ -42,22 +41,33 @@ Response = bytes | Steps[bytes]
 """A response, or the steps that produce it, which must be exhausted or closed."""
 
 
-class Reader(msgspec.Struct):
+class Reader:
     """Serves one kind of read."""
 
-    replica: Replica
-    read: Callable[[Replica, bytes, Any], Response]
-    """Reads from the local store, given the response header and the request."""
-    authorize: Callable[[AuthInfo | None, Any], None]
+    def __init__(
+        self,
+        replica: Replica,
+        read: Callable[[Replica, bytes, Any], Response],
+        authorize: Callable[[AuthInfo | None, Any], None],
+    ) -> None:
+        """``read`` reads the local store, given the response header and the request."""
+        self.replica, self.read, self.authorize = replica, read, authorize
+        polls = replica.mode.polls_after_reads
+        self._busy_wait = BusyWait(replica.shell) if polls else None
 
     def submit(
         self, call: Call, request: Any, info: AuthInfo | None, is_serializable: bool
     ) -> None:
         """Serve a validated request."""
+        if busy_wait := self._busy_wait:
+            busy_wait.on_request(call.peer())
         if is_serializable:
             self._serve(call, request, info, None)
         else:
             self.replica.read(partial(self._serve, call, request, info))
+        # With other members, the response comes later, and they may need this CPU.
+        if busy_wait and self.replica.is_only_member:
+            busy_wait.on_response()
 
     def maybe_submit_all(
         self,
@@ -127,26 +137,24 @@ class Reader(msgspec.Struct):
 
 def range_response(replica: Replica, header: bytes, query: RangeQuery) -> Response:
     """Read a key or a range, in steps if it is large."""
-    if query.end:
-        return _scan(replica, header, query)
-    return header + key_body(query, replica.store.get(query.key, query.revision))
-
-
-def _scan(replica: Replica, header: bytes, query: RangeQuery) -> Response:
-    # Copy each block into the response while it is still in the CPU cache.
+    if not query.end:
+        return header + key_body(query, replica.store.get(query.key, query.revision))
+    # Copy each page into the response while it is still in the CPU cache.
     response = BytesIO()
     response.write(header)
-    scan = replica.store.begin_range(
-        query, lambda rows: response.write(messages_field(2, rows))
-    )
-
-    def encode(totals: Totals) -> list[bytes]:
-        response.write(totals_body(*totals))
-        return [response.getvalue()]
-
+    scan = replica.store.begin_range(query, partial(_write_rows, response))
     if isinstance(scan, Totals):
-        return encode(scan)[0]
-    return _in_steps(replica, scan, encode)
+        return _finish(response, scan)[0]
+    return _in_steps(replica, scan, partial(_finish, response))
+
+
+def _write_rows(response: BytesIO, rows: list[bytes]) -> None:
+    response.write(messages_field(2, rows))
+
+
+def _finish(response: BytesIO, totals: Totals) -> list[bytes]:
+    response.write(totals_body(*totals))
+    return [response.getvalue()]
 
 
 def txn_response(replica: Replica, header: bytes, plan: TxnPlan) -> Response:

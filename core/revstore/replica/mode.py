@@ -23,6 +23,8 @@ class Mode(msgspec.Struct, frozen=True, kw_only=True):
     calls_arrive_singly: bool = False
     """Concurrent calls reach the loop one at a time, through another thread (see
     ``TransportCapabilities.groups_calls``)."""
+    polls_after_reads: bool = False
+    """Keep the loop awake after a lone read (``BusyWait``). Needs a real clock."""
 
 
 MANUAL = Mode()
@@ -33,7 +35,9 @@ EMBEDDED = Mode(wakes_shell=True, loop_sync_max_s=inf)
 that thread syncs no matter how slow the disk is."""
 
 
-def server_mode(*, groups_calls: bool = True, may_block: bool = True) -> Mode:
+def server_mode(
+    *, groups_calls: bool = True, may_block: bool = True, may_poll: bool = True
+) -> Mode:
     """Return a server's mode. Unless ``may_block``, its loop never waits for a sync."""
     return Mode(
         uses_steps=True,
@@ -41,4 +45,5 @@ def server_mode(*, groups_calls: bool = True, may_block: bool = True) -> Mode:
         # If calls arrive singly, a sync on the loop would delay the next one.
         loop_sync_max_s=LOOP_SYNC_MAX_S if groups_calls and may_block else 0.0,
         calls_arrive_singly=not groups_calls,
+        polls_after_reads=groups_calls and may_poll,
     )

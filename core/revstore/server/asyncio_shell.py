@@ -112,7 +112,7 @@ class AsyncNode:
                 (``initial_corrupt_check``).
             Unavailable: the member stopped during startup.
         """
-        mode = mode or server_mode(may_block=False)
+        mode = mode or server_mode(may_block=False, may_poll=False)
         node = cls(asyncio.get_running_loop(), mode)
         random_source = random or SystemRandom()
         try:

@@ -19,10 +19,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-import msgspec
-
-from revstore.api.gate import RANGE
-from revstore.api.service import Services, build_table
+from revstore.api.service import build_table
 from revstore.common import logs, open_file_limit
 from revstore.config.builder import DEFAULT_ORIGIN
 from revstore.config.flags import SECRETS, SETTINGS, ServerConfig
@@ -30,9 +27,8 @@ from revstore.config.formats import TLS_SCHEMES
 from revstore.config.load import LoadedConfig
 from revstore.errors import ConfigError
 from revstore.interfaces.peers import peer_transport
-from revstore.interfaces.transport import Call, ClientServer
+from revstore.interfaces.transport import ClientServer
 from revstore.plugin.manager import PluginManager
-from revstore.replica.busy_wait import BusyWait
 from revstore.replica.link_ages import HEALTH_INTERVAL_S
 from revstore.replica.peers.peering import PeerSettings
 from revstore.replica.settings import FLUSH_INTERVAL_S, MemberSettings
@@ -256,8 +252,6 @@ async def _serve(
 ) -> None:
     table = build_table(node.replica, reflect=config.grpc_reflection, run_hash=run_hash)
     node.replica.on_leader_lost = table.leader_lost
-    if not node.replica.mode.calls_arrive_singly:
-        _stay_awake_between_reads(node, table)
     traffic, extensive = listeners[0].options.traffic, config.metrics == "extensive"
     metrics = metrics_page(node, table, traffic, extensive=extensive)
     servers: list[ClientServer] = []
@@ -280,21 +274,6 @@ async def _serve(
         # First, so that a slow client cannot keep the cluster waiting for a new leader.
         await node.hand_over()
         await asyncio.gather(*(server.drain(DRAIN_TIMEOUT_S) for server in servers))
-
-
-def _stay_awake_between_reads(node: AsyncNode, table: Services) -> None:
-    """Busy-wait after a lone Range call, as ``Pump`` does after a lone write."""
-    busy_wait, replica, serve = BusyWait(node), node.replica, table[RANGE].unary
-    assert serve is not None
-
-    def serve_and_wait(call: Call, message: bytes) -> None:
-        busy_wait.on_request(call.peer())
-        serve(call, message)
-        # With other members, the response comes later, and they may need this CPU.
-        if replica.is_only_member:
-            busy_wait.on_response()
-
-    table[RANGE] = msgspec.structs.replace(table[RANGE], unary=serve_and_wait)
 
 
 def _log_ready(node: AsyncNode, urls: list[str], config: ServerConfig) -> None:

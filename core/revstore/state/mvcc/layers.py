@@ -16,6 +16,8 @@ Invariants:
 
 from __future__ import annotations
 
+from operator import itemgetter
+
 from revstore.interfaces.backend import Snapshot
 from revstore.state.mvcc import history
 from revstore.state.mvcc.counts import CountCache
@@ -24,11 +26,11 @@ from revstore.state.mvcc.overlay import Overlay
 from revstore.state.mvcc.records import decode_key
 from revstore.state.mvcc.tables import CURRENT
 from revstore.state.mvcc.tombstones import RangeTombstone, remove_row
+from revstore.types import Event
 
 MISSING: bytes = bytes(bytearray(b"\x00missing\x00"))
 """Marks a key that is not in a layer; compared by identity."""
 
-Change = tuple[bytes, bytes | None]
 Page = tuple[list[bytes], bytes | None]
 """A list of rows and the key to resume from (None at the end of the range)."""
 
@@ -36,6 +38,8 @@ PAGE_ROWS = 512
 """Default limit on the rows read and returned per page."""
 COUNT_KEYS = 4096
 """Number of keys to count per step."""
+
+_row = itemgetter(1)
 
 
 class Layers:
@@ -82,25 +86,26 @@ class Layers:
             rows = self.snapshot.get_many(CURRENT, keys) if keys else ()
             active.fetched = dict(zip(keys, rows, strict=True))
 
-    def get(self, key: bytes) -> bytes | None:
-        """Return a key's live row at the current revision."""
-        row = self.stored(key)
-        return None if self.tombstones and self._is_hidden(row, None) else row
-
-    def get_at(self, key: bytes, revision: int) -> bytes | None:
-        """Return a key's row at an older revision."""
-        row = self._stored_at(key, revision)
+    def get(self, key: bytes, revision: int | None = None) -> bytes | None:
+        """Return a key's live row at a revision; None means the current one."""
+        if revision is None:
+            row = self.stored(key)
+        elif revision < self.base:
+            row = history.get_at(self.snapshot, key, revision)
+        elif event := self._last_change(key, revision):
+            row = None if event.deleted else event.kv
+        else:
+            row = self.snapshot.get(CURRENT, key)
         return None if self.tombstones and self._is_hidden(row, revision) else row
 
-    def _stored_at(self, key: bytes, revision: int) -> bytes | None:
-        if revision < self.base:
-            return history.get_at(self.snapshot, key, revision)
+    get_at = get
+
+    def _last_change(self, key: bytes, revision: int) -> Event | None:
+        """Return a key's latest change in the overlays, up to a revision."""
         for layer in (self.active, self.flushing):
-            if layer is not None and key in layer.records:
-                event = layer.at(key, revision)
-                if event is not None:
-                    return None if event.deleted else event.kv
-        return self.snapshot.get(CURRENT, key)
+            if layer and key in layer.records and (event := layer.at(key, revision)):
+                return event
+        return None
 
     def has_tombstones(self, revision: int | None) -> bool:
         """Return whether there are range tombstones at or before a revision."""
@@ -131,12 +136,8 @@ class Layers:
 
     def changed_between(self, key: bytes, after: int, upto: int) -> bool:
         """Return whether the key changed with after < revision <= upto."""
-        for layer in (self.active, self.flushing):
-            if layer is not None and key in layer.records:
-                event = layer.at(key, upto)
-                if event is not None:
-                    return event.revision > after
-        return False
+        event = self._last_change(key, upto)
+        return event is not None and event.revision > after
 
     def page(
         self,
@@ -151,23 +152,20 @@ class Layers:
         A ``revision`` of None means the current revision. The page has at most
         ``limit`` rows and about ``bytes_max`` bytes (invariant 5).
         """
-        rows, resume = self._stored_page(lo, hi, revision, limit, bytes_max)
-        if self.has_tombstones(revision):
+        flushing = self.flushing
+        if revision is not None and revision < self.base:
+            rows, resume = self._page_below_base(lo, hi, revision, limit)
+        elif self.active.touches(lo, hi) or (flushing and flushing.touches(lo, hi)):
+            rows, resume = self._page_merged(lo, hi, revision, limit, bytes_max)
+        else:
+            rows, resume = self._page_flushed(lo, hi, limit, bytes_max)
+        if self.tombstones and self.has_tombstones(revision):
             rows = [row for row in rows if not self._is_hidden(row, revision)]
         return rows, resume
 
-    def _stored_page(
-        self,
-        lo: bytes,
-        hi: bytes | None,
-        revision: int | None,
-        limit: int,
-        bytes_max: int,
+    def _page_flushed(
+        self, lo: bytes, hi: bytes | None, limit: int, bytes_max: int
     ) -> Page:
-        if revision is not None and revision < self.base:
-            return self._page_below_base(lo, hi, revision, limit)
-        if self._has_changes(lo, hi):
-            return self._page_merged(lo, hi, revision, limit, bytes_max)
         rows: list[bytes] = []
         size = 0
         walk = self.snapshot.scan_values(
@@ -198,7 +196,7 @@ class Layers:
             if self.flushing is not None:
                 total += self.flushing.count_delta(lo, end)
         else:
-            for key, row in self._changes(lo, end, revision):
+            for key, row in self._changes(lo, end, revision).items():
                 lowest = self.active
                 if self.flushing is not None and key in self.flushing.records:
                     lowest = self.flushing
@@ -212,42 +210,16 @@ class Layers:
 
     def _changes(
         self, lo: bytes, hi: bytes | None, revision: int | None
-    ) -> list[Change]:
-        """Return the overlays' changes in [lo, hi), sorted by key."""
-        active = self.active
-        upper = active.keys_in(lo, hi)
-        flushing = self.flushing
-        lower = flushing.keys_in(lo, hi) if flushing is not None else []
-        if revision is not None:
-            return self._changes_at(lower, upper, revision)
-        records = active.records
-        if flushing is None or not lower:
-            return [(key, records[key]) for key in upper]
-        lower_rows = flushing.records
-        if not upper:
-            return [(key, lower_rows[key]) for key in lower]
-        merged = {key: lower_rows[key] for key in lower}
-        for key in upper:
-            merged[key] = records[key]
-        return sorted(merged.items())
-
-    def _changes_at(
-        self, lower: list[bytes], upper: list[bytes], revision: int
-    ) -> list[Change]:
+    ) -> dict[bytes, bytes | None]:
+        """Return the rows that the overlays have changed in [lo, hi), by key."""
         merged: dict[bytes, bytes | None] = {}
-        for layer, keys in ((self.flushing, lower), (self.active, upper)):
-            for key in keys:
-                event = None if layer is None else layer.at(key, revision)
-                if event is not None:
+        for layer in filter(None, (self.flushing, self.active)):
+            for key in layer.keys_in(lo, hi):
+                if revision is None:
+                    merged[key] = layer.records[key]
+                elif event := layer.at(key, revision):
                     merged[key] = None if event.deleted else event.kv
-        return sorted(merged.items())
-
-    def _has_changes(self, lo: bytes, hi: bytes | None) -> bool:
-        """Return whether an overlay has changes in the range."""
-        flushing = self.flushing
-        return self.active.touches(lo, hi) or (
-            flushing is not None and flushing.touches(lo, hi)
-        )
+        return merged
 
     def _page_merged(
         self,
@@ -290,13 +262,13 @@ class Layers:
             CURRENT, lo, end, limit=chunk_rows, chunk=min(chunk_rows, BLOCK_ROWS)
         ):
             rows.update(pairs)
-            size += sum(len(row) for _, row in pairs)
+            size += sum(map(len, map(_row, pairs)))
             if len(rows) == chunk_rows or size >= PAGE_BYTES:
                 end = pairs[-1][0] + b"\x00"
                 break
-        changes = self._changes(lo, end, revision)
-        if changes:
-            rows.update(changes)
+        stored = len(rows)
+        rows.update(self._changes(lo, end, revision))
+        if len(rows) > stored:  # New keys were added at the end.
             rows = dict(sorted(rows.items()))
         live = [row for row in rows.values() if row is not None]
         return live, None if end == hi else end

@@ -177,13 +177,9 @@ class Store:
             ApiError: COMPACTED or FUTURE_REV.
             StorageError: the backend failed.
         """
-        layers = self._layers
-        if revision <= 0 and not self.half_applied:
-            return layers.get(key)
-        resolved = self._resolve_revision(revision)
-        if resolved is None:
-            return self._layers.get(key)
-        return self._layers.get_at(key, resolved)
+        is_current = revision <= 0 and not self.half_applied
+        resolved = None if is_current else self._resolve_revision(revision)
+        return self._layers.get(key, resolved)
 
     def range(self, query: RangeQuery) -> RangeResult:
         """Read a range at one revision, in a single call.

@@ -33,9 +33,7 @@ class View:
 
     def get(self, key: bytes) -> bytes | None:
         """Return a key's row. Raises: StorageError."""
-        at = self._at()
-        layers = self._layers
-        return layers.get(key) if at is None else layers.get_at(key, at)
+        return self._layers.get(key, self._at())
 
     def page(self, lo: bytes, hi: bytes | None, limit: int = 0) -> Page:
         """Return a page of at most ``limit`` rows; 0 means the default. See
