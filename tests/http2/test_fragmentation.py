@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from random import Random
 
 import hpack
 import pytest
 from msgspec.structs import replace
 
-from revstore_http2 import ClientConnection, ServerConnection
+from revstore_http2 import ClientConnection, Limits, ServerConnection
+from revstore_http2.codes import PREFACE
 from revstore_http2.events import (
     Cancelled,
     HalfClosed,
@@ -19,13 +21,16 @@ from revstore_http2.events import (
 )
 from revstore_http2.heads import ParsedHead
 from revstore_http2.hpack import Headers
+from revstore_http2.receiver import Receiver
 from tests.http2.traffic import client_traffic
 from tests.http2.wire import (
     ACK,
+    END,
     HEAD,
     OK,
     STREAM,
     UNARY,
+    call_fields,
     data,
     flush,
     frame,
@@ -119,6 +124,42 @@ def test_fast_path_matches_slow_path() -> None:
     """Responses are identical with the fast path disabled."""
     sent = b"".join(client_traffic(99, 30))
     assert _serve([sent], fast_path=False) == _serve([sent])
+
+
+def _stream_log(seed: int) -> list[object]:
+    """Send random frames, some invalid, on streams; return all events and output."""
+    random, encoder = Random(seed), hpack.Encoder()
+    limits = Limits(stream_window_bytes=65_535, message_bytes_max=9000)
+    server = ServerConnection(route, limits, now=0.0)
+    server.receive(PREFACE + settings() + frame(4, ACK, 0), 0.0)
+    log: list[object] = []
+    for stream_id in range(1, 40, 2):
+        fields = call_fields(STREAM)
+        if random.random() < 0.1:
+            fields.append(("content-length", "13"))
+        server.receive(frame(1, 4, stream_id, encoder.encode(fields)), 0.0)
+        for _ in range(12):
+            whole = message(bytes(random.choice((0, 8, 9000, 9000))))
+            odd = [b"", whole[:3], message(b"a") * 2, message(b"", 1)]
+            odd += whole[:-1], whole + b"\0", message(bytes(9001))
+            body = whole if random.random() < 0.85 else random.choice(odd)
+            sent = data(stream_id, body, random.choice((END, 8, *[0] * 30)))
+            if random.random() < 0.05:
+                sent = data(stream_id, b"", END)
+            log += map(repr, server.receive(sent, 0.0))
+            if random.random() < 0.1:
+                command = random.choice((server.hold, server.release, server.finish))
+                log.append(repr(command(stream_id)))
+            log += flush(server), server.buffered_bytes
+    return log
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_stream_fast_path_matches_reassembly(seed, monkeypatch) -> None:
+    """Events, errors and window updates are identical if every frame is reassembled."""
+    expected = _stream_log(seed)
+    monkeypatch.setattr(Receiver, "maybe_deliver", lambda *_: False)
+    assert _stream_log(seed) == expected
 
 
 def _client_events(pieces: list[bytes]) -> list[object]:

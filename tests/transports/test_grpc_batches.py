@@ -97,6 +97,23 @@ async def test_calls_are_tracked_individually(size: int, counted: int) -> None:
     assert server.impl.requests.count == counted
 
 
+@pytest.mark.parametrize("step", STEPS)
+async def test_large_requests_stay_one_batch(step: str) -> None:
+    """A batch of large requests counts toward the memory limit until it has ended."""
+    server, parked = make_parking_server()
+    client = await server.connect()
+    calls = [asyncio.ensure_future(client.call(PATH, bytes(2000), {})) for _ in "abc"]
+    await asyncio.sleep(0.001)
+    (link,) = server.impl.links
+    assert (len(link.batches), server.impl.requests.count) == (1, 6000)
+    for name in (step, "reply"):
+        STEPS[name](parked[0], calls[1], client)
+        await asyncio.sleep(0.001)
+        assert server.impl.requests.count == 2000 * len(link.calls)
+    await asyncio.gather(*calls, return_exceptions=True)
+    assert server.impl.requests.count == 0
+
+
 async def test_batch_size_is_limited() -> None:
     """A long run of calls is served as several batches."""
 

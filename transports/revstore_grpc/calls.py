@@ -8,8 +8,8 @@ Invariants:
    requests without reading the responses cannot exhaust memory.
 4. That limit drops when the server's total backlog is high, so many stalled streams can
    neither exhaust memory nor starve the rest.
-5. A batch is either answered as a whole or split. Cancellation, deadlines and memory
-   limits only deal with single calls, so they split the batch first.
+5. A batch is either answered as a whole or split. Cancellation and deadlines only deal
+   with single calls, so they split the batch first.
 """
 
 from __future__ import annotations
@@ -114,6 +114,8 @@ class UnaryBatch(msgspec.Struct, CallBatch, eq=False, metaclass=_AbstractStructM
     _received_at: float
     done: bool = False
     """True once the batch has been answered or split."""
+    size: int = 0
+    """Size of the requests, if they count toward the memory limit."""
     _calls: list[UnaryCall] | None = None
 
     def metadata(self) -> Mapping[str, str]:
@@ -128,6 +130,8 @@ class UnaryBatch(msgspec.Struct, CallBatch, eq=False, metaclass=_AbstractStructM
         link.connection.reply_all([r.stream_id for r in requests], messages)
         self.done = True
         link.batches.pop(self, None)
+        if self.size:
+            link.release_request(self.size)
         requests[0].head.route.counts.succeeded += len(requests)
         if not link.flush_scheduled:
             link.server.schedule_replies(link)
@@ -142,6 +146,9 @@ class UnaryBatch(msgspec.Struct, CallBatch, eq=False, metaclass=_AbstractStructM
             ]
             for call, request in zip(self._calls, self.requests, strict=True):
                 link.track(call, request, self._received_at)
+            # Last, so that reading does not resume in between.
+            if self.size and not answered:
+                link.release_request(self.size)
         return self._calls
 
 

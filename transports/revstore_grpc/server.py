@@ -291,8 +291,8 @@ class ServerLink(Link):
         if batch.done:
             return True
         if max(map(len, messages)) > UNTRACKED_BYTES_MAX:
-            batch.split()
-            return True
+            batch.size = sum(map(len, messages))
+            self.requests.add(batch.size)
         self.batches[batch] = None
         if timeouts := [r.timeout_s for r in requests if r.timeout_s is not None]:
             self._expire_by(now + deadlines.lifetime_s(min(timeouts)))
@@ -380,20 +380,26 @@ class ServerLink(Link):
         return {**head.metadata, CLIENT_NAME_KEY: self.client_name}
 
     def on_event(self, event: Event) -> None:
-        match event:
-            case MessageReceived():
-                if stream := self.streams.get(event.stream_id):
-                    stream.on_message(event.message)
-            case StreamStarted():
-                self._open(event.stream_id, event.head, event.timeout_s, None)
-            case HalfClosed():
-                if stream := self.streams.get(event.stream_id):
-                    stream.on_half_close()
-            case Cancelled():
+        # These four occur once per short stream, and class patterns are slow.
+        if type(event) is MessageReceived:
+            if stream := self.streams.get(event.stream_id):
+                stream.on_message(event.message)
+        elif type(event) is StreamStarted:
+            self._open(event.stream_id, event.head, event.timeout_s, None)
+        elif type(event) is HalfClosed:
+            if stream := self.streams.get(event.stream_id):
+                stream.on_half_close()
+        elif type(event) is Cancelled:
+            if self.batches:
                 self._split_batches()
-                for calls in (self.calls, self.streams, self.responses):
-                    if call := calls.get(event.stream_id):
-                        call.cancel()
+            for calls in (self.calls, self.streams, self.responses):
+                if event.stream_id in calls:
+                    calls[event.stream_id].cancel()
+        else:
+            self._on_rare_event(event)
+
+    def _on_rare_event(self, event: Event) -> None:
+        match event:
             case Writable():
                 for writers in (self.streams, self.responses):
                     if writer := writers.get(event.stream_id):

@@ -177,7 +177,9 @@ class Responder:
         if self._table_entries is not None:
             block = _HEAD_BLOCKS[self._table_entries]
             self._table_entries = self._table_entries or 1
-        self._write_block(stream.stream_id, block + encode_plain(fields), end=False)
+        if fields:
+            block += encode_plain(fields)
+        self._write_block(stream.stream_id, block, end=False)
 
     def set_table_size(self, size: int) -> None:
         """Apply the client's SETTINGS_HEADER_TABLE_SIZE."""

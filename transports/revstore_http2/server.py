@@ -3,6 +3,7 @@
 Nearly all calls consist of one message in one frame. They take a fast path that
 allocates one event and no ``Stream`` object; ``_read_frames`` is deliberately one long
 function, for speed. All other calls take the slow path, which produces the same events.
+On a stream, a frame with one whole message skips reassembly (``maybe_deliver``).
 """
 
 from __future__ import annotations
@@ -55,6 +56,7 @@ _unpack_header = frames.HEADER.unpack_from
 _unpack_prefix = frames.PREFIX.unpack_from
 _DATA, _HEADERS = int(FrameType.DATA), int(FrameType.HEADERS)
 _END_STREAM, _END_HEADERS = int(Flag.END_STREAM), int(Flag.END_HEADERS)
+_CANCELLED = int(Status.CANCELLED)
 _HEAD_TOO_LARGE = Rejection(431, Status.RESOURCE_EXHAUSTED, "header list is too large")
 
 
@@ -136,6 +138,7 @@ class ServerConnection(Connection):
         size, frame_max = len(data), self.limits.frame_bytes_max
         decoder, pending = self._blocks.decoder, self.pending
         streams, waiting = self._streams.open, self._awaiting_body
+        maybe_deliver = self._receiver.maybe_deliver
         while (start := position + FRAME_HEADER_BYTES) <= size:
             word, flags, stream_id = _unpack_header(data, position)
             length, kind = word >> 8, word & 0xFF
@@ -176,15 +179,20 @@ class ServerConnection(Connection):
                 raw_timeout = decoder.timeout
                 timeout = None if raw_timeout is None else decode_timeout(raw_timeout)
                 if (
-                    parsed.fast
+                    parsed.head is not None
                     and (timeout is None or timeout > 0)
                     and len(streams) + len(waiting) < self._streams_max
                 ):
                     self._last_stream = stream_id
                     self._opened += 1
-                    waiting[stream_id] = parsed, timeout
+                    if parsed.fast:
+                        waiting[stream_id] = parsed, timeout
+                    else:
+                        self._start(stream_id, parsed, timeout)
                 else:
                     self._open(stream_id, parsed, False)
+                continue
+            elif kind == _DATA and maybe_deliver(stream_id, flags, data, start, end):
                 continue
             self._dispatch_frame(kind, flags, stream_id, data[start:end])
             if self._blocks.stream_id:
@@ -316,7 +324,7 @@ class ServerConnection(Connection):
         self.fail(stream_id, error.code, error.message)
 
     def _report_reset(self, stream_id: int, code: int) -> None:
-        self._report_abort(stream_id, code, Status.CANCELLED, "stream reset by client")
+        self._report_abort(stream_id, code, _CANCELLED, "stream reset by client")
 
     def _report_abort(
         self, stream_id: int, code: int, status: int, reason: str

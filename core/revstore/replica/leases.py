@@ -68,6 +68,8 @@ class Leases:
         self._confirming = False
         self._waiting: dict[OnFinished, None] = {}
         """Callbacks that wait for a confirmation."""
+        self._response = rpc_pb2.LeaseKeepAliveResponse()
+        """Reused, because creating a message takes longer than the renewal."""
 
     def tick(self) -> None:
         """Confirm leadership, then revoke expired leases (invariants 1 and 4)."""
@@ -175,8 +177,8 @@ class Leases:
         return None
 
     def _renewal_response(self, lease_id: int) -> bytes:
-        ttl = self._replica.lessor.renew(lease_id)
-        response = rpc_pb2.LeaseKeepAliveResponse(ID=lease_id, TTL=ttl)
+        response = self._response
+        response.ID, response.TTL = lease_id, self._replica.lessor.renew(lease_id)
         return response.SerializeToString()
 
     def time_to_live(
